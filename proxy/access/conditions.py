@@ -135,7 +135,7 @@ def _like_arn(values: Sequence[str]) -> Test:
 
     def test(value: str) -> bool:
         parts = value.split(":", 5)
-        return any(all(map(Patterns.match, pattern, parts)) for pattern in patterns)
+        return len(parts) == 6 and any(all(map(Patterns.match, pattern, parts)) for pattern in patterns)
 
     return test
 
@@ -331,7 +331,12 @@ _KEYS: Final[Mapping[str, Key]] = {
         for name in ("full-control", "read", "read-acp", "write", "write-acp")
     },
     "s3:x-amz-metadata-directive": Key("text", _header(b"x-amz-metadata-directive"), WRITES),
-    "s3:x-amz-server-side-encryption": Key("text", _header(b"x-amz-server-side-encryption"), WRITES),
+    **{
+        f"s3:x-amz-server-side-encryption{rest}": Key(
+            kind, _header(b"x-amz-server-side-encryption" + rest.encode()), WRITES
+        )
+        for rest, kind in (("", "text"), ("-aws-kms-key-id", "ARN"), ("-customer-algorithm", "text"))
+    },
     "s3:x-amz-storage-class": Key("text", _header(b"x-amz-storage-class"), WRITES),
 }
 _KEYS_BY_LOWER_CASE: Final = {name.lower(): name for name in _KEYS}

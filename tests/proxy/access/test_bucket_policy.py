@@ -380,3 +380,14 @@ def test_a_request_cannot_claim_what_its_action_does_not_have() -> None:
 def test_what_is_public(changes: dict, is_public: bool) -> None:
     """As AWS defines it: whoever is let in is not among fixed values."""
     assert compiled(document(**changes)).is_public is is_public
+
+
+@pytest.mark.parametrize("name", ["", "-aws-kms-key-id", "-customer-algorithm"])
+def test_a_policy_can_require_encryption_headers(name: str) -> None:
+    """An upload is refused unless it has the header with the required value."""
+    header = f"x-amz-server-side-encryption{name}"
+    text = document(Effect="Deny", Action="s3:PutObject", Condition={"StringNotEquals": {f"s3:{header}": "right"}})
+    resource = Resource(ContainerSettings("AUTH_main", BUCKET.encode(), policy=text), b"a")
+    for value in (b"right", b"wrong", None):
+        who = Who(OWNER, facts=RequestFacts(headers={header.encode(): value} if value else {}))
+        assert may(who, Action.PUT_OBJECT, resource).allowed is (value == b"right")
