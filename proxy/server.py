@@ -1,6 +1,7 @@
-"""The proxy's front desk: which dialect a request is for, and the two pages that are nobody's dialect.
+"""The proxy's front desk: which dialect a request is for, and the pages that are nobody's dialect.
 
     /healthcheck        200 while this worker can serve, with the verdict on the cluster; else 503 with the reason
+    /minio/health/…     the same for probes that were set up for MinIO (see minio_probes)
     /metrics            what the workers of this machine have done (see metrics); for clients of some networks only
     /v1/…  /auth/…  /v1.0  /info     Swift
     all else            S3
@@ -19,6 +20,8 @@ from collections.abc import Callable, Sequence
 from proxy.forwarding import UNIX, TrustedProxies, host_of, may_hide_client
 from proxy.http.message import Handler, Refusal, Request, Response
 from proxy.http.service import AccessLog
+from proxy.monitoring.health import minio_probes
+from proxy.monitoring.health.verdict import Verdict
 from proxy.monitoring.metrics import Metrics, dialect_of
 from proxy.networks import PRIVATE_NETWORKS, is_within, parse_networks
 
@@ -34,7 +37,8 @@ class ProxyServer:
 
     `healthy` gives the reason why this worker can serve no request, or "" while it can; `verdict` what there is to say of
     the cluster, which names machines and is told to those who may read the metrics. `access_log` is called for every
-    response, if it is given. `proxies` are those whose word about their clients counts.
+    response, if it is given. `proxies` are those whose word about their clients counts. `cluster_health` gives the
+    verdict as a value; None before there is one.
     """
 
     def __init__(
@@ -48,12 +52,14 @@ class ProxyServer:
         access_log: AccessLog | None = None,
         metrics_networks: Sequence[str] = PRIVATE_NETWORKS,
         proxies: TrustedProxies | None = None,
+        cluster_health: Callable[[], Verdict | None] = lambda: None,
     ) -> None:
         self._swift = swift
         self._s3 = s3
         self._metrics = metrics
         self._healthy = healthy
         self._verdict = verdict
+        self._cluster_health = cluster_health
         self.observe: AccessLog = metrics.record
         """Counts a response, and logs it where that is wanted. An `AccessLog`."""
         if access_log is not None:
@@ -76,6 +82,8 @@ class ProxyServer:
             return await self._swift(request)
         if dialect == "own":
             return await self._own_page(request)
+        if request.path in minio_probes.PATHS and request.method in ("GET", "HEAD"):
+            return minio_probes.answer(request, self._healthy(), self._cluster_health())
         return await self._s3(request)
 
     async def _own_page(self, request: Request) -> Response:

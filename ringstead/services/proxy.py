@@ -91,6 +91,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         metrics,
         healthy=lambda: "stopping" if stop.asked else unhealthy(cluster),
         verdict=lambda: str(health.verdict or ""),
+        cluster_health=lambda: health.verdict,
         access_log=log_access if config.access_log else None,
         metrics_networks=config.metrics_networks,
         proxies=TrustedProxies(config.trusted_proxies),

@@ -6,6 +6,7 @@ import pytest
 
 from proxy.http.message import Request, Response
 from proxy.identity.user_store import BytesBody
+from proxy.monitoring.health.verdict import Level, Verdict
 from proxy.monitoring.metrics import Metrics
 from proxy.server import ProxyServer, host_of
 
@@ -108,3 +109,21 @@ async def test_responses_are_counted_and_logged() -> None:
 def test_addresses_of_clients() -> None:
     """The port goes, the brackets too."""
     assert [host_of(client) for client in ("1.2.3.4:5", "[::1]:5", "::1", "unix")] == ["1.2.3.4", "::1", "::1", "unix"]
+
+
+@pytest.mark.parametrize(
+    ("reason", "level", "readable", "statuses"),
+    [
+        ("", Level.FEWER_COPIES, True, [200, 200, 200, 200]),
+        ("", Level.FAILING, True, [200, 200, 503, 200]),
+        ("", Level.FAILING, False, [200, 200, 503, 503]),
+        ("stopping", Level.WELL, True, [200, 503, 503, 503]),
+    ],
+)
+async def test_probes_for_minio(reason: str, level: Level, readable: bool, statuses: list[int]) -> None:
+    """Each probe follows the worker or the cluster, and a bucket called minio keeps its other names."""
+    verdict = Verdict(level, "", "", "", 2, 3, None, readable)
+    server = ProxyServer(swift, s3, Metrics("w1"), healthy=lambda: reason, cluster_health=lambda: verdict)
+    probes = (b"live", b"ready", b"cluster", b"cluster/read", b"cluster?maintenance=true")
+    assert [(await server.handle(request(b"/minio/health/" + probe))).status for probe in probes] == [*statuses, 501]
+    assert (await server.handle(request(b"/minio/health/other"))).body == b"s3"

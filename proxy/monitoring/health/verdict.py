@@ -62,6 +62,8 @@ class Verdict:
     """How many that data should have."""
     room: Room | None
     """What can still be stored; None where no device tells."""
+    readable: bool = True
+    """All data can be read, even if writes fail."""
 
     def __str__(self) -> str:
         return f"{self.text}; {self.remedy}" if self.remedy else self.text
@@ -94,7 +96,8 @@ def judge(
         reason = case.reason(unsettled if len(rings) == 1 else 0, problem)
         level = Level.ATTENTION if reason else Level.WELL
         text = f"all data has {_copies(service)}" + (f", but {reason}" if reason else "")
-    return Verdict(level, text, remedy, case.detail(level), copies, wanted, room_of(rings[0], states))
+    readable = not (service.silent or service.unsure)
+    return Verdict(level, text, remedy, case.detail(level), copies, wanted, room_of(rings[0], states), readable)
 
 
 @dataclass(frozen=True, slots=True)
