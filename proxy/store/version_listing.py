@@ -164,10 +164,10 @@ class _Walk:
                 held = version
                 following = await versions.peek()
                 if isinstance(following, ListedObject) and _name(following) == name:
-                    newest = following.timestamp
+                    newest = _time(following)
                 newest = max(newest, version.timestamp)
                 continue
-            newest = newest or version.timestamp
+            newest = newest or timestamp
             yield _listed(name, timestamp, version, newest)
 
     async def _begun(self, name: bytes, version_marker: int) -> tuple[ListedObject | None, int]:
@@ -179,7 +179,7 @@ class _Walk:
             return None, 0
         found = [row for row in rows if isinstance(row, ListedObject)]
         null = next((row for row in found if row.name == name + b"\x00" and row.timestamp < version_marker), None)
-        return null, max((row.timestamp for row in found), default=0)
+        return null, max((_time(row) for row in found), default=0)
 
 
 def _name(item: Item) -> bytes:
@@ -189,9 +189,10 @@ def _name(item: Item) -> bytes:
 
 
 def _time(item: Item) -> int:
-    return item.timestamp if isinstance(item, ListedObject) else 0
+    """When a version was written. Its row's timestamp also moves with tags and locks."""
+    return (split_row(item.name)[1] or item.timestamp) if isinstance(item, ListedObject) else 0
 
 
 def _listed(name: bytes, timestamp: int, row: ListedObject, newest: int) -> ListedVersion:
     version = id_of(timestamp) if timestamp else NULL
-    return ListedVersion(name, version, row.timestamp >= newest, row.content_type == MARKER_TYPE, row)
+    return ListedVersion(name, version, (timestamp or row.timestamp) >= newest, row.content_type == MARKER_TYPE, row)
