@@ -60,6 +60,7 @@ from proxy.store.upload_names import (
     upload_random_bytes,
     uploads_container,
 )
+from proxy.store.version_names import versions_container
 from storage_node.timestamp import microseconds
 
 ALGORITHM = "sys:upload-algorithm"
@@ -251,11 +252,33 @@ class UploadStore:
         return await self.end(claimed, [part for part in attempts if part.name not in used])
 
     async def _used_by_object(self, upload: Upload) -> set[bytes]:
-        """The parts that the key's object consists of: not empty if a completion died just before its end."""
-        version = await find_certainly(self._store.cluster, ObjectName(upload.account, upload.bucket, upload.key).key)
-        if version.entry is None or version.entry.deleted or not version.entry.manifest:
-            return set()
-        return {segment.name for segment in unpack_manifest(await self._store.read_version(version)).segments}
+        """The parts that the key's object and versions consist of: the upload's, if a completion died before its end."""
+        used: set[bytes] = set()
+        for key in await self._keys_of_object(upload):
+            version = await find_certainly(self._store.cluster, key)
+            if version.entry is not None and not version.entry.deleted and version.entry.manifest:
+                used.update(
+                    segment.name for segment in unpack_manifest(await self._store.read_version(version)).segments
+                )
+        return used
+
+    async def _keys_of_object(self, upload: Upload) -> set[bytes]:
+        """Where the upload's object may be stored: under the plain name, or as any multipart version."""
+        target = ObjectName(upload.account, upload.bucket, upload.key)
+        keys = {target.key}
+        beside = versions_container(upload.bucket)
+        marker, truncated = b"", True
+        with suppress(NoSuchContainer):
+            while truncated:
+                query = ListQuery(upload.key + b"\x00", marker=marker, limit=_PAGE)
+                page = await self._store.list_objects(upload.account, beside, query)
+                rows = [row for row in page.items if isinstance(row, ListedObject) and "-" in row.etag]
+                keys.update(
+                    ObjectName(upload.account, beside, row.name).key for row in rows if row.name != query.prefix
+                )
+                marker, truncated = page.next_marker, page.truncated
+            keys.add((await self._store.versions.newest(target, certain=True)).key)  # its row may be missing
+        return keys
 
     # ---------------------------------------------------------------------------------------------------------- parts
 
