@@ -24,6 +24,7 @@ import trio
 from proxy.store.accounts import DELETED, DELETED_ACCOUNTS, UNFINISHED
 from proxy.store.bucket_names import BucketNames
 from proxy.store.expiry_queue import rank_of
+from proxy.store.imported import whiteouts_container
 from proxy.store.leftover_segments import Take
 from proxy.store.model import ContainerNotEmpty, ListQuery, NoSuchContainer, NoSuchObject, StoreError
 from proxy.store.names import ACCOUNT, CONTAINER, RESERVED_ACCOUNT, ObjectName, account_key, container_key, internal
@@ -130,7 +131,7 @@ class DeletedAccounts:
             if (await self._store.containers.settings(account, container)).object_lock is not None:
                 await self._empty(account, container, take, note)  # what has to stay keeps its parts
         beside = uploads_container(container), versions_container(container), parts_container(container)
-        for name in beside:
+        for name in (*beside, whiteouts_container(container)):
             if not await self._remove(account, name, take, note):
                 return False
         await self._empty(account, container, take, note)

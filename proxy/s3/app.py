@@ -39,11 +39,13 @@ from proxy.s3.objects.attributes import Attributes
 from proxy.s3.objects.completion import Completion
 from proxy.s3.objects.copying import Copying
 from proxy.s3.objects.deletes import Deletes
+from proxy.s3.objects.importing import admit_import
 from proxy.s3.objects.multipart import Multipart
 from proxy.s3.objects.objects import Objects, check_version
 from proxy.s3.objects.post import Posting
 from proxy.s3.objects.upload_store import UploadStore
 from proxy.s3.request.headers import object_headers
+from proxy.s3.request.imports import IMPORT
 from proxy.s3.request.known_headers import check_known
 from proxy.s3.request.names import split_target
 from proxy.s3.request.query_headers import split_query
@@ -188,6 +190,8 @@ class S3App:
             await self._admit(call)
         else:
             call.settings = settings
+        if IMPORT in headers:
+            await admit_import(self._store, self._access, call)
         return await run(call)
 
     async def _admit(self, call: Call) -> None:

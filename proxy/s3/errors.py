@@ -46,6 +46,7 @@ CODES: dict[str, tuple[int, str]] = {
     "EntityTooSmall": (400, "Your proposed upload is smaller than the minimum allowed object size."),
     "ExpiredToken": (400, "The provided token has expired."),
     "IllegalLocationConstraintException": (400, "The specified location constraint is not valid."),
+    "ImportSuperseded": (409, "The import would undo what a client has done."),
     "IncompleteBody": (400, "You did not provide the number of bytes specified by the Content-Length HTTP header."),
     "IncorrectNumberOfFilesInPostRequest": (400, "POST requires exactly one file upload per request."),
     "IllegalVersioningConfigurationException": (400, "The status of versioning is Enabled or Suspended."),
@@ -218,6 +219,10 @@ def from_store_error(error: model.StoreError, bucket: str, key: str) -> S3Error:
             return S3Error("InvalidURI", str(error))
         case model.InsufficientStorage():
             return S3Error("ServiceUnavailable", "The storage is full.")
+        case model.Superseded():
+            return S3Error("ImportSuperseded", f"Not imported: {error}.")
+        case model.SourceUnavailable():
+            return S3Error("ServiceUnavailable", f"The bucket is being migrated: {error}.")
         case model.Unavailable():
             return S3Error("SlowDown", "Too few replicas answered in time. Please try again.")
         case model.SegmentMissing():

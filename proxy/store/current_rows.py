@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from proxy.store.containers import Containers
 from proxy.store.entry import checksum_algorithm, object_info, row_payload
-from proxy.store.model import NoSuchContainer, Unavailable
+from proxy.store.model import IMPORTED, NoSuchContainer, Unavailable
 from proxy.store.names import CONTAINER, ObjectName, container_key, internal
 from proxy.store.replicas.newest import Version
 from proxy.store.replicas.newest_version import find_newest
@@ -38,7 +38,7 @@ async def show_current(containers: Containers, target: ObjectName, deleted_times
         newest = await find_newest(cluster, target, data=False)
         entry = newest.entry
         state = _state(newest)
-        if state == shown or (entry is not None and newest.live and 0 < deleted_timestamp < entry.timestamp):
+        if state == shown or _covers(newest, deleted_timestamp):
             return
         size_bytes, payload = _row_of(newest)
         if entry is not None:
@@ -68,6 +68,14 @@ async def version_rows(containers: Containers, target: ObjectName) -> tuple[Obje
     return (null_row(target),)
 
 
+def _covers(newest: Version, deleted_timestamp: int) -> bool:
+    """Whether the newest version is surely newer than a deleted one. Imported versions are stored in any order."""
+    entry = newest.entry
+    if entry is None or not newest.live or not 0 < deleted_timestamp < entry.timestamp:
+        return False
+    return IMPORTED not in object_info(entry).metadata
+
+
 def _state(newest: Version) -> tuple[bytes, int, int]:
     entry = newest.entry
     return (newest.key, entry.timestamp, entry.meta_timestamp) if entry is not None and newest.live else (b"", 0, 0)
@@ -80,5 +88,5 @@ def _row_of(newest: Version) -> tuple[int, bytes]:
     info = object_info(newest.entry)
     if info.delete_marker:
         return 0, b""
-    modified = max(info.timestamp, info.meta_timestamp)
+    modified = int(info.metadata.get(IMPORTED, 0)) or max(info.timestamp, info.meta_timestamp)
     return info.size_bytes, row_payload(info.etag, info.content_type, checksum_algorithm(info.metadata), modified)

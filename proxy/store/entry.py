@@ -18,7 +18,7 @@ from typing import Any
 
 import msgpack
 
-from proxy.store.model import CERTAIN, Consistency, ListedObject, Manifest, Metadata, ObjectInfo, Segment
+from proxy.store.model import CERTAIN, IMPORTED, Consistency, ListedObject, Manifest, Metadata, ObjectInfo, Segment
 from storage_node.device.writes.retention import without_lock
 from storage_node.wire.operations import Entry, Row
 
@@ -167,7 +167,8 @@ def row_payload(etag: str, content_type: str, checksum_algorithm: str, modified:
 
 def payload_of(info: ObjectInfo) -> bytes:
     """`row_payload` of an object."""
-    return row_payload(info.etag, info.content_type, checksum_algorithm(info.metadata))
+    modified = int(info.metadata[IMPORTED]) if IMPORTED in info.metadata else 0
+    return row_payload(info.etag, info.content_type, checksum_algorithm(info.metadata), modified)
 
 
 def checksum_algorithm(metadata: Metadata) -> str:

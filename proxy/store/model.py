@@ -40,6 +40,8 @@ OBJECT_SIZE_BYTES_MAX = 5 * 1024**3
 LIST_LIMIT_MAX = 10_000
 MARKER_TYPE = "\x00deleted"
 """The content type of a delete marker. No client can send it."""
+IMPORTED = "sys:imported"
+"""In the metadata of a version that came from another server: the timestamp at which it was written there."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,6 +120,8 @@ class ObjectInfo:
     @property
     def modified_us(self) -> int:
         """When data or metadata last changed, microseconds since 1970."""
+        if IMPORTED in self.metadata:
+            return microseconds(int(self.metadata[IMPORTED]))
         return microseconds(max(self.timestamp, self.meta_timestamp))
 
 
@@ -223,6 +227,8 @@ class Conditions:
     if_unmodified_since_us: int | None = None
     if_state: tuple[int, int] | None = None
     """Only while the object's timestamps, of its data and its metadata, are these."""
+    imported: int | None = None
+    """A copy from another server (see imported): the timestamp that names its version, or 0 without versions."""
 
     def __bool__(self) -> bool:
         return bool(
@@ -231,6 +237,7 @@ class Conditions:
             or self.if_modified_since_us is not None
             or self.if_unmodified_since_us is not None
             or self.if_state is not None
+            or self.imported is not None
         )
 
 
@@ -338,6 +345,10 @@ class PreconditionFailed(StoreError):
         """Another conditional write of the same object was under way."""
 
 
+class Superseded(StoreError):
+    """An import would undo what a client has done (409)."""
+
+
 class NotModified(StoreError):
     """A conditional read of something that did not change (304)."""
 
@@ -364,6 +375,10 @@ class InsufficientStorage(StoreError):
 
 class Unavailable(StoreError):
     """Too few devices answered in time. The write may or may not have been done: retry (503)."""
+
+
+class SourceUnavailable(Unavailable):
+    """The old server of a container that is being migrated is needed, and gives no usable answer (503)."""
 
 
 class Overwritten(Unavailable):

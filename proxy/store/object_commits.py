@@ -24,6 +24,7 @@ import trio
 from proxy.store.conditions import check_write
 from proxy.store.containers import Containers
 from proxy.store.entry import object_info, pack_meta, row_payload
+from proxy.store.imported import check_import
 from proxy.store.late_rows import LateRows
 from proxy.store.model import (
     NO_CONDITIONS,
@@ -208,6 +209,16 @@ class Commits:
         Whether what is there was left by an earlier container is asked between two attempts, not while it is held. With a
         version its object is held, and the newest version is looked up once it is.
         """
+        hold = await self._hold(target, conditions)
+        if conditions.imported is not None:
+            try:
+                await check_import(self._containers, own_name(target), conditions.imported)
+            except BaseException:
+                await hold.release()
+                raise
+        return hold
+
+    async def _hold(self, target: ObjectName, conditions: Conditions) -> Hold:
         if await self._containers.versioning(target):
             return await self._hold_versions(own_name(target), conditions)
         there: dict[int, bool] = {}

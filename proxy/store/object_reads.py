@@ -16,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from typing import Protocol
 
 from proxy.store.conditions import check_read
 from proxy.store.containers import Containers
@@ -31,10 +32,12 @@ from proxy.store.model import (
     Conditions,
     Consistency,
     DeleteMarker,
+    ListQuery,
     NoSuchContainer,
     NoSuchObject,
     NoSuchVersion,
     ObjectInfo,
+    ObjectListing,
     ObjectStream,
     Overwritten,
     Segment,
@@ -45,7 +48,9 @@ from proxy.store.model import (
 from proxy.store.names import ObjectName, internal, split_object_key
 from proxy.store.replicas.newest import Version, find_version
 from proxy.store.replicas.newest_version import find_newest
+from proxy.store.settings import SOURCE
 from proxy.store.streams import BytesStream, ManifestStream, VersionStream, looked_up_again, read_all
+from proxy.store.version_listing import VersionListing
 from proxy.store.version_names import NULL, id_of_hash, stored_name, versions_container
 from storage_node.timestamp import wall_clock_us
 
@@ -101,6 +106,35 @@ class OpenObject:
         """Let go of it. Streams are closed by whoever reads them."""
 
 
+class Source(Protocol):
+    """The old servers of containers that are being migrated. Each method may raise SourceUnavailable."""
+
+    async def head(self, target: ObjectName, version: str | None) -> ObjectInfo:
+        """Describe what is not stored here. Raises NoSuchObject."""
+
+    async def open(self, target: ObjectName, version: str | None) -> OpenObject:
+        """Open what is not stored here. Raises NoSuchObject."""
+
+    async def fetch(self, target: ObjectName, version: str | None, conditions: Conditions) -> None:
+        """Store an object here if only the source has it, before a write that depends on it. Raises PreconditionFailed."""
+
+    async def before_expiry(self, stored: ObjectName) -> None:
+        """Make sure that the source's object does not show when this one expires."""
+
+    async def delete(
+        self, target: ObjectName, version: str | None, conditions: Conditions, bypass: bool
+    ) -> ObjectInfo | None:
+        """Hide the source's object; what it was, or None if the store has to delete too. Raises as `delete_object`."""
+
+    async def list_objects(self, account: str, container: bytes, query: ListQuery) -> ObjectListing:
+        """A page of the objects on both servers."""
+
+    async def list_versions(
+        self, account: str, container: bytes, query: ListQuery, version_marker: str
+    ) -> VersionListing:
+        """A page of the versions on both servers."""
+
+
 def ended(info: ObjectInfo) -> StoreError:
     """What is said of an object whose time is over.
 
@@ -118,6 +152,19 @@ class Reads:
         self.cluster = containers.cluster
         self._containers = containers
         self._now_us = now_us
+        self.source: Source | None = None
+        """Proxies have one. Daemons see only what is stored here."""
+
+    def source_of(self, target: ObjectName) -> Source | None:
+        """The source, if the object's container is being migrated."""
+        return self.source if self._containers.last_settings(target).source else None
+
+    async def list_objects(self, account: str, container: bytes, query: ListQuery) -> ObjectListing:
+        """A page of a container's objects, with those that only its source has. Raises NoSuchContainer."""
+        listing = await self._containers.list_objects(account, container, query)
+        if self.source is not None and SOURCE in listing.container.metadata:
+            return await self.source.list_objects(account, container, query)
+        return listing
 
     async def head_object(
         self,
@@ -134,7 +181,12 @@ class Reads:
         Raises NoSuchObject, NoSuchContainer, NotModified, PreconditionFailed, Unavailable.
         """
         target = ObjectName(account, container, name)
-        _, info = await self._find(target, version, data=False, newest=newest, raw_manifest=raw_manifest)
+        try:
+            _, info = await self._find(target, version, data=False, newest=newest, raw_manifest=raw_manifest)
+        except NoSuchObject as missing:
+            if (source := self.source_of(target)) is None or isinstance(missing, DeleteMarker):
+                raise
+            info = await source.head(target, version)
         self._check_time(info)
         if conditions:
             check_read(conditions, info)
@@ -152,7 +204,14 @@ class Reads:
     ) -> OpenObject:
         """An object to be read; with `raw_manifest` the packed manifest itself. Raises as `head_object`."""
         target = ObjectName(account, container, name)
-        found, info = await self._find(target, version, data=True, newest=newest, raw_manifest=raw_manifest)
+        try:
+            found, info = await self._find(target, version, data=True, newest=newest, raw_manifest=raw_manifest)
+        except NoSuchObject as missing:
+            if (source := self.source_of(target)) is None or isinstance(missing, DeleteMarker):
+                raise
+            opened = await source.open(target, version)
+            check_read(conditions, opened.info)
+            return opened
         self._check_time(info)
         if conditions:
             check_read(conditions, info)

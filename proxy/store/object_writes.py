@@ -35,12 +35,14 @@ from proxy.store.leftover_segments import (
 )
 from proxy.store.model import (
     DEGRADED,
+    IMPORTED,
     MARKER_TYPE,
     NO_CONDITIONS,
     BadDigest,
     BodySource,
     Conditions,
     Consistency,
+    ContainerNotEmpty,
     DeleteMarker,
     Manifest,
     Metadata,
@@ -112,6 +114,7 @@ class Writes:
         await self._containers.ensure_container(account, container)
         target = ObjectName(account, container, name)
         if request.conditions:
+            await self._fetch(target, None, request.conditions)
             await self._commits.check_early(target, request.conditions)
         pieces, whole = await _read_small(body)
         if whole:
@@ -131,9 +134,12 @@ class Writes:
     ) -> ObjectInfo:
         """Store an object that is made of others. `size_bytes` is what its GET gives. Raises as `put_object`."""
         await self._containers.ensure_container(account, container)
-        target = await self._versions.place(ObjectName(account, container, name))
+        target = ObjectName(account, container, name)
+        if request.conditions:
+            await self._fetch(target, None, request.conditions)
+        target = await self._versions.place(target, request.conditions.imported)
         home = self._containers.container_timestamp(target.account, target.container)
-        metadata = self._retained(target, request.metadata)
+        metadata = self._retained(target, request.metadata, request.conditions.imported)
         meta = _packed(target, etag, request.content_type, size_bytes, metadata, home)
         await self.announce_end(target, delete_at_of(metadata))
         noted = await self._leftover_segments.before_put(target)
@@ -158,6 +164,7 @@ class Writes:
         """
         own = target = ObjectName(account, container, name)
         kept = bool(await self._containers.versioning(own)) or version is not None
+        await self._fetch(own, version)
         if kept and self._containers.last_settings(own).object_lock is not None:
 
             def change(info: ObjectInfo, _: int) -> Metadata:
@@ -178,6 +185,7 @@ class Writes:
             found = version_found.entry
             assert found is not None
             kind = info.content_type if content_type is None else content_type
+            metadata = _dated(metadata, int(info.metadata.get(IMPORTED, 0)))
             meta = _packed(target, info.etag, kind, info.size_bytes, metadata, info.container_timestamp)
             self._cluster.clock.observe(found.meta_timestamp)
             timestamp, result = await write_newest(
@@ -215,6 +223,7 @@ class Writes:
 
         Raises as `update_object`, and what `change` raises.
         """
+        await self._fetch(target, version)
         told = await self._reads.head_object(*target, raw_manifest=True, version=version)
         stored, current = await self._versions.stored(target, told.version or version)
         held: list[tuple[Entry, ObjectInfo, bytes]] = []
@@ -225,7 +234,7 @@ class Writes:
                 raise NoSuchVersion("the object has no such version")
             info = object_info(entry)
             kind = info.content_type if content_type is None else content_type
-            metadata = change(info, time.now_us)
+            metadata = _dated(change(info, time.now_us), int(info.metadata.get(IMPORTED, 0)))
             meta = _packed(stored, info.etag, kind, info.size_bytes, metadata, info.container_timestamp)
             held[:] = [(entry, info, meta)]
 
@@ -281,6 +290,9 @@ class Writes:
         PreconditionFailed, ObjectLocked, Unavailable.
         """
         target = ObjectName(account, container, name)
+        source = self._reads.source_of(target) if not conditions.imported else None
+        if source is not None and (hidden := await source.delete(target, version, conditions, bypass)) is not None:
+            return hidden
         if version is not None:
             return await self._delete_version(target, version, conditions, bypass)
         if not internal(container) and await self._containers.versioning(target):
@@ -294,11 +306,22 @@ class Writes:
         await self._leftover_segments.after(target.key, noted, result)
         return replace(info, consistency=DEGRADED) if degraded else info
 
+    async def delete_container(self, account: str, container: bytes) -> None:
+        """Delete a container without objects, versions or a source. Raises NoSuchContainer, ContainerNotEmpty."""
+        if self._reads.source_of(ObjectName(account, container, b"")) is not None:
+            raise ContainerNotEmpty("the container is being migrated from another server")
+        await self._containers.delete_container(account, container)
+
+    async def _fetch(self, target: ObjectName, version: str | None, conditions: Conditions = NO_CONDITIONS) -> None:
+        """Before a write that depends on what is there: see `Source.fetch`."""
+        if conditions.imported is None and (source := self._reads.source_of(target)) is not None:
+            await source.fetch(target, version, conditions)
+
     async def _add_marker(self, target: ObjectName, conditions: Conditions) -> ObjectInfo:
         """Delete the newest version for those who ask for none by its id."""
-        stored = await self._versions.place(target)
+        stored = await self._versions.place(target, conditions.imported)
         home = self._containers.container_timestamp(stored.account, stored.container)
-        meta = pack_meta("", MARKER_TYPE, 0, {}, home)
+        meta = pack_meta("", MARKER_TYPE, 0, _dated({}, conditions.imported), home)
         noted = await self._leftover_segments.before_put(stored)
         timestamp, result = await self._commits.put_bytes(stored, b"", meta, conditions)
         entry = Entry(timestamp, timestamp, False, 0, meta)
@@ -342,13 +365,15 @@ class Writes:
         if due_s is not None:
             if self._containers.last_settings(target).object_lock is not None:
                 raise ObjectLocked("an object can't expire in a container whose versions are locked")
+            if (source := self._reads.source_of(target)) is not None:
+                await source.before_expiry(target)
             await self._expiry_queue.add(target.key, due_s)
 
     # ---------------------------------------------------------------------------------------------------- inside a put
 
     async def _put_small(self, target: ObjectName, data: bytes, request: PutObjectRequest) -> ObjectInfo:
         md5 = md5_of(data) if len(data) < HASH_IN_THREAD_BYTES else await trio.to_thread.run_sync(md5_of, data)
-        target = await self._versions.place(target)
+        target = await self._versions.place(target, request.conditions.imported)
         etag, meta, due_s = self._seal(target, md5, len(data), request)
         await self.announce_end(target, due_s)
         noted = await self._leftover_segments.before_put(target)
@@ -362,7 +387,7 @@ class Writes:
         upload = await self._commits.open_upload(target)
         try:
             await upload.send(pieces, body)
-            target = await self._versions.place(target)
+            target = await self._versions.place(target, request.conditions.imported)
             etag, meta, due_s = self._seal(target, upload.md5, upload.size_bytes, request)
             await self.announce_end(target, due_s)
             noted = await self._leftover_segments.before_put(target)
@@ -381,15 +406,17 @@ class Writes:
         metadata: Mapping[str, str] = request.metadata
         if request.late_metadata is not None:
             metadata = {**metadata, **request.late_metadata()}
-        metadata = self._retained(target, metadata)
+        metadata = self._retained(target, metadata, request.conditions.imported)
         etag = md5.hex()
         home = self._containers.container_timestamp(target.account, target.container)
         due_s = delete_at_of(metadata) if DELETE_AT in metadata else None
         return etag, _packed(target, etag, request.content_type, size_bytes, metadata, home), due_s
 
-    def _retained(self, target: ObjectName, metadata: Metadata) -> Metadata:
-        """The metadata of what is about to be written, with its container's default retention."""
-        if not is_version(target):
+    def _retained(self, target: ObjectName, metadata: Metadata, imported: int | None) -> Metadata:
+        """The metadata of what is about to be written, with its container's default retention unless it is imported."""
+        if imported or IMPORTED in metadata:
+            metadata = _dated(metadata, imported)
+        if imported or not is_version(target):
             return metadata
         return with_default(self._containers.last_settings(target).object_lock, metadata, self._now_us())
 
@@ -416,6 +443,12 @@ class Writes:
         if not degraded and manifest is None:
             return info
         return replace(info, manifest=manifest, consistency=Consistency(degraded))
+
+
+def _dated(metadata: Metadata, imported: int | None) -> Metadata:
+    """Metadata that says when an imported version was written. A copy of such a version does not inherit that."""
+    own = {name: value for name, value in metadata.items() if name != IMPORTED}
+    return {**own, IMPORTED: str(imported)} if imported else own
 
 
 def _packed(

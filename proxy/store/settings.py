@@ -40,6 +40,10 @@ VERSIONING: Final = "sys:versioning"
 """ENABLED or SUSPENDED; without it no versions were ever kept."""
 ENABLED: Final = "Enabled"
 SUSPENDED: Final = "Suspended"
+SOURCE: Final = "sys:source"
+"""The old server that missing objects are read from, encrypted. No request can set it."""
+MIGRATED: Final = "sys:migrated"
+"""It had a source once. What clients deleted meanwhile is forgotten, so nothing may be imported any more."""
 _TEMP_URL_KEYS: Final = ("meta:temp-url-key", "meta:temp-url-key-2")
 
 
@@ -79,6 +83,9 @@ class ContainerSettings:
     """Versions can be locked; None: they can't."""
     versioning: str = ""
     """ENABLED: what is written becomes a version of its own. SUSPENDED: versions that there are stay."""
+    source: str = ""
+    migrated: bool = False
+    """See SOURCE and MIGRATED."""
 
 
 def parse(account: str, container: bytes, info: ContainerInfo) -> ContainerSettings:
@@ -100,6 +107,8 @@ def parse(account: str, container: bytes, info: ContainerInfo) -> ContainerSetti
         restrict_public_policy=metadata.get(PUBLIC_ACCESS_BLOCK, "")[3:4] == "1",
         object_lock=unpack_bucket_lock(metadata[OBJECT_LOCK]) if OBJECT_LOCK in metadata else None,
         versioning=metadata.get(VERSIONING, ""),
+        source=metadata.get(SOURCE, ""),
+        migrated=MIGRATED in metadata,
         creator=metadata.get(CREATOR, ""),
         ownership=metadata.get(OWNERSHIP, ""),
         grants=_grants(metadata),

@@ -76,7 +76,7 @@ class ObjectStore:
         self.create_container = containers.create_container
         self.head_container = containers.head_container
         self.update_container = containers.update_container
-        self.delete_container = containers.delete_container
+        self.delete_container = writes.delete_container
         self.ensure_container = containers.ensure_container
         self.cached_settings = containers.cached_settings
         self.settings = containers.settings
@@ -85,7 +85,7 @@ class ObjectStore:
         self.container_timestamp = containers.container_timestamp
         self.is_home = containers.is_home
         self.check_home = containers.check_home
-        self.list_objects = containers.list_objects
+        self.list_objects = reads.list_objects
         self.put_row = containers.put_row
 
         self.head_object = reads.head_object

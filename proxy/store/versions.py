@@ -27,7 +27,7 @@ from proxy.store.containers import Containers
 from proxy.store.current_rows import show_current, version_rows
 from proxy.store.entry import object_info, payload_of
 from proxy.store.late_rows import LateRows
-from proxy.store.model import NoSuchContainer, NoSuchVersion, ObjectInfo
+from proxy.store.model import IMPORTED, NoSuchContainer, NoSuchVersion, ObjectInfo
 from proxy.store.names import ObjectName, split_object_key
 from proxy.store.replicas.newest import Version
 from proxy.store.replicas.newest_version import find_newest
@@ -44,8 +44,11 @@ class Versions:
         self._cluster = containers.cluster
         self._late_rows = late_rows
 
-    async def place(self, target: ObjectName) -> ObjectName:
-        """Under which name the object is to be stored that is about to be committed. Raises as `put_object`."""
+    async def place(self, target: ObjectName, imported: int | None = None) -> ObjectName:
+        """Under which name the object is to be stored that is about to be committed. Raises as `put_object`.
+
+        `imported`: as in `Conditions`.
+        """
         mode = await self._containers.versioning(target)
         if not mode:
             return target
@@ -53,7 +56,7 @@ class Versions:
         entry = newest.entry
         if entry is not None:
             self._cluster.clock.observe(max(entry.timestamp, entry.meta_timestamp))
-        if mode != ENABLED:
+        if mode != ENABLED and not imported:
             return target
         beside = versions_container(target.container)
         try:
@@ -62,7 +65,7 @@ class Versions:
             await self._containers.create_container(target.account, beside, {})
         if entry is not None and newest.live and newest.key == target.key:
             await self._put_row(null_row(target), object_info(entry))
-        return version_name(target, self._cluster.clock.stamp())
+        return version_name(target, imported or self._cluster.clock.stamp())
 
     async def stored(self, target: ObjectName, version: str | None) -> tuple[ObjectName, bool]:
         """Under which name a version is stored, the newest or that of an id, and whether it is the newest.
@@ -93,6 +96,14 @@ class Versions:
         row = info.timestamp, changed, info.size_bytes, payload_of(info)
         if not current:
             return await self._late_rows.write(rows[0], *row) if rows else False
+        if rows and IMPORTED in info.metadata:  # its timestamp does not say whether it is the newest
+            degraded = await self._late_rows.write(rows[0], *row)
+            try:
+                await self.show_current(target)
+            except BaseException:
+                self._late_rows.add(stored.key)
+                raise
+            return degraded
         if not rows:
             result = await self._late_rows.write_row(target, *row, deleted=info.delete_marker)
             return result.degraded

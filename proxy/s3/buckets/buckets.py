@@ -33,13 +33,14 @@ from proxy.s3.listing import (
 )
 from proxy.s3.objects.upload_store import UploadStore
 from proxy.s3.request.headers import TAGGING
+from proxy.s3.request.imports import IMPORT, import_state
 from proxy.s3.request.names import check_new_bucket
 from proxy.s3.request.tags import pack_bucket_tags, tags_in
 from proxy.s3.settings import BUCKET_TAG_COUNT_MAX, LIST_BUCKETS_MAX, XML_BODY_BYTES_MAX, S3Settings
 from proxy.s3.xml import CONTENT_TYPE, MalformedDocument, document, element, escape, local_name
 from proxy.store.bucket_names import BucketNames
 from proxy.store.grants import ACL, CREATOR, pack_grants
-from proxy.store.model import ListedContainer, ListQuery, NoSuchAccount, NoSuchContainer
+from proxy.store.model import ListedContainer, ListQuery, NoSuchAccount, NoSuchContainer, ObjectListing
 from proxy.store.names import CONTAINER, container_key
 from proxy.store.object_lock import OBJECT_LOCK, BucketLock, pack_bucket_lock
 from proxy.store.settings import (
@@ -176,6 +177,8 @@ class Buckets:
         info = await self._store.head_container(call.account, call.bucket)
         region = info.metadata.get(LOCATION) or self._settings.region
         headers: HeaderList = [(b"x-amz-bucket-region", region.encode()), (b"x-amz-access-point-alias", b"false")]
+        if IMPORT in call.headers:
+            headers.append((IMPORT, import_state(info.metadata).encode()))
         return Response(200, headers)
 
     async def delete_bucket(self, call: Call) -> Response:
@@ -196,14 +199,19 @@ class Buckets:
     async def list_v1(self, call: Call) -> Response:
         """ListObjects."""
         request = parse_list_v1(call.parameters)
-        listing = await self._store.list_objects(call.account, call.bucket, request.query)
+        listing = await self._page(call, request.query)
         return Response(200, [CONTENT_TYPE], render_list_v1(call.bucket, request, listing, _owner(call)))
 
     async def list_v2(self, call: Call) -> Response:
         """ListObjectsV2."""
         request = parse_list_v2(call.parameters)
-        listing = await self._store.list_objects(call.account, call.bucket, request.query)
+        listing = await self._page(call, request.query)
         return Response(200, [CONTENT_TYPE], render_list_v2(call.bucket, request, listing, _owner(call)))
+
+    async def _page(self, call: Call, query: ListQuery) -> ObjectListing:
+        """An import needs to know what is stored here; everybody else also sees what the bucket's source has."""
+        lister = self._store.containers if IMPORT in call.headers else self._store.reads
+        return await lister.list_objects(call.account, call.bucket, query)
 
 
 def _owner(call: Call) -> str:

@@ -68,6 +68,7 @@ from proxy.store.model import (
 )
 from proxy.store.names import CONTAINER, ObjectName, container_key
 from proxy.store.replicas.newest import Version, find_certainly, find_version
+from proxy.store.settings import SOURCE
 from proxy.store.store import ObjectStore
 from proxy.store.upload_names import initiated_us, split_marker
 from proxy.store.version_listing import ListedVersion, list_versions
@@ -160,7 +161,9 @@ class Expiration:
 
     async def _packed_rules(self, account: str, bucket: bytes) -> str:
         catalog = await self._store.certain_catalog(CONTAINER, container_key(account, bucket))
-        return items_of(catalog).get(LIFECYCLE, "") if catalog is not None and is_live(catalog) else ""
+        items = items_of(catalog) if catalog is not None and is_live(catalog) else {}
+        # Rules wait for the end of a migration: they see only part of the bucket, and what they delete would come back.
+        return "" if SOURCE in items else items.get(LIFECYCLE, "")
 
     async def _current_rules(self, account: str, bucket: bytes) -> Rules:
         """The rules as a majority has them, or had them `RULES_S` ago. Raises Unavailable."""

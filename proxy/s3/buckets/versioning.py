@@ -8,6 +8,7 @@ Source: API_PutBucketVersioning and API_ListObjectVersions of the Amazon S3 API 
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 import trio
@@ -19,11 +20,12 @@ from proxy.s3.dates import iso_date
 from proxy.s3.errors import S3Error
 from proxy.s3.grants import owner_of
 from proxy.s3.listing import ListRequest, document_head, owner_element, parse_list_versions, render_list_versions
+from proxy.s3.request.imports import IMPORT
 from proxy.s3.settings import XML_BODY_BYTES_MAX
 from proxy.s3.xml import CONTENT_TYPE, child_text, document, element
 from proxy.store.model import ListedPrefix
 from proxy.store.object_lock import OBJECT_LOCK
-from proxy.store.settings import ENABLED, SUSPENDED, VERSIONING
+from proxy.store.settings import ENABLED, SOURCE, SUSPENDED, VERSIONING
 from proxy.store.store import ObjectStore
 from proxy.store.version_listing import ListedVersion, VersionListing, list_versions
 from storage_node.timestamp import microseconds
@@ -70,6 +72,10 @@ class Versioning:
             message = "An Object Lock configuration is present on this bucket, so versions can't be suspended."
             raise S3Error("InvalidBucketState", message)
         if status != before:
+            if SOURCE in metadata:
+                raise S3Error(
+                    "InvalidBucketState", "Versioning can be changed when the bucket's migration is finished."
+                )
             await change_settings(self._store, call, {VERSIONING: status})
             if status == ENABLED:
                 await trio.sleep(self._settle_s)
@@ -82,9 +88,9 @@ class Versioning:
         if not call.settings.versioning:
             plain = await self._store.list_objects(call.account, call.bucket, request.query)
             return Response(200, [CONTENT_TYPE], render_list_versions(call.bucket, request, plain, owner))
-        listing = await list_versions(
-            self._store.containers, call.account, call.bucket, request.query, request.version_id_marker
-        )
+        source = self._store.reads.source if call.settings.source and IMPORT not in call.headers else None
+        page = partial(list_versions, self._store.containers) if source is None else source.list_versions
+        listing = await page(call.account, call.bucket, request.query, request.version_id_marker)
         return Response(200, [CONTENT_TYPE], render_versions(call.bucket, request, listing, owner))
 
 

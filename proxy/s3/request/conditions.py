@@ -10,9 +10,11 @@ nothing.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 
 from proxy.http.conditions import preconditions
 from proxy.s3.errors import S3Error, invalid_argument, not_implemented
+from proxy.s3.request.imports import IMPORT, imported_timestamp
 from proxy.store.model import NO_CONDITIONS, Conditions
 
 _ETAGS_MAX = 64
@@ -49,7 +51,7 @@ def write_conditions(headers: Mapping[bytes, bytes]) -> Conditions:
     match = headers.get(b"if-match")
     none_match = headers.get(b"if-none-match")
     unmodified = headers.get(b"if-unmodified-since")
-    if match is None and none_match is None and unmodified is None:
+    if match is None and none_match is None and unmodified is None and IMPORT not in headers:
         return NO_CONDITIONS
     if match is not None and none_match is not None:
         raise not_implemented("If-None-Match", "If-Match and If-None-Match together are not implemented.")
@@ -60,7 +62,7 @@ def write_conditions(headers: Mapping[bytes, bytes]) -> Conditions:
         raise invalid_argument(
             "If-None-Match", (none_match or b"").decode("latin-1"), "No entity tag in If-None-Match."
         )
-    return conditions
+    return replace(conditions, imported=imported_timestamp(headers[IMPORT])) if IMPORT in headers else conditions
 
 
 delete_conditions = write_conditions

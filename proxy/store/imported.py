@@ -1,0 +1,75 @@
+"""Writes that copy from another server: they add what is missing and never undo what a client did.
+
+Problem: clients write and delete while an import of days still runs. An old version that arrives late must go below theirs,
+must not be stored twice, and must not bring back what they deleted.
+
+Idea: an imported version is named by the time at which the old server stored it, so it sorts into its place whenever it
+arrives, and a second attempt finds the first. Its entry still gets a timestamp of the present, so replication sees an
+ordinary write. `Conditions.imported` makes the write conditional: `check_import` runs while the object is locked.
+
+While a container reads through to a source, each deletion first leaves a whiteout, as in a union file system: an empty
+object in an internal container. Tombstones would not do, since they are reclaimed.
+
+    NAME           the object was deleted; with versions: a delete marker was added or a version deleted
+    NAME NUL ID    that version was deleted
+
+Rejected: backdating the entry too. Two attempts would have one timestamp and different parts or ciphertext, and replicas
+could not tell them apart.
+
+Invariants: an imported version replaces no version, and never comes above one that a client wrote.
+"""
+
+from __future__ import annotations
+
+from proxy.store.containers import Containers
+from proxy.store.entry import object_info
+from proxy.store.late_rows import list_again
+from proxy.store.model import IMPORTED, PreconditionFailed, Superseded, Unavailable
+from proxy.store.names import ObjectName
+from proxy.store.replicas.newest import find_version
+from proxy.store.replicas.newest_version import find_newest, name_of
+from proxy.store.version_names import id_of, version_id, version_name
+
+
+def whiteouts_container(container: bytes) -> bytes:
+    """Where a container's whiteouts are."""
+    return b"\x00whiteouts\x00" + container
+
+
+def whiteout_name(target: ObjectName, version: str = "") -> ObjectName:
+    """The whiteout of an object, or of one of its versions."""
+    name = target.name + b"\x00" + version.encode() if version else target.name
+    return ObjectName(target.account, whiteouts_container(target.container), name)
+
+
+async def is_stored(containers: Containers, name: ObjectName) -> bool:
+    """Whether a live entry has exactly this name. Raises Unavailable unless a majority can deny it."""
+    found = await find_version(containers.cluster, name.key, data=False)
+    if not found.live and found.degraded:
+        raise Unavailable("too few devices that should have this object answer; retry")
+    return found.live
+
+
+async def check_import(containers: Containers, target: ObjectName, timestamp: int) -> None:
+    """Whether the version of that timestamp (0: the object, without versions) may be imported.
+
+    Raises Superseded, PreconditionFailed if the version is there already, Unavailable.
+    """
+    settings = containers.last_settings(target)
+    version = id_of(timestamp) if timestamp else ""
+    if settings.migrated:
+        raise Superseded("the migration of this bucket was finished")
+    if timestamp and await is_stored(containers, stored := version_name(target, timestamp)):
+        await list_again(containers, stored.key)  # the first attempt may have died before its rows
+        raise PreconditionFailed("this version was imported already", "If-None-Match")
+    if settings.source and await is_stored(containers, whiteout_name(target, version)):
+        raise Superseded("a client has deleted it")
+    if not timestamp:
+        return
+    # Devices compare a null version with others by the entry's timestamp, so the import would cover it.
+    if await is_stored(containers, target):
+        raise Superseded("the object has a null version here, and no version can be put below that")
+    newest = await find_newest(containers.cluster, target, data=False)
+    by_client = newest.live and newest.entry is not None and IMPORTED not in object_info(newest.entry).metadata
+    if by_client and version_id(name_of(newest)) < version:
+        raise Superseded("it would cover a version that a client wrote here")
