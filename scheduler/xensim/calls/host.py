@@ -161,6 +161,7 @@ def restart_agent(call: Call, host: Row) -> Steps:
     call.pool.reach(host)
     yield from call.spend(call.pool.latencies.host_s, host, cancellable=False)
     traffic.forget(call.pool, host)
+    call.database.set(host, other_config={**host["other_config"], "agent_start_time": f"{call.pool.clock():.0f}."})
 
 
 @message("host.power_on(host: host ref) -> void")
@@ -180,6 +181,9 @@ def destroy(call: Call, host: Row) -> None:
         raise Failure("HOST_HAS_RESIDENT_VMS", host.ref)
     for vm in call.database.all("VM", host["resident_VMs"]):
         call.database.remove(vm)
+    for vlan in list(call.database.rows("VLAN")):
+        if vlan["tagged_PIF"] in host["PIFs"]:
+            call.database.remove(vlan)
     for cls, field in (("PBD", "PBDs"), ("PIF", "PIFs"), ("host_cpu", "host_CPUs")):
         for row in call.database.all(cls, host[field]):
             call.database.remove(row)

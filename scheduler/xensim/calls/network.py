@@ -1,4 +1,4 @@
-"""Messages about networks and VIFs."""
+"""Messages about networks, VLANs and VIFs."""
 
 from __future__ import annotations
 
@@ -46,6 +46,36 @@ def destroy(call: Call, network: Row) -> None:
 def set_default_locking_mode(call: Call, network: Row, value: str) -> None:
     """What VIFs without a locking mode of their own have."""
     call.database.set(network, default_locking_mode=value)
+
+
+@message("VLAN.create(tagged_PIF: PIF ref, tag: int, network: network ref) -> VLAN ref")
+def create_vlan(call: Call, trunk: Row, tag: int, network: Row) -> Row:
+    """Connect a network to a VLAN of one host's interface (`xapi_vlan.ml`, `create`)."""
+    database = call.database
+    call.pool.reach(database.get("host", trunk["host"]))
+    for pif in database.all("PIF", network["PIFs"]):
+        if pif["host"] == trunk["host"]:
+            raise Failure("NETWORK_ALREADY_CONNECTED", trunk["host"], pif.ref)
+    if trunk["VLAN"] != -1:
+        raise Failure("PIF_IS_VLAN", trunk.ref)
+    if not 0 <= tag <= 4094:
+        raise Failure("VLAN_TAG_INVALID", str(tag))
+    if any(vlan["tag"] == tag for vlan in database.all("VLAN", trunk["VLAN_slave_of"])):
+        raise Failure("PIF_VLAN_EXISTS", trunk["device"])
+    inherited = {name: trunk[name] for name in ("host", "device", "MTU")}
+    pif = database.add("PIF", network=network.ref, VLAN=tag, MAC="fe:ff:ff:ff:ff:ff", **inherited)
+    vlan = database.add("VLAN", tagged_PIF=trunk.ref, untagged_PIF=pif.ref, tag=tag)
+    database.set(pif, VLAN_master_of=vlan.ref)
+    return vlan
+
+
+@message("VLAN.destroy(self: VLAN ref) -> void")
+def destroy_vlan(call: Call, vlan: Row) -> None:
+    """Remove a VLAN with its interface."""
+    pif = call.database.get("PIF", vlan["untagged_PIF"])
+    call.pool.reach(call.database.get("host", pif["host"]))
+    call.database.remove(vlan)
+    call.database.remove(pif)
 
 
 @message("VIF.create(args: VIF record) -> VIF ref")

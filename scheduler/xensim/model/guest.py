@@ -95,7 +95,7 @@ def _report(pool: Pool, vm: Row) -> None:
     networks = {}
     for vif in pool.database.all("VIF", vm["VIFs"]):
         octets = [int(part, 16) for part in vif["MAC"].split(":")[3:]] if vif["MAC"].count(":") == 5 else [0, 0, 1]
-        networks[f"{vif['device']}/ip"] = "10." + ".".join(str(octet) for octet in octets)
+        networks[f"{vif['device']}/ip"] = min(vif["ipv4_allowed"], default="10." + ".".join(map(str, octets)))
     metrics = pool.database.add(
         "VM_guest_metrics",
         live=True,

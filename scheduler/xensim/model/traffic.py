@@ -5,8 +5,9 @@ a reboot and a restart of the toolstack end them, and a VM that goes to another 
 to last puts them back.
 
 As in the plug-in (xcp-ng/xcp-ng-xapi-plugins, `sdncontroller.py`): arguments are text, the range of addresses is called
-`ipRange`, TCP and UDP need a port, and a rule without `mac` becomes one flow for each port that the network has on the host
-at this moment, so that a VIF plugged later has none. XenServer has no such plug-in.
+`ipRange`, TCP and UDP need a port, and a rule without `mac` becomes one flow for each port that the network has on the
+host at this moment, so that a VIF plugged later has none. The flows of a VLAN are in the bridge of its interface, and
+only that bridge can be dumped. XenServer has no such plug-in.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import ipaddress
 import json
 import re
 import zlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, Protocol
 
@@ -125,7 +126,10 @@ def _delete(pool: Switches, host: Row, args: Mapping[str, str]) -> str:
 
 
 def _dump(pool: Switches, host: Row, args: Mapping[str, str]) -> str:
-    bridge = _network(pool, host, args)["bridge"]
+    network = _network(pool, host, args)
+    bridge = network["bridge"]
+    if _switch(pool, host, network) != bridge:
+        raise _failure(E_SWITCH, f"Error dumping flows: ovs-ofctl: {bridge} is not a bridge or a socket")
     lines = ["OFPST_FLOW reply (OF1.1) (xid=0x2):"]
     lines += [str(flow) for flow in pool.flows.get(host.ref, []) if flow.bridge == bridge]
     lines += [" cookie=0x0, table=0, priority=0 actions=NORMAL", ""]
@@ -186,18 +190,35 @@ def _matches(pool: Switches, host: Row, args: Mapping[str, str]) -> tuple[str, l
             if mac is not None:
                 found.append((f"{protocol},{source}={mac.lower()},{rest}", mac.lower()))
             else:
-                ports = _ports(pool, host, network)
-                found += [(f"{protocol},in_port={number},{rest}", owner) for number, owner in ports]
+                ports = switch_ports(pool, host, network)
+                found += [(f"{protocol},{place},{rest}", owner) for place, owner in ports]
     if not found:
         raise _failure(E_PORTS, f"No ports found for bridge: {network['bridge']}")
-    return str(network["bridge"]), found
+    return _switch(pool, host, network), found
 
 
-def _ports(pool: Switches, host: Row, network: Row) -> Iterator[tuple[int, str]]:
-    """(number, VIF) of what is plugged into a network on a host; the uplink has no VIF."""
-    if network["PIFs"]:
-        yield UPLINK_PORT, ""
+def _switch(pool: Switches, host: Row, network: Row) -> str:
+    """The bridge that holds a network's flows on a host."""
+    database = pool.database
+    for pif in database.all("PIF", network["PIFs"]):
+        if pif["host"] == host.ref and (vlan := database.find("VLAN", pif["VLAN_master_of"])) is not None:
+            return str(database.get("network", database.get("PIF", vlan["tagged_PIF"])["network"])["bridge"])
+    return str(network["bridge"])
+
+
+def switch_ports(pool: Switches, host: Row, network: Row) -> list[tuple[str, str]]:
+    """(match, VIF) of what is plugged into a network on a host. The uplink has no VIF, and a VLAN's counts only beside one.
+
+    A VIF gets another port with each new domain.
+    """
+    found = []
     for vif in pool.database.all("VIF", network["VIFs"]):
         vm = pool.database.find("VM", vif["VM"])
         if vif["currently_attached"] and vm is not None and vm["resident_on"] == host.ref:
-            yield 2 + zlib.crc32(vif.ref.encode()) % 60_000, vif.ref
+            found.append((f"in_port={2 + zlib.crc32(vif.ref.encode(), vm['domid']) % 60_000}", vif.ref))
+    tags = [pif["VLAN"] for pif in pool.database.all("PIF", network["PIFs"])]
+    if tags and tags[0] == -1:
+        found.append((f"in_port={UPLINK_PORT}", ""))
+    elif tags and found:
+        found.append((f"in_port={UPLINK_PORT},dl_vlan={tags[0]}", ""))
+    return found

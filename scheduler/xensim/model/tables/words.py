@@ -91,6 +91,7 @@ RELATIONS: Final[tuple[tuple[str, str], ...]] = (
     ("VBD.VM", "VM.VBDs"),
     ("VIF.VM", "VM.VIFs"),
     ("VIF.network", "network.VIFs"),
+    ("VLAN.tagged_PIF", "PIF.VLAN_slave_of"),
     ("PIF.host", "host.PIFs"),
     ("PIF.network", "network.PIFs"),
     ("VDI.SR", "SR.VDIs"),

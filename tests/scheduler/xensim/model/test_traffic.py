@@ -111,3 +111,19 @@ def test_xenserver_has_no_such_plugin(client: Client) -> None:
     client.pool.database.set(row, software_version={**row["software_version"], "product_brand": "XenServer"})
     failure = client.failure("host.call_plugin", host, "sdncontroller.py", "dump-flows", {"bridge": "xenbr0"})
     assert failure == ["XENAPI_MISSING_PLUGIN", "sdncontroller.py"]
+
+
+def test_the_flows_of_a_vlan_are_in_the_bridge_of_its_interface(client: Client) -> None:
+    """Its own bridge takes rules but cannot be dumped, and has no ports before a VM runs on it."""
+    host = client.hosts()[0]
+    trunk = client.get("host", host, "PIFs")[0]
+    network, other = (client("network.create", {"name_label": name, "other_config": {}}) for name in "ab")
+    vlan = client("VLAN.create", trunk, "7", network)
+    assert client.failure("VLAN.create", trunk, "7", other) == ["PIF_VLAN_EXISTS", "eth0"]
+    rule = {**RULE, "bridge": client.get("network", network, "bridge")}
+    plugin(client, host, "add-rule", **rule, mac="02:00:00:00:00:01")
+    assert len(flows(client, host)) == 2
+    assert "not a bridge" in client.failure("host.call_plugin", host, "sdncontroller.py", "dump-flows", rule)[1]
+    assert "No ports" in client.failure("host.call_plugin", host, "sdncontroller.py", "add-rule", rule)[1]
+    client("VLAN.destroy", vlan)
+    assert list(client.get("host", host, "PIFs")) == [trunk]
