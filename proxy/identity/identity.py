@@ -38,6 +38,7 @@ import struct
 import time
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
@@ -45,12 +46,17 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from proxy.identity.access_keys import AccessKey, KeyLimits
-from proxy.identity.user_store import UserStore
+from proxy.identity.directory import Directory, IamUser
+from proxy.identity.directory_store import read_directory
+from proxy.identity.principals import role_session
+from proxy.identity.sessions import TEMPORARY_KEY_PREFIX, Origin, SessionTokens
+from proxy.identity.user_store import UserStore, key_holder
 from proxy.identity.users import (
     STAMP_BYTES,
     AccessKeyTaken,
     BadCredentials,
     CorruptRecord,
+    ExpiredSession,
     IdentityBusy,
     IdentityError,
     InvalidUser,
@@ -136,6 +142,10 @@ class Identity:
         self._tokens: dict[bytes, tuple[float, User]] = {}
         self._keys: dict[str, tuple[float, User, str]] = {}
         self._passwords: dict[bytes, float] = {}
+        self.session_tokens = SessionTokens(_derive(cluster_key, b"sessions"), random_bytes)
+        self._read_directory = partial(read_directory, store)
+        self._directories: Cache[Directory] = Cache(monotonic, known_s)
+        self._sessions: dict[tuple[str, bytes], tuple[float, User, str]] = {}
 
     # ------------------------------------------------------------------------------------------------- who is asking
 
@@ -164,38 +174,88 @@ class Identity:
         remember(self._tokens, raw, (until_s, record.user))
         return record.user
 
-    async def by_access_key(self, access_key: str) -> tuple[User, str]:
+    async def by_access_key(self, access_key: str, token: bytes | None = None) -> tuple[User, str]:
         """The user of an access key, with the key's limits, and the secret key.
 
         A key that is disabled or has expired is as unknown as one that never was. Raises UnknownAccessKey, Unavailable,
-        CorruptRecord.
+        CorruptRecord; for a temporary key with its session's `token` also BadCredentials and ExpiredSession.
         """
+        if token and access_key.startswith(TEMPORARY_KEY_PREFIX):
+            known = self._sessions.get((access_key, token))
+            if known is None or known[0] <= self._monotonic():
+                known = await self._open_session(access_key, token)
+                remember(self._sessions, (access_key, token), known)
+            return known[1], known[2]
         known = self._keys.get(access_key)
         if known is not None and known[0] > self._monotonic():
             return known[1], known[2]
         if not is_access_key(access_key):
             raise UnknownAccessKey("no user has this access key")
-        owner = await self._owners.get(access_key, self._users.owner_of)
-        try:
-            record = await self._records.get(owner, self._users.read)
-            if access_key not in record.user.access_keys:
-                # The key may be newer than the cached record.
-                self._records.expire(owner)
-                record = await self._records.get(owner, self._users.read)
-        except UnknownUser:
-            raise UnknownAccessKey("no user has this access key") from None
+        record = await self._record_of_key(access_key)
+        owner = record.user.full_name
         key = record.access_key(access_key)
         now_s = self._clock()
         for name, encrypted in record.secret_keys:
             if name == access_key and key.works(now_s * 1_000_000):
                 secret = self._decrypt(access_key, encrypted)
-                user = record.user if key.limits is None else replace(record.user, limits=key.limits)
+                user = replace(record.user, limits=key.limits, key_expires_us=key.expires_us)
                 until_s = self._records.fresh_until_s(owner)
                 if key.expires_us:
                     until_s = min(until_s, self._monotonic() + key.expires_us / 1_000_000 - now_s)
                 remember(self._keys, access_key, (until_s, user, secret))
                 return user, secret
         raise UnknownAccessKey("no user has this access key")
+
+    async def _record_of_key(self, access_key: str) -> UserRecord:
+        """The record that lists an access key. Raises UnknownAccessKey."""
+        for _ in range(2):
+            owner = await self._owners.get(access_key, self._users.owner_of)
+            with contextlib.suppress(UnknownUser):
+                record = await self._records.get(owner, self._users.read)
+                if access_key in record.user.access_keys:
+                    return record
+            # The key may be newer than the cached record, or its user renamed.
+            self._owners.expire(access_key)
+            self._records.expire(owner)
+        raise UnknownAccessKey("no user has this access key")
+
+    async def _open_session(self, access_key: str, token: bytes) -> tuple[float, User, str]:
+        """Until when the answer may be cached, who has this session, and its secret key."""
+        opened = self.session_tokens.open(access_key, token)
+        if opened is None:
+            raise BadCredentials("the session token is not valid")
+        session, secret = opened
+        origin = session.origin
+        left_s = session.expires_s - self._clock()
+        if left_s <= 0:
+            raise ExpiredSession("the session has expired")
+        ends_s = [self._monotonic() + left_s]
+        user: User | None = None
+        if origin.access_key:
+            user, origin_secret = await self.by_access_key(origin.access_key)
+            if origin_of(user, origin.access_key, origin_secret).fingerprint != origin.fingerprint:
+                raise UnknownAccessKey("the session's access key was removed")
+            ends_s.append(self._records.fresh_until_s(user.full_name))
+        else:
+            await self._directory_with(origin.project, origin.fingerprint)
+            ends_s.append(self._directories.fresh_until_s(origin.project))
+        key_expires_us = user.key_expires_us if user else 0
+        if session.role_id:
+            user = role_session(await self._directory_with(session.project, session.role_id), session)
+            ends_s.append(self._directories.fresh_until_s(session.project))
+        if user is None:
+            raise BadCredentials("the session token is not valid")
+        return min(ends_s), replace(user, session=session, key_expires_us=key_expires_us), secret
+
+    async def _directory_with(self, project: str, entity_id: str) -> Directory:
+        """A project's directory, which must have a session's role or provider. Raises UnknownAccessKey."""
+        directory = await self._directories.get(project, self._read_directory)
+        if entity_id not in directory.entities:
+            self._directories.expire(project)
+            directory = await self._directories.get(project, self._read_directory)
+        if entity_id not in directory.entities:
+            raise UnknownAccessKey("the session's role or identity provider was deleted")
+        return directory
 
     async def by_password(self, full_name: str, password: str) -> User:
         """The user of PROJECT:NAME and a password. Raises BadCredentials, IdentityBusy, Unavailable."""
@@ -262,7 +322,10 @@ class Identity:
 
     async def list_users(self) -> list[User]:
         """All users, by project and name. Raises Unavailable, CorruptRecord."""
-        return [record.user for record in await self._users.all()]
+        return [record.user for record in await self._all_records()]
+
+    async def _all_records(self) -> list[UserRecord]:
+        return sorted(await self._users.all() + await self._users.iam_users(), key=lambda one: one.user.full_name)
 
     async def show_user(self, full_name: str) -> User:
         """The user PROJECT:NAME, read afresh. Raises UnknownUser."""
@@ -275,9 +338,7 @@ class Identity:
 
     async def set_password(self, full_name: str, password: str) -> User:
         """Set a password, and so end the user's tokens. Raises UnknownUser, InvalidUser."""
-        check_password(password)
-        salt = self._random_bytes(16)
-        hashed = await self._hash(_clear(password), salt)
+        salt, hashed = await self.hash_password(password)
         stamp = self._random_bytes(STAMP_BYTES)
         record = await self._users.change(
             full_name,
@@ -305,8 +366,7 @@ class Identity:
             raise InvalidUser(str(error)) from error
         if described.has_expired(now_us):
             raise InvalidUser("the key would have expired already")
-        await self._users.read(full_name)
-        await self._users.claim_key(key, full_name)
+        await self._users.claim_key(key, key_holder(await self.show_user(full_name)))
         pair = (key, self._encrypt(key, secret))
         await self._users.change(
             full_name,
@@ -317,7 +377,7 @@ class Identity:
 
     async def list_access_keys(self, full_name: str | None = None) -> list[tuple[User, AccessKey]]:
         """The access keys of one user, or of all, with what is known of them. Raises UnknownUser, Unavailable."""
-        records = await self._users.all() if full_name is None else [await self._users.read(full_name)]
+        records = await self._all_records() if full_name is None else [await self._users.read(full_name)]
         return [(record.user, record.access_key(key)) for record in records for key in record.user.access_keys]
 
     async def owner_of_access_key(self, access_key: str) -> str:
@@ -345,8 +405,8 @@ class Identity:
         """Take an access key from a user. Raises UnknownUser, UnknownAccessKey."""
         if access_key not in (await self._users.read(full_name)).user.access_keys:
             raise UnknownAccessKey(f"{full_name} has no access key {access_key}")
-        await self._users.change(full_name, lambda record: with_keys(record, without_key(record, access_key)))
-        await self._users.release_key(access_key, full_name)
+        left = await self._users.change(full_name, lambda record: with_keys(record, without_key(record, access_key)))
+        await self._users.release_key(access_key, key_holder(left.user))
         self._forget(full_name, access_key)
 
     def _forget(self, full_name: str, *access_keys: str) -> None:
@@ -356,8 +416,27 @@ class Identity:
             self._owners.forget(access_key)
         self._tokens.clear()
         self._keys.clear()
+        self._sessions.clear()
+
+    def forget_directory(self, directory: Directory) -> None:
+        """Drop what this process remembers of a directory that it has replaced (others do within `known_s`)."""
+        self._directories.forget(directory.project)
+        self._sessions.clear()
+        for user in directory.all(IamUser):
+            self._forget(f"{directory.project}:{user.name}")
 
     # ------------------------------------------------------------------------------------------------------- secrets
+
+    def new_key(self) -> tuple[str, str, bytes]:
+        """An access key that nobody has yet, its secret, and the secret as it is stored."""
+        access_key, secret = self._key_pair(None, None)
+        return access_key, secret, self._encrypt(access_key, secret)
+
+    async def hash_password(self, password: str) -> tuple[bytes, bytes]:
+        """A new salt and the password's hash. Raises InvalidUser."""
+        check_password(password)
+        salt = self._random_bytes(16)
+        return salt, await self._hash(_clear(password), salt)
 
     def _sign(self, body: bytes) -> bytes:
         return hmac.digest(self._token_key, body, "sha256")[:_SIGNATURE_BYTES]
@@ -407,6 +486,13 @@ class Identity:
     def _made_up(self, length: int) -> str:
         """A secret of letters and digits, about 5.9 random bits in each."""
         return base64.b64encode(self._random_bytes(length), b"Zz").decode()[:length]
+
+
+def origin_of(user: User, access_key: str, secret: str) -> Origin:
+    """What a session depends on if this caller asks for it with this key."""
+    if user.session is not None:
+        return user.session.origin
+    return Origin(access_key, hashlib.sha256(f"{user.unique_id} {secret}".encode()).hexdigest()[:32])
 
 
 def _derive(cluster_key: bytes, purpose: bytes) -> bytes:

@@ -7,6 +7,9 @@ Idea: a record is an object `PROJECT:NAME`; an access key is another, whose cont
 with If-None-Match: *, changed with If-Match. The user's record is the truth: a key whose owner does not list it belongs
 to nobody, is refused at log-in and may be taken by the next who asks for it. So no order of two writes needs undoing.
 
+IAM users are kept in their project's directory (see `directory_store`), and are read and changed here as records too. The
+object of such a user's key names only the project, so that renaming the user is one write.
+
 Invariant: internal containers (names that begin with NUL) of a reserved account: no client can name them.
 """
 
@@ -16,6 +19,9 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from proxy.identity.directory import Directory, IamUser, Role
+from proxy.identity.directory_store import DirectoryChanged, all_directories, read_directory, write_directory
+from proxy.identity.principals import record_of, with_credentials
 from proxy.identity.users import (
     AccessKeyTaken,
     UnknownAccessKey,
@@ -49,6 +55,13 @@ USERS = b"\x00users"
 ACCESS_KEYS = b"\x00access-keys"
 _CHANGE_ATTEMPTS = 10
 _NEW = Conditions(if_none_match=("*",))
+_IN_DIRECTORY = "/iam"
+"""No user's name has a slash, so to version 0.1 a key with this owner is nobody's."""
+
+
+def key_holder(user: User) -> str:
+    """What the object of a user's access key says."""
+    return user.full_name if user.iam is None else user.project + _IN_DIRECTORY
 
 
 class UserStore:
@@ -71,8 +84,37 @@ class UserStore:
         try:
             data, etag = await self._read(USERS, full_name.encode())
         except (NoSuchObject, NoSuchContainer):
-            raise UnknownUser(f"there is no user {full_name}") from None
+            return record_of(*await self._iam_user(full_name))
         return decode_record(full_name, data, etag)
+
+    async def _iam_user(self, full_name: str) -> tuple[Directory, IamUser]:
+        project, _, name = full_name.partition(":")
+        directory = await read_directory(self._store, project)
+        user = directory.find(IamUser, name)
+        if user is None or user.name != name:
+            raise UnknownUser(f"there is no user {full_name}")
+        return directory, user
+
+    async def iam_users(self) -> list[UserRecord]:
+        """The IAM users of all projects, by project and name."""
+        return [
+            record_of(directory, user)
+            for directory in await all_directories(self._store)
+            for user in sorted(directory.all(IamUser), key=lambda user: user.name)
+        ]
+
+    async def is_principal(self, name: str) -> bool:
+        """Whether there is the project, user or role that a policy names (see `User.names`)."""
+        if not name.startswith("arn:"):
+            return bool(await self.ids(name))
+        project, resource = name.split(":", 5)[4:]
+        kind, _, rest = resource.partition("/")
+        if kind == IamUser.kind:
+            record = await self.find(f"{project}:{rest.rpartition('/')[2]}")
+            return record is not None and name in record.user.names
+        directory = await read_directory(self._store, project)
+        role = directory.by_arn(Role, name) if kind == Role.kind else directory.find(Role, rest.partition("/")[0])
+        return role is not None and (kind == Role.kind or rest.startswith(f"{role.name}/"))
 
     async def find(self, full_name: str) -> UserRecord | None:
         """The record of PROJECT:NAME, or None."""
@@ -82,7 +124,7 @@ class UserStore:
             return None
 
     async def all(self) -> list[UserRecord]:
-        """Every user's record, by project and name."""
+        """The records of all projects' owners, by project and name."""
         records: list[UserRecord] = []
         marker = b""
         while True:
@@ -162,25 +204,37 @@ class UserStore:
         """Replace a record by a changed one, again where another process was quicker. Raises UnknownUser."""
         for _ in range(_CHANGE_ATTEMPTS):
             record = await self.read(full_name)
-            changed = change(record)
             try:
+                if record.user.iam is not None:
+                    return await self._change_iam_user(full_name, change)
+                changed = change(record)
                 await self._write(
                     USERS, full_name.encode(), encode_record(changed), Conditions(if_match=(record.etag,))
                 )
-            except (PreconditionFailed, NoSuchObject):
+            except (PreconditionFailed, NoSuchObject, DirectoryChanged):
                 continue
             return changed
         raise Unavailable(f"the record of {full_name} is being changed by others; retry")
+
+    async def _change_iam_user(self, full_name: str, change: Callable[[UserRecord], UserRecord]) -> UserRecord:
+        directory, user = await self._iam_user(full_name)
+        changed = with_credentials(user, change(record_of(directory, user)))
+        await write_directory(self._store, directory.with_(changed), revokes=len(changed.keys) <= len(user.keys))
+        return record_of(directory, changed)
 
     async def remove(self, full_name: str) -> UserRecord:
         """Remove a user and free the access keys. Raises UnknownUser."""
         record = await self.read(full_name)
         try:
-            await self._store.delete_object(ACCOUNT, USERS, full_name.encode())
+            if record.user.iam is None:
+                await self._store.delete_object(ACCOUNT, USERS, full_name.encode())
+            else:
+                directory, user = await self._iam_user(full_name)
+                await write_directory(self._store, directory.without(user), revokes=True)
         except NoSuchObject:
             raise UnknownUser(f"there is no user {full_name}") from None
         for access_key, _ in record.secret_keys:
-            await self.release_key(access_key, full_name)
+            await self.release_key(access_key, key_holder(record.user))
         return record
 
     async def owner_of(self, access_key: str) -> str:
@@ -189,10 +243,19 @@ class UserStore:
             data, _ = await self._read(ACCESS_KEYS, access_key.encode())
         except (NoSuchObject, NoSuchContainer):
             raise UnknownAccessKey("no user has this access key") from None
-        return data.decode("utf-8", "replace")
+        return await self._resolve(access_key, data)
+
+    async def _resolve(self, access_key: str, data: bytes) -> str:
+        """PROJECT:NAME for what a key's object says; something that is no user's name where nobody has the key."""
+        holder = data.decode("utf-8", "replace")
+        if not holder.endswith(_IN_DIRECTORY):
+            return holder
+        directory = await read_directory(self._store, holder.removesuffix(_IN_DIRECTORY))
+        user = directory.key_owners.get(access_key)
+        return holder if user is None else f"{directory.project}:{user.name}"
 
     async def claim_key(self, access_key: str, full_name: str) -> None:
-        """Take an access key for a user who is about to list it. Raises AccessKeyTaken."""
+        """Take an access key for a user (see `key_holder`) who is about to list it. Raises AccessKeyTaken."""
         conditions = _NEW
         for _ in range(2):
             try:
@@ -203,7 +266,7 @@ class UserStore:
                     data, etag = await self._read(ACCESS_KEYS, access_key.encode())
                 except NoSuchObject:
                     continue
-            owner = await self.find(data.decode("utf-8", "replace"))
+            owner = await self.find(await self._resolve(access_key, data))
             if owner is not None and access_key in owner.user.access_keys:
                 break
             conditions = Conditions(if_match=(etag,))

@@ -16,10 +16,12 @@ from __future__ import annotations
 import hashlib
 import json
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
 from proxy.identity.access_keys import AccessKey, KeyLimits, decode_limited, decode_plain, encode_key
+from proxy.identity.sessions import Session
 
 NAME_BYTES_MAX = 120
 """Of a project, a user's name and an access key, so that an account's name and a token stay short."""
@@ -49,6 +51,10 @@ class BadCredentials(IdentityError):
     """Wrong user, password or token, or one that has expired. It does not say which."""
 
 
+class ExpiredSession(BadCredentials):
+    """Temporary credentials whose time is over: the client gets new ones."""
+
+
 class UserExists(IdentityError):
     """The name is taken."""
 
@@ -70,6 +76,21 @@ class CorruptRecord(IdentityError):
 
 
 @dataclass(frozen=True, slots=True)
+class IamPrincipal:
+    """The IAM user or the role that a caller is, with its policies."""
+
+    arn: str
+    id: str
+    is_role: bool = False
+    policies: tuple[str, ...] = ()
+    """Documents: inline, attached, and those of groups."""
+    ceilings: tuple[tuple[str, ...], ...] = ()
+    """The permissions boundary and the session's policies. Each must allow a request, too."""
+    tags: Mapping[str, str] = field(default_factory=dict, hash=False)
+    """By name in lower case."""
+
+
+@dataclass(frozen=True, slots=True)
 class User:
     """One who may use the store. What is secret of them is elsewhere."""
 
@@ -86,15 +107,40 @@ class User:
     """Changes when tokens must end."""
     limits: KeyLimits | None = None
     """What the access key of this request may do at most; None: all that the user may. Stored with the key, not here."""
+    key_expires_us: int = 0
+    """When the access key of this request ends, or the one that its session was obtained with; 0: never."""
+    iam: IamPrincipal | None = None
+    """None: an owner of the project, made by an operator, who needs no policy."""
+    session: Session | None = field(default=None, repr=False)
+    """Where the request has temporary credentials."""
+    names: tuple[str, ...] = field(init=False, repr=False, compare=False)
+    """What a policy's Principal can call them: the project, the role's ARN if there is one, their own ARN."""
     account: str = field(init=False, repr=False, compare=False)
     """The account that is theirs: AUTH_PROJECT."""
     id: str = field(init=False, repr=False, compare=False)
-    """64 hexadecimal digits, the same for the same PROJECT:NAME for ever: S3's canonical id."""
+    """S3's canonical id. An owner's is 64 hexadecimal digits, the same for the same PROJECT:NAME for ever. IAM users and
+    roles own nothing, as at AWS: theirs is the project's name."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "account", f"AUTH_{self.project}")
         digest = hashlib.sha256(b"ringstead user\x00" + self.full_name.encode()).hexdigest()
-        object.__setattr__(self, "id", digest)
+        object.__setattr__(self, "id", digest if self.iam is None else self.project)
+        arns = [f"arn:aws:iam::{self.project}:user/{self.name}" if self.iam is None else self.iam.arn]
+        if self.iam is not None and self.iam.is_role:
+            arns.append(f"arn:aws:sts::{self.project}:assumed-role/{self.name}")
+        object.__setattr__(self, "names", (self.project, *arns))
+
+    @property
+    def unique_id(self) -> str:
+        """What policies call aws:userid."""
+        if self.iam is None:
+            return self.id
+        return f"{self.iam.id}:{self.name.partition('/')[2]}" if self.iam.is_role else self.iam.id
+
+    @property
+    def is_restricted(self) -> bool:
+        """Whether their rights can differ between the objects of a bucket that has no policy."""
+        return self.limits is not None or self.iam is not None
 
     @property
     def full_name(self) -> str:

@@ -1,0 +1,97 @@
+"""Temporary credentials of STS: what a session is, and the token that carries it.
+
+Problem: programs ask for sessions all day, and any proxy must accept one at once.
+
+Idea: nothing is stored. The token is the session, encrypted under a key of the cluster and bound to the temporary access
+key; the secret key is derived from that access key. A session names its role and its origin (an access key or an identity
+provider) but holds none of their rights. These are looked up for each request, which is how a session is revoked.
+
+Rejected: sessions as records in the store. Each would cost a replicated write, and a daemon to remove it.
+
+Invariant: a token with a field that this version does not know is invalid, because the field may be a restriction.
+"""
+
+from __future__ import annotations
+
+import base64
+import hmac
+import json
+import zlib
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import asdict, dataclass, field
+from typing import Final
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+TEMPORARY_KEY_PREFIX: Final = "ASIA"
+TOKEN_BYTES_MAX: Final = 6 * 1024
+"""It must fit into a header or a presigned URL, and reverse proxies commonly allow 8 KiB for either."""
+_NONCE: Final = bytes(12)
+"""Each token has a key of its own, so there is no limit to how many a cluster may issue."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Origin:
+    """What a session was obtained with. The session ends when this stops working."""
+
+    access_key: str = ""
+    fingerprint: str = ""
+    """Of the key's user and secret, or the provider's id: a later one of the same name revives no session."""
+    project: str = ""
+    """The provider's."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Session:
+    """A user's session (GetSessionToken) or, with `role_id`, a role's. Times are seconds since 1970."""
+
+    origin: Origin
+    issued_s: int
+    expires_s: int
+    project: str = ""
+    role_id: str = ""
+    name: str = ""
+    policy: str = ""
+    policy_arns: Sequence[str] = ()
+    claims: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    """Of a web identity, by condition key in lower case."""
+
+
+@dataclass(frozen=True, slots=True)
+class TemporaryCredentials:
+    """What a client signs with during a session."""
+
+    access_key: str
+    secret_key: str = field(repr=False)
+    token: str = field(repr=False)
+
+
+class SessionTokens:
+    """Turns sessions into credentials and back."""
+
+    def __init__(self, key: bytes, random_bytes: Callable[[int], bytes]) -> None:
+        self._key = key
+        self._random_bytes = random_bytes
+
+    def issue(self, session: Session) -> TemporaryCredentials:
+        """New credentials. The caller checks the token against TOKEN_BYTES_MAX."""
+        access_key = TEMPORARY_KEY_PREFIX + base64.b32encode(self._random_bytes(10)).decode()
+        salt = self._random_bytes(16)
+        cipher, secret = self._derive(access_key, salt)
+        sealed = cipher.encrypt(_NONCE, zlib.compress(json.dumps(asdict(session)).encode()), None)
+        return TemporaryCredentials(access_key, secret, base64.urlsafe_b64encode(salt + sealed).rstrip(b"=").decode())
+
+    def open(self, access_key: str, token: bytes) -> tuple[Session, str] | None:
+        """The session and its secret key; None unless this cluster issued the token for this access key."""
+        try:
+            raw = base64.b64decode(token + b"=" * (-len(token) % 4), b"-_", validate=True)
+            cipher, secret = self._derive(access_key, raw[:16])
+            fields = json.loads(zlib.decompress(cipher.decrypt(_NONCE, raw[16:], None)))
+            return Session(Origin(**fields.pop("origin")), **fields), secret
+        except (InvalidTag, ValueError, TypeError):
+            return None
+
+    def _derive(self, access_key: str, salt: bytes) -> tuple[AESGCM, str]:
+        derived = hmac.digest(self._key, salt + access_key.encode(), "sha512")
+        return AESGCM(derived[:32]), base64.b64encode(derived[32:62], b"Zz").decode()
