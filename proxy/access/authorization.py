@@ -17,7 +17,8 @@ account, with a body that can be read only once.
 Invariants:
 - `may` is pure, and lets in nobody whom no rule names.
 - What an access key is restricted to comes first: no ACL, no ownership and no rule below gives back what it takes away.
-- What a bucket's policy denies, no other rule allows. Administrators can always read, replace and delete the policy.
+- What any policy denies, no other rule allows. Administrators can always read, replace and delete a bucket's policy.
+- IAM users and roles get nothing for belonging to a project (see `identity_policy`).
 - A stranger is refused alike whether or not there is such a container.
 - While a container's devices can't be reached, its owner reads on, and everybody else is told to try again.
 """
@@ -25,14 +26,21 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
 from typing import Final, NamedTuple, Protocol
 from urllib.parse import parse_qsl
 
 from proxy.access.actions import LISTS, LOCKS, OF_ACCOUNTS, ON_OBJECTS, POLICY_UPKEEP, READS, WRITES, Action
-from proxy.access.bucket_policy import Part, compiled
+from proxy.access.bucket_policy import compiled
 from proxy.access.conditions import NO_FACTS, Context, RequestFacts
-from proxy.access.container_acl import may_read, may_write, owns
+from proxy.access.container_acl import may_read, may_write, owns, without_project
+from proxy.access.identity_policy import combined, direct_names, needs_tags, verdict_of
+from proxy.access.policy import BUCKET_ARN, Policy
+from proxy.access.variables import Value
 from proxy.identity.access_keys import KeyLimits
+from proxy.identity.directory_store import read_directory
+from proxy.identity.principals import with_current_policies
 from proxy.identity.users import User
 from proxy.store.grants import (
     EVERYBODY,
@@ -46,7 +54,7 @@ from proxy.store.grants import (
     grants_to,
     without_groups,
 )
-from proxy.store.model import NoSuchContainer, NoSuchObject
+from proxy.store.model import NoSuchContainer, NoSuchObject, Unavailable
 from proxy.store.settings import OWNER_ENFORCED, ContainerSettings
 from proxy.store.store import ObjectStore
 
@@ -74,6 +82,8 @@ _DELETE_OBJECTS: Final = Action.DELETE_OBJECTS
 _LIST_BUCKET: Final = Action.LIST_BUCKET
 _ONLY_FOR_OWNERS: Final = POLICY_UPKEEP | {Action.MANAGE_BUCKET}
 """What would give the giver's own rights away: a policy can deny it, and allow it to nobody."""
+_NOT_BY_IAM: Final = frozenset((Action.MANAGE_ACCOUNT, Action.ADMINISTER_ACCOUNT))
+"""What no IAM policy gives. An account's metadata has the keys of signed URLs, which open all its objects."""
 _FOR_ANYBODY: Final = READS | LISTS | WRITES
 """What a policy can allow to people whom nobody knows: objects and listings, not the bucket itself."""
 
@@ -170,30 +180,43 @@ _SIGNED_URL: Final = Decision(True, "a signed URL")
 _READ_ACL: Final = Decision(True, "the read ACL")
 _WRITE_ACL: Final = Decision(True, "the write ACL")
 _POLICY: Final = Decision(True, "the bucket policy")
+_IAM_POLICY: Final = Decision(True, "an IAM policy")
 _GRANT: Final = Decision(True, "a grant of the S3 ACL")
 _EACH_KEY: Final = Decision(True, "each key is asked about by itself")
 
 
 def may(who: Who, action: Action, resource: Resource, now_s: float = 0.0) -> Decision:
     """Whether somebody may do something. `now_s` (since 1970) is for policies that depend on the time."""
-    user, referrer, signed = who.user, who.referrer, who.signed
+    user, signed = who.user, who.signed
     settings = resource.settings
     if user is not None and user.limits is not None:
         withheld = _withheld(user.limits, action, resource)
         if withheld:
             return Decision(False, f"{who} may not {action.value} with this access key: {withheld}")
-    allowing: Part | None = None
-    place = ""
-    if settings.policy and action not in OF_ACCOUNTS:
+    is_iam = user is not None and user.iam is not None
+    policy = compiled(settings.policy) if settings.policy and action not in OF_ACCOUNTS else None
+    by_policy = False
+    if policy is not None or is_iam:
         if action is _DELETE_OBJECTS:
             return _EACH_KEY
-        place = _in_policies(settings, action, resource.key)
-        policy = compiled(settings.policy)
-        values = policy.values(Context(action, user, who.facts, now_s, resource.tags)) if policy.is_conditional else ()
-        denying, allowing = policy.parts(action, user, values)
-        if denying is not None and denying.applies(place) and not _repairs(user, action):
-            label = denying.label(place)
-            return Decision(False, f"{who} may not {action.value} in {_place(settings)}: denied by {label}")
+        context = Context(action, user, who.facts, now_s, resource.tags, settings.account)
+        arn = _arn_of(settings, action, resource.key)
+        if policy is not None:
+            denial, by_policy = policy.decide(context, arn, user.names if user else ())
+            if denial and not _repairs(user, action):
+                return _refusal(who, action, settings, f"denied by {denial}")
+        if user is not None and is_iam:
+            verdict = verdict_of(user, context, arn)
+            if verdict.denial:
+                return _refusal(who, action, settings, f"denied by {verdict.denial} of an IAM policy")
+            if user.account == settings.account and action not in _NOT_BY_IAM:
+                if verdict.allowed:
+                    return _IAM_POLICY
+                if policy is not None and policy.decide(context, arn, direct_names(user, verdict))[1]:
+                    return _POLICY
+                return _by_acls(who, action, _without_project(resource, user))
+            if not verdict.allowed:
+                return _refusal(who, action, settings, "no IAM policy allows it")
     if user is not None and owns(user, settings.account):
         if user.admin:
             return _ADMINISTRATOR
@@ -202,8 +225,14 @@ def may(who: Who, action: Action, resource: Resource, now_s: float = 0.0) -> Dec
         return Decision(False, f"{who} is no administrator")
     if signed is not None and _opens(signed, action, resource):
         return _SIGNED_URL
-    if allowing is not None and _counts(settings, action, user) and allowing.applies(place):
+    if by_policy and _counts(settings, action, user):
         return _POLICY
+    return _by_acls(who, action, resource)
+
+
+def _by_acls(who: Who, action: Action, resource: Resource) -> Decision:
+    """What S3's and Swift's ACLs say about somebody whom nothing else lets in."""
+    user, referrer, settings = who.user, who.referrer, resource.settings
     if _is_granted(resource, action, user):
         return _GRANT
     if action in WRITES:
@@ -216,7 +245,26 @@ def may(who: Who, action: Action, resource: Resource, now_s: float = 0.0) -> Dec
         missing = "the read ACL does not let them in"
     else:
         missing = "no ACL gives that right"
-    return Decision(False, f"{who} may not {action.value} in {_place(settings)}: not its owner, and {missing}")
+    first = "no policy allows it" if user is not None and user.iam is not None else "not its owner"
+    return _refusal(who, action, settings, f"{first}, and {missing}")
+
+
+def _refusal(who: Who, action: Action, settings: ContainerSettings, why: str) -> Decision:
+    return Decision(False, f"{who} may not {action.value} in {_place(settings)}: {why}")
+
+
+def _without_project(resource: Resource, user: User) -> Resource:
+    """The resource without its ACLs' grants to the user's whole project: IAM policies must pass those on."""
+    settings = resource.settings
+    settings = replace(
+        settings,
+        read_acl=without_project(settings.read_acl, user),
+        write_acl=without_project(settings.write_acl, user),
+        grants=tuple(grant for grant in settings.grants if grant.grantee != user.project),
+    )
+    return resource._replace(
+        settings=settings, grants=tuple(one for one in resource.grants if one.grantee != user.project)
+    )
 
 
 def _is_granted(resource: Resource, action: Action, user: User | None) -> bool:
@@ -242,10 +290,10 @@ def _counts(settings: ContainerSettings, action: Action, user: User | None) -> b
     return not (settings.restrict_public_policy and compiled(settings.policy).is_public)
 
 
-def _in_policies(settings: ContainerSettings, action: Action, key: bytes) -> str:
-    """What policies call a resource, without the beginning of its ARN: BUCKET or BUCKET/KEY."""
+def _arn_of(settings: ContainerSettings, action: Action, key: bytes) -> str:
+    """What policies call a resource."""
     name = settings.container + b"/" + key if action in ON_OBJECTS else settings.container
-    return name.decode("utf-8", "surrogateescape")
+    return BUCKET_ARN + name.decode("utf-8", "surrogateescape")
 
 
 def _place(settings: ContainerSettings) -> str:
@@ -282,10 +330,12 @@ def _opens(signed: SignedUrl, action: Action, resource: Resource) -> bool:
 class Refused(Exception):
     """Somebody may not do what they asked for. The message is for the operator's log, not for them."""
 
-    def __init__(self, who: Who, decision: Decision) -> None:
+    def __init__(self, who: Who, decision: Decision, *, missing: bool = False) -> None:
         super().__init__(decision.reason)
         self.anonymous = who.user is None
         """Nobody said who asks: they may do so, and try again."""
+        self.missing = missing
+        """The account has no such container."""
 
 
 def owned(
@@ -299,23 +349,36 @@ def owned(
 ) -> ContainerSettings | None:
     """The settings of a container whose owner asks, if they are in the cache; None: ask `authorize`.
 
-    Nearly every request is such a one, and costs no more than this look-up. Where a policy can deny something, it is asked
-    here if `call` is given. Access keys with limits are left to `authorize`.
+    Nearly every request is such a one, and costs no more than this look-up. Policies are asked here if `call` is given:
+    the bucket's must not deny, and those of an IAM user or role of the project must allow. All else is left to `authorize`.
     """
     settings = store.live_settings(account, container) if user.account == account and user.limits is None else None
-    if settings is None or not settings.policy:
+    iam = user.iam
+    if settings is None or (iam is None and not settings.policy):
         return settings
-    policy = compiled(settings.policy)
-    if not policy.denies:
+    policies: list[tuple[Policy, tuple[str, ...]]] = []
+    if iam is not None:
+        policies.append((combined(iam.policies), ()))
+        if iam.ceilings:
+            policies += [(combined(ceiling), ()) for ceiling in iam.ceilings]
+    if settings.policy and (policy := compiled(settings.policy)).denies:
+        policies.append((policy, user.names))
+    if not policies:
         return settings
-    if action is None or call is None or policy.is_tagged:
+    if action is None or call is None:
         return None
-    values: tuple[str | None, ...] = ()
-    if policy.is_conditional:
-        values = policy.values(Context(action, user, call.who.facts, store.now_us() / 1_000_000))
-    denying, _ = policy.parts(action, user, values)
-    if denying is not None and denying.applies(_in_policies(settings, action, key)):
-        return None
+    arn = _arn_of(settings, action, key)
+    for policy, names in policies:
+        values: tuple[Value, ...] = ()
+        if policy.is_conditional:
+            if policy.is_tagged:
+                return None
+            values = policy.values(Context(action, user, call.who.facts, store.now_us() / 1_000_000, None, account))
+        denying, allowing = policy.parts(action, names, values)
+        if denying is not None and denying.applies(arn):
+            return None
+        if not names and (allowing is None or not allowing.applies(arn)):
+            return None
     return settings
 
 
@@ -337,19 +400,28 @@ async def authorize(
     """
     now_s = store.now_us() / 1_000_000
     known = store.live_settings(account, container) if container else None
-    if known is not None and may(who, action, await _resource(store, known, action, key, prefix), now_s).allowed:
+    if (
+        known is not None
+        and may(who, action, await _resource(store, who, known, action, key, prefix, version), now_s).allowed
+    ):
         return known
+    if who.user is not None and who.user.iam is not None:
+        with suppress(Unavailable):  # the cached policies hold meanwhile, as the cached key does
+            who = who._replace(user=with_current_policies(await read_directory(store, who.user.project), who.user))
     missing: NoSuchContainer | None = None
     settings = ContainerSettings(account, container)
     if container:
         await store.ensure_account(account)
         if action is not _CREATE_BUCKET:
-            reads_on = action in READS and may(who, action, Resource(settings, key, prefix)).allowed
+            is_iam = who.user is not None and who.user.iam is not None
+            reads_on = (
+                action in READS and not is_iam and may(who, action, Resource(settings, key, prefix), now_s).allowed
+            )
             try:
                 settings = await store.settings(account, container, stale=reads_on)
             except NoSuchContainer as error:
                 missing = error
-    resource = await _resource(store, settings, action, key, prefix)
+    resource = await _resource(store, who, settings, action, key, prefix, version)
     decision = may(who, action, resource, now_s)
     if not decision.allowed and missing is None and key and action in _BY_OBJECT_ACL:
         grants = await _grants_of_object(store, settings, key, version)
@@ -357,7 +429,7 @@ async def authorize(
             return settings  # who may list the bucket may know that there is no such object
         decision = may(who, action, resource._replace(grants=grants), now_s) if grants else decision
     if not decision.allowed:
-        raise Refused(who, decision)
+        raise Refused(who, decision, missing=missing is not None)
     if missing is not None:
         raise missing
     return settings
@@ -378,13 +450,21 @@ async def _grants_of_object(
 
 
 async def _resource(
-    store: ObjectStore, settings: ContainerSettings, action: Action, key: bytes, prefix: bytes | None
+    store: ObjectStore,
+    who: Who,
+    settings: ContainerSettings,
+    action: Action,
+    key: bytes,
+    prefix: bytes | None,
+    version: str | None,
 ) -> Resource:
-    """What a request is about, with the tags of the object where the container's policy depends on them."""
-    if not (settings.policy and key and action in ON_OBJECTS and compiled(settings.policy).is_tagged):
+    """What a request is about, with the tags of the object where a policy depends on them."""
+    iam = who.user.iam if who.user else None
+    is_tagged = (settings.policy and compiled(settings.policy).is_tagged) or (iam is not None and needs_tags(iam))
+    if not (is_tagged and key and action in ON_OBJECTS):
         return Resource(settings, key, prefix)
     try:
-        info = await store.head_object(settings.account, settings.container, key)
+        info = await store.head_object(settings.account, settings.container, key, version=version)
     except (NoSuchObject, NoSuchContainer):
         return Resource(settings, key, prefix)
     return Resource(settings, key, prefix, dict(parse_qsl(info.metadata.get(_TAGGING, ""), keep_blank_values=True)))

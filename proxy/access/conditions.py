@@ -1,4 +1,4 @@
-"""Conditions of bucket policies: {"IpAddress": {"aws:SourceIp": "10.0.0.0/8"}} as a function of a request.
+"""Conditions of policies: {"IpAddress": {"aws:SourceIp": "10.0.0.0/8"}} as a function of a request.
 
 Problem: a condition that is misread opens a bucket or closes it, and nobody is told. AWS has dozens of operators and
 hundreds of keys, most of them about services that are not here.
@@ -8,7 +8,8 @@ operators for each kind. What is in neither is refused when the policy is set. V
 pays for a comparison.
 
 A key without a value in this request makes an operator false, and a negated one (StringNotEquals, NotIpAddress) true; with
-…IfExists both are true. All keys here have one value, so ForAnyValue and ForAllValues differ only where there is none.
+…IfExists both are true. Where a key has several values, an operator without ForAnyValue or ForAllValues asks whether any
+of them matches, and a negated one whether none does.
 
 Sources: "IAM JSON policy elements: Condition operators" and "Creating a condition that tests multiple key values" in the IAM
 User Guide; "Blocking public access to your Amazon S3 storage" in the S3 User Guide.
@@ -29,6 +30,7 @@ from typing import Final, NamedTuple, TypeAlias
 from urllib.parse import parse_qsl, unquote
 
 from proxy.access.actions import LISTS, WRITES, Action
+from proxy.access.variables import UNQUOTE, Value, as_wildcards, fill, variables_in
 from proxy.forwarding import host_of
 from proxy.identity.users import User
 
@@ -37,7 +39,7 @@ NO_PARAMETERS: Final[Mapping[str, str]] = {}
 
 
 class MalformedPolicy(ValueError):
-    """A bucket policy that says what can't be understood or is not implemented. The message is for whoever set it."""
+    """A policy that says what can't be understood or is not implemented. The message is for whoever set it."""
 
 
 class RequestFacts(NamedTuple):
@@ -57,15 +59,19 @@ NO_FACTS: Final = RequestFacts()
 class Context(NamedTuple):
     """All that a condition may depend on."""
 
-    action: Action
+    action: Action | str
+    """One of S3, or one such as "iam:CreateUser"."""
     user: User | None
     facts: RequestFacts
     now_s: float
     tags: Mapping[str, str] | None = None
-    """Of the object; None where nobody looked (see `Policy.needs_tags`)."""
+    """Of the object; None where nobody looked (see `Policy.is_tagged`)."""
+    account: str = ""
+    """The one that has the resource."""
+    given: Mapping[str, Value] = NO_PARAMETERS
+    """What a request to IAM or STS has of their keys, by name in lower case."""
 
 
-Value: TypeAlias = str | None
 Test: TypeAlias = Callable[[str], bool]
 """Whether a request's value is one of the policy's."""
 
@@ -82,9 +88,9 @@ class Patterns:
         exact, prefixes, others = [], [], []
         for pattern in patterns:
             if "*" not in pattern and "?" not in pattern:
-                exact.append(pattern)
+                exact.append(pattern.translate(UNQUOTE))
             elif pattern.find("*") == len(pattern) - 1 and "?" not in pattern:
-                prefixes.append(pattern[:-1])
+                prefixes.append(pattern[:-1].translate(UNQUOTE))
             else:
                 others.append(_expression(pattern))
         self._exact = frozenset(exact)
@@ -106,7 +112,10 @@ def _expression(pattern: str) -> re.Pattern[str]:
     What stands between two asterisks is looked for once, at its first place (an atomic group): if that one does not lead to
     a match, no later one does.
     """
-    first, *rest = (re.escape(piece).replace(r"\?", ".") for piece in re.sub(r"\*+", "*", pattern).split("*"))
+    first, *rest = (
+        ".".join(re.escape(literal.translate(UNQUOTE)) for literal in piece.split("?"))
+        for piece in re.sub(r"\*+", "*", pattern).split("*")
+    )
     middle = "".join(f"(?>.*?{piece})" for piece in rest[:-1])
     return re.compile(first + middle + (f".*{rest[-1]}" if rest else ""), re.DOTALL)
 
@@ -250,6 +259,8 @@ class Key(NamedTuple):
     read: Callable[[Context], Value]
     actions: frozenset[Action] | None = None
     """Those that have it; None: all."""
+    is_variable: bool = False
+    """It can be a policy variable. Keys that a client chooses can't: each request would compile patterns of its own."""
 
     def value(self, context: Context) -> Value:
         """What this request has of it; None: nothing."""
@@ -295,6 +306,40 @@ def _requested_tag(tag: str) -> Callable[[Context], Value]:
     return read
 
 
+def _of_user(kind: str, read: Callable[[User], Value]) -> Key:
+    """A key that describes the caller, and that requests without a signature lack."""
+    return Key(kind, lambda context: read(context.user) if context.user else None, is_variable=kind == "text")
+
+
+def _principal_arn(user: User) -> Value:
+    """A user's or role's ARN. An owner has two: the project's root, and one with the name."""
+    return user.names[1] if user.iam else (f"arn:aws:iam::{user.project}:root", user.names[1])
+
+
+def _principal_type(context: Context) -> Value:
+    user = context.user
+    if user is None:
+        return "Anonymous"
+    return "Account" if user.iam is None else "AssumedRole" if user.iam.is_role else "User"
+
+
+def _given(name: str, kind: str = "text") -> Key:
+    """A key of requests to IAM and STS."""
+    lower = name.lower()
+    return Key(kind, lambda context: context.given.get(lower))
+
+
+def _claim(name: str) -> Key:
+    """A claim of a web identity: while it asks for a role, and in its session."""
+
+    def read(context: Context) -> Value:
+        session = context.user.session if context.user else None
+        values = session.claims.get(name) if session else context.given.get(name)
+        return None if not values else values[0] if len(values) == 1 else tuple(values)
+
+    return Key("text", read, is_variable=True)
+
+
 _TAGGING: Final = frozenset((Action.PUT_OBJECT, Action.PUT_OBJECT_TAGGING))
 _WITH_TAGS: Final = frozenset(
     (
@@ -304,6 +349,14 @@ _WITH_TAGS: Final = frozenset(
         Action.PUT_OBJECT_ACL,
         Action.PUT_OBJECT_TAGGING,
         Action.DELETE_OBJECT_TAGGING,
+        Action.GET_OBJECT_ATTRIBUTES,
+        Action.GET_OBJECT_VERSION,
+        Action.GET_OBJECT_VERSION_ACL,
+        Action.GET_OBJECT_VERSION_ATTRIBUTES,
+        Action.GET_OBJECT_VERSION_TAGGING,
+        Action.PUT_OBJECT_VERSION_ACL,
+        Action.PUT_OBJECT_VERSION_TAGGING,
+        Action.DELETE_OBJECT_VERSION_TAGGING,
     )
 )
 """What can depend on an object's tags: not its deletion, nor what replaces it."""
@@ -312,14 +365,24 @@ _OF_LISTS: Final = LISTS - {Action.GET_BUCKET_LOCATION}
 _KEYS: Final[Mapping[str, Key]] = {
     "aws:CurrentTime": Key("date", _second),
     "aws:EpochTime": Key("date", _second),
-    "aws:PrincipalAccount": Key("text", lambda context: context.user.project if context.user else None),
-    "aws:PrincipalArn": Key("ARN", lambda context: arn_of(context.user) if context.user else None),
+    "aws:PrincipalAccount": _of_user("text", lambda user: user.project),
+    "aws:PrincipalArn": _of_user("ARN", _principal_arn),
+    "aws:PrincipalType": Key("text", _principal_type, is_variable=True),
+    "aws:TokenIssueTime": _of_user("date", lambda user: str(user.session.issued_s) if user.session else None),
+    **{
+        f"{service}:ResourceAccount": Key(
+            "text", lambda context: context.account.removeprefix("AUTH_"), is_variable=True
+        )
+        for service in ("aws", "s3")
+    },
+    **{name: _given(name) for name in ("sts:ExternalId", "sts:RoleSessionName")},
+    **{name: _given(name, "ARN") for name in ("iam:PermissionsBoundary", "iam:PolicyARN")},
     "aws:Referer": Key("text", _header(b"referer")),
     "aws:SecureTransport": Key("truth", lambda context: "true" if context.facts.secure else "false"),
     "aws:SourceIp": Key("address", lambda context: host_of(context.facts.client) or None),
     "aws:UserAgent": Key("text", _header(b"user-agent")),
-    "aws:userid": Key("text", lambda context: context.user.id if context.user else None),
-    "aws:username": Key("text", lambda context: context.user.name if context.user else None),
+    "aws:userid": _of_user("text", lambda user: user.unique_id),
+    "aws:username": _of_user("text", lambda user: None if user.iam and user.iam.is_role else user.name),
     "s3:delimiter": Key("text", _parameter("delimiter"), _OF_LISTS),
     "s3:max-keys": Key("number", _parameter("max-keys", "max-uploads"), _OF_LISTS),
     "s3:prefix": Key("text", _parameter("prefix"), _OF_LISTS),
@@ -342,14 +405,12 @@ _KEYS: Final[Mapping[str, Key]] = {
 _KEYS_BY_LOWER_CASE: Final = {name.lower(): name for name in _KEYS}
 EXISTING_TAG: Final = "s3:existingobjecttag/"
 _REQUESTED_TAG: Final = "s3:requestobjecttag/"
+_PRINCIPAL_TAG: Final = "aws:principaltag/"
+_CLAIM: Final = re.compile(r"(?:localhost|[\w-]+(?:[./]|:\d)\S*):[\w.-]+")
+"""An issuer's URL without the scheme, a colon, and a claim."""
 _WHO: Final = frozenset(("aws:PrincipalAccount", "aws:PrincipalArn", "aws:userid"))
 _WIDEST: Final = {4: 8, 6: 32}
 """The shortest prefix of a network that is not everybody, by IP version."""
-
-
-def arn_of(user: User) -> str:
-    """A user, as AWS's clients write one."""
-    return f"arn:aws:iam::{user.project}:user/{user.name}"
 
 
 def _key(name: str) -> tuple[str, Key]:
@@ -361,8 +422,27 @@ def _key(name: str) -> tuple[str, Key]:
         return name, Key("text", lambda context: (context.tags or {}).get(tag), _WITH_TAGS)
     if name.lower().startswith(_REQUESTED_TAG) and len(name) > len(_REQUESTED_TAG):
         return name, Key("text", _requested_tag(name[len(_REQUESTED_TAG) :]), _TAGGING)
-    known_names = ", ".join((*_KEYS, "s3:ExistingObjectTag/NAME", "s3:RequestObjectTag/NAME"))
+    if name.lower().startswith(_PRINCIPAL_TAG):
+        tag = name.lower().removeprefix(_PRINCIPAL_TAG)
+        return name, _of_user("text", lambda user: user.iam.tags.get(tag) if user.iam else None)
+    if _CLAIM.fullmatch(name):
+        return name, _claim(name.lower())
+    known_names = ", ".join(
+        (*_KEYS, "aws:PrincipalTag/NAME", "s3:ExistingObjectTag/NAME", "s3:RequestObjectTag/NAME", "ISSUER:CLAIM")
+    )
     raise MalformedPolicy(f"The condition key {name[:64]} is not implemented; known are {known_names}")
+
+
+def variable_keys(texts: Sequence[str]) -> dict[str, Key]:
+    """The keys of the policy variables in some texts. Raises MalformedPolicy."""
+    try:
+        keys = {name: _key(name)[1] for text in texts for name in variables_in(text)}
+    except ValueError as error:
+        raise MalformedPolicy(f"Invalid policy variable: {error}") from None
+    for name, key in keys.items():
+        if not key.is_variable:
+            raise MalformedPolicy(f"{name[:64]} can't be a policy variable; keys that describe the caller can")
+    return keys
 
 
 # ------------------------------------------------------------------------------------------------------------ conditions
@@ -373,13 +453,15 @@ class Condition(NamedTuple):
 
     name: str
     key: Key
-    holds: Callable[[Value], bool]
+    holds: Callable[[Mapping[str, Value]], bool]
+    """Given the request's values of all keys that the policy uses."""
     narrows: bool = False
     """It keeps an Allow from being for everybody."""
+    variables: Mapping[str, Key] = {}
 
 
-def parse_condition(written: str, key_name: str, values: Sequence[str]) -> Condition:
-    """One operator on one key. Raises MalformedPolicy."""
+def parse_condition(written: str, key_name: str, values: Sequence[str], *, variables: bool = False) -> Condition:
+    """One operator on one key; `variables`: whether the policy's language has them. Raises MalformedPolicy."""
     quantifier, colon, name = written.rpartition(":")
     if colon and quantifier.lower() not in ("foranyvalue", "forallvalues"):
         raise MalformedPolicy(f"Unknown condition operator {written[:64]}")
@@ -395,26 +477,33 @@ def parse_condition(written: str, key_name: str, values: Sequence[str]) -> Condi
         raise MalformedPolicy(f"The condition operator {written[:64]} does not go with {key_name[:64]}, a {key.kind}")
     if key_name == "s3:x-amz-copy-source":
         values = [value.removeprefix("/") for value in values]
+    varies = variables and kind in ("text", "ARN") and any("${" in value for value in values)
     try:
-        test = make(values)
+        fixed = make([as_wildcards(value) for value in values] if varies else values)
     except (ValueError, OverflowError) as error:
         raise MalformedPolicy(f"Invalid value for {key_name[:64]} in {written[:64]}: {error}") from None
     missing = if_exists or quantifier.lower() == "forallvalues" or (negated and not colon)
 
-    def holds(value: Value) -> bool:
+    combine = all if quantifier.lower() == "forallvalues" or (negated and not colon) else any
+
+    def holds(request: Mapping[str, Value]) -> bool:
+        value = request[key_name]
         if value is None or (colon and not value):
             return missing
-        return test(value) is not negated
+        test = make(fill(values, request, patterns=make in (_like, _like_arn))) if varies else fixed
+        return combine(test(one) is not negated for one in ((value,) if isinstance(value, str) else value))
 
+    if varies:
+        return Condition(key_name, key, holds, variables=variable_keys(values))
     return Condition(key_name, key, holds, not negated and not missing and _narrows(known, key_name, values))
 
 
-def _null(written: str, key_name: str, values: Sequence[str]) -> Callable[[Value], bool]:
+def _null(written: str, key_name: str, values: Sequence[str]) -> Callable[[Mapping[str, Value]], bool]:
     try:
         absent = _boolean(values)
     except ValueError as error:
         raise MalformedPolicy(f"Invalid value for {key_name[:64]} in {written[:64]}: {error}") from None
-    return lambda value: absent("true" if value is None else "false")
+    return lambda request: absent("true" if request[key_name] is None else "false")
 
 
 def _narrows(name: str, key_name: str, values: Sequence[str]) -> bool:

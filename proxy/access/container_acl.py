@@ -86,12 +86,19 @@ def user_granted(acl: str, user: User) -> bool:
     grants = {
         f"{user.project}:{user.name}",
         f"{user.project}:*",
-        f"*:{user.name}",
         "*:*",
         user.project,
         user.account,
     }
+    if user.iam is None:  # any project can give an IAM user any name
+        grants.add(f"*:{user.name}")
     return any(element in grants for element in acl.split(","))
+
+
+def without_project(acl: str, user: User) -> str:
+    """An ACL without the elements that name the user's whole project."""
+    whole = (user.project, user.account, f"{user.project}:*")
+    return ",".join(element for element in acl.split(",") if element not in whole)
 
 
 def referrer_granted(acl: str, referrer: bytes | None) -> bool:
@@ -114,7 +121,9 @@ def referrer_granted(acl: str, referrer: bytes | None) -> bool:
 
 def owns(user: User | None, account: str) -> bool:
     """Whether the account is the user's own, or one of all those that an administrator may act on."""
-    return user is not None and (user.account == account or (user.admin and not account.startswith(".")))
+    if user is None or user.iam is not None:
+        return False
+    return user.account == account or (user.admin and not account.startswith("."))
 
 
 def may_read(acl: str, user: User | None, referrer: bytes | None, *, listing: bool) -> bool:

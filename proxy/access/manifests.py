@@ -36,9 +36,9 @@ class TooDeep(Exception):
 async def check_names(store: ObjectStore, who: Who, names: Iterable[ObjectName]) -> None:
     """Whether somebody may read all these objects. Raises Refused, Unavailable.
 
-    Only a policy and an access key with limits tell the objects of a container apart: else one is asked about for all.
+    Only policies and an access key with limits tell the objects of a container apart: else one is asked about for all.
     """
-    limited = who.user is not None and who.user.limits is not None
+    limited = who.user is not None and who.user.is_restricted
     settled: set[tuple[str, bytes]] = set()
     for name in dict.fromkeys(names):
         place = (name.account, name.container)

@@ -11,11 +11,11 @@ Invariant: a policy is shown as it was set, byte for byte, without an editor's b
 from __future__ import annotations
 
 from proxy.access.authorization import Action, Resource, may
-from proxy.access.bucket_policy import POLICY_BYTES_MAX, Policy, compiled, parse
+from proxy.access.bucket_policy import POLICY_BYTES_MAX, compiled, parse
 from proxy.access.conditions import MalformedPolicy
+from proxy.access.policy import Policy
 from proxy.http.message import Response
 from proxy.identity.user_store import UserStore
-from proxy.identity.users import User
 from proxy.s3.buckets.changes import change_settings
 from proxy.s3.call import Call, Operation
 from proxy.s3.errors import S3Error
@@ -97,8 +97,6 @@ class Policies:
     async def _check_principals(self, policy: Policy) -> None:
         """Whether there is everybody whom a policy names. Raises MalformedPolicy."""
         users = UserStore(self._store)
-        ids = {project: await users.ids(project) for project in {name.partition(":")[0] for name in policy.principals}}
         for name in sorted(policy.principals):
-            project, colon, user = name.partition(":")
-            if not ids[project] or (colon and User(project, user).id not in ids[project]):
+            if not await users.is_principal(name):
                 raise S3Error("MalformedPolicy", f"Invalid principal in policy: there is no {name}.")
