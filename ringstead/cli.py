@@ -28,6 +28,7 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "flavor": ("ringstead.commands.cloud.volumes", "Sizes that servers come in."),
     "host": ("ringstead.commands.cloud.pools", "Hosts of the pools."),
     "image": ("ringstead.commands.cloud.volumes", "What servers start from."),
+    "keypair": ("ringstead.commands.cloud.first_boot", "SSH keys for logging in to servers."),
     "pool": ("ringstead.commands.cloud.pools", "Xen pools."),
     "quota": ("ringstead.commands.cloud.pools", "What a project may hold."),
     "reconcile": ("ringstead.commands.cloud.pools", "Hold what is recorded against what the pools run."),

@@ -25,7 +25,8 @@ import trio
 from ringstead.errors import ClusterDown
 from ringstead.processes.sockets import listen, reachable
 
-REQUEST_BYTES_MAX: Final = 64 * 1024
+REQUEST_BYTES_MAX: Final = 512 * 1024
+"""The largest request is a new server with its user data, keys and metadata."""
 ANSWER_BYTES_MAX: Final = 16 * 1024**2
 REQUEST_TIMEOUT_S: Final = 10.0
 CONNECTIONS_MAX: Final = 64

@@ -14,12 +14,13 @@ whatever is open and comes after it.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from sqlalchemy import Connection, func, select
 
 from scheduler.errors import RequestError, SchedulerError
+from scheduler.first_boot.servers import FirstBoot, forget_first_boot, record_first_boot
 from scheduler.hypervisor import PowerAction
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.machine import MACHINES
@@ -161,6 +162,7 @@ class NewServer:
     """`local` or `shared`: its disk lies on that kind only. Empty: on shared storage, if there is room."""
     id: str = ""
     """The id that it is to have, by which a request that is repeated is known again; empty for a new one."""
+    first_boot: FirstBoot = field(default_factory=FirstBoot)
 
 
 def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
@@ -217,6 +219,7 @@ def create_server(desk: TransactionContext, wanted: NewServer) -> tuple[ServerRe
     server = new_server(desk, wanted)
     volumes = [store.named(desk.connection, VolumeRecord, name, wanted.project, lock=True) for name in wanted.volumes]
     store.add(desk.connection, server)
+    record_first_boot(desk.connection, server, wanted.first_boot)
     for volume in volumes:
         desk.not_busy("volume", volume.name, volume.id)
         if volume.state is not VolumeState.AVAILABLE:
@@ -257,6 +260,7 @@ def withdraw(desk: TransactionContext, task: TaskRecord) -> None:
     server = store.find(desk.connection, ServerRecord, task.subject)
     volume = store.find(desk.connection, VolumeRecord, task.subject)
     if task.kind == "build" and server is not None and server.state is ServerState.ERROR:
+        forget_first_boot(desk.connection, server.id)
         store.remove(desk.connection, ServerRecord, server.id)
     if task.kind == "volume-create" and volume is not None and volume.state is VolumeState.ERROR:
         store.remove(desk.connection, VolumeRecord, volume.id)

@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 from sqlalchemy import Connection, Row, Table, delete, func, insert, or_, select, update
 
 from scheduler.errors import SchedulerError
-from scheduler.records import tables
+from scheduler.records import first_boot, tables
 from scheduler.records.types import (
     FlavorRecord,
     GroupRecord,
@@ -47,6 +47,8 @@ TABLES: Final[Mapping[type[Any], Table]] = {
     SrRecord: tables.SRS,
     TaskRecord: tables.TASKS,
     VolumeRecord: tables.VOLUMES,
+    first_boot.KeyPairRecord: first_boot.KEY_PAIRS,
+    first_boot.FirstBootRecord: first_boot.FIRST_BOOTS,
 }
 NOUNS: Final[Mapping[type[Any], str]] = {
     FlavorRecord: "flavor",
@@ -59,6 +61,8 @@ NOUNS: Final[Mapping[type[Any], str]] = {
     SrRecord: "SR",
     TaskRecord: "task",
     VolumeRecord: "volume",
+    first_boot.KeyPairRecord: "key pair",
+    first_boot.FirstBootRecord: "first boot",
 }
 PREFIX_CHARACTERS_MIN: Final = 8
 

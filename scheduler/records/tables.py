@@ -130,6 +130,8 @@ SERVERS = Table(
     Column("vm_uuid", _ID, nullable=False, server_default=""),
     Column("restart", String(16), nullable=False, server_default="after-failure"),
     Column("start_order", Integer, nullable=False, server_default="0"),
+    Column("tags", JSON, nullable=False, server_default="[]"),
+    Column("metadata", JSON, nullable=False, server_default="{}"),
     UniqueConstraint("project", "name"),
 )
 SNAPSHOTS = Table(

@@ -188,6 +188,8 @@ class ServerRecord:
     restart: Restart = Restart.AFTER_FAILURE
     start_order: int = 0
     """Servers of a lower number are started first when several return."""
+    tags: tuple[str, ...] = ()
+    metadata: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)

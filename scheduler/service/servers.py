@@ -22,6 +22,7 @@ from scheduler.placement.placement import Placement, Verdict
 from scheduler.placement.request import ServerRequest
 from scheduler.placement.resources import Host, zone_name
 from scheduler.records import store
+from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.types import (
     GroupRecord,
     HostRecord,
@@ -52,6 +53,8 @@ class ServerDetails:
     volumes: tuple[VolumeRecord, ...]
     task: TaskRecord | None
     silence: str = ""
+    hostname: str = ""
+    key_pairs: tuple[str, ...] = ()
 
 
 def server_details(connection: Connection, server: ServerRecord) -> ServerDetails:
@@ -60,6 +63,7 @@ def server_details(connection: Connection, server: ServerRecord) -> ServerDetail
     pool = store.find(connection, PoolRecord, server.pool_id) if server.pool_id else None
     image = store.find(connection, ImageRecord, server.image_id) if server.image_id else None
     group = store.find(connection, GroupRecord, server.group_id) if server.group_id else None
+    told = store.find(connection, FirstBootRecord, server.id)
     return ServerDetails(
         server,
         zone="" if pool is None else zone_name((pool.region, pool.zone)),
@@ -69,6 +73,8 @@ def server_details(connection: Connection, server: ServerRecord) -> ServerDetail
         group="" if group is None else group.name,
         volumes=tuple(store.all_of(connection, VolumeRecord, server_id=server.id)),
         task=tasks.open_task(connection, server.id),
+        hostname="" if told is None else told.hostname,
+        key_pairs=() if told is None else told.key_pairs,
     )
 
 

@@ -25,6 +25,7 @@ from ringstead.commands.cloud.client import (
     table,
     wait_option,
 )
+from ringstead.commands.cloud.first_boot import first_boot_options, with_first_boot
 from ringstead.commands.cloud.when import when_text
 from ringstead.errors import UsageError
 from scheduler.placement.request import Policy
@@ -68,6 +69,7 @@ def server() -> None:
 @server.command()
 @click.argument("name")
 @spec_options
+@first_boot_options
 @project_option
 @click.option("--stopped", is_flag=True, help="Do not start it.")
 @wait_option
@@ -75,7 +77,7 @@ def server() -> None:
 def create(name: str, data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
     """Create a server."""
     controller = Controller(data, config)
-    answer = controller.ask("server.create", id=str(uuid.uuid4()), name=name, **wanted)
+    answer = controller.ask("server.create", id=str(uuid.uuid4()), name=name, **with_first_boot(controller, wanted))
     finish(controller, answer, "server", wait=wait, as_json=as_json)
 
 
@@ -138,6 +140,8 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
             ("disk", size_text(found["disk_bytes"])),
             ("image", found["image"]),
             ("template", found["template"]),
+            ("host name", found.get("hostname")),
+            ("key pairs", ", ".join(found.get("key_pairs", ()))),
             ("group", found["group"]),
             ("volumes", ", ".join(f"{each['name']} ({each['device']})" for each in found["volumes"])),
             ("snapshots", ", ".join(each["name"] for each in found["snapshots"])),

@@ -68,6 +68,8 @@ def server(details: ServerDetails) -> Answer:
         "pool": details.pool,
         "image": details.image,
         "group": details.group,
+        "hostname": details.hostname,
+        "key_pairs": list(details.key_pairs),
         "volumes": [
             {"id": volume.id, "name": volume.name, "device": volume.device, "size_bytes": volume.size_bytes}
             for volume in details.volumes

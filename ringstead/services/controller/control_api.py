@@ -12,6 +12,7 @@ it cannot be done now.
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import asdict
 from typing import Any, Final, Protocol, TypeVar
@@ -19,9 +20,10 @@ from typing import Any, Final, Protocol, TypeVar
 from ringstead.processes.control import Answer, Operation
 from ringstead.services.controller import answers
 from ringstead.services.controller.answers import plain
+from scheduler.first_boot.servers import FirstBoot
 from scheduler.hypervisor import PowerAction
 from scheduler.lifecycle.operations import NewServer, check_disk_bytes
-from scheduler.service import hosts, images, pools, quotas, servers, tasks, volumes
+from scheduler.service import hosts, images, key_pairs, pools, quotas, servers, tasks, volumes
 from scheduler.service.errors import ErrorKind, explain
 from scheduler.service.service import Caller, CloudService, Request, Resource
 
@@ -50,6 +52,7 @@ def control_operations(cloud: CloudService) -> dict[str, Operation]:
 
     return {
         **_servers_and_groups(serve),
+        **_key_pairs(serve),
         **_volumes(serve),
         **_images_and_flavors(serve),
         **_pools_and_hosts(serve),
@@ -121,6 +124,21 @@ def _servers_and_groups(serve: Serve) -> dict[str, Operation]:
         "group.delete": serve(
             lambda m: servers.DeleteGroup(m["name"], project(m)), lambda group: {"group": plain(group)}
         ),
+    }
+
+
+def _key_pairs(serve: Serve) -> dict[str, Operation]:
+    def one(pair: object) -> Answer:
+        return {"keypair": plain(pair)}
+
+    return {
+        "keypair.create": serve(lambda m: key_pairs.CreateKeyPair(m["name"], project(m), text(m, "public_key")), one),
+        "keypair.list": serve(
+            lambda m: key_pairs.ListKeyPairs(text(m, "project")),
+            lambda found: {"keypairs": [plain(each) for each in found]},
+        ),
+        "keypair.show": serve(lambda m: key_pairs.ShowKeyPair(m["name"], project(m)), one),
+        "keypair.delete": serve(lambda m: key_pairs.DeleteKeyPair(m["name"], project(m)), one),
     }
 
 
@@ -291,6 +309,17 @@ def new_server(message: Message) -> NewServer:
         stopped=bool(message.get("stopped")),
         storage=text(message, "storage"),
         id=text(message, "id"),
+        first_boot=first_boot(message),
+    )
+
+
+def first_boot(message: Message) -> FirstBoot:
+    """What a message wants a guest to be told. User data is in base64."""
+    return FirstBoot(
+        hostname=text(message, "hostname"),
+        key_pairs=words(message, "key_pairs"),
+        public_keys=words(message, "public_keys"),
+        user_data=base64.b64decode(text(message, "user_data")),
     )
 
 

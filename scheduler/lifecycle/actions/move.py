@@ -161,6 +161,10 @@ async def disks_to_move(
         for share in claim.disks if claim is not None else ():
             wanted[share.disk_id] = share.sr_id
     lies = {disk.disk_id: disk.sr for disk in inventory.disks}
+    for disk in inventory.disks:
+        # Own disks without a claim, such as the config drive, stay beside the root disk.
+        if disk.disk_id and disk.server_id == server.id and disk.sr == lies.get(server.disk_id):
+            wanted.setdefault(disk.disk_id, wanted.get(server.disk_id, disk.sr))
     return {
         attached.disk_id: wanted[attached.disk_id]
         for attached in vm.disks

@@ -12,6 +12,8 @@ import trio
 from sqlalchemy import Connection
 
 from scheduler.errors import RequestError
+from scheduler.first_boot.guest import GuestInterface
+from scheduler.first_boot.servers import drive_spec, forget_first_boot, guest_of
 from scheduler.hypervisor import (
     DiskFacts,
     DiskSpec,
@@ -118,6 +120,8 @@ async def create_server(job: Job) -> Outcome:
         held.disks[0].sr_id,
         None if image is None else job.tools.images.source(image),
     )
+    interfaces = [GuestInterface(nic.mac) for nic in nics if nic.network]
+    guest = await job.tools.database.transact(lambda c: guest_of(c, server, interfaces))
     spec = ServerSpec(
         server.id,
         server.name,
@@ -126,6 +130,7 @@ async def create_server(job: Job) -> Outcome:
         server.vcpus,
         root,
         server.template,
+        disks=() if guest is None else (drive_spec(server, guest, root.sr),),
         nics=nics if nics[0].network else (),
     )
     hypervisor = job.tools.pools.hypervisor(pool_id)
@@ -246,6 +251,7 @@ async def forget_server(job: Job) -> Outcome:
 
     def forget(connection: Connection) -> None:
         free_volumes(connection, subject)
+        forget_first_boot(connection, subject)
         for snapshot in store.all_of(connection, SnapshotRecord, server_id=subject):
             store.remove(connection, SnapshotRecord, snapshot.id)
         store.remove(connection, ServerRecord, subject)

@@ -14,7 +14,7 @@ from alembic.migration import MigrationContext
 from sqlalchemy import Engine, text
 
 import scheduler.claims.tables
-import scheduler.records.tables  # noqa: F401 (tables register themselves)
+import scheduler.records.store  # noqa: F401 (tables register themselves)
 from scheduler.metadata import METADATA
 from scheduler.records.schema import DatabaseUnusable, open_database, sqlite_url
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import dataclasses
+import importlib
+import pkgutil
 import typing
 import uuid
 from collections.abc import Awaitable, Callable
@@ -13,12 +15,13 @@ import trio
 from sqlalchemy import select
 from trio.testing import MockClock
 
+import scheduler.service
 from scheduler.hypervisor import PowerAction
 from scheduler.lifecycle.operations import NewServer
 from scheduler.metadata import METADATA
 from scheduler.placement.claim import Quota
 from scheduler.records.types import ServerRecord
-from scheduler.service import hosts, images, pools, quotas, servers, tasks, volumes
+from scheduler.service import pools, servers, tasks, volumes
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.service import Caller, CloudService, InProject, Request, Resource
 from tests.scheduler.lifecycle.world import GIB, World
@@ -34,8 +37,11 @@ def requests_in(kind: type[Request[Any]]) -> list[type[Request[Any]]]:
     ]
 
 
+MODULES = [
+    importlib.import_module(f"scheduler.service.{each.name}")
+    for each in pkgutil.iter_modules(scheduler.service.__path__)
+]
 REQUESTS = sorted(requests_in(Request), key=lambda kind: kind.__name__)
-MODULES = (hosts, images, pools, quotas, servers, tasks, volumes)
 SAMPLES: dict[Any, Any] = {
     NewServer: NewServer("web", "demo", "small", "debian"),
     PowerAction: PowerAction.START,
@@ -72,11 +78,11 @@ async def test_every_operation_asks_first(kind: type[Request[Any]]) -> None:
 
 
 def test_operations_are_told_apart_by_their_actions() -> None:
-    """Each has one of its own, that names the kind of resource; and the walk above has found them all."""
+    """Each has one of its own, that names the kind of resource, and stands in a module of the service."""
     actions = [kind.action for kind in REQUESTS]
     assert len(set(actions)) == len(actions) >= 48
     assert all(action.count(".") == 1 for action in actions)
-    assert {kind.__module__ for kind in REQUESTS} == {module.__name__ for module in MODULES}
+    assert {kind.__module__ for kind in REQUESTS} <= {module.__name__ for module in MODULES}
 
 
 def run(world: World, work: Callable[[Any], Awaitable[None]], may: Any = lambda *question: True) -> None:

@@ -1,0 +1,102 @@
+"""The files of a config drive, in the two layouts that guests read. Pure.
+
+The formats are those that cloud-init 22.4 parses in `DataSourceNoCloud` and `cloudinit.sources.helpers.openstack`.
+NoCloud's network configuration is version 1, which is also what cloud-init converts OpenStack's into: a guest gets the same
+result from both.
+
+Keys and host name are metadata, so user data never has to be merged with anything.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any, Final
+
+import yaml
+
+from scheduler.first_boot.guest import Guest, GuestAddress, GuestInterface
+
+OPENSTACK_VERSIONS: Final = ("2018-08-27", "latest")
+"""cloud-init prefers a version that it knows; other agents read `latest`."""
+
+
+def nocloud_files(guest: Guest) -> dict[str, bytes]:
+    """By path, for a file system labelled `cidata`."""
+    meta = {
+        "instance-id": guest.instance_id,
+        "local-hostname": guest.hostname,
+        "public-keys": list(guest.public_keys),
+        "meta": dict(guest.metadata),
+    }
+    files = {"meta-data": yaml.safe_dump(meta).encode(), "user-data": guest.user_data}
+    if guest.interfaces:
+        cards = [_nocloud_card(index, card) for index, card in enumerate(_one_default_route(guest.interfaces))]
+        files["network-config"] = yaml.safe_dump({"version": 1, "config": cards}).encode()
+    return files
+
+
+def openstack_files(guest: Guest) -> dict[str, bytes]:
+    """By path, for a file system labelled `config-2`."""
+    meta = {
+        "uuid": guest.instance_id,
+        "name": guest.hostname,
+        "hostname": guest.hostname,
+        "launch_index": 0,
+        "public_keys": {f"key-{index}": key for index, key in enumerate(guest.public_keys)},
+        "meta": dict(guest.metadata),
+    }
+    files = {"meta_data.json": json.dumps(meta, ensure_ascii=False).encode()}
+    if guest.user_data:
+        files["user_data"] = guest.user_data
+    if guest.interfaces:
+        files["network_data.json"] = json.dumps(_network_data(_one_default_route(guest.interfaces))).encode()
+    return {f"openstack/{version}/{name}": data for version in OPENSTACK_VERSIONS for name, data in files.items()}
+
+
+def _one_default_route(cards: Sequence[GuestInterface]) -> list[GuestInterface]:
+    """Only the first gateway of each family is kept: a second default route keeps its card from coming up."""
+    routed = [each for card in cards for each in card.addresses if each.gateway is not None]
+    first = {each.address.version: each for each in reversed(routed)}.values()
+    return [
+        replace(card, addresses=tuple(a if a in first else GuestAddress(a.address) for a in card.addresses))
+        for card in cards
+    ]
+
+
+def _nocloud_card(index: int, card: GuestInterface) -> dict[str, Any]:
+    subnets: list[dict[str, Any]] = [
+        {
+            "type": "static" if each.address.version == 4 else "static6",
+            "address": str(each.address),
+            **({"gateway": str(each.gateway)} if each.gateway else {}),
+        }
+        for each in card.addresses
+    ] or [{"type": "dhcp4"}]
+    if card.dns:
+        subnets[0]["dns_nameservers"] = [str(server) for server in card.dns]
+    mtu = {"mtu": card.mtu} if card.mtu else {}
+    return {"type": "physical", "name": f"eth{index}", "mac_address": card.mac.lower(), "subnets": subnets, **mtu}
+
+
+def _network_data(cards: Sequence[GuestInterface]) -> dict[str, Any]:
+    links: list[dict[str, Any]] = []
+    networks: list[dict[str, Any]] = []
+    for index, card in enumerate(cards):
+        name, mtu = f"eth{index}", {"mtu": card.mtu} if card.mtu else {}
+        links.append({"id": name, "name": name, "type": "phy", "ethernet_mac_address": card.mac.lower(), **mtu})
+        for network in [_static_network(each) for each in card.addresses] or [{"type": "ipv4_dhcp"}]:
+            networks.append({"id": f"network{len(networks)}", "link": name, **network})
+    servers = dict.fromkeys(str(server) for card in cards for server in card.dns)
+    return {"links": links, "networks": networks, "services": [{"type": "dns", "address": each} for each in servers]}
+
+
+def _static_network(given: GuestAddress) -> dict[str, Any]:
+    anywhere = "0.0.0.0" if given.address.version == 4 else "::"
+    return {
+        "type": f"ipv{given.address.version}",
+        "ip_address": str(given.address.ip),
+        "netmask": str(given.address.netmask),
+        "routes": [{"network": anywhere, "netmask": anywhere, "gateway": str(given.gateway)}] if given.gateway else [],
+    }

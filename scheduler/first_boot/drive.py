@@ -1,0 +1,90 @@
+"""The config drive: one small disk that is both a NoCloud seed and an OpenStack config drive.
+
+Problem: an image may enable only one of the two data sources. cloud-init's `ds-identify` finds each by a label,
+`cidata` or `config-2`, and a file system has one label.
+
+Idea: a disk with two partitions, each an ISO 9660 file system with one label and one layout. Both data sources accept a
+labelled partition.
+
+Rejected: both layouts under one label (cloud-init stays disabled in an image that looks for the other); a CD (it does not
+move with its VM); a metadata service (it needs a route from every guest network, and cannot hand out the address that is
+needed to reach it).
+"""
+
+from __future__ import annotations
+
+import io
+import struct
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from pathlib import PurePosixPath
+from typing import Final
+
+from pycdlib.pycdlib import PyCdlib
+
+from scheduler.first_boot.documents import nocloud_files, openstack_files
+from scheduler.first_boot.guest import Guest
+from scheduler.hypervisor import ImageFormat
+
+SECTOR_BYTES: Final = 512
+PARTITION_BYTES: Final = 1 << 20
+DRIVE_BYTES: Final = 4 << 20
+"""The partition table's MiB and two partitions, rounded up to the 2 MiB in which storage repositories allocate."""
+_TABLE_AT: Final = 446
+_LINUX_PARTITION: Final = 0x83
+_USE_LBA: Final = b"\xfe\xff\xff"
+
+
+@dataclass(frozen=True, slots=True)
+class ConfigDrive:
+    """The disk's bytes, as an `ImageSource`."""
+
+    content: bytes = field(repr=False)
+    format: ImageFormat = "raw"
+
+    @property
+    def size_bytes(self) -> int:
+        """Of the disk."""
+        return len(self.content)
+
+    @asynccontextmanager
+    async def open(self) -> AsyncIterator[AsyncIterator[bytes]]:
+        """In one piece."""
+
+        async def pieces() -> AsyncIterator[bytes]:
+            yield self.content
+
+        yield pieces()
+
+
+def config_drive(guest: Guest) -> ConfigDrive:
+    """The drive for a guest."""
+    disk = bytearray(DRIVE_BYTES)
+    for index, image in enumerate((_iso("cidata", nocloud_files(guest)), _iso("config-2", openstack_files(guest)))):
+        assert len(image) <= PARTITION_BYTES, "the limits on keys, metadata and user data keep it smaller"
+        start = (index + 1) * PARTITION_BYTES
+        disk[start : start + len(image)] = image
+        entry = (_USE_LBA, _LINUX_PARTITION, _USE_LBA, start // SECTOR_BYTES, PARTITION_BYTES // SECTOR_BYTES)
+        struct.pack_into("<x3sB3sII", disk, _TABLE_AT + 16 * index, *entry)
+    disk[SECTOR_BYTES - 2 : SECTOR_BYTES] = b"\x55\xaa"
+    return ConfigDrive(bytes(disk))
+
+
+def _iso(label: str, files: Mapping[str, bytes]) -> bytes:
+    """With Rock Ridge names for Unix and Joliet names for Windows."""
+    iso = PyCdlib()
+    iso.new(interchange_level=3, vol_ident=label, joliet=3, rock_ridge="1.09")
+    paths = {PurePosixPath("/", name): data for name, data in files.items()}
+    for folder in sorted({parent for path in paths for parent in path.parents if parent.name}):
+        iso.add_directory(_iso_name(folder), rr_name=folder.name, joliet_path=str(folder))
+    for path, data in paths.items():
+        iso.add_fp(io.BytesIO(data), len(data), f"{_iso_name(path)};1", rr_name=path.name, joliet_path=str(path))
+    written = io.BytesIO()
+    iso.write_fp(written)
+    iso.close()
+    return written.getvalue()
+
+
+def _iso_name(path: PurePosixPath) -> str:
+    return str(path).upper().replace("-", "_")

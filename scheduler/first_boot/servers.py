@@ -1,0 +1,89 @@
+"""First boot in a server's life: checked and recorded with the request, made into a disk when the server is built.
+
+A server gets a config drive only if there is something to tell it: a host name, keys, user data, a static address or a
+second card. Other guests, such as appliances that are configured already, see no extra disk.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+
+from sqlalchemy import Connection
+
+from scheduler.errors import RequestError
+from scheduler.first_boot.drive import DRIVE_BYTES, config_drive
+from scheduler.first_boot.guest import Guest, GuestInterface, check_hostname, hostname_for
+from scheduler.first_boot.keys import KEYS_MAX, TEXT_BYTES_MAX, public_keys
+from scheduler.first_boot.user_data import check_user_data
+from scheduler.hypervisor import DiskSpec
+from scheduler.records import store
+from scheduler.records.first_boot import FirstBootRecord, KeyPairRecord
+from scheduler.records.types import ServerRecord
+
+
+@dataclass(frozen=True, slots=True)
+class FirstBoot:
+    """What a request wants the guest to be told.
+
+    hostname      empty: derived from the server's name
+    key_pairs     names of the project's key pairs
+    public_keys   further keys, as text
+    """
+
+    hostname: str = ""
+    key_pairs: tuple[str, ...] = ()
+    public_keys: tuple[str, ...] = ()
+    user_data: bytes = field(default=b"", repr=False)
+
+
+def first_boot_of(connection: Connection, server: ServerRecord) -> FirstBootRecord:
+    """What is recorded for a server, or the defaults."""
+    known = store.find(connection, FirstBootRecord, server.id)
+    return known or FirstBootRecord(server.id, server.id, hostname_for(server.name))
+
+
+def record_first_boot(connection: Connection, server: ServerRecord, wanted: FirstBoot) -> None:
+    """Check and store it. What `wanted` leaves out stays as it was. RequestError, NoSuchRecord."""
+    if wanted == FirstBoot():
+        return
+    record = first_boot_of(connection, server)
+    if wanted.hostname:
+        record = replace(record, hostname=check_hostname(wanted.hostname))
+    if wanted.user_data:
+        record = replace(record, user_data=check_user_data(wanted.user_data))
+    if wanted.key_pairs or wanted.public_keys:
+        pairs = [store.named(connection, KeyPairRecord, name, server.project) for name in set(wanted.key_pairs)]
+        pairs.sort(key=lambda pair: pair.name)
+        lines = _distinct_keys([*(pair.public_key for pair in pairs), *wanted.public_keys])
+        record = replace(record, key_pairs=tuple(pair.name for pair in pairs), public_keys=lines)
+    forget_first_boot(connection, server.id)
+    store.add(connection, record)
+
+
+def _distinct_keys(texts: Sequence[str]) -> tuple[str, ...]:
+    lines = {key.fingerprint: key.line for text in texts for key in public_keys(text)}.values()
+    if len(lines) > KEYS_MAX or sum(len(line.encode()) for line in lines) > TEXT_BYTES_MAX:
+        raise RequestError(f"a server takes at most {KEYS_MAX} SSH keys, of {TEXT_BYTES_MAX >> 10} KiB together")
+    return tuple(lines)
+
+
+def forget_first_boot(connection: Connection, server_id: str) -> None:
+    """With the server's record."""
+    store.remove(connection, FirstBootRecord, server_id)
+
+
+def guest_of(connection: Connection, server: ServerRecord, interfaces: Sequence[GuestInterface]) -> Guest | None:
+    """What the server's guest is told; None if it needs no config drive."""
+    needs_network = len(interfaces) > 1 or any(card.addresses for card in interfaces)
+    if not needs_network and store.find(connection, FirstBootRecord, server.id) is None:
+        return None
+    record = first_boot_of(connection, server)
+    return Guest(
+        record.instance_id, record.hostname, record.public_keys, record.user_data, tuple(interfaces), server.metadata
+    )
+
+
+def drive_spec(server: ServerRecord, guest: Guest, sr_id: str) -> DiskSpec:
+    """The config drive as a disk of the server's own."""
+    return DiskSpec(f"{server.disk_id}-config", f"{server.name} config drive", DRIVE_BYTES, sr_id, config_drive(guest))

@@ -1,0 +1,75 @@
+"""Key pairs: a project's SSH public keys, by name."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import ClassVar
+
+from scheduler.errors import RequestError
+from scheduler.first_boot import keys
+from scheduler.lifecycle.operations import TransactionContext, check_name
+from scheduler.records import store
+from scheduler.records.first_boot import KeyPairRecord
+from scheduler.service.service import Context, InProject, Request
+
+
+@dataclass(frozen=True)
+class CreateKeyPair(InProject[KeyPairRecord]):
+    """Store a public key. `scheduler.first_boot.keys.generate` makes one for a caller who has none."""
+
+    action: ClassVar[str] = "keypair.create"
+    public_key: str = field(repr=False)
+
+    async def perform(self, context: Context) -> KeyPairRecord:
+        check_name("key pair", self.name)
+        check_name("project", self.project)
+        key, *more = keys.public_keys(self.public_key)
+        if more:
+            raise RequestError(f"a key pair has one public key, and these are {len(more) + 1}; create one for each")
+
+        def work(transaction: TransactionContext) -> KeyPairRecord:
+            pair = KeyPairRecord(
+                transaction.new_id(), self.name, self.project, key.line, key.fingerprint, transaction.now_s
+            )
+            store.add(transaction.connection, pair)
+            return pair
+
+        return await context.controller.request(work)
+
+
+@dataclass(frozen=True)
+class ListKeyPairs(Request[tuple[KeyPairRecord, ...]]):
+    """All, or those of a project."""
+
+    action: ClassVar[str] = "keypair.list"
+    project: str = ""
+
+    async def perform(self, context: Context) -> tuple[KeyPairRecord, ...]:
+        where = {"project": self.project} if self.project else {}
+        pairs = await context.controller.read(lambda c: store.all_of(c, KeyPairRecord, **where))
+        return context.visible("keypair", pairs)
+
+
+@dataclass(frozen=True)
+class ShowKeyPair(InProject[KeyPairRecord]):
+    """One."""
+
+    action: ClassVar[str] = "keypair.show"
+
+    async def perform(self, context: Context) -> KeyPairRecord:
+        return await context.controller.read(lambda c: store.named(c, KeyPairRecord, self.name, self.project))
+
+
+@dataclass(frozen=True)
+class DeleteKeyPair(InProject[KeyPairRecord]):
+    """Servers that were given the key keep it."""
+
+    action: ClassVar[str] = "keypair.delete"
+
+    async def perform(self, context: Context) -> KeyPairRecord:
+        def work(transaction: TransactionContext) -> KeyPairRecord:
+            pair = store.named(transaction.connection, KeyPairRecord, self.name, self.project)
+            store.remove(transaction.connection, KeyPairRecord, pair.id)
+            return pair
+
+        return await context.controller.request(work)
