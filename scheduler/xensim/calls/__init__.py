@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from scheduler.xensim.calls import (
+    changed_blocks,
     event,
     host,
     network,
@@ -21,6 +22,7 @@ from scheduler.xensim.calls import (
 )
 
 __all__ = [
+    "changed_blocks",
     "event",
     "host",
     "network",

@@ -69,20 +69,6 @@ def _resize(call: Call, vdi: Row, size: int, operation: str) -> Steps:
         storage.set_size(call.pool, vdi, size)
 
 
-@message("VDI.enable_cbt(self: VDI ref) -> void")
-def enable_cbt(call: Call, vdi: Row) -> None:
-    """Note from now on which blocks of a disk change, as backup tools want it."""
-    with call.doing(vdi, "enable_cbt"):
-        call.database.set(vdi, cbt_enabled=True)
-
-
-@message("VDI.disable_cbt(self: VDI ref) -> void")
-def disable_cbt(call: Call, vdi: Row) -> None:
-    """Forget which blocks changed, and note it no more."""
-    with call.doing(vdi, "disable_cbt"):
-        call.database.set(vdi, cbt_enabled=False)
-
-
 @message("VDI.snapshot(vdi: VDI ref, driver_params: (string -> string) map = {}) -> VDI ref")
 def snapshot(call: Call, vdi: Row, driver_params: Mapping[str, str]) -> RowSteps:
     """What a VDI holds now, kept."""

@@ -116,8 +116,13 @@ def reachable(pool: HasRows, sr: Row) -> bool:
     return any(pbd["currently_attached"] for pbd in pool.database.all("PBD", sr["PBDs"]))
 
 
-_VDI_WANT_FREE: Final = frozenset({"destroy", "forget", "resize", "copy", "clone", "update"})
-_VDI_SERVED: Final = words("clone copy destroy resize resize_online snapshot forget mirror enable_cbt disable_cbt")
+_VDI_WANT_FREE: Final = frozenset(
+    {"destroy", "forget", "resize", "copy", "clone", "update", "data_destroy", "list_changed_blocks"}
+)
+_VDI_SERVED: Final = words(
+    "clone copy destroy resize resize_online snapshot forget mirror enable_cbt disable_cbt data_destroy list_changed_blocks"
+)
+_VDI_WITHOUT_DATA: Final = words("destroy forget data_destroy list_changed_blocks")
 
 
 def _refuse_vdi(pool: HasRows, vdi: Row, operation: str) -> Failure | None:
@@ -137,6 +142,12 @@ def _refuse_vdi(pool: HasRows, vdi: Row, operation: str) -> Failure | None:
             return Failure("VDI_IN_USE", vdi.ref, operation)
     if operation in ("resize", "resize_online") and vdi["is_a_snapshot"]:
         return Failure("VDI_READONLY", vdi.ref)
+    if vdi["type"] == "cbt_metadata" and operation not in _VDI_WITHOUT_DATA:
+        return Failure("VDI_INCOMPATIBLE_TYPE", vdi.ref, "cbt_metadata")
+    if operation == "data_destroy" and not vdi["is_a_snapshot"]:
+        return Failure("OPERATION_NOT_ALLOWED", f"VDI is not a snapshot: {vdi.ref}")
+    if operation == "data_destroy" and not vdi["cbt_enabled"]:
+        return Failure("VDI_NO_CBT_METADATA", vdi.ref)
     if operation == "mirror" and vdi["cbt_enabled"]:
         return Failure("VDI_CBT_ENABLED", vdi.ref)
     return _refuse_tracking(vdi) if operation in ("enable_cbt", "disable_cbt") else None

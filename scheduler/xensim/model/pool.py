@@ -85,6 +85,8 @@ class Pool:
         """By host, the rules of traffic that its switch was told."""
         self.screens: dict[str, Screen] = {}
         """By VM, what its console shows; made when somebody looks."""
+        self.nbd_servers: dict[str, Callable[[], dict[str, object]]] = {}
+        """By host reference, what `VDI.get_nbd_info` says of it."""
         self.certificate_pem = ""
         self.urls: dict[str, str] = {}
         """By host reference, where it is served."""

@@ -157,7 +157,7 @@ def rescan(pool: Pool, sr: Row) -> None:
     """Compute an SR's figures from its disks."""
     virtual = physical = 0
     for vdi in pool.database.all("VDI", sr["VDIs"]):
-        if not is_thick(sr) and vdi["type"] != "suspend":
+        if not is_thick(sr) and vdi["type"] not in ("suspend", "cbt_metadata"):
             pool.database.set(vdi, physical_utilisation=pool.disks.used_bytes(key_of(vdi)))
         virtual += int(vdi["virtual_size"])
         physical += int(vdi["physical_utilisation"])

@@ -23,6 +23,7 @@ from scheduler.xensim.model.failure import Failure
 from scheduler.xensim.model.pool import Pool
 from scheduler.xensim.network import control, transfer
 from scheduler.xensim.network.http import Cut, Exchange, Refused, serve_stream
+from scheduler.xensim.network.nbd import NbdServer
 from scheduler.xensim.saved import CannotSave
 from scheduler.xensim.site import Site
 from scheduler.xensim.wire import (
@@ -85,6 +86,7 @@ class Server:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._let_time_pass)
             for pool, host, listener in listeners:
+                await nursery.start(NbdServer(pool, host, listener.socket.getsockname()[0], self.settle).run)
                 handler = partial(self._connection, pool, host, context)
                 nursery.start_soon(partial(trio.serve_listeners, handler, [listener]))
             task_status.started()

@@ -78,7 +78,7 @@ async def _with_disk(server: Settles, pool: Pool, host: Row, exchange: Exchange,
         kind = exchange.query.get("format", "raw")
         if kind not in ("raw", "vhd"):
             raise Failure("INVALID_VALUE", "format", kind)
-        with _transferring(pool, host, vdi, task, write=write):
+        with transferring(pool, host, vdi, task, write=write):
             server.settle()
             if write:
                 await _receive(pool, vdi, sr, task, exchange, kind)
@@ -111,11 +111,13 @@ def _elsewhere(pool: Pool, sr: Row, exchange: Exchange) -> str:
 
 
 @contextlib.contextmanager
-def _transferring(pool: Pool, host: Row, vdi: Row, task: Row | None, *, write: bool) -> Iterator[None]:
+def transferring(pool: Pool, host: Row, vdi: Row, task: Row | None, *, write: bool) -> Iterator[None]:
     """Hold a disk for the length of a transfer, in the host's control domain, as a pool does (`sm_fs_ops.ml`,
     `with_block_attached_device`). Raises Failure VDI_IN_USE or OTHER_OPERATION_IN_PROGRESS."""
     if failure := busy(vdi):
         raise failure
+    if vdi["type"] == "cbt_metadata":
+        raise Failure("VDI_INCOMPATIBLE_TYPE", vdi.ref, "cbt_metadata")
     users = attached(pool, vdi)
     if users and (write or any(vbd["mode"] == "RW" for vbd in users)):
         raise Failure("VDI_IN_USE", vdi.ref, "import" if write else "export")
