@@ -22,12 +22,14 @@ from proxy.access.actions import LOCKS
 from proxy.access.authorization import Action, Refused, authorize, owned
 from proxy.http.message import BodyTimeout, BodyTooLarge, HeaderList, MalformedBody, Request, Response, parse_query
 from proxy.identity.identity import Identity
+from proxy.networks import parse_networks
 from proxy.s3.access import BucketAccess, action_of, also_does, prefix_of
 from proxy.s3.authentication import Authenticator
 from proxy.s3.body.checksums import HashPool
 from proxy.s3.buckets.acls import AclOperations
 from proxy.s3.buckets.buckets import Buckets
 from proxy.s3.buckets.cors import BucketCors
+from proxy.s3.buckets.encryption import DefaultEncryption
 from proxy.s3.buckets.lifecycle import Lifecycle
 from proxy.s3.buckets.object_lock import ObjectLocks
 from proxy.s3.buckets.policies import Policies
@@ -44,6 +46,7 @@ from proxy.s3.objects.multipart import Multipart
 from proxy.s3.objects.objects import Objects, check_version
 from proxy.s3.objects.post import Posting
 from proxy.s3.objects.upload_store import UploadStore
+from proxy.s3.request.encryption import ENCRYPTION_HEADERS, check_encryption
 from proxy.s3.request.headers import object_headers
 from proxy.s3.request.imports import IMPORT
 from proxy.s3.request.known_headers import check_known
@@ -88,7 +91,8 @@ class S3App:
         self._access = BucketAccess(store, registry)
         self._unknown_hosts = UnknownHosts(store, registry, settings)
         self._authenticator = Authenticator(identity, settings, pool or HashPool(), now_us)
-        self._posting = Posting(store, identity, registry, now_us)
+        self._customer_key_networks = parse_networks(settings.customer_key_http_networks)
+        self._posting = Posting(store, identity, registry, now_us, self._customer_key_networks)
         uploads = UploadStore(store, settings, now_us, random_bytes)
         buckets = Buckets(store, registry, uploads, settings)
         self._cors = BucketCors(store, registry, identity)
@@ -100,6 +104,7 @@ class S3App:
             **Subresources(store).operations(),
             **AclOperations(store).operations(),
             **self._cors.operations(),
+            **DefaultEncryption(store, settings.settle_s).operations(),
             **Lifecycle(store).operations(),
             **Policies(store).operations(),
             **Versioning(store, settings.settle_s).operations(),
@@ -169,6 +174,8 @@ class S3App:
             signed = b"authorization" in headers or b"Signature=" in request.query
         operation = choose_operation(method, bucket, key, parameters, b"x-amz-copy-source" in headers, signed)
         check_known(headers)
+        if not ENCRYPTION_HEADERS.isdisjoint(headers):
+            check_encryption(request, operation, headers, self._customer_key_networks)
         if operation == "PostObject":
             return await self._posting.post_object(request, bucket)
         run = self._operations.get(operation)

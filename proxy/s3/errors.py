@@ -62,6 +62,7 @@ CODES: dict[str, tuple[int, str]] = {
     "InvalidChunkSizeError": (403, "Only the last chunk is allowed to have a size less than 8192 bytes"),
     "InvalidDigest": (400, "The Content-MD5 or checksum value that you specified is not valid."),
     "InvalidLocationConstraint": (400, "The specified location constraint is not valid."),
+    "InvalidEncryptionAlgorithmError": (400, "The algorithm for a customer-provided key must be AES256."),
     "InvalidPart": (
         400,
         "A specified part could not be found: it was not uploaded, or its entity tag is not the one specified.",
@@ -85,6 +86,8 @@ CODES: dict[str, tuple[int, str]] = {
     "MalformedACLError": (400, "The ACL that you provided was not well formed or did not validate."),
     "MalformedPOSTRequest": (400, "The body of your POST request is not well-formed multipart/form-data."),
     "MalformedPolicy": (400, "The policy is not valid."),
+    "KMS.DisabledException": (400, "The key is disabled."),
+    "KMS.NotFoundException": (400, "The key does not exist."),
     "MalformedXML": (400, "The XML that you provided was not well formed or did not validate against our schema."),
     "MalformedTrailerError": (
         400,
@@ -187,6 +190,14 @@ def no_such_version(key: str, version_id: str) -> S3Error:
     return S3Error("NoSuchVersion", fields=(("Key", key), ("VersionId", version_id)))
 
 
+_OF_ENCRYPTION: dict[type[model.StoreError], str] = {
+    model.CustomerKeysBlocked: "AccessDenied",
+    model.KeyDisabled: "KMS.DisabledException",
+    model.KeyNotFound: "KMS.NotFoundException",
+    model.KeysUnavailable: "ServiceUnavailable",
+}
+
+
 def from_store_error(error: model.StoreError, bucket: str, key: str) -> S3Error:
     """The S3 error that says what the object model said about `bucket` and `key`."""
     match error:
@@ -223,6 +234,8 @@ def from_store_error(error: model.StoreError, bucket: str, key: str) -> S3Error:
             return S3Error("ImportSuperseded", f"Not imported: {error}.")
         case model.SourceUnavailable():
             return S3Error("ServiceUnavailable", f"The bucket is being migrated: {error}.")
+        case model.EncryptionRefused() | model.KeysUnavailable():
+            return S3Error(_OF_ENCRYPTION.get(type(error), "InvalidRequest"), str(error))
         case model.Unavailable():
             return S3Error("SlowDown", "Too few replicas answered in time. Please try again.")
         case model.SegmentMissing():

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from proxy.networks import THIS_MACHINE
 from proxy.slow_answers import QUIET_S
 from proxy.store.containers import CACHE_S
 
@@ -70,6 +71,8 @@ class S3Settings:
     """What lifecycle rules take for a day: for tests."""
     settle_s: float = CACHE_S
     """After this every proxy knows what has become of a bucket's settings."""
+    customer_key_http_networks: tuple[str, ...] = THIS_MACHINE
+    """Clients that may send keys for SSE-C without TLS."""
 
     def __post_init__(self) -> None:
         for suffix in self.host_suffixes:

@@ -7,6 +7,9 @@ An object's metadata also says when the container was created that it was writte
 deleted and made anew, and must not get what its predecessor left. It is an item with a name that no client can set, so that
 an earlier version of the proxy, which does not know it, keeps it.
 
+An encrypted object's metadata has a version of its own, and its envelope as a further item. A proxy that knows no
+encryption refuses that version, so it never serves ciphertext as data.
+
 A manifest's segments mostly lie in one container and differ in the end of their names and in their sizes, and there may be
 10,000 of them: the account, container and the names' common beginning are kept once, an MD5 as 16 bytes.
 """
@@ -18,29 +21,43 @@ from typing import Any
 
 import msgpack
 
+from proxy.store.envelope import Envelope, pack_envelope, unpack_envelope
 from proxy.store.model import CERTAIN, IMPORTED, Consistency, ListedObject, Manifest, Metadata, ObjectInfo, Segment
 from storage_node.device.writes.retention import without_lock
 from storage_node.wire.operations import Entry, Row
 
 _unpack = msgpack.unpackb
 _META_VERSION = 1
+_ENCRYPTED_META_VERSION = 2
 _MANIFEST_VERSION = 1
 _WITH_TIME = b"\x94"
 """msgpack: an array of four, which a row's payload is where it says when its object was modified."""
 _CONTAINER = b"sys:container"
 """The item with the creation timestamp of the object's container, 8 bytes."""
+_ENVELOPE = b"sys:envelope"
 
 
 class CorruptEntry(Exception):
     """Stored metadata that is not what the proxy writes: a defect of ours or of a disk that lies with good checksums."""
 
 
-def pack_meta(etag: str, content_type: str, size_bytes: int, metadata: Metadata, container_timestamp: int = 0) -> bytes:
+def pack_meta(
+    etag: str,
+    content_type: str,
+    size_bytes: int,
+    metadata: Metadata,
+    container_timestamp: int = 0,
+    envelope: Envelope | None = None,
+) -> bytes:
     """An object's metadata as the devices keep it. `size_bytes` is what GET gives."""
     items = {encode_text(name): encode_text(value) for name, value in metadata.items()}
     if container_timestamp:
         items[_CONTAINER] = container_timestamp.to_bytes(8, "big")
-    packed: bytes = msgpack.packb((_META_VERSION, etag, encode_text(content_type), size_bytes, items))
+    version = _META_VERSION
+    if envelope is not None:
+        version = _ENCRYPTED_META_VERSION
+        items[_ENVELOPE] = pack_envelope(envelope)
+    packed: bytes = msgpack.packb((version, etag, encode_text(content_type), size_bytes, items))
     return packed
 
 
@@ -50,8 +67,11 @@ def object_info(
     """What HEAD says, from a device's entry."""
     try:
         version, etag, content_type, size_bytes, items = msgpack.unpackb(without_lock(entry.meta))
+        envelope = None
         if version != _META_VERSION:
-            raise CorruptEntry(f"object metadata of version {version}; this proxy knows {_META_VERSION}")
+            if version != _ENCRYPTED_META_VERSION:
+                raise CorruptEntry(f"object metadata of version {version}; this proxy knows {_ENCRYPTED_META_VERSION}")
+            envelope = unpack_envelope(items.pop(_ENVELOPE, b""))
         container = items.pop(_CONTAINER, b"") if items else b""
         metadata: Mapping[str, str] = (
             {decode_text(name): decode_text(value) for name, value in items.items()} if items else {}
@@ -67,6 +87,7 @@ def object_info(
             consistency,
             int.from_bytes(container, "big"),
             version_id,
+            envelope,
         )
     except (ValueError, TypeError, AttributeError, msgpack.UnpackException) as error:
         raise CorruptEntry(f"object metadata does not unpack: {error}") from error
@@ -168,7 +189,8 @@ def row_payload(etag: str, content_type: str, checksum_algorithm: str, modified:
 def payload_of(info: ObjectInfo) -> bytes:
     """`row_payload` of an object."""
     modified = int(info.metadata[IMPORTED]) if IMPORTED in info.metadata else 0
-    return row_payload(info.etag, info.content_type, checksum_algorithm(info.metadata), modified)
+    sealed = "" if info.envelope is None else info.envelope.checksum_algorithm
+    return row_payload(info.etag, info.content_type, sealed or checksum_algorithm(info.metadata), modified)
 
 
 def checksum_algorithm(metadata: Metadata) -> str:

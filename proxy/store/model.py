@@ -28,6 +28,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol, TypeAlias
 
+from proxy.store.envelope import Encryption, Envelope
 from storage_node.timestamp import microseconds
 
 Metadata: TypeAlias = Mapping[str, str]
@@ -111,6 +112,8 @@ class ObjectInfo:
     """When the container was created that it was written to; 0 where its writer did not say."""
     version: str = ""
     """What clients call this version; empty in a container that never kept any."""
+    envelope: Envelope | None = None
+    """How it is encrypted; None: it is not."""
 
     @property
     def delete_marker(self) -> bool:
@@ -279,6 +282,10 @@ class PutObjectRequest:
     """Content-MD5 or Swift's ETag header, 16 bytes: `BadDigest` where the body's differs."""
     late_metadata: Callable[[], Metadata] | None = None
     """Called after the body's end: what only the body tells (checksums in trailers)."""
+    encryption: Encryption | None = None
+    """None: by the container's default. For a manifest it says how the parts are encrypted, and there is no default."""
+    envelope: Envelope | None = None
+    """Instead of `encryption`, for an upload's marker and manifest: stored as it is, and nothing is encrypted."""
 
 
 # ---------------------------------------------------------------------------------------------------------------- errors
@@ -383,6 +390,41 @@ class SourceUnavailable(Unavailable):
 
 class Overwritten(Unavailable):
     """The version that was looked up is gone from its devices: look the object up again (503 if that never ends)."""
+
+
+class KeysUnavailable(Unavailable):
+    """The keyring can't be opened, or lacks an object's key. The operator has to act (503)."""
+
+
+class Undecryptable(StoreError):
+    """Stored bytes have good checksums and fail authentication: somebody altered them (500)."""
+
+
+class EncryptionRefused(StoreError):
+    """The caller asks for a key or an encryption that can't be used (400)."""
+
+
+class CustomerKeyRequired(EncryptionRefused):
+    """The object has a customer's key, and the request has none."""
+
+    def __init__(self, info: ObjectInfo) -> None:
+        super().__init__("The object is encrypted with a customer-provided key (SSE-C): use S3 and send that key.")
+        self.info = info
+
+
+class CustomerKeysBlocked(EncryptionRefused):
+    """The container takes no objects with a customer's key (403)."""
+
+
+class KeyNotFound(EncryptionRefused):
+    """The key service has no key of that name, or not for this account."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(f"There is no key {name!r}. Name another, or create it with `ringstead key create`.")
+
+
+class KeyDisabled(EncryptionRefused):
+    """The operator has disabled the key."""
 
 
 class SegmentMissing(StoreError):

@@ -8,6 +8,7 @@ after the other. A small object's bytes come with its version; all else is a str
 
 Invariants:
 - "There is none" is said on a majority's word only.
+- An open object gives plaintext. Describing an object needs no key.
 - Every error is one of `proxy.store.model`.
 """
 
@@ -16,11 +17,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Protocol
 
 from proxy.store.conditions import check_read
 from proxy.store.containers import Containers
 from proxy.store.dynamic_large import DLO, assembled
+from proxy.store.encryption.chunks import DecryptingStream, Decryptor
+from proxy.store.encryption.key_service import KeyService
 from proxy.store.entry import object_info, unpack_manifest
 from proxy.store.expiry_queue import (
     DELETE_AT,
@@ -58,9 +62,19 @@ from storage_node.timestamp import wall_clock_us
 class OpenObject:
     """An object about to be read: what HEAD says, and streams of its bytes."""
 
-    __slots__ = ("_store", "_version", "info", "small")
+    __slots__ = ("_customer_key", "_decryptor", "_store", "_version", "info", "small")
 
-    def __init__(self, store: Reads, version: Version, info: ObjectInfo, small: bytes | None) -> None:
+    def __init__(
+        self,
+        store: Reads,
+        version: Version,
+        info: ObjectInfo,
+        small: bytes | None,
+        decryptor: Decryptor | None = None,
+        customer_key: bytes | None = None,
+    ) -> None:
+        self._decryptor = decryptor
+        self._customer_key = customer_key
         self._store = store
         self._version = version
         self.info = info
@@ -83,13 +97,19 @@ class OpenObject:
             raise Overwritten("the object is being overwritten all the time; retry") from error
         return stream
 
-    def stream(self, start: int, stop: int) -> BytesStream | ManifestStream | VersionStream:
+    def stream(self, start: int, stop: int) -> BytesStream | DecryptingStream | ManifestStream | VersionStream:
         """Bytes start up to, not including, stop, opened when they are read. May be called again for further ranges."""
         if self.small is not None:
             whole = start == 0 and stop >= len(self.small)
             return BytesStream(self.small if whole else memoryview(self.small)[start:stop])
         if self.info.manifest is not None:
-            return ManifestStream(self.info.manifest.segments, start, stop, self._store.open_segment)
+            open_segment = partial(self._store.open_segment, customer_key=self._customer_key)
+            return ManifestStream(self.info.manifest.segments, start, stop, open_segment)
+        if self._decryptor is not None:
+            return DecryptingStream(self._decryptor, start, stop, self._stored)
+        return self._stored(start, stop)
+
+    def _stored(self, start: int, stop: int) -> VersionStream:
         version = self._version
         assert version.entry is not None
         return VersionStream(
@@ -148,7 +168,8 @@ def ended(info: ObjectInfo) -> StoreError:
 class Reads:
     """Objects of one cluster, to be read. `now_us` is the wall clock, in microseconds."""
 
-    def __init__(self, containers: Containers, now_us: Callable[[], int] = wall_clock_us) -> None:
+    def __init__(self, containers: Containers, now_us: Callable[[], int] = wall_clock_us, *, keys: KeyService) -> None:
+        self.keys = keys
         self.cluster = containers.cluster
         self._containers = containers
         self._now_us = now_us
@@ -201,8 +222,12 @@ class Reads:
         newest: bool = False,
         raw_manifest: bool = False,
         version: str | None = None,
+        customer_key: bytes | None = None,
     ) -> OpenObject:
-        """An object to be read; with `raw_manifest` the packed manifest itself. Raises as `head_object`."""
+        """An object to be read; with `raw_manifest` the packed manifest itself.
+
+        Raises as `head_object`, EncryptionRefused, Undecryptable.
+        """
         target = ObjectName(account, container, name)
         try:
             found, info = await self._find(target, version, data=True, newest=newest, raw_manifest=raw_manifest)
@@ -213,10 +238,25 @@ class Reads:
             check_read(conditions, opened.info)
             return opened
         self._check_time(info)
+        if info.envelope is not None or customer_key is not None:
+            return await self._open_encrypted(found, info, conditions, customer_key)
         if conditions:
             check_read(conditions, info)
         small = found.data if info.manifest is None else None
         return OpenObject(self, found, info, small)
+
+    async def _open_encrypted(
+        self, found: Version, info: ObjectInfo, conditions: Conditions, customer_key: bytes | None
+    ) -> OpenObject:
+        key = await self.keys.for_read(info, customer_key)
+        info = key.reveal(info)
+        if conditions:
+            check_read(conditions, info)
+        assert found.entry is not None
+        if found.entry.manifest:  # only its parts are encrypted, each with a data key of its own
+            return OpenObject(self, found, info, None if info.manifest else found.data, customer_key=customer_key)
+        decryptor = key.decryptor(info.size_bytes)
+        return OpenObject(self, found, info, None if found.data is None else decryptor.whole(found.data), decryptor)
 
     async def _find(
         self, target: ObjectName, version: str | None, *, data: bool, newest: bool, raw_manifest: bool
@@ -300,7 +340,9 @@ class Reads:
                 raise
         if not entry.manifest or raw_manifest:
             if DLO in info.metadata and not raw_manifest:
-                return await assembled(self._containers, account, version.key, info)
+                info = await assembled(self._containers, account, version.key, info)
+                if info.manifest is not None:  # the envelope is that of its own bytes, not of its segments
+                    return replace(info, envelope=None)
             return info
         manifest = unpack_manifest(await self.read_version(version))
         return object_info(entry, consistency, manifest, version_id)
@@ -325,12 +367,16 @@ class Reads:
         )
         return await read_all(stream)
 
-    async def open_segment(self, segment: Segment, first: int, last: int) -> ObjectStream:
+    async def open_segment(
+        self, segment: Segment, first: int, last: int, customer_key: bytes | None = None
+    ) -> ObjectStream:
         """A stream of a segment's bytes first..last. Raises SegmentMissing if it is gone or has changed."""
 
         async def attempt() -> ObjectStream:
             try:
-                opened = await self.open_object(segment.account, segment.container, segment.name)
+                opened = await self.open_object(
+                    segment.account, segment.container, segment.name, customer_key=customer_key
+                )
             except (NoSuchObject, NoSuchContainer) as error:
                 raise SegmentMissing("a segment of this object is gone") from error
             info = opened.info

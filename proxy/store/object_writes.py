@@ -9,6 +9,7 @@ an object is to expire, the queue is told before it is written (proxy.store.expi
 Invariants:
 - Nothing is acknowledged that a majority of the object's and of the row's replicas do not have on stable storage.
 - A body that ends early, has the wrong digest or is too long leaves nothing behind.
+- A body that its request or its container wants encrypted leaves this process only as ciphertext.
 """
 
 from __future__ import annotations
@@ -22,7 +23,9 @@ import trio
 from proxy.store.conditions import check_copy_source, check_write
 from proxy.store.containers import Containers
 from proxy.store.dynamic_large import DLO
+from proxy.store.encryption.data_keys import DataKey
 from proxy.store.entry import object_info, pack_manifest, pack_meta, payload_of
+from proxy.store.envelope import Envelope
 from proxy.store.expiry_queue import (
     DELETE_AT,
     ExpiryQueue,
@@ -96,6 +99,7 @@ class Writes:
         self._cluster = containers.cluster
         self._containers = containers
         self._reads = reads
+        self._keys = reads.keys
         self._commits = commits
         self._late_rows = late_rows
         self._expiry_queue = expiry_queue
@@ -109,9 +113,13 @@ class Writes:
         """Store an object.
 
         Raises NoSuchContainer, BadDigest, EntityTooLarge, PreconditionFailed, NoSuchObject (If-Match on nothing),
-        InsufficientStorage, Unavailable, and whatever the body raises.
+        EncryptionRefused, InsufficientStorage, Unavailable, and whatever the body raises.
         """
-        await self._containers.ensure_container(account, container)
+        containers = self._containers
+        settings = containers.cached_settings(account, container) or await containers.settings(account, container)
+        key = None
+        if request.encryption is not None or settings.encryption is not None:
+            key = await self._keys.for_write(account, request.encryption, settings.encryption)
         target = ObjectName(account, container, name)
         if request.conditions:
             await self._fetch(target, None, request.conditions)
@@ -119,8 +127,10 @@ class Writes:
         pieces, whole = await _read_small(body)
         if whole:
             data = pieces[0] if len(pieces) == 1 else b"".join(pieces)
-            return await self._put_small(target, data, request)
-        return await self._put_large(target, pieces, body, request)
+            info = await self._put_small(target, data, request, key)
+        else:
+            info = await self._put_large(target, pieces, body, request, key)
+        return info if key is None else key.reveal(info)
 
     async def put_manifest(
         self,
@@ -137,17 +147,20 @@ class Writes:
         target = ObjectName(account, container, name)
         if request.conditions:
             await self._fetch(target, None, request.conditions)
+        key = await self._keys.for_write(account, request.encryption)
         target = await self._versions.place(target, request.conditions.imported)
         home = self._containers.container_timestamp(target.account, target.container)
         metadata = self._retained(target, request.metadata, request.conditions.imported)
-        meta = _packed(target, etag, request.content_type, size_bytes, metadata, home)
+        metadata, envelope = (metadata, request.envelope) if key is None else key.seal(metadata)
+        meta = _packed(target, etag, request.content_type, size_bytes, metadata, home, envelope)
         await self.announce_end(target, delete_at_of(metadata))
         noted = await self._leftover_segments.before_put(target)
         timestamp, result = await self._commits.put_bytes(
             target, pack_manifest(manifest), meta, request.conditions, manifest=True
         )
         written = _Written(timestamp, result, noted, meta, manifest)
-        return await self._finish_put(target, written, etag, size_bytes, request.content_type)
+        info = await self._finish_put(target, written, etag, size_bytes, request.content_type)
+        return info if key is None else key.reveal(info)
 
     async def update_object(
         self,
@@ -186,7 +199,7 @@ class Writes:
             assert found is not None
             kind = info.content_type if content_type is None else content_type
             metadata = _dated(metadata, int(info.metadata.get(IMPORTED, 0)))
-            meta = _packed(target, info.etag, kind, info.size_bytes, metadata, info.container_timestamp)
+            meta = _packed(target, info.etag, kind, info.size_bytes, metadata, info.container_timestamp, info.envelope)
             self._cluster.clock.observe(found.meta_timestamp)
             timestamp, result = await write_newest(
                 self._cluster,
@@ -235,7 +248,7 @@ class Writes:
             info = object_info(entry)
             kind = info.content_type if content_type is None else content_type
             metadata = _dated(change(info, time.now_us), int(info.metadata.get(IMPORTED, 0)))
-            meta = _packed(stored, info.etag, kind, info.size_bytes, metadata, info.container_timestamp)
+            meta = _packed(stored, info.etag, kind, info.size_bytes, metadata, info.container_timestamp, info.envelope)
             held[:] = [(entry, info, meta)]
 
         hold = await hold_object(self._cluster, stored.key, check, time=time)
@@ -371,24 +384,27 @@ class Writes:
 
     # ---------------------------------------------------------------------------------------------------- inside a put
 
-    async def _put_small(self, target: ObjectName, data: bytes, request: PutObjectRequest) -> ObjectInfo:
+    async def _put_small(
+        self, target: ObjectName, data: bytes, request: PutObjectRequest, key: DataKey | None
+    ) -> ObjectInfo:
         md5 = md5_of(data) if len(data) < HASH_IN_THREAD_BYTES else await trio.to_thread.run_sync(md5_of, data)
         target = await self._versions.place(target, request.conditions.imported)
-        etag, meta, due_s = self._seal(target, md5, len(data), request)
+        etag, meta, due_s = self._seal(target, md5, len(data), request, key)
         await self.announce_end(target, due_s)
         noted = await self._leftover_segments.before_put(target)
-        timestamp, result = await self._commits.put_bytes(target, data, meta, request.conditions)
+        stored = data if key is None else key.encrypt(data)
+        timestamp, result = await self._commits.put_bytes(target, stored, meta, request.conditions)
         written = _Written(timestamp, result, noted, meta)
         return await self._finish_put(target, written, etag, len(data), request.content_type)
 
     async def _put_large(
-        self, target: ObjectName, pieces: list[bytes], body: BodySource, request: PutObjectRequest
+        self, target: ObjectName, pieces: list[bytes], body: BodySource, request: PutObjectRequest, key: DataKey | None
     ) -> ObjectInfo:
         upload = await self._commits.open_upload(target)
         try:
-            await upload.send(pieces, body)
+            await upload.send(pieces, body, None if key is None else key.encryptor())
             target = await self._versions.place(target, request.conditions.imported)
-            etag, meta, due_s = self._seal(target, upload.md5, upload.size_bytes, request)
+            etag, meta, due_s = self._seal(target, upload.md5, upload.size_bytes, request, key)
             await self.announce_end(target, due_s)
             noted = await self._leftover_segments.before_put(target)
             timestamp, result = await self._commits.put_upload(target, upload, meta, request.conditions)
@@ -398,7 +414,7 @@ class Writes:
         return await self._finish_put(target, written, etag, upload.size_bytes, request.content_type)
 
     def _seal(
-        self, target: ObjectName, md5: bytes, size_bytes: int, request: PutObjectRequest
+        self, target: ObjectName, md5: bytes, size_bytes: int, request: PutObjectRequest, key: DataKey | None
     ) -> tuple[str, bytes, int | None]:
         """The etag and packed metadata of a body that has arrived whole, and when it is to be deleted."""
         if request.expected_md5 is not None and request.expected_md5 != md5:
@@ -407,10 +423,13 @@ class Writes:
         if request.late_metadata is not None:
             metadata = {**metadata, **request.late_metadata()}
         metadata = self._retained(target, metadata, request.conditions.imported)
-        etag = md5.hex()
+        etag, envelope = md5.hex(), request.envelope
+        if key is not None:
+            etag = key.etag(md5)
+            metadata, envelope = key.seal(metadata)
         home = self._containers.container_timestamp(target.account, target.container)
         due_s = delete_at_of(metadata) if DELETE_AT in metadata else None
-        return etag, _packed(target, etag, request.content_type, size_bytes, metadata, home), due_s
+        return etag, _packed(target, etag, request.content_type, size_bytes, metadata, home, envelope), due_s
 
     def _retained(self, target: ObjectName, metadata: Metadata, imported: int | None) -> Metadata:
         """The metadata of what is about to be written, with its container's default retention unless it is imported."""
@@ -452,10 +471,16 @@ def _dated(metadata: Metadata, imported: int | None) -> Metadata:
 
 
 def _packed(
-    target: ObjectName, etag: str, content_type: str, size_bytes: int, metadata: Metadata, container_timestamp: int
+    target: ObjectName,
+    etag: str,
+    content_type: str,
+    size_bytes: int,
+    metadata: Metadata,
+    container_timestamp: int,
+    envelope: Envelope | None,
 ) -> bytes:
     """An object's metadata, with what the devices look at if it is locked. An unfinished upload's locks hold nothing yet."""
-    meta = pack_meta(etag, content_type, size_bytes, metadata, container_timestamp)
+    meta = pack_meta(etag, content_type, size_bytes, metadata, container_timestamp, envelope)
     return meta if internal(target.container) and not is_version(target) else device_lock(metadata) + meta
 
 

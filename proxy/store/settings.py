@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from proxy.store.cors import Rules, rules_of
+from proxy.store.envelope import ENCRYPTION, BucketEncryption, unpack_bucket_encryption
 from proxy.store.grants import ACL, CREATOR, Grants, unpack_grants, without_groups
 from proxy.store.lifecycle import LIFECYCLE, unpack
 from proxy.store.lifecycle import Rules as LifecycleRules
@@ -83,6 +84,8 @@ class ContainerSettings:
     """Versions can be locked; None: they can't."""
     versioning: str = ""
     """ENABLED: what is written becomes a version of its own. SUSPENDED: versions that there are stay."""
+    encryption: BucketEncryption | None = None
+    """None: objects are encrypted only if their writer asks for it."""
     source: str = ""
     migrated: bool = False
     """See SOURCE and MIGRATED."""
@@ -109,6 +112,7 @@ def parse(account: str, container: bytes, info: ContainerInfo) -> ContainerSetti
         versioning=metadata.get(VERSIONING, ""),
         source=metadata.get(SOURCE, ""),
         migrated=MIGRATED in metadata,
+        encryption=unpack_bucket_encryption(metadata[ENCRYPTION]) if ENCRYPTION in metadata else None,
         creator=metadata.get(CREATOR, ""),
         ownership=metadata.get(OWNERSHIP, ""),
         grants=_grants(metadata),

@@ -8,6 +8,7 @@ Idea: parts side by side, each with one subject and given the parts that it need
     catalogs            accounts and containers as devices keep them: items and rows, by majority
     containers          containers, their listings, and the rows in them
     accounts            accounts
+    keys                the keys of encrypted objects
     reads               objects: HEAD, GET
     commits             one version of an object, written under its condition and listed
     late_rows           rows that could not be written in time
@@ -33,6 +34,7 @@ from collections.abc import Callable
 from proxy.store.accounts import Accounts
 from proxy.store.catalogs import Catalogs
 from proxy.store.containers import Containers
+from proxy.store.encryption.key_service import KeyService, MasterKeys, no_master_keys
 from proxy.store.expiry_queue import ExpiryQueue
 from proxy.store.late_rows import LateRows
 from proxy.store.leftover_segments import LeftoverSegments
@@ -45,9 +47,14 @@ from storage_node.timestamp import wall_clock_us
 
 
 class ObjectStore:
-    """Accounts, containers and objects of one cluster. `now_us` is the wall clock, in microseconds."""
+    """Accounts, containers and objects of one cluster. `now_us` is the wall clock, in microseconds.
 
-    def __init__(self, cluster: Cluster, now_us: Callable[[], int] = wall_clock_us) -> None:
+    Without `master_keys` encrypted objects can be listed, described, repaired and deleted, but not read or written.
+    """
+
+    def __init__(
+        self, cluster: Cluster, now_us: Callable[[], int] = wall_clock_us, *, master_keys: MasterKeys = no_master_keys
+    ) -> None:
         self.cluster = cluster
         self.now_us = now_us
         self.catalogs = catalogs = Catalogs(cluster)
@@ -55,7 +62,15 @@ class ObjectStore:
         self.accounts = accounts = Accounts(catalogs, containers)
         self.late_rows = LateRows(containers)
         self.expiry_queue = ExpiryQueue(containers)
-        self.reads = reads = Reads(containers, now_us)
+        # The keyring is an object itself, which is read and written without a key.
+        self.keys: KeyService = KeyService(
+            containers,
+            lambda name: self.reads.read_object(*name),
+            lambda name, body, request: self.writes.put_object(*name, body, request),
+            master_keys,
+            now_us,
+        )
+        self.reads = reads = Reads(containers, now_us, keys=self.keys)
         self.commits = commits = Commits(containers, reads, self.late_rows)
         self.leftover_segments = self.leavings = LeftoverSegments(containers, reads, commits)
         self.versions = versions = Versions(containers, self.late_rows)

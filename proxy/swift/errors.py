@@ -123,7 +123,7 @@ def _from_store(error: model.StoreError) -> SwiftError:
     match error:
         case model.NoSuchAccount() | model.NoSuchContainer() | model.NoSuchObject():
             return SwiftError(404)
-        case model.ObjectLocked():
+        case model.ObjectLocked() | model.EncryptionRefused():
             return SwiftError(403, str(error))
         case model.ContainerNotEmpty() | model.ContainerExists():
             return SwiftError(409, str(error))

@@ -40,6 +40,7 @@ from ringstead.rings.in_force import addresses
 from ringstead.rings.spread import sources_of
 from ringstead.settings.cluster_key import load_cluster_key, load_wire_key
 from ringstead.settings.config import ProxyConfig
+from ringstead.settings.master_keys import MasterKeyFile
 from storage_node.timestamp import Clock
 
 if TYPE_CHECKING:  # what parses certificates is loaded only where there is one
@@ -77,13 +78,16 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
     key = load_cluster_key(config.cluster_key_file)
     wire_key = load_wire_key(config.cluster_key_file)
     cluster = Cluster(follower.rings, wire_key, Clock(config.writer), addresses(config), follower.local_devices())
-    store = ObjectStore(cluster)
+    store = ObjectStore(cluster, master_keys=MasterKeyFile(config).load)
     identity = Identity(store, key)
     metrics = Metrics(config.title, config.socket_dir)
     health = HealthWatch(cluster, partial(replicator_backlog, config.socket_dir, time.time), lambda: follower.problem)
     metrics.show_families(health.families)
     s3_settings = S3Settings(
-        region=config.s3_region, host_suffixes=config.s3_domains, lifecycle_day_s=config.lifecycle_day_s
+        region=config.s3_region,
+        host_suffixes=config.s3_domains,
+        lifecycle_day_s=config.lifecycle_day_s,
+        customer_key_http_networks=config.customer_key_http_networks,
     )
     proxy_server = ProxyServer(
         SwiftApp(store, identity, SwiftSettings(public_url=config.public_url.rstrip("/"))).handle,

@@ -126,6 +126,15 @@ class StorageConfig(ServiceConfig):
     )
 
 
+def _master_key_file() -> Path | None:
+    """The setting is the same for all that write objects into buckets."""
+    return setting(
+        None,
+        "The master keys of encrypted objects, readable by its owner only. Empty: master.keys beside the cluster key, "
+        "and until that exists a key derived from the cluster key.",
+    )
+
+
 def _lifecycle_day() -> float:
     """The setting is the same for whoever deletes by lifecycle rules, and whoever tells clients when that will be."""
     return setting(
@@ -190,6 +199,11 @@ class ProxyConfig(ServiceConfig):
         "certificate all may.",
         check=parse_networks,
     )
+    customer_key_http_networks: tuple[str, ...] = setting(
+        THIS_MACHINE,
+        "Addresses and networks that may send their own encryption keys (SSE-C) over plain HTTP; others must use HTTPS.",
+        check=parse_networks,
+    )
     connections_max: int = setting(
         8192,
         "HTTP connections at a time. Beyond that, the longest idle one is closed for a new one. Fewer if the "
@@ -207,6 +221,7 @@ class ProxyConfig(ServiceConfig):
         maximum=86400.0,
     )
     lifecycle_day_s: float = _lifecycle_day()
+    master_key_file: Path | None = _master_key_file()
     access_log: bool = setting(False, "Log every request. Rejected ones are always logged.")
 
 
@@ -295,6 +310,7 @@ class DaemonsConfig(ServiceConfig):
         20_000.0, "How many names are read in a second from the listings of buckets with lifecycle rules.", minimum=1.0
     )
     lifecycle_day_s: float = _lifecycle_day()
+    master_key_file: Path | None = _master_key_file()
     aborter_age_s: float = setting(
         7 * 86400.0,
         "How long a multipart upload may go without a new part before it is aborted. Seconds.",

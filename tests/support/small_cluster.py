@@ -25,6 +25,7 @@ from tests.support.memory import memory_folder
 from tests.support.small_device import SMALL_DEVICE
 
 CLUSTER_KEY = b"k" * 32
+MASTER_KEY = b"m" * 32
 
 
 class Node:
@@ -125,6 +126,6 @@ async def small_cluster(
             cluster = Cluster(ring, CLUSTER_KEY, Clock(1), lambda device: addresses[device.id], paths)
             await nursery.start(cluster.run)
             try:
-                yield SmallCluster(nodes, cluster, ObjectStore(cluster), local=local)
+                yield SmallCluster(nodes, cluster, ObjectStore(cluster, master_keys=lambda: [MASTER_KEY]), local=local)
             finally:
                 nursery.cancel_scope.cancel()

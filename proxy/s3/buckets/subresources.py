@@ -40,7 +40,6 @@ _LISTS: dict[str, str] = {
 """With an id, one configuration (there is none); without, a list (it is empty)."""
 
 _ABSENT: dict[str, str] = {
-    "GetBucketEncryption": "ServerSideEncryptionConfigurationNotFoundError",
     "GetBucketReplication": "ReplicationConfigurationNotFoundError",
     "GetBucketWebsite": "NoSuchWebsiteConfiguration",
 }
@@ -48,7 +47,6 @@ _ABSENT: dict[str, str] = {
 
 _GONE_ANYWAY = (
     "DeleteBucketAnalyticsConfiguration",
-    "DeleteBucketEncryption",
     "DeleteBucketIntelligentTieringConfiguration",
     "DeleteBucketInventoryConfiguration",
     "DeleteBucketMetricsConfiguration",
@@ -72,7 +70,6 @@ _REFUSED = (
     "PutBucketAbac",
     "PutBucketAnalyticsConfiguration",
     "PutBucketDefaultStorageClass",
-    "PutBucketEncryption",
     "PutBucketIntelligentTieringConfiguration",
     "PutBucketInventoryConfiguration",
     "PutBucketMetricsConfiguration",

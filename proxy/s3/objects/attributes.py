@@ -15,9 +15,13 @@ from proxy.s3.errors import invalid_argument
 from proxy.s3.objects.copying import checksum_elements
 from proxy.s3.objects.objects import DEGRADED
 from proxy.s3.objects.upload_store import UPLOAD_ID
+from proxy.s3.request.encryption import (
+    customer_key,
+)
 from proxy.s3.request.headers import VERSION_ID
 from proxy.s3.settings import LIST_KEYS_MAX, PART_NUMBER_MAX, S3Settings
 from proxy.s3.xml import CONTENT_TYPE, document
+from proxy.store.encryption.data_keys import unlocked
 from proxy.store.model import Metadata, ObjectInfo, Segment
 from proxy.store.store import ObjectStore
 
@@ -35,6 +39,7 @@ class Attributes:
         """GetObjectAttributes."""
         wanted = _wanted(call.headers)
         info = await self._store.head_object(call.account, call.bucket, call.key, version=call.version)
+        info = unlocked(info, customer_key(call.headers))
         parts: list[str] = []
         if "ETag" in wanted:
             parts.append(f"<ETag>{info.etag}</ETag>")
@@ -66,7 +71,7 @@ class Attributes:
             async def look(pair: tuple[int, Segment]) -> None:
                 number, segment = pair
                 part = await self._store.head_object(segment.account, segment.container, segment.name)
-                checksums[number] = part.metadata
+                checksums[number] = unlocked(part, customer_key(call.headers)).metadata
 
             await for_each(page, look, self._settings.part_concurrency)
         rows = "".join(

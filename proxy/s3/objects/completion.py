@@ -37,10 +37,15 @@ from proxy.s3.objects.multipart import Multipart, no_such_upload
 from proxy.s3.objects.objects import DEGRADED
 from proxy.s3.objects.upload_store import UPLOAD_ID, Part, Upload, UploadStore
 from proxy.s3.request.conditions import write_conditions
+from proxy.s3.request.encryption import (
+    customer_key,
+    encryption_headers,
+)
 from proxy.s3.request.headers import written_version
 from proxy.s3.settings import PART_BYTES_MIN, PART_NUMBER_MAX, UPLOAD_SIZE_BYTES_MAX, XML_LONG_BODY_BYTES_MAX
 from proxy.s3.slow import SlowAnswers
 from proxy.s3.xml import CONTENT_TYPE, child_text, children, document, escape
+from proxy.store.encryption.data_keys import unlocked
 from proxy.store.model import Conditions, Manifest, NoSuchObject, ObjectInfo, PutObjectRequest, Segment, StoreError
 from proxy.store.store import ObjectStore
 from proxy.store.upload_names import parts_container
@@ -106,6 +111,11 @@ class Completion:
             parts = choose_parts(named, attempts)
             size_bytes = sum(part.size_bytes for part in parts)
             check_size(call.headers.get(b"x-amz-mp-object-size"), size_bytes)
+            # A customer's key is needed only for checksums, which are encrypted with it.
+            key = customer_key(call.headers)
+            with_key = key is not None or any(part.algorithm for part in parts)
+            encryption = claimed.encryption(key) if with_key else None
+            envelope = None if with_key else claimed.marker.envelope
             metadata = claimed.object_metadata
             metadata |= await self._checksum(call, claimed, named, parts)
             metadata[UPLOAD_ID] = claimed.upload_id.decode()
@@ -116,7 +126,9 @@ class Completion:
                 _manifest(claimed, parts),
                 etag_of_parts([part.etag for part in parts]),
                 size_bytes,
-                PutObjectRequest(claimed.marker.content_type, metadata, conditions),
+                PutObjectRequest(
+                    claimed.marker.content_type, metadata, conditions, encryption=encryption, envelope=envelope
+                ),
             )
         chosen = {part.name for part in parts}
         with suppress(StoreError):  # the object is there; what cannot be tidied up now is found by the next request
@@ -144,7 +156,8 @@ class Completion:
             raise no_such_upload(upload_id)
         if info.etag != etag_of_parts([part.etag for part in named]):
             raise S3Error("InvalidPart", fields=(("UploadId", upload_id),))
-        return info
+        key = customer_key(call.headers)
+        return info if key is None else unlocked(info, key)
 
     async def _checksum(
         self, call: Call, upload: Upload, named: Sequence[NamedPart], parts: Sequence[Part]
@@ -161,7 +174,7 @@ class Completion:
                 f"The upload was created using the {upload.checksum_type} checksum mode. The complete request must use the "
                 "same checksum mode.",
             )
-        stored = await self._multipart.part_checksums(upload, list(parts))
+        stored = await self._multipart.part_checksums(upload, list(parts), customer_key(call.headers))
         values: list[tuple[str, int]] = []
         for wanted, part in zip(named, parts, strict=True):
             value = stored.get(part.number, {}).get(f"checksum:{algorithm}")
@@ -294,6 +307,7 @@ def _answer(call: Call, info: ObjectInfo) -> Response:
     )
     headers: HeaderList = [CONTENT_TYPE]
     headers += written_version(info)
+    headers += encryption_headers(info.envelope, call.headers)
     if info.consistency.degraded:
         headers.append(DEGRADED)
     return Response(200, headers, document("CompleteMultipartUploadResult", content))

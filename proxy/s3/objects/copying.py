@@ -10,6 +10,9 @@ What a copy takes over with COPY: content type, standard headers, user metadata,
 whole-object checksum. A checksum of parts is of parts and is replaced by one over the whole. Not taken over: the redirect
 location, expiry, what an upload left behind.
 
+A copy is encrypted as its request or its bucket says, whatever its source was. If neither says anything, an object that is
+copied onto itself keeps SSE-S3 or SSE-KMS: a change of metadata must not leave plaintext.
+
 Source: API_CopyObject of the Amazon S3 API Reference.
 
 Invariant: source and copy have the same bytes of one version, or the copy fails.
@@ -35,6 +38,12 @@ from proxy.s3.errors import S3Error, invalid_argument, no_such_version
 from proxy.s3.objects.objects import DEGRADED
 from proxy.s3.objects.upload_store import UPLOAD_ID
 from proxy.s3.request.conditions import copy_source_conditions, write_conditions
+from proxy.s3.request.encryption import (
+    COPY_SOURCE,
+    customer_key,
+    encryption_headers,
+    wanted_encryption,
+)
 from proxy.s3.request.headers import REDIRECT, TAGGING, object_metadata, written_version
 from proxy.s3.request.locks import lock_metadata
 from proxy.s3.request.names import check_bucket, check_key
@@ -44,6 +53,7 @@ from proxy.s3.xml import CONTENT_TYPE, document, element
 from proxy.store.bucket_names import BucketNames
 from proxy.store.conditions import check_copy_source
 from proxy.store.dynamic_large import DLO
+from proxy.store.envelope import Encryption, Mode
 from proxy.store.grants import ACL, OBJECT_OWNER
 from proxy.store.model import (
     BodySource,
@@ -97,11 +107,15 @@ class Copying:
         content_type, given = object_metadata(headers)
         own = lock_metadata(call.settings, headers) | await self._acls.of_object(call.user, call.settings, headers)
         conditions = write_conditions(headers)
+        encryption = wanted_encryption(headers)
         account, opened = await self.open_source(call, source)
         info = opened.info
         itself = (account, source.bucket, source.key) == (call.account, call.bucket, call.key)
         itself = itself and source.version_id is None
-        if itself and not (replaced or replace_tags or REDIRECT in given):
+        recrypted = bool(encryption or call.settings.encryption or customer_key(headers, COPY_SOURCE))
+        if itself and not recrypted and info.envelope is not None:
+            encryption = info.envelope.encryption
+        if itself and not (replaced or replace_tags or recrypted or REDIRECT in given):
             await opened.aclose()
             raise S3Error(
                 "InvalidRequest",
@@ -111,14 +125,30 @@ class Copying:
         metadata = _merge(info.metadata, given, replaced, replace_tags) | own
         content_type = content_type if replaced else info.content_type
         kept = _kept_checksums(info.metadata, algorithm)
-        if itself and kept is not None and not conditions and not call.settings.versioning:
+        in_place = itself and not conditions and not call.settings.versioning
+        if in_place and kept is not None and await self._same_encryption(call, info, encryption):
             await opened.aclose()
             written = await self._rewrite_metadata(call, info, metadata | kept, content_type)
         else:
-            request = PutObjectRequest(content_type, metadata | (kept or {}), conditions)
+            request = PutObjectRequest(content_type, metadata | (kept or {}), conditions, encryption=encryption)
             algorithm = "" if kept is not None else algorithm or _source_algorithm(info.metadata)
             written = await self._copy_bytes(call, opened, request, algorithm)
-        return copy_answer("CopyObjectResult", info, written)
+        response = copy_answer("CopyObjectResult", info, written)
+        response.headers += encryption_headers(written.envelope, headers, written=True)
+        return response
+
+    async def _same_encryption(self, call: Call, info: ObjectInfo, wanted: Encryption | None) -> bool:
+        """Whether the object is encrypted as a copy would be, down to the version of the key.
+
+        Never for an encrypted object in parts that is small enough to be copied: its parts may have older versions.
+        """
+        key = await self._store.keys.for_write(call.account, wanted, call.settings.encryption)
+        old = info.envelope
+        if key is None or old is None:
+            return key is None and old is None
+        if old.encryption.mode is Mode.CUSTOMER or (info.manifest is not None and info.size_bytes <= COPY_BYTES_MAX):
+            return False
+        return (old.encryption, old.secret_id) == (key.envelope.encryption, key.envelope.secret_id)
 
     async def _rewrite_metadata(
         self, call: Call, info: ObjectInfo, metadata: dict[str, str], content_type: str
@@ -150,8 +180,11 @@ class Copying:
         action = Action.GET_OBJECT if source.version_id is None else Action.GET_OBJECT_VERSION
         settings = await self._access.admit(call.who, action, source.bucket, source.key, version=source.version_id)
         account = settings.account
+        key = customer_key(call.headers, COPY_SOURCE)
         try:
-            opened = await self._store.open_object(account, source.bucket, source.key, version=source.version_id)
+            opened = await self._store.open_object(
+                account, source.bucket, source.key, version=source.version_id, customer_key=key
+            )
         except NoSuchVersion:
             raise no_such_version(source.key.decode(), source.version_id or "") from None
         except DeleteMarker as marker:

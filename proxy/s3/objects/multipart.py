@@ -6,6 +6,8 @@ Here are the requests: their parameters, their checks, their documents.
 Checksums: an upload that was begun with an algorithm has it on every part. A part that comes without is given one here, so
 that the completed object's can always be made; a part that brings another is refused.
 
+Encryption is decided when the upload begins and holds for all parts. A customer's key comes again with each.
+
 Source: API_CreateMultipartUpload, API_UploadPart, API_UploadPartCopy, API_ListParts, API_ListMultipartUploads,
 API_AbortMultipartUpload of the Amazon S3 API Reference.
 """
@@ -39,12 +41,19 @@ from proxy.s3.objects.upload_store import (
     modified_us,
     newest_attempts,
 )
+from proxy.s3.request.encryption import (
+    customer_key,
+    encryption_headers,
+    wanted_encryption,
+)
 from proxy.s3.request.headers import object_metadata
 from proxy.s3.request.locks import lock_metadata
 from proxy.s3.request.ranges import parse_copy_range
 from proxy.s3.settings import COPY_BYTES_MAX, PART_NUMBER_MAX, S3Settings
 from proxy.s3.slow import SlowAnswers
 from proxy.s3.xml import CONTENT_TYPE, document, element, escape
+from proxy.store.encryption.data_keys import unlocked
+from proxy.store.envelope import Encryption
 from proxy.store.grants import OBJECT_OWNER
 from proxy.store.model import BodySource, Metadata, ObjectInfo, PutObjectRequest
 from proxy.store.store import ObjectStore
@@ -76,8 +85,10 @@ class Multipart:
         if algorithm:
             metadata |= {ALGORITHM: algorithm, CHECKSUM_TYPE: checksum_type}
         metadata[INITIATOR] = f"{call.user.id} {call.user.display_name}"
-        upload_id = await self._uploads.create(call.account, call.bucket, call.key, content_type, metadata)
-        headers: HeaderList = [CONTENT_TYPE]
+        key = await self._store.keys.for_write(call.account, wanted_encryption(call.headers), call.settings.encryption)
+        envelope = None if key is None else key.envelope
+        upload_id = await self._uploads.create(call.account, call.bucket, call.key, content_type, metadata, envelope)
+        headers: HeaderList = [CONTENT_TYPE, *encryption_headers(envelope, call.headers, written=True)]
         if algorithm:
             headers.append((b"x-amz-checksum-algorithm", algorithm.upper().encode()))
             headers.append((b"x-amz-checksum-type", checksum_type.encode()))
@@ -110,6 +121,7 @@ class Multipart:
         check_length(call)
         md5 = call.content_md5
         upload = await self.upload_of(call)
+        encryption = _part_encryption(call, upload)
         given = request_algorithm(call.headers)
         if given and upload.algorithm and given != upload.algorithm:
             raise S3Error(
@@ -122,9 +134,10 @@ class Multipart:
         if upload.algorithm and not given:
             body = digesting = DigestingBody(body, upload.algorithm)
             late = digesting.checksum_metadata
-        info = await self._store_part(upload, number, body, late, md5)
+        info = await self._store_part(upload, number, body, late, md5, encryption)
         headers: HeaderList = [(b"etag", b'"' + info.etag.encode() + b'"')]
         headers += [pair for pair in checksum_headers(info.metadata) if pair[0] != b"x-amz-checksum-type"]
+        headers += encryption_headers(info.envelope, call.headers)
         if info.consistency.degraded:
             headers.append(DEGRADED)
         return Response(200, headers)
@@ -138,6 +151,7 @@ class Multipart:
         number = _part_number(call)
         source = parse_copy_source(call.headers[b"x-amz-copy-source"])
         upload = await self.upload_of(call)
+        encryption = _part_encryption(call, upload)
         _, opened = await self._copying.open_source(call, source)
         size_bytes = opened.info.size_bytes
         try:
@@ -149,8 +163,10 @@ class Multipart:
             await opened.aclose()
             raise
         async with opened_copy(opened, start, stop, upload.algorithm) as (body, late):
-            info = await self._store_part(upload, number, body, late, None)
-        return copy_answer("CopyPartResult", opened.info, info)
+            info = await self._store_part(upload, number, body, late, None, encryption)
+        response = copy_answer("CopyPartResult", opened.info, info)
+        response.headers += encryption_headers(info.envelope, call.headers)
+        return response
 
     async def _store_part(
         self,
@@ -159,22 +175,23 @@ class Multipart:
         body: BodySource,
         late: Callable[[], Metadata] | None,
         md5: bytes | None,
+        encryption: Encryption | None,
     ) -> ObjectInfo:
         name = self._uploads.new_part_name(upload, number)
-        request = PutObjectRequest(expected_md5=md5, late_metadata=late)
+        request = PutObjectRequest(expected_md5=md5, late_metadata=late, encryption=encryption)
         info = await self._store.put_object(upload.account, parts_container(upload.bucket), name, body, request)
         if not await self._uploads.settle_part(upload, name):
             raise no_such_upload(upload.upload_id.decode())
         return info
 
-    async def part_checksums(self, upload: Upload, parts: list[Part]) -> dict[int, Metadata]:
-        """The checksum metadata of each part, by number."""
+    async def part_checksums(self, upload: Upload, parts: list[Part], key: bytes | None = None) -> dict[int, Metadata]:
+        """The checksum metadata of each part, by number. Parts with a customer's key show it only with that `key`."""
         found: dict[int, Metadata] = {}
         container = parts_container(upload.bucket)
 
         async def look(part: Part) -> None:
             info = await self._store.head_object(upload.account, container, part.name)
-            found[part.number] = info.metadata
+            found[part.number] = (info if key is None else unlocked(info, key)).metadata
 
         await for_each([part for part in parts if part.algorithm], look, self._settings.part_concurrency)
         return found
@@ -191,7 +208,7 @@ class Multipart:
         parts = newest_attempts(await self._uploads.attempts(upload, after, max_parts))
         truncated = len(parts) > max_parts > 0
         parts = parts[:max_parts]
-        checksums = await self.part_checksums(upload, parts)
+        checksums = await self.part_checksums(upload, parts, customer_key(call.headers))
         next_marker = parts[-1].number if parts else 0
         rows = "".join(
             f"<Part><PartNumber>{part.number}</PartNumber><LastModified>{iso_date(modified_us(part))}</LastModified>"
@@ -356,6 +373,14 @@ def chosen_checksum(headers: Mapping[bytes, bytes]) -> tuple[str, str]:
 def no_such_upload(upload_id: str) -> S3Error:
     """There is no such upload (any more)."""
     return S3Error("NoSuchUpload", fields=(("UploadId", upload_id.encode("utf-8", "replace").decode()),))
+
+
+def _part_encryption(call: Call, upload: Upload) -> Encryption | None:
+    """The upload's encryption. Raises InvalidRequest, EncryptionRefused if the part asks for another kind."""
+    encryption = upload.encryption(customer_key(call.headers))
+    if encryption is None and wanted_encryption(call.headers) is not None:
+        raise S3Error("InvalidRequest", "This upload is not encrypted. Ask for encryption in CreateMultipartUpload.")
+    return encryption
 
 
 def _part_number(call: Call) -> int:

@@ -28,6 +28,11 @@ from proxy.s3.acls import ACL_HEADERS, Acls
 from proxy.s3.call import Call
 from proxy.s3.errors import S3Error, invalid_argument, no_such_version, not_implemented
 from proxy.s3.request.conditions import read_conditions, write_conditions
+from proxy.s3.request.encryption import (
+    customer_key,
+    encryption_headers,
+    wanted_encryption,
+)
 from proxy.s3.request.headers import (
     VERSION_ID,
     expiration_header,
@@ -39,9 +44,11 @@ from proxy.s3.request.headers import (
 from proxy.s3.request.locks import lock_metadata
 from proxy.s3.request.ranges import parse_range
 from proxy.s3.settings import PART_NUMBER_MAX
+from proxy.store.encryption.data_keys import unlocked
 from proxy.store.lifecycle import DAY_US
 from proxy.store.model import (
     OBJECT_SIZE_BYTES_MAX,
+    CustomerKeyRequired,
     Metadata,
     NoSuchObject,
     ObjectInfo,
@@ -121,13 +128,18 @@ class Objects:
         """The object as it is now. Raises Overwritten."""
         headers = call.headers
         part_number = _read_parameters(call) if call.parameters else None
-        opened = await self._store.open_object(
-            call.account, call.bucket, call.key, read_conditions(headers), version=call.version
-        )
+        key = customer_key(headers)
+        try:
+            opened = await self._store.open_object(
+                call.account, call.bucket, call.key, read_conditions(headers), version=call.version, customer_key=key
+            )
+        except CustomerKeyRequired as error:
+            select(error.info, None, part_number)  # a part that does not exist is reported first
+            raise
         info = opened.info
         small = opened.small
         range_value = headers.get(b"range")
-        if small is not None and range_value is None and not call.parameters:
+        if small is not None and range_value is None and not call.parameters and info.envelope is None:
             plain = _describe(info, headers.get(b"x-amz-checksum-mode") is not None)
             if call.settings.lifecycle:
                 plain += expiration_header(call.settings.lifecycle, call.key, info, self._day_us)
@@ -153,6 +165,7 @@ class Objects:
         info = await self._store.head_object(
             call.account, call.bucket, call.key, read_conditions(headers), version=call.version
         )
+        info = unlocked(info, customer_key(headers))
         if info.manifest is not None:
             await check_segments(self._store, call, call.account, info)
         selection = select(info, _honoured_range(call, info), part_number)
@@ -165,6 +178,7 @@ class Objects:
         wants_checksum = call.headers.get(b"x-amz-checksum-mode") is not None
         whole = selection.stop - selection.start == info.size_bytes and selection.part_index is None
         answer = _describe(info, wants_checksum and whole)
+        answer += encryption_headers(info.envelope, call.headers)
         if call.settings.lifecycle:
             answer += expiration_header(call.settings.lifecycle, call.key, info, self._day_us)
         if selection.partial:
@@ -175,7 +189,7 @@ class Objects:
             if wants_checksum:
                 segment = info.manifest.segments[selection.part_index]
                 part = await self._store.head_object(segment.account, segment.container, segment.name)
-                answer += checksum_headers(part.metadata)
+                answer += checksum_headers(unlocked(part, customer_key(call.headers)).metadata)
                 if kind := info.metadata.get("checksum:type"):
                     answer = [pair for pair in answer if pair[0] != b"x-amz-checksum-type"]
                     answer.append((b"x-amz-checksum-type", kind.encode()))
@@ -197,6 +211,7 @@ class Objects:
             write_conditions(headers),
             call.content_md5,
             call.late_metadata,
+            wanted_encryption(headers),
         )
         info = await self._store.put_object(call.account, call.bucket, call.key, call.body, request)
         answer: HeaderList = [(b"etag", b'"' + info.etag.encode() + b'"')]
@@ -205,6 +220,8 @@ class Objects:
         if call.settings.lifecycle:
             answer += expiration_header(call.settings.lifecycle, call.key, info, self._day_us)
         answer += written_version(info)
+        if info.envelope is not None:
+            answer += encryption_headers(info.envelope, headers, written=True)
         if info.consistency.degraded:
             answer.append(DEGRADED)
         return Response(200, answer)

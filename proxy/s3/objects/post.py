@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import base64
 import hmac
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from urllib.parse import urlencode, urlsplit, urlunsplit
 
@@ -23,6 +23,7 @@ from proxy.access.authorization import Action, RequestFacts, Who
 from proxy.http.message import HeaderList, Request, Response
 from proxy.identity.identity import Identity
 from proxy.identity.users import UnknownAccessKey, User
+from proxy.networks import Network
 from proxy.s3.access import BucketAccess
 from proxy.s3.acls import Acls
 from proxy.s3.body.checksums import S3_ALGORITHMS
@@ -32,6 +33,11 @@ from proxy.s3.call import ANONYMOUS
 from proxy.s3.errors import S3Error, invalid_argument
 from proxy.s3.objects.objects import DEGRADED, checksum_headers
 from proxy.s3.objects.post_policy import ANY_FORM, PostPolicy, check_policy, parse_policy
+from proxy.s3.request.encryption import (
+    check_encryption,
+    encryption_headers,
+    wanted_encryption,
+)
 from proxy.s3.request.headers import TAGGING, object_metadata
 from proxy.s3.request.known_headers import check_known
 from proxy.s3.request.locks import lock_metadata
@@ -55,8 +61,14 @@ class Posting:
     """The operation PostObject."""
 
     def __init__(
-        self, store: ObjectStore, identity: Identity, registry: BucketNames, now_us: Callable[[], int]
+        self,
+        store: ObjectStore,
+        identity: Identity,
+        registry: BucketNames,
+        now_us: Callable[[], int],
+        customer_key_networks: Sequence[Network] = (),
     ) -> None:
+        self._customer_key_networks = customer_key_networks
         self._store = store
         self._identity = identity
         self._access = BucketAccess(store, registry)
@@ -65,6 +77,8 @@ class Posting:
 
     async def post_object(self, request: Request, bucket: bytes) -> Response:
         """PostObject."""
+        if wanted_encryption(request.headers) is not None:  # a bucket policy would see it, and the store would not
+            raise S3Error("InvalidRequest", "A form asks for encryption in its fields, not in headers.")
         reader = FormReader(request.body, boundary_of(request.headers.get(b"content-type", b"")))
         fields = await reader.read_fields()
         if "key" in fields:
@@ -77,6 +91,7 @@ class Posting:
         key = check_key(_required(fields, "key").encode())
         headers = _headers(fields)
         check_known(headers)
+        check_encryption(request, "PostObject", headers, self._customer_key_networks)
         content_type, metadata = object_metadata(headers)
         metadata |= _tags(fields)
         algorithm, announced = _announced_checksum(fields)
@@ -99,8 +114,7 @@ class Posting:
                 if name in locks:
                     await self._access.admit(who, action, bucket, key)
         acl = await self._acls.of_object(user, settings, headers)
-        if locks or acl:
-            put = replace(put, metadata={**put.metadata, **locks, **acl})
+        put = replace(put, metadata={**put.metadata, **locks, **acl}, encryption=wanted_encryption(headers))
         info = await self._store.put_object(settings.account, bucket, key, digesting or body, put)
         return _answer(request, fields, bucket, key, info)
 
@@ -220,6 +234,7 @@ def _answer(request: Request, fields: Mapping[str, str], bucket: bytes, key: byt
     host = request.headers.get(b"host", b"").decode("latin-1")
     location = f"{request.scheme}://{host}{request.path.decode('latin-1').rstrip('/')}/{key.decode()}"
     headers: HeaderList = [(b"etag", etag.encode()), *checksum_headers(info.metadata)]
+    headers += encryption_headers(info.envelope, _headers(fields), written=True)
     if info.consistency.degraded:
         headers.append(DEGRADED)
     redirect = fields.get("success_action_redirect") or fields.get("redirect")

@@ -115,10 +115,10 @@ def check_policy(policy: PostPolicy, fields: Mapping[str, str], bucket: str, now
         met = value.startswith(condition.value) if condition.prefix else value == condition.value
         if not met or (condition.field not in values and not (condition.prefix and not condition.value)):
             kind = "starts-with" if condition.prefix else "eq"
+            shown = "..." if condition.field.endswith("-customer-key") else condition.value  # errors are logged
             raise S3Error(
                 "AccessDenied",
-                f'Invalid according to Policy: Policy Condition failed: ["{kind}", "${condition.field}", '
-                f'"{condition.value}"]',
+                f'Invalid according to Policy: Policy Condition failed: ["{kind}", "${condition.field}", "{shown}"]',
             )
         spoken_of.add(condition.field)
         bucket_allowed = bucket_allowed or condition.field == "bucket"

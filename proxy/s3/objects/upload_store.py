@@ -21,14 +21,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import trio
 
 from proxy.concurrency import for_each
 from proxy.s3.errors import S3Error
 from proxy.s3.settings import S3Settings
+from proxy.store.encryption.data_keys import customer_data_key
 from proxy.store.entry import unpack_manifest
+from proxy.store.envelope import Encryption, Envelope
 from proxy.store.leftover_segments import Leftover
 from proxy.store.model import (
     Conditions,
@@ -103,6 +105,12 @@ class Upload:
         """What the completed object will have."""
         return {name: value for name, value in self.marker.metadata.items() if name not in _OF_THE_UPLOAD}
 
+    def encryption(self, customer_key: bytes | None) -> Encryption | None:
+        """How its parts are encrypted. Raises EncryptionRefused unless it was begun with this key, or both are none."""
+        customer_data_key(self.marker, customer_key)
+        envelope = self.marker.envelope
+        return None if envelope is None else replace(envelope.encryption, customer_key=customer_key)
+
     @property
     def claimed(self) -> bool:
         """Whether somebody is completing it, or was."""
@@ -139,12 +147,20 @@ class UploadStore:
 
     # -------------------------------------------------------------------------------------------------------- uploads
 
-    async def create(self, account: str, bucket: bytes, key: bytes, content_type: str, metadata: Metadata) -> bytes:
+    async def create(
+        self,
+        account: str,
+        bucket: bytes,
+        key: bytes,
+        content_type: str,
+        metadata: Metadata,
+        envelope: Envelope | None = None,
+    ) -> bytes:
         """Begin an upload; its id. Raises NoSuchContainer if the bucket is not there."""
         await self._store.head_container(account, bucket)
         upload_id = new_upload_id(self._now_us(), self._random_bytes(upload_random_bytes()))
         container = uploads_container(bucket)
-        request = PutObjectRequest(content_type, metadata)
+        request = PutObjectRequest(content_type, metadata, envelope=envelope)
         try:
             await self._store.put_object(account, container, marker_name(key, upload_id), BytesBody(_OPEN), request)
         except NoSuchContainer:
@@ -184,7 +200,9 @@ class UploadStore:
     async def _rewrite(self, upload: Upload, body: bytes) -> Upload:
         """The marker with another body, if it is still the one that `upload` was read from."""
         marker = upload.marker
-        request = PutObjectRequest(marker.content_type, marker.metadata, Conditions(if_match=(marker.etag,)))
+        request = PutObjectRequest(
+            marker.content_type, marker.metadata, Conditions(if_match=(marker.etag,)), envelope=marker.envelope
+        )
         name = marker_name(upload.key, upload.upload_id)
         try:
             written = await self._store.put_object(

@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from proxy.s3.errors import not_implemented
+from proxy.s3.request.encryption import ENCRYPTION_HEADERS
 
 _HONOURED = (
     "acl", "bucket-object-lock-enabled", "bypass-governance-retention", "content-sha256", "copy-source",
@@ -37,13 +38,12 @@ _WITHOUT_EFFECT = (
     # Ask for more in an answer, if there is more: the state of restores; a digest behind the body.
     "optional-object-attributes", "te",
 )  # fmt: skip
-_KNOWN = frozenset(b"x-amz-" + name.encode() for name in _HONOURED + _WITHOUT_EFFECT)
+_KNOWN = frozenset(b"x-amz-" + name.encode() for name in _HONOURED + _WITHOUT_EFFECT) | ENCRYPTION_HEADERS
 _PREFIXES = (b"x-amz-meta-", b"x-amz-checksum-")
 """Any name may follow: user metadata; checksums, whose algorithms `payload` knows."""
 _NEUTRAL: dict[bytes, tuple[bytes, ...]] = {
     b"x-amz-bucket-namespace": (b"global",),
     b"x-amz-object-annotation-directive": (b"COPY", b"EXCLUDE"),
-    b"x-amz-server-side-encryption-bucket-key-enabled": (b"false", b"False"),
     b"x-amz-transition-default-minimum-object-size": (b"all_storage_classes_128K",),
 }
 """Headers that are accepted with a value that asks for what is so anyway."""

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterator, Sequence
+from typing import Protocol
 
 import trio
 
@@ -37,6 +38,16 @@ STALL_S = 10.0
 """A device that takes no byte for this long is dropped from the upload."""
 COMMIT_TIMEOUT_S = 30.0
 """Syncing gigabytes takes a slow disk its time."""
+
+
+class Encrypting(Protocol):
+    """Encrypts a body on its way to the devices."""
+
+    def update(self, pieces: Sequence[bytes]) -> bytes:
+        """The ciphertext that is ready after these pieces."""
+
+    def finish(self) -> bytes:
+        """The rest of it."""
 
 
 class _Target:
@@ -93,8 +104,8 @@ class Upload:
             await self.abort()
             raise
 
-    async def send(self, first: Sequence[bytes], body: BodySource) -> None:
-        """Send what was read of the body already, then the rest of it.
+    async def send(self, first: Sequence[bytes], body: BodySource, encryptor: Encrypting | None = None) -> None:
+        """Send what was read of the body already, then the rest of it. Size and MD5 are those of the plaintext.
 
         Raises what the body raises, EntityTooLarge, Unavailable.
         """
@@ -116,7 +127,8 @@ class Upload:
             if self.size_bytes > OBJECT_SIZE_BYTES_MAX:
                 raise EntityTooLarge(f"one upload holds at most {OBJECT_SIZE_BYTES_MAX} bytes; use several parts")
             upcoming = []
-            blocks = [block for piece in pieces for block in _blocks(piece)]
+            stored = pieces if encryptor is None else [encryptor.update(pieces)]
+            blocks = [block for piece in stored for block in _blocks(piece)]
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._hash, pieces)
                 for target in self._targets:
@@ -124,9 +136,18 @@ class Upload:
                 nursery.start_soon(read_round)
             if raised:
                 raise raised[0]
-            self._targets = [target for target in self._targets if target.write is not None]
-            self._check()
+            self._drop_failed()
             pieces = upcoming
+        if encryptor is not None:
+            blocks = list(_blocks(encryptor.finish()))
+            async with trio.open_nursery() as nursery:
+                for target in self._targets:
+                    nursery.start_soon(self._send_round, target, blocks)
+            self._drop_failed()
+
+    def _drop_failed(self) -> None:
+        self._targets = [target for target in self._targets if target.write is not None]
+        self._check()
 
     async def commit(self, header: PutBlobHeader) -> WriteResult:
         """Make it the object on every device; returns once a majority of primaries has, or no primary is left."""

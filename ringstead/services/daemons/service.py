@@ -57,6 +57,7 @@ from ringstead.services.daemons.store_daemons import (
 )
 from ringstead.settings.cluster_key import load_wire_key
 from ringstead.settings.config import DaemonsConfig
+from ringstead.settings.master_keys import MasterKeyFile
 from storage_node.timestamp import Clock
 
 log = structlog.get_logger("ringstead.daemons")
@@ -82,7 +83,9 @@ async def run_daemons(config: DaemonsConfig, stop: Stop, ready: Callable[[], Non
         follower.local_devices(),
     )
     sources = partial(sources_of, peers.by_id)
-    daemons = _make_daemons(config, peers, follower.generations, clock, ObjectStore(cluster))
+    daemons = _make_daemons(
+        config, peers, follower.generations, clock, ObjectStore(cluster, master_keys=MasterKeyFile(config).load)
+    )
     control = DaemonControl(daemons, DaemonState(config.state_file))
     health = HealthWatch(cluster, partial(replicator_backlog, config.socket_dir, time.time), lambda: follower.problem)
 

@@ -30,6 +30,7 @@ WORKS = {
     *("PutBucketLifecycle", "PutBucketLifecycleConfiguration"),
     *("PutBucketAcl", "PutBucketTagging", "PutObject", "PutObjectAcl", "PutObjectTagging", "UploadPart", "UploadPartCopy"),
     *("DeleteBucketCors", "PutBucketCors"),
+    *("DeleteBucketEncryption", "PutBucketEncryption"),
     *("PutBucketPolicy", "PutBucketVersioning"),
     *("PutObjectLegalHold", "PutObjectLockConfiguration", "PutObjectRetention"),
     # As a bucket is: read, and set to what it is.
@@ -40,7 +41,7 @@ WORKS = {
     *("ListBucketAnalyticsConfigurations", "ListBucketIntelligentTieringConfigurations"),
     *("ListBucketInventoryConfigurations", "ListBucketMetricsConfigurations"),
     # Nothing is there to delete.
-    *("DeleteBucketAnalyticsConfiguration", "DeleteBucketEncryption", "DeleteBucketLifecycle"),
+    *("DeleteBucketAnalyticsConfiguration", "DeleteBucketLifecycle"),
     *("DeleteBucketIntelligentTieringConfiguration", "DeleteBucketInventoryConfiguration", "DeleteBucketPolicy"),
     *("DeleteBucketMetricsConfiguration", "DeleteBucketReplication", "DeleteBucketWebsite"),
 }  # fmt: skip
@@ -88,6 +89,7 @@ GIVEN: dict[str, dict[str, Any]] = {
     "ListDirectoryBuckets": {"MaxDirectoryBuckets": 5},  # without it the request is ListBuckets, byte for byte
     "PutBucketAcl": {"ACL": "private"},
     "PutBucketCors": {"CORSConfiguration": {"CORSRules": [{"AllowedMethods": ["GET"], "AllowedOrigins": ["*"]}]}},
+    "PutBucketEncryption": {"ServerSideEncryptionConfiguration": {"Rules": [{"BucketKeyEnabled": False}]}},
     "PutBucketPolicy": {"Policy": POLICY},
     "PutBucketLifecycle": RULES,
     "PutBucketLifecycleConfiguration": RULES,

@@ -155,7 +155,7 @@ async def test_what_is_no_form_is_refused(world: S3World) -> None:
 async def test_a_form_asks_for_nothing_that_is_not_done(world: S3World) -> None:
     """Fields that are x-amz headers are refused as those are."""
     main = world.main
-    for name, value in (("x-amz-server-side-encryption", "AES256"), ("x-amz-something-new", "1")):
+    for name, value in (("x-amz-server-side-encryption", "aws:kms:dsse"), ("x-amz-something-new", "1")):
         fields = {"key": "k", **sign_v4(main, policy({name: value})), name: value}
         refused = await post(main, fields, b"data")
         assert (refused.status, refused.code) == (501, "NotImplemented")

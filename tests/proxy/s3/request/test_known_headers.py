@@ -29,6 +29,12 @@ ACCEPTED = {
     ),
     *("skip-destination-validation", "source-expected-bucket-owner", "storage-class", "tagging", "tagging-directive"),
     "website-redirect-location",
+    *(f"server-side-encryption{end}" for end in ("", "-aws-kms-key-id", "-bucket-key-enabled", "-context")),
+    *(
+        f"{side}server-side-encryption-customer-{end}"
+        for side in ("", "copy-source-")
+        for end in ("algorithm", "key", "key-md5")
+    ),
 }
 
 
@@ -60,23 +66,23 @@ def test_headers_about_the_client_are_ignored() -> None:
 
 
 def test_a_header_may_ask_for_what_is_so() -> None:
-    """false is no request for encryption."""
-    check_known({b"x-amz-server-side-encryption-bucket-key-enabled": b"false"})
+    """All buckets are in the global namespace."""
+    check_known({b"x-amz-bucket-namespace": b"global"})
     with pytest.raises(S3Error, match="NotImplemented"):
-        check_known({b"x-amz-server-side-encryption-bucket-key-enabled": b"true"})
+        check_known({b"x-amz-bucket-namespace": b"account-regional"})
 
 
 async def test_nothing_is_stored_where_a_header_is_not_understood(world: S3World) -> None:
-    """A hold, encryption or condition that nobody keeps is no 200, whatever the operation."""
+    """A hold or condition that nobody keeps is no 200, whatever the operation."""
     main = world.main
     await main("PUT", "/bucket/key", b"old")
-    for header in ("x-amz-object-lock-event-hold", "x-amz-server-side-encryption", "x-amz-something-new"):
+    for header in ("x-amz-object-lock-event-hold", "x-amz-something-new"):
         refused = await main("PUT", "/bucket/key", b"new", {header: "ON"})
         assert (refused.status, refused.code) == (501, "NotImplemented")
         assert header in (refused.xml.findtext("Message") or "")
     assert (await main("DELETE", "/bucket/key", headers={"x-amz-if-match-size": "9"})).code == "NotImplemented"
     upload_id = (await main("POST", "/bucket/key", query="uploads")).text("UploadId")
-    key = {"x-amz-server-side-encryption-customer-key": "a2V5"}
+    key = {"x-amz-something-new": "1"}
     part = await main("PUT", "/bucket/key", b"new", key, f"partNumber=1&uploadId={upload_id}")
     assert part.code == "NotImplemented"
     assert (await main("GET", "/bucket/key", headers=key)).code == "NotImplemented"

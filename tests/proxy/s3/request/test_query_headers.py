@@ -66,12 +66,12 @@ async def test_metadata_and_tags_are_stored(world: S3World, signer: Signer) -> N
     "carried",
     [
         {"x-amz-if-match-size": "1"},
-        {"x-amz-server-side-encryption": "AES256"},
+        {"x-amz-server-side-encryption": "aws:kms:dsse"},
         {"x-amz-something-new": "1"},
     ],
 )
 async def test_what_does_not_exist_is_refused(world: S3World, signer: Signer, carried: Mapping[str, str]) -> None:
-    """Encryption or an unknown condition in a URL gets what the same header gets."""
+    """Dual-layer encryption or an unknown condition in a URL gets what the same header gets."""
     main = world.main
     refused = await send(main, "PUT", signer(main, "PUT", "/bucket/a", carried), b"x")
     assert (refused.status, refused.code) == (501, "NotImplemented")

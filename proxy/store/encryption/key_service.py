@@ -1,0 +1,280 @@
+"""The built-in key service: keeps the keyring in the store, and gives reads and writes their data keys.
+
+Problem: every proxy needs every key, with no further server that can be down. A lost key loses all that it encrypted.
+
+Idea: the sealed keyring is an object of the reserved account, replicated like any other, changed by compare-and-swap and
+cached for seconds. What the cached keyring refuses is asked again of the stored one, so a new key works at once.
+
+A write that fails may still reach one replica, be read from there, and then be replaced. So a change takes two writes: the
+first stores the new secrets, and only when a majority has them does the second make a key point to them.
+
+Invariants:
+- No object is encrypted with a secret that a majority of the keyring's replicas does not have.
+- A write that is to be encrypted fails if its key is not available. It is never stored as plaintext.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from typing import Final, TypeAlias
+
+import structlog
+import trio
+
+from proxy.store.cache import Cache
+from proxy.store.containers import CACHE_S, Containers
+from proxy.store.encryption.data_keys import SALT_BYTES, DataKey, customer_data_key
+from proxy.store.encryption.keyring import (
+    DEFAULT_KEY,
+    NONCE_BYTES,
+    S3_KEY,
+    Key,
+    Keyring,
+    Secret,
+    check_name,
+    master_id,
+    name_of,
+    seal,
+    unseal,
+)
+from proxy.store.envelope import BucketEncryption, Encryption, Mode
+from proxy.store.model import (
+    BodySource,
+    Conditions,
+    CustomerKeysBlocked,
+    EncryptionRefused,
+    KeyNotFound,
+    KeysUnavailable,
+    NoSuchContainer,
+    NoSuchObject,
+    ObjectInfo,
+    PreconditionFailed,
+    PutObjectRequest,
+    Unavailable,
+)
+from proxy.store.names import RESERVED_ACCOUNT, ObjectName
+from proxy.store.streams import BytesBody
+
+MasterKeys: TypeAlias = Callable[[], Sequence[bytes]]
+"""Gives the master keys that this machine has now, oldest first. Raises KeysUnavailable."""
+
+KEYRING: Final = ObjectName(RESERVED_ACCOUNT, b"\x00keys", b"keyring")
+PROTOCOL_MIN: Final = 3
+"""Nodes that speak an earlier protocol run a release that can't read encrypted objects."""
+_CHANGE_ATTEMPTS: Final = 20
+
+log = structlog.get_logger("proxy.keys")
+
+
+def no_master_keys() -> Sequence[bytes]:
+    """For a process that neither reads nor writes encrypted objects."""
+    raise KeysUnavailable("this process has no master key")
+
+
+def chosen(wanted: Encryption | None, bucket: BucketEncryption | None) -> Encryption | None:
+    """How a write is encrypted, by its request and its bucket. Raises CustomerKeysBlocked."""
+    if bucket is not None:
+        wanted = wanted or bucket.default
+        if wanted.mode is Mode.CUSTOMER and bucket.blocks_customer_keys:
+            raise CustomerKeysBlocked("This bucket blocks uploads with customer-provided keys (SSE-C).")
+    if wanted is not None and wanted.mode is Mode.KMS and not wanted.key_id:
+        return replace(wanted, key_id=(bucket.default.key_id if bucket else "") or DEFAULT_KEY)
+    return wanted
+
+
+@dataclass(frozen=True, slots=True)
+class StoredKeyring:
+    """The keyring as it was read. The defaults: there is none yet."""
+
+    keyring: Keyring = field(default_factory=Keyring)
+    master_key: bytes = field(default=b"", repr=False)
+    etag: str = ""
+    timestamp: int = 0
+
+
+class KeyService:
+    """The keys of one cluster. `read` and `put` are the store's `read_object` and `put_object`."""
+
+    def __init__(
+        self,
+        containers: Containers,
+        read: Callable[[ObjectName], Awaitable[tuple[ObjectInfo, bytes]]],
+        put: Callable[[ObjectName, BodySource, PutObjectRequest], Awaitable[ObjectInfo]],
+        master_keys: MasterKeys,
+        now_us: Callable[[], int],
+        random_bytes: Callable[[int], bytes] = os.urandom,
+    ) -> None:
+        self._containers = containers
+        self._read = read
+        self._put = put
+        self._master_keys = master_keys
+        self._now_us = now_us
+        self._random_bytes = random_bytes
+        self._cache = Cache[Keyring](containers.cluster.monotonic, CACHE_S)
+        self._last = StoredKeyring()
+        self._first_use = trio.Lock()
+
+    # ------------------------------------------------------------------------------------------------ reads and writes
+
+    async def for_write(
+        self, account: str, wanted: Encryption | None, bucket: BucketEncryption | None = None
+    ) -> DataKey | None:
+        """A new data key; None if neither request nor bucket asks for one. Raises EncryptionRefused, Unavailable."""
+        encryption = chosen(wanted, bucket)
+        if encryption is None:
+            return None
+        if bucket is None:  # else the nodes were checked when the bucket was configured
+            self._check_nodes()
+        salt = self._random_bytes(SALT_BYTES)
+        if encryption.mode is Mode.CUSTOMER:
+            assert encryption.customer_key is not None
+            return DataKey(encryption.customer_key, b"", salt, encryption)
+        name = S3_KEY if encryption.mode is Mode.S3 else name_of(encryption.key_id)
+        try:
+            secret = await self._find(lambda keyring: keyring.current_secret(name, account))
+        except KeyNotFound:
+            if name != S3_KEY:
+                raise
+            secret = (await self._with_s3_key()).current_secret(name, account)
+        return DataKey(secret.value, secret.id, salt, encryption)
+
+    async def for_read(self, info: ObjectInfo, customer_key: bytes | None) -> DataKey:
+        """The data key of an encrypted object. Raises EncryptionRefused, Undecryptable, Unavailable."""
+        key = customer_data_key(info, customer_key)
+        if key is not None:
+            return key
+        envelope = info.envelope
+        assert envelope is not None
+        secret = await self._find(lambda keyring: keyring.secret(envelope.secret_id))
+        return DataKey.of(envelope, secret.value)
+
+    def _check_nodes(self) -> None:
+        for replica in self._containers.cluster.replicas.values():
+            if replica.client.connected and replica.client.version < PROTOCOL_MIN:
+                node = replica.device.node
+                raise EncryptionRefused(f"Objects can be encrypted once all nodes are upgraded; {node} is not yet.")
+
+    async def _find(self, pick: Callable[[Keyring], Secret]) -> Secret:
+        cached = await self._cache.get("", self._load)
+        with suppress(EncryptionRefused, KeysUnavailable):
+            return pick(cached)
+        return pick((await self.stored()).keyring)
+
+    async def _load(self, _: str) -> Keyring:
+        try:
+            return (await self.stored()).keyring
+        except KeysUnavailable as error:
+            log.error("the keyring can't be opened", reason=str(error))
+            raise
+
+    async def _with_s3_key(self) -> Keyring:
+        """The keyring, after the key of SSE-S3 was created by this process or another."""
+        async with self._first_use:
+            keyring = (await self.stored()).keyring
+            if S3_KEY in keyring.keys:
+                return keyring
+            secret = self._new_secret(S3_KEY)
+            key = Key(S3_KEY, secret.id)
+            return await self._add([secret], lambda ring: ring if S3_KEY in ring.keys else ring.with_keys(key))
+
+    # ---------------------------------------------------------------------------------------------------- the operator
+
+    async def create(self, name: str, account: str = "") -> None:
+        """Add a key, for one account or for all. Raises EncryptionRefused, Unavailable."""
+        check_name(name)
+        secret = self._new_secret(name)
+
+        def change(keyring: Keyring) -> Keyring:
+            if name in keyring.keys:
+                raise EncryptionRefused(f"the key {name!r} exists already")
+            return keyring.with_keys(Key(name, secret.id, account))
+
+        await self._add([secret], change)
+
+    async def set_enabled(self, name: str, enabled: bool) -> None:
+        """Allow or stop reading and writing with a key. Raises EncryptionRefused, Unavailable."""
+        if name == S3_KEY and not enabled:
+            raise EncryptionRefused(f"{S3_KEY} can't be disabled: all objects with SSE-S3 need it")
+        await self._change(lambda keyring: keyring.with_keys(replace(keyring.key(name), enabled=enabled)))
+
+    async def rotate(self, name: str) -> None:
+        """Give a key a new version. Raises EncryptionRefused, Unavailable."""
+        secrets = [self._new_secret(name)]
+        await self._add(secrets, lambda keyring: keyring.rotated(secrets))
+
+    async def rotate_master(self) -> str:
+        """Seal the keyring with the newest master key; -> its id. Raises EncryptionRefused, Unavailable.
+
+        Every key gets a new version too: the old master key and an old disk must not open what is written from now on.
+        """
+        master_key = self._master_keys()[-1]
+        secrets = [self._new_secret(name) for name in (await self._with_s3_key()).keys]
+        await self._add(secrets, lambda keyring: keyring.rotated(secrets), master_key)
+        return master_id(master_key)
+
+    async def backup(self) -> tuple[bytes, str]:
+        """The sealed keyring, with the key of SSE-S3 even if nothing uses it yet, and the id of its master key."""
+        await self._with_s3_key()
+        stored = await self.stored(certain=True)
+        return seal(stored.keyring, stored.master_key, self._random_bytes(NONCE_BYTES)), master_id(stored.master_key)
+
+    async def restore(self, sealed: bytes) -> int:
+        """Add what a backup has and the keyring lacks; -> how many versions. Raises EncryptionRefused, Unavailable."""
+        saved, _ = unseal(sealed, self._master_keys())
+        missing = saved.secrets.keys() - (await self.stored()).keyring.secrets.keys()
+        await self._add(list(saved.secrets.values()), lambda ring: replace(ring, keys={**saved.keys, **ring.keys}))
+        return len(missing)
+
+    # ------------------------------------------------------------------------------------------------------ the record
+
+    async def stored(self, *, certain: bool = False) -> StoredKeyring:
+        """The keyring as it is now; `certain`: by a majority of its replicas. Raises Unavailable."""
+        try:
+            info, sealed = await self._read(KEYRING)
+        except (NoSuchObject, NoSuchContainer):
+            return StoredKeyring()
+        if certain and info.consistency.degraded:
+            raise Unavailable("too few devices that hold the keyring answer; retry")
+        outdated = info.consistency.degraded and info.timestamp < self._last.timestamp
+        if info.etag != self._last.etag and not outdated:
+            self._last = StoredKeyring(*unseal(sealed, self._master_keys()), info.etag, info.timestamp)
+            self._cache.expire("")
+        return self._last
+
+    def _new_secret(self, name: str) -> Secret:
+        return Secret(self._random_bytes(8), name, self._now_us(), self._random_bytes(32))
+
+    async def _add(
+        self, secrets: Sequence[Secret], use: Callable[[Keyring], Keyring], master_key: bytes = b""
+    ) -> Keyring:
+        """Store secrets, and then the change that uses them."""
+
+        def stage(keyring: Keyring) -> Keyring:
+            staged = keyring.with_secrets(secrets)
+            use(staged)  # a change that will be refused leaves nothing behind
+            return staged
+
+        await self._change(stage, master_key)
+        return await self._change(use)
+
+    async def _change(self, change: Callable[[Keyring], Keyring], master_key: bytes = b"") -> Keyring:
+        for _ in range(_CHANGE_ATTEMPTS):
+            stored = await self.stored(certain=True)
+            keyring = change(stored.keyring)
+            nonce = self._random_bytes(NONCE_BYTES)
+            sealed = seal(keyring, master_key or stored.master_key or self._master_keys()[-1], nonce)
+            if not stored.etag:
+                await self._containers.create_container(KEYRING.account, KEYRING.container, {})
+            unchanged = Conditions(if_match=(stored.etag,)) if stored.etag else Conditions(if_none_match=("*",))
+            try:
+                written = await self._put(KEYRING, BytesBody(sealed), PutObjectRequest(conditions=unchanged))
+            except (PreconditionFailed, NoSuchObject):
+                continue
+            self._cache.expire("")
+            if written.consistency.degraded:
+                raise Unavailable("too few devices that hold the keyring answer; retry")
+            return keyring
+        raise Unavailable("the keyring is being changed by others all the time; retry")

@@ -1,0 +1,44 @@
+"""The master key file as operators keep it."""
+
+from __future__ import annotations
+
+from datetime import date
+from pathlib import Path
+
+import pytest
+
+from proxy.store.model import KeysUnavailable
+from ringstead.settings.cluster_key import make_cluster_key
+from ringstead.settings.config import ProxyConfig
+from ringstead.settings.master_keys import MasterKeyFile
+
+TODAY = date(2026, 1, 1)
+
+
+@pytest.fixture
+def file(tmp_path: Path) -> MasterKeyFile:
+    make_cluster_key(tmp_path / "cluster.key")
+    return MasterKeyFile(ProxyConfig(cluster_key_file=tmp_path / "cluster.key", master_key_file=tmp_path / "keys"))
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_adding_keeps_the_keys_of_an_edited_file(file: MasterKeyFile, encoding: str) -> None:
+    """Encoding, line ends, case and blank lines do not matter."""
+    file.add(TODAY)
+    before = file.load()
+    file.path.write_text("\n" + file.path.read_text().upper().strip(), encoding, newline="\r\n")
+    file.add(TODAY)
+    assert file.load()[:-1] == before
+
+
+def test_a_file_that_cannot_be_trusted_is_refused(file: MasterKeyFile) -> None:
+    """A configured file that is missing, mistyped or readable by others is an error that shows no key."""
+    with pytest.raises(KeysUnavailable, match="holds no master key"):
+        file.load()
+    file.add(TODAY)
+    file.path.write_text(file.path.read_text()[1:])
+    with pytest.raises(KeysUnavailable, match=r"keys, line 1: a master key is 64 hexadecimal digits$"):
+        file.add(TODAY)
+    file.path.chmod(0o644)
+    with pytest.raises(KeysUnavailable, match="chmod 600"):
+        file.load()
