@@ -180,7 +180,8 @@ def lose(
         operator.answer({**found, "down": down if now.asked else None, "verdict": verdict})
     else:
         click.echo(f"{verdict}\n")
-        _print_loss(loss, lost, state, ring, replica_bytes, list_all)
+        _print_loss(loss, lost, ring, replica_bytes, list_all)
+        _print_survivors(loss, state.design, replica_bytes, now)
         if down:
             click.echo(f"Counted in, since they are down already: {', '.join(down)}.")
         elif not now.asked:
@@ -241,9 +242,7 @@ def _survivors_json(loss: Loss) -> list[dict[str, Any]]:
     ]
 
 
-def _print_loss(
-    loss: Loss, lost: list[Device], state: State, ring: Ring, replica_bytes: float | None, list_all: bool
-) -> None:
+def _print_loss(loss: Loss, lost: list[Device], ring: Ring, replica_bytes: float | None, list_all: bool) -> None:
     share = 100.0 / ring.part_count
     held = int(ring.table[ring.table != NO_DEVICE].size) - int(loss.counts.sum())
     size = "" if replica_bytes is None else f", {size_text(held * replica_bytes)}"
@@ -255,7 +254,7 @@ def _print_loss(
             "fall under a majority",
             f"{len(loss.below):,}",
             f"{share * len(loss.below):.2f}",
-            "plain writes go elsewhere",
+            "writes need enough handoffs",
         ],
         [
             "have no replica that answers",
@@ -280,17 +279,17 @@ def _print_loss(
             f"To make up for it {count_text(loss.repairs, 'replica')} are made again or moved{size}; then balance is "
             f"{loss.quality.balance:.2f}, dispersion {loss.quality.dispersion:.2f}."
         )
-    _print_survivors(loss, state.design, replica_bytes)
 
 
-def _print_survivors(loss: Loss, design: Design, replica_bytes: float | None) -> None:
+def _print_survivors(loss: Loss, design: Design, replica_bytes: float | None, cluster: Now) -> None:
     by_id = {device.id: device for device in design.topology}
     rows: list[list[object]] = []
     for entry in _survivors_json(loss):
         now, then = entry["now"], entry["after_repair"]
         growth: object = "" if then is None or not now else balance_cell(100.0 * then / now - 100.0)
         after = "" if then is None else f"{then:,}"
-        row = [entry["id"], str(by_id.get(entry["id"], "")), f"{now:,}", after, growth]
+        name = str(by_id.get(entry["id"], "")) + (" (down)" if entry["id"] in cluster.down else "")
+        row = [entry["id"], name, f"{now:,}", after, growth]
         if replica_bytes is not None:
             row.append("" if then is None else size_text(then * replica_bytes))
         rows.append(row)

@@ -96,6 +96,10 @@ def test_one_verdict_everywhere_while_machines_die(make_cluster: Callable[..., T
     done = cluster.command("ring", "--file", ring_toml, "lose", "z1", "--json", check=False)
     answer = json.loads(done.stdout)
     assert (done.returncode, answer["down"], len(answer["partitions_below_majority"])) == (1, ["z3d1"], 4096)
+    lost = cluster.command("ring", "--file", ring_toml, "lose", "z1", check=False).stdout
+    assert lost.startswith("writes fail")
+    assert "writes need enough handoffs" in lost
+    assert re.findall(r"/(\w+) \(down\)", lost) == ["z3d1"]
 
     cluster.kill("storage", 1, hold=True)
     assert status(cluster) == (4, "writes fail: z2d1 and z3d1 are down; start one of them")
