@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, cast
 
 import pytest
+from trio.testing import MockClock
 
 from scheduler.xensim.calls.event import Pending
 from scheduler.xensim.model.database import TOMBSTONES_MAX, Database
 from scheduler.xensim.model.failure import Failure
-from tests.scheduler.xensim.world import Client
+from scheduler.xensim.network.server import Server
+from scheduler.xensim.wire import MethodCall
+from tests.scheduler.xensim.world import Client, World
 
 
 def poll(client: Client, classes: list[str], token: str, timeout: float = 0.0) -> tuple[list[tuple[str, ...]], str]:
@@ -161,3 +164,14 @@ def test_what_a_client_was_told_is_what_there_is(client: Client) -> None:
     kept = {ref: copy[ref] for ref in copy if ref in records or "power_state" in copy[ref]}
     assert {ref: kept[ref] for ref in kept if ref in records} == records
     assert all(ref in records for ref in kept)
+
+
+@pytest.mark.parametrize(("classes", "delay_s"), [(["vm"], 0.05), (["task", "vm"], 0.05), (["task"], 0.0)])
+async def test_a_poll_is_answered_late(
+    slow: World, classes: list[str], delay_s: float, autojump_clock: MockClock
+) -> None:
+    """`event.from` takes 50 ms longer than other calls, unless it is about tasks only."""
+    pool, begun_s = slow.one.pool, autojump_clock.current_time()
+    call = MethodCall("event.from", [slow.one.session, classes, "", 0.0])
+    await Server(slow.site, clock=lambda: slow.now).call(pool, pool.master, call, cast("Any", None))
+    assert autojump_clock.current_time() - begun_s == pytest.approx(pool.latencies.call_s + delay_s)

@@ -321,6 +321,27 @@ def test_an_upload_that_breaks_off_fails_its_task(xensim: Xensim, session: Sessi
     assert session.call("VDI.destroy", vdi) == ""
 
 
+@pytest.mark.parametrize(("verb", "mode"), [("PUT /import_raw_vdi", "RW"), ("GET /export_raw_vdi", "RO")])
+def test_a_disk_is_in_the_control_domain_during_a_transfer(
+    xensim: Xensim, session: Session, verb: str, mode: str
+) -> None:
+    """Import and export attach the disk by a VBD, which is removed when they end."""
+    size_bytes = 256 * MIB  # more than sockets buffer
+    vdi = session.vdi(session.local_sr(0), size_bytes)
+    query = urllib.parse.urlencode({"session_id": session.ref, "vdi": vdi})
+    parts = urllib.parse.urlsplit(xensim.urls[0])
+    with socket.create_connection((str(parts.hostname), parts.port), timeout=10) as raw:
+        length = size_bytes if mode == "RW" else 0
+        raw.sendall(f"{verb}?{query} HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n".encode())
+        assert raw.recv(100).startswith(b"HTTP/1.1 200")
+        (vbd,) = session.call("VDI.get_VBDs", vdi)
+        assert session.call("VBD.get_mode", vbd) == mode
+        assert session.call("VM.get_is_control_domain", session.call("VBD.get_VM", vbd)) is True
+        token = session.call("event.from", [f"vbd/{vbd}"], "", 0.0)["token"]
+    session.call("event.from", [f"vbd/{vbd}"], token, 30.0)
+    assert session.call("VDI.get_VBDs", vdi) == []
+
+
 def test_orders_that_make_no_sense_are_refused(xensim: Xensim) -> None:
     """With what there is instead."""
     for method, path, wish, status in (
