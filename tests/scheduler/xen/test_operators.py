@@ -21,7 +21,7 @@ from typing import Any, ClassVar
 import pytest
 from hypothesis import HealthCheck, Phase, seed, settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
+from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
 
 from scheduler.errors import SchedulerError
 from scheduler.hypervisor import PowerAction
@@ -243,6 +243,11 @@ class Operators(RuleBasedStateMachine):
         self.chance = random.Random(number)
         self.create("web", stopped=True)
 
+    @invariant()
+    def count(self):
+        """Hypothesis calls this after each step."""
+        Operators.reached["steps"] += 1
+
     @rule()
     def operate(self):
         """The operator does something."""
@@ -314,8 +319,15 @@ class Operators(RuleBasedStateMachine):
 
 
 def run(steps: int, seed_: int) -> Counter[str]:
-    """Run histories of so many steps together: what was done in them."""
+    """Run histories of at least so many steps together: what was done in them."""
     Operators.reached = Counter()
+    while (left := steps - Operators.reached["steps"]) > 0:  # Hypothesis ends some histories early
+        _run_histories(left, seed_)
+        seed_ += 1
+    return Operators.reached
+
+
+def _run_histories(steps: int, seed_: int) -> None:
     run_state_machine_as_test(
         seed(seed_)(Operators),
         settings=settings(
@@ -328,7 +340,6 @@ def run(steps: int, seed_: int) -> Counter[str]:
             suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large, HealthCheck.filter_too_much],
         ),
     )
-    return Operators.reached
 
 
 def test_what_an_operator_made_is_left_alone() -> None:
