@@ -251,15 +251,15 @@ class Follower:
         scope = self._poll = trio.CancelScope()
         async with self._reading:
             asked_with = self.picture.token
-            patience_s = LONG_POLL_S if asked_with and self.trouble is None else 0.0
+            poll_timeout_s = LONG_POLL_S if asked_with and self.trouble is None else 0.0
             with scope:
                 worker, batch = await self._session.long_poll(
                     worker,
                     "event.from",
                     list(CLASSES),
                     asked_with,
-                    patience_s,
-                    timeout_s=self._session.settings.call_timeout_s + patience_s,
+                    poll_timeout_s,
+                    timeout_s=self._session.settings.call_timeout_s + poll_timeout_s,
                 )
                 self._take(batch, asked_with)
                 return worker
