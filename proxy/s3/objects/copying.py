@@ -34,7 +34,7 @@ from proxy.s3.body.checksums import S3_ALGORITHMS
 from proxy.s3.body.digests import DigestingBody
 from proxy.s3.call import Call
 from proxy.s3.dates import iso_date
-from proxy.s3.errors import S3Error, invalid_argument, no_such_version
+from proxy.s3.errors import S3Error, invalid_argument, no_such_version, not_implemented
 from proxy.s3.objects.objects import DEGRADED
 from proxy.s3.objects.upload_store import UPLOAD_ID
 from proxy.s3.request.conditions import copy_source_conditions, write_conditions
@@ -95,6 +95,10 @@ class Copying:
 
     async def copy_object(self, call: Call) -> Response:
         """CopyObject."""
+        if b"x-amz-copy-source-range" in call.headers:
+            raise not_implemented(
+                "x-amz-copy-source-range", "CopyObject takes no x-amz-copy-source-range: use UploadPartCopy."
+            )
         return await self._slow.answer(call, partial(looked_up_again, partial(self._copy_object, call)))
 
     async def _copy_object(self, call: Call) -> Response:

@@ -152,3 +152,12 @@ async def test_directives_are_checked(world: S3World) -> None:
     await world.main("PUT", "/bucket/key", b"data")
     headers = {COPY: "bucket/key", "x-amz-metadata-directive": "MERGE"}
     assert (await world.main("PUT", "/bucket/copy", headers=headers)).code == "InvalidArgument"
+
+
+async def test_a_range_is_not_taken_for_the_whole(world: S3World) -> None:
+    """CopyObject with x-amz-copy-source-range is refused by name, and copies nothing."""
+    main = world.main
+    await main("PUT", "/bucket/key", b"data")
+    refused = await main("PUT", "/bucket/copy", headers={COPY: "bucket/key", f"{COPY}-range": "bytes=0-1"})
+    assert (refused.code, refused.xml.findtext("Header")) == ("NotImplemented", f"{COPY}-range")
+    assert (await main("HEAD", "/bucket/copy")).status == 404
