@@ -102,6 +102,8 @@ def _add(pool: Switches, host: Row, args: Mapping[str, str]) -> str:
     if not priority.isdecimal() or int(priority) > 65535:
         raise _failure(E_PARSER, f"'{priority}' is not a valid priority")
     bridge, matches = _matches(pool, host, args)
+    if not switch_ports(pool, host, _network(pool, host, args)):  # even for a rule with a MAC
+        raise _failure(E_PORTS, f"No ports found for bridge: {args['bridge']}")
     kept = pool.flows.setdefault(host.ref, [])
     if cookie != "0x0":
         kept[:] = [flow for flow in kept if (flow.bridge, flow.cookie) != (bridge, cookie)]

@@ -114,16 +114,17 @@ def test_xenserver_has_no_such_plugin(client: Client) -> None:
 
 
 def test_the_flows_of_a_vlan_are_in_the_bridge_of_its_interface(client: Client) -> None:
-    """Its own bridge takes rules but cannot be dumped, and has no ports before a VM runs on it."""
+    """Its own bridge cannot be dumped, and takes no rule before a VM runs on it."""
     host = client.hosts()[0]
     trunk = client.get("host", host, "PIFs")[0]
     network, other = (client("network.create", {"name_label": name, "other_config": {}}) for name in "ab")
     vlan = client("VLAN.create", trunk, "7", network)
     assert client.failure("VLAN.create", trunk, "7", other) == ["PIF_VLAN_EXISTS", "eth0"]
-    rule = {**RULE, "bridge": client.get("network", network, "bridge")}
-    plugin(client, host, "add-rule", **rule, mac="02:00:00:00:00:01")
-    assert len(flows(client, host)) == 2
+    rule = {**RULE, "bridge": client.get("network", network, "bridge"), "mac": "02:00:00:00:00:01"}
     assert "not a bridge" in client.failure("host.call_plugin", host, "sdncontroller.py", "dump-flows", rule)[1]
     assert "No ports" in client.failure("host.call_plugin", host, "sdncontroller.py", "add-rule", rule)[1]
+    client("VIF.move", client.get("VM", running(client, host)[0], "VIFs")[0], network)
+    plugin(client, host, "add-rule", **rule)
+    assert len(flows(client, host)) == 2
     client("VLAN.destroy", vlan)
     assert list(client.get("host", host, "PIFs")) == [trunk]
