@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 from sqlalchemy import Connection, Row, Table, delete, func, insert, or_, select, update
 
 from scheduler.errors import SchedulerError
-from scheduler.records import first_boot, tables
+from scheduler.records import first_boot, networks, tables
 from scheduler.records.types import (
     FlavorRecord,
     GroupRecord,
@@ -49,6 +49,7 @@ TABLES: Final[Mapping[type[Any], Table]] = {
     VolumeRecord: tables.VOLUMES,
     first_boot.KeyPairRecord: first_boot.KEY_PAIRS,
     first_boot.FirstBootRecord: first_boot.FIRST_BOOTS,
+    **networks.TABLES,
 }
 NOUNS: Final[Mapping[type[Any], str]] = {
     FlavorRecord: "flavor",
@@ -63,6 +64,7 @@ NOUNS: Final[Mapping[type[Any], str]] = {
     VolumeRecord: "volume",
     first_boot.KeyPairRecord: "key pair",
     first_boot.FirstBootRecord: "first boot",
+    **networks.NOUNS,
 }
 PREFIX_CHARACTERS_MIN: Final = 8
 

@@ -1,0 +1,17 @@
+"""What networking refuses, besides requests that make no sense (`RequestError`)."""
+
+from __future__ import annotations
+
+from scheduler.errors import SchedulerError
+
+
+class AddressTaken(SchedulerError):
+    """The caller's: something else has this address. Choose another, or let the subnet choose."""
+
+
+class SubnetExhausted(SchedulerError):
+    """The cloud's: no address is free. Add a subnet, or delete something."""
+
+
+class Unenforceable(SchedulerError):
+    """The pools': no host can enforce this, so it is refused. The message says what would work."""

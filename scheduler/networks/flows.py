@@ -1,0 +1,135 @@
+"""Compiles security group rules to the flows that XCP-ng's plugin accepts. Pure.
+
+Problem: the plugin keeps no connection state, and a flow matches the address and port of one end only
+(`build_rule_string` in `sdncontroller.py`). "Port 22 from 10.0.0.0/8" names the port of one end and the address of the
+other, so no flow says it.
+
+Idea: priorities say it. Sort the open ports by who may reach them, widest first. For each such tier, drop the senders
+outside it, then allow its ports. That is exact if each tier's senders are among those of the tier before. Otherwise no
+order of flows is, and the rules are refused. Members of a remote group need no tier: their MAC identifies them.
+
+Each flow for arriving packets has a mirror image for leaving ones, which lets answers pass.
+
+Invariants:
+- A packet passes if and only if a rule matches its protocol, remote address and port: the server's port for ingress, the
+  remote port for egress.
+- All flows for arriving packets outrank all flows for leaving ones. Two servers on one host share a switch, and the sender's
+  rules must not open the receiver.
+- The final drop matches the card's MAC, so it also holds for switch ports that are added later.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from functools import lru_cache
+from ipaddress import IPv4Network, collapse_addresses
+from typing import Final, TypeAlias
+
+from scheduler.networks.backend import Flow
+from scheduler.networks.errors import Unenforceable
+from scheduler.records.networks import Direction, RuleRecord
+
+ANYWHERE: Final = "0.0.0.0/0"
+FLOWS_MAX: Final = 500
+"""For one card, without those for members of remote groups. Each is one call of the plugin before the server starts."""
+ALLOW_PRIORITY: Final = 30_000
+"""Below the switch's default of 32768, so that an operator's own rules win."""
+DROP_PRIORITY: Final = 20_000
+LEAVING_OFFSET: Final = 11_000
+"""Puts the flows for leaving packets below DROP_PRIORITY, but above those of xapi's address locks (up to 8000)."""
+
+Senders: TypeAlias = tuple[IPv4Network, ...]
+Service: TypeAlias = tuple[str, int]
+"""Protocol and port."""
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """A card in some security groups."""
+
+    mac: str
+    address: str
+    group_ids: tuple[str, ...] = ()
+
+
+@lru_cache(maxsize=4096)
+def compile_flows(card: Member, rules: tuple[RuleRecord, ...], peers: tuple[Member, ...] = ()) -> tuple[Flow, ...]:
+    """The flows of a card with these rules. `peers` are other cards on its network. Unenforceable."""
+    arriving = [Flow(DROP_PRIORITY, False, "from", card.mac, ANYWHERE), *_tier_flows(card, rules)]
+    arriving += [flow for rule in rules for flow in _direct_flows(card, rule, peers)]
+    return tuple(dict.fromkeys(each for flow in arriving for each in (flow, _mirror(flow))))
+
+
+def check_enforceable(rules: Iterable[RuleRecord]) -> None:
+    """Unenforceable unless one card can have all these rules."""
+    count = len(compile_flows(Member("02:00:00:00:00:00", "192.0.2.1"), tuple(rules)))
+    if count > FLOWS_MAX:
+        raise Unenforceable(
+            f"these rules need {count} flows for each card; the limit is {FLOWS_MAX}: use fewer ports or wider CIDRs"
+        )
+
+
+def _mirror(flow: Flow) -> Flow:
+    return replace(
+        flow, priority=flow.priority - LEAVING_OFFSET, direction="to" if flow.direction == "from" else "from"
+    )
+
+
+def _opens_port(rule: RuleRecord) -> bool:
+    return rule.direction is Direction.INGRESS and rule.port_min > 0
+
+
+def _direct_flows(card: Member, rule: RuleRecord, peers: Sequence[Member]) -> Iterator[Flow]:
+    """The flows of a rule that needs no tier."""
+    protocol = "ip" if rule.protocol == "any" else rule.protocol
+    members = [peer for peer in peers if rule.remote_group_id in peer.group_ids]
+    for port in range(rule.port_min, rule.port_max + 1):
+        if _opens_port(rule):
+            yield from (Flow(ALLOW_PRIORITY, True, "to", peer.mac, card.address, protocol, port) for peer in members)
+        else:
+            remotes = [rule.remote_cidr] if rule.remote_cidr else [peer.address for peer in members]
+            yield from (Flow(ALLOW_PRIORITY, True, "from", card.mac, remote, protocol, port) for remote in remotes)
+
+
+def _tier_flows(card: Member, rules: Sequence[RuleRecord]) -> Iterator[Flow]:
+    wider: Senders = (IPv4Network(ANYWHERE),)
+    priority, before = ALLOW_PRIORITY, ""
+    for senders, services in _tiers(rules):
+        this = f"{services[0][0]} port {services[0][1]} from {', '.join(map(str, senders[:3]))}"
+        if _without(senders, wider):
+            raise Unenforceable(
+                f"XCP-ng cannot enforce {before} together with {this}: the senders of one port must include those of the"
+                " other; widen one of the rules, or use a remote group"
+            )
+        if outside := _without(wider, senders):
+            priority -= 2
+            yield from (Flow(priority + 1, False, "from", card.mac, str(block)) for block in outside)
+        yield from (Flow(priority, True, "to", "", card.address, protocol, port) for protocol, port in services)
+        wider, before = senders, this
+
+
+def _tiers(rules: Sequence[RuleRecord]) -> list[tuple[Senders, list[Service]]]:
+    """Open ports grouped by who may reach them, widest first."""
+    blocks: dict[Service, list[IPv4Network]] = {}
+    for rule in rules:
+        if _opens_port(rule) and rule.remote_cidr:
+            for port in range(rule.port_min, rule.port_max + 1):
+                blocks.setdefault((rule.protocol, port), []).append(IPv4Network(rule.remote_cidr))
+    tiers: dict[Senders, list[Service]] = {}
+    for service in sorted(blocks):
+        tiers.setdefault(tuple(collapse_addresses(blocks[service])), []).append(service)
+    return sorted(tiers.items(), key=lambda tier: -sum(block.num_addresses for block in tier[0]))
+
+
+def _without(blocks: Senders, holes: Senders) -> list[IPv4Network]:
+    """Set difference."""
+    left = list(blocks)
+    for hole in holes:
+        left = [
+            part
+            for block in left
+            if not block.subnet_of(hole)
+            for part in (block.address_exclude(hole) if hole.subnet_of(block) else (block,))
+        ]
+    return left

@@ -1,0 +1,158 @@
+"""All networking records at one moment, joined, and what follows from them for each card.
+
+A card's flows depend on other servers' cards, and a router's configuration on other servers' addresses. Tracking who
+depends on whom would be a second source of truth. Instead everything is read, with one query a table, and the rest is
+pure.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from ipaddress import ip_address, ip_interface
+from typing import TypeVar
+
+from sqlalchemy import Connection
+
+from scheduler.first_boot.guest import GuestAddress, GuestInterface
+from scheduler.networks.addresses import link_local
+from scheduler.networks.backend import Card
+from scheduler.networks.flows import Member, compile_flows
+from scheduler.networks.ports import lock
+from scheduler.records import store
+from scheduler.records.networks import (
+    AddressRecord,
+    FloatingIpRecord,
+    NetworkRecord,
+    PortRecord,
+    Protection,
+    RouterRecord,
+    RuleRecord,
+    SecurityGroupRecord,
+    SubnetRecord,
+)
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class FixedIp:
+    """An address of a port."""
+
+    address: str
+    subnet: SubnetRecord
+
+    @property
+    def with_prefix(self) -> str:
+        """As a guest is configured with it: 10.0.0.5/24."""
+        return f"{self.address}/{self.subnet.cidr.partition('/')[2]}"
+
+
+@dataclass(frozen=True, slots=True)
+class Port:
+    """A port with all that it refers to. An IPv4 address comes first."""
+
+    record: PortRecord
+    network: NetworkRecord
+    fixed: tuple[FixedIp, ...]
+    groups: tuple[SecurityGroupRecord, ...]
+    floating: tuple[FloatingIpRecord, ...]
+
+    def guest_interface(self) -> GuestInterface:
+        """What the config drive says about it. A router is not its own gateway."""
+        addresses = []
+        for each in self.fixed:
+            gateway = None if each.subnet.gateway in ("", each.address) else ip_address(each.subnet.gateway)
+            addresses.append(GuestAddress(ip_interface(each.with_prefix), gateway))
+        dns = dict.fromkeys(ip_address(server) for each in self.fixed for server in each.subnet.dns)
+        return GuestInterface(self.record.mac, tuple(addresses), tuple(dns))
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """`ports` by server id and in their order, `rules` by group id, `routers` by id."""
+
+    ports: Mapping[str, Sequence[Port]]
+    rules: Mapping[str, Sequence[RuleRecord]]
+    routers: Mapping[str, RouterRecord]
+
+    def all_ports(self) -> list[Port]:
+        """Of all servers."""
+        return [port for ports in self.ports.values() for port in ports]
+
+    def translations(self, router_id: str) -> dict[str, str]:
+        """Floating address -> fixed address, for one router."""
+        return {
+            floating.name: port.fixed[0].address
+            for port in self.all_ports()
+            for floating in port.floating
+            if floating.router_id == router_id
+        }
+
+    def protection(self, port: Port) -> Protection:
+        """What is enforced on a port. A router filters by itself, and sends others' packets to its subnets."""
+        router, protection = self.routers.get(port.record.server_id), port.network.protection
+        if router is None or (protection is Protection.ANTI_SPOOFING and port.network.id == router.network_id):
+            return protection
+        return Protection.NONE
+
+    def card(self, port: Port) -> Card:
+        """The card that a port should be."""
+        mac, server_id = port.record.mac, port.record.server_id
+        match self.protection(port):
+            case Protection.NONE:
+                return Card(mac)
+            case Protection.ANTI_SPOOFING:
+                own = [each.address for each in port.fixed]
+                own += [link_local(mac)] if any(":" in each for each in own) else []
+                return Card(mac, (*own, *(self.translations(server_id) if server_id in self.routers else ())))
+            case Protection.SECURITY_GROUPS:
+                rules = tuple(rule for group in port.groups for rule in self.rules.get(group.id, ()))
+                return Card(mac, flows=compile_flows(_member(port), rules, self._peers(port, rules)))
+
+    def _peers(self, port: Port, rules: Iterable[RuleRecord]) -> tuple[Member, ...]:
+        named = {rule.remote_group_id for rule in rules} - {""}
+        return tuple(
+            _member(other)
+            for other in (self.all_ports() if named else ())
+            if other is not port and other.network.id == port.network.id and named.intersection(other.record.group_ids)
+        )
+
+
+def _member(port: Port) -> Member:
+    return Member(port.record.mac, port.fixed[0].address, port.record.group_ids)
+
+
+def read_layout(connection: Connection) -> Layout:
+    """The layout as it is now."""
+    if not store.count_of(connection, PortRecord):
+        return Layout({}, {}, {})
+    lock(connection)  # or PostgreSQL would show each table at another moment
+    networks = {each.id: each for each in store.all_of(connection, NetworkRecord)}
+    subnets = {each.id: each for each in store.all_of(connection, SubnetRecord)}
+    groups = {each.id: each for each in store.all_of(connection, SecurityGroupRecord)}
+    in_use = sorted(store.all_of(connection, AddressRecord), key=lambda each: ":" in each.address)
+    addresses = _grouped(in_use, lambda each: each.owner_id)
+    floating = _grouped(store.all_of(connection, FloatingIpRecord), lambda each: each.port_id)
+    ports = (
+        Port(
+            record,
+            networks[record.network_id],
+            tuple(FixedIp(each.address, subnets[each.subnet_id]) for each in addresses.get(record.id, ())),
+            tuple(groups[each] for each in record.group_ids),
+            tuple(floating.get(record.id, ())),
+        )
+        for record in sorted(store.all_of(connection, PortRecord), key=lambda each: each.position)
+    )
+    return Layout(
+        _grouped(ports, lambda port: port.record.server_id),
+        _grouped(store.all_of(connection, RuleRecord), lambda rule: rule.group_id),
+        {each.id: each for each in store.all_of(connection, RouterRecord)},
+    )
+
+
+def _grouped(things: Iterable[T], key: Callable[[T], str]) -> dict[str, list[T]]:
+    found: dict[str, list[T]] = {}
+    for thing in things:
+        found.setdefault(key(thing), []).append(thing)
+    return found

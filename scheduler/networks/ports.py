@@ -1,0 +1,237 @@
+"""Ports and their addresses: allocated and released in the caller's transaction.
+
+Problem: two controllers must never hand out one address twice, and a refused or deleted server must not keep one.
+
+Idea: a server's ports are written in the transaction that records the server, and removed in the one that removes it. A
+subnet spans all pools, so the address does not depend on the host and survives moves and retries.
+
+Every change of networking records takes one lock (`lock`). Row locks were rejected: a rule, a port and a floating address
+each depend on several tables, and these transactions are rare and short. Lock a server's row before this lock, never after.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from ipaddress import ip_network
+from typing import Final
+
+from sqlalchemy import Connection, text
+
+from scheduler.errors import RequestError
+from scheduler.networks.addresses import first_free, host_address, mac_of_port, parse_address, version_of
+from scheduler.networks.errors import AddressTaken, SubnetExhausted, Unenforceable
+from scheduler.networks.flows import check_enforceable
+from scheduler.records import store
+from scheduler.records.networks import (
+    AddressRecord,
+    FloatingIpRecord,
+    NetworkRecord,
+    NetworkState,
+    PortRecord,
+    Protection,
+    RouterRecord,
+    RuleRecord,
+    SecurityGroupRecord,
+    SubnetRecord,
+)
+from scheduler.records.types import ServerRecord
+
+CARDS_MAX: Final = 7
+"""What a pool gives one VM."""
+ADVISORY_LOCK: Final = 0x4E455453
+"""`NETS`."""
+
+
+@dataclass(frozen=True, slots=True)
+class NewCard:
+    """A network by name or id, and fixed addresses on it: at most one of each IP version."""
+
+    network: str
+    addresses: tuple[str, ...] = ()
+
+
+def lock(connection: Connection) -> None:
+    """Keep other changes of networking out until the transaction ends. SQLite does that by itself."""
+    if connection.dialect.name == "postgresql":
+        connection.execute(text("SELECT pg_advisory_xact_lock(:number)"), {"number": ADVISORY_LOCK})
+
+
+def find_network(connection: Connection, name: str, project: str) -> NetworkRecord:
+    """The project's own network of that name or id, or else a shared or external one. NoSuchRecord, AmbiguousName."""
+    try:
+        return store.named(connection, NetworkRecord, name, project)
+    except store.NoSuchRecord:
+        public = [each for each in store.all_of(connection, NetworkRecord) if each.shared or each.external]
+    found = [each for each in public if name in (each.name, each.id)]
+    if not found:
+        raise store.NoSuchRecord(f"there is no network {name[:60]!r}; `ringstead network create` makes one")
+    if len(found) > 1:
+        raise store.AmbiguousName(f"several networks are called {name!r}; use the id: {', '.join(n.id for n in found)}")
+    return found[0]
+
+
+def joinable_network(connection: Connection, name: str, project: str) -> NetworkRecord:
+    """A network that the project may put servers on. RequestError, and as `find_network`."""
+    network = find_network(connection, name, project)
+    if network.project != project and not network.shared:
+        raise RequestError(f"network {network.name} is not shared: reach it through a router and a floating address")
+    return network
+
+
+def wanted_cards(connection: Connection, project: str, network: str, cards: Sequence[NewCard]) -> tuple[NewCard, ...]:
+    """The cards of a new server. None if `network` alone is given and names a pool's network that has no record."""
+    if not network:
+        return tuple(cards)
+    try:
+        find_network(connection, network, project)
+    except store.NoSuchRecord:
+        if cards:
+            raise
+        return ()
+    return (NewCard(network), *cards)
+
+
+def ports_of(connection: Connection, server_id: str) -> list[PortRecord]:
+    """A server's ports, in their order."""
+    return sorted(store.all_of(connection, PortRecord, server_id=server_id), key=lambda port: port.position)
+
+
+def add_cards(
+    connection: Connection,
+    new_id: Callable[[], str],
+    server: ServerRecord,
+    cards: Sequence[NewCard],
+    groups: Sequence[str],
+) -> list[PortRecord]:
+    """Ports with addresses. The security groups go to those whose network has that protection."""
+    if not cards and not groups:
+        return []
+    lock(connection)
+    networks = [joinable_network(connection, card.network, server.project) for card in cards]
+    group_ids = checked_groups(connection, server.project, groups, networks)
+    ports = []
+    for card, network in zip(cards, networks, strict=True):
+        filtered = network.protection is Protection.SECURITY_GROUPS
+        ports.append(add_port(connection, new_id(), server, network, group_ids if filtered else ()))
+        if (
+            not allocate(connection, network, ports[-1].id, card.addresses)
+            and network.protection is not Protection.NONE
+        ):
+            raise Unenforceable(
+                f"network {network.name} has no subnet, and {network.protection.value} needs the server's address:"
+                " add one with `ringstead subnet create`"
+            )
+    return ports
+
+
+def checked_groups(
+    connection: Connection, project: str, names: Iterable[str], networks: Iterable[NetworkRecord]
+) -> tuple[str, ...]:
+    """The ids of security groups, if a server on these networks can have them all. Unenforceable, NoSuchRecord."""
+    ids = tuple(dict.fromkeys(store.named(connection, SecurityGroupRecord, name, project).id for name in names))
+    if ids and all(network.protection is not Protection.SECURITY_GROUPS for network in networks):
+        raise Unenforceable(
+            "security groups need a card on a network that was created with --protection security-groups"
+        )
+    check_groups(connection, ids)
+    return ids
+
+
+def check_groups(connection: Connection, group_ids: Iterable[str]) -> None:
+    """Unenforceable unless one card can have the rules of all these groups."""
+    check_enforceable(rule for each in group_ids for rule in store.all_of(connection, RuleRecord, group_id=each))
+
+
+def add_port(
+    connection: Connection, port_id: str, server: ServerRecord, network: NetworkRecord, group_ids: tuple[str, ...] = ()
+) -> PortRecord:
+    """A port without addresses, after the server's other ports. RequestError."""
+    if network.state is not NetworkState.ACTIVE:
+        raise RequestError(f"network {network.name} is {network.state.value}; `ringstead task list` shows the work")
+    others = ports_of(connection, server.id)
+    if len(others) >= CARDS_MAX:
+        raise RequestError(f"a server has at most {CARDS_MAX} network cards")
+    position = others[-1].position + 1 if others else 0
+    port = PortRecord(port_id, server.project, network.id, server.id, position, mac_of_port(port_id), group_ids)
+    store.add(connection, port)
+    return port
+
+
+def allocate(
+    connection: Connection,
+    network: NetworkRecord,
+    owner_id: str,
+    fixed: Sequence[str] = (),
+    versions: Sequence[int] = (4, 6),
+) -> list[AddressRecord]:
+    """One address of each IP version that the network has: the fixed one, or the lowest free one."""
+    subnets = [s for s in store.all_of(connection, SubnetRecord, network_id=network.id) if version_of(s) in versions]
+    chosen: dict[int, tuple[SubnetRecord, str]]
+    chosen = {parse_address(each).version: _fixed(network, subnets, each) for each in fixed}
+    if len(chosen) < len(fixed):
+        raise RequestError("a card has at most one IPv4 and one IPv6 address")
+    for version in sorted({version_of(subnet) for subnet in subnets} - chosen.keys()):
+        chosen[version] = _free(connection, network, [each for each in subnets if version_of(each) == version])
+    return [take(connection, subnet, address, owner_id) for subnet, address in chosen.values()]
+
+
+def _fixed(network: NetworkRecord, subnets: Sequence[SubnetRecord], written: str) -> tuple[SubnetRecord, str]:
+    address = parse_address(written)
+    subnet = next((each for each in subnets if address in ip_network(each.cidr)), None)
+    if subnet is None:
+        known = ", ".join(each.cidr for each in subnets) or "none"
+        raise RequestError(f"{address} is in no subnet of network {network.name}; it has {known}")
+    if str(host_address(written, ip_network(subnet.cidr))) == subnet.gateway:
+        raise AddressTaken(f"{address} is the gateway of subnet {subnet.name}; choose another address")
+    return subnet, str(address)
+
+
+def _free(connection: Connection, network: NetworkRecord, subnets: Sequence[SubnetRecord]) -> tuple[SubnetRecord, str]:
+    for subnet in subnets:
+        taken = {each.address for each in store.all_of(connection, AddressRecord, subnet_id=subnet.id)}
+        if address := first_free(subnet, taken):
+            return subnet, address
+    raise SubnetExhausted(
+        f"network {network.name} has no free address in {', '.join(each.cidr for each in subnets)}:"
+        " add a subnet, or delete a server"
+    )
+
+
+def take(connection: Connection, subnet: SubnetRecord, address: str, owner_id: str) -> AddressRecord:
+    """Record that an address is in use. AddressTaken."""
+    record = AddressRecord(f"{subnet.network_id}/{address}", subnet.id, address, owner_id)
+    try:
+        store.add(connection, record)
+    except store.NameTaken:
+        raise AddressTaken(
+            f"{address} is in use in subnet {subnet.name}; `ringstead network show` lists the addresses in use"
+        ) from None
+    return record
+
+
+def release_addresses(connection: Connection, owner_id: str) -> None:
+    """Free the addresses of a port or floating address."""
+    for address in store.all_of(connection, AddressRecord, owner_id=owner_id):
+        store.remove(connection, AddressRecord, address.id)
+
+
+def release_port(connection: Connection, port_id: str) -> None:
+    """Remove a port whose card is gone. Its floating address stays with the project."""
+    lock(connection)
+    _detach_floating(connection, port_id=port_id)
+    release_addresses(connection, port_id)
+    store.remove(connection, PortRecord, port_id)
+
+
+def release_server(connection: Connection, server_id: str) -> None:
+    """Remove the ports of a server that is gone, and the router if it was one."""
+    for port in ports_of(connection, server_id):
+        release_port(connection, port.id)
+    if store.remove(connection, RouterRecord, server_id):
+        _detach_floating(connection, router_id=server_id)
+
+
+def _detach_floating(connection: Connection, **where: str) -> None:
+    for floating in store.all_of(connection, FloatingIpRecord, **where):
+        store.change(connection, FloatingIpRecord, floating.id, port_id="", router_id="")

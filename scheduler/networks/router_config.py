@@ -1,0 +1,139 @@
+"""What a router server is told: its agent at first boot, and its configuration at any time. Pure.
+
+Problem: floating addresses change while the router runs, and the controller has no route to it and no login.
+
+Idea: the configuration travels through XenStore (`VM.xenstore_data`), which only the pool and this guest can read, and which
+follows the VM through reboots and moves. `router_agent` applies it and writes back its digest.
+
+Rejected: SSH (needs a management network and a key to guard); a new config drive (each change would be a reboot).
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+import zlib
+from collections.abc import Mapping
+from dataclasses import dataclass
+from importlib import resources
+from ipaddress import IPv4Interface
+from typing import Final
+
+from scheduler.networks.layout import Layout
+
+PART_CHARACTERS: Final = 1024
+"""XenStore takes no large values."""
+AGENT_PATH: Final = "/usr/local/sbin/ringstead-router"
+_UNIT: Final = f"""[Unit]
+Description=Ringstead router
+After=network.target nftables.service
+
+[Service]
+ExecStart=/usr/bin/python3 -u {AGENT_PATH}
+Restart=always
+RestartSec=2
+
+[Install]
+WantedBy=multi-user.target
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Leg:
+    """A card of a router, and its address with the prefix length."""
+
+    mac: str
+    address: str
+
+
+@dataclass(frozen=True, slots=True)
+class RouterPlan:
+    """`gateway` is the next hop outside, if there is one; `floating` maps floating to fixed addresses."""
+
+    outside: Leg
+    gateway: str
+    inside: tuple[Leg, ...]
+    floating: Mapping[str, str]
+
+
+def plan_of(layout: Layout, router_id: str) -> RouterPlan:
+    """What the records say of a router. Its first port is the external one."""
+    ports = layout.ports[router_id]
+    outside, *inside = (Leg(port.record.mac, port.fixed[0].with_prefix) for port in ports)
+    return RouterPlan(outside, ports[0].fixed[0].subnet.gateway, tuple(inside), layout.translations(router_id))
+
+
+def ruleset(plan: RouterPlan) -> str:
+    """An nftables script that replaces the router's table atomically. The agent defines `$card0` (outside), `$card1`, ..."""
+    pairs = sorted(plan.floating.items())
+    inside = [
+        f"iifname $card{index} ip saddr {IPv4Interface(leg.address).network}"
+        for index, leg in enumerate(plan.inside, 1)
+    ]
+    own = IPv4Interface(plan.outside.address).ip
+    chains = {
+        "input": [
+            "type filter hook input priority 0; policy drop;",
+            'iifname "lo" accept',
+            "ct state established,related accept",
+            "icmp type echo-request accept",
+        ],
+        "forward": [
+            "type filter hook forward priority 0; policy drop;",
+            "ct state invalid drop",
+            # Checked for every packet, so that detaching an address also ends its open connections.
+            *(f"ct original ip daddr {floating} ct reply ip saddr {fixed} accept" for floating, fixed in pairs),
+            "ct status dnat drop",
+            "ct state established,related accept",
+            *(f"{each} accept" for each in inside),
+        ],
+        "prerouting": [
+            "type nat hook prerouting priority -100;",
+            *(f"ip daddr {floating} dnat ip to {fixed}" for floating, fixed in pairs),
+        ],
+        "postrouting": [
+            "type nat hook postrouting priority 100;",
+            "oifname $card0 jump outward",
+            # A neighbour that uses a floating address must get its answers through the router too.
+            "iifname != $card0 ct status dnat jump outward",
+        ],
+        "outward": [*(f"ip saddr {fixed} snat ip to {floating}" for floating, fixed in pairs), f"snat ip to {own}"],
+    }
+    lines = ["add table inet ringstead", "delete table inet ringstead", "table inet ringstead {"]
+    for name, rules in chains.items():
+        lines += [f"  chain {name} {{", *(f"    {rule}" for rule in rules), "  }"]
+    return "\n".join([*lines, "}", ""])
+
+
+def guest_data(plan: RouterPlan) -> dict[str, str]:
+    """The configuration as XenStore values: `config` is its digest and the number of parts."""
+    outside = [plan.outside.address, *(f"{each}/32" for each in sorted(plan.floating))]
+    cards = [{"mac": plan.outside.mac, "addresses": outside}]
+    cards += [{"mac": leg.mac, "addresses": [leg.address]} for leg in plan.inside]
+    document = json.dumps({"version": 1, "cards": cards, "gateway": plan.gateway, "ruleset": ruleset(plan)}).encode()
+    packed = base64.b64encode(zlib.compress(document)).decode()
+    parts = [packed[at : at + PART_CHARACTERS] for at in range(0, len(packed), PART_CHARACTERS)]
+    head = f"{hashlib.sha256(document).hexdigest()} {len(parts)}"
+    return {"config": head, **{f"part{index}": part for index, part in enumerate(parts)}}
+
+
+def problem(plan: RouterPlan, data: Mapping[str, str]) -> str:
+    """Why a running router with these XenStore values does not do what the plan says; empty if it does."""
+    digest, _, result = data.get("status", "").partition(" ")
+    if digest != guest_data(plan)["config"].partition(" ")[0]:
+        return "its agent has not confirmed the configuration yet"
+    return "" if result == "ok" else f"its agent reports: {result}"
+
+
+def user_data() -> str:
+    """The cloud-config that installs and starts the agent. JSON is YAML."""
+    agent = resources.files("scheduler.networks").joinpath("router_agent.py").read_text()
+    config = {
+        "write_files": [
+            {"path": AGENT_PATH, "content": agent},
+            {"path": "/etc/systemd/system/ringstead-router.service", "content": _UNIT},
+        ],
+        "runcmd": [["systemctl", "enable", "--now", "--no-block", "ringstead-router.service"]],
+    }
+    return f"#cloud-config\n{json.dumps(config, indent=1)}\n"

@@ -1,0 +1,234 @@
+"""The records of networking and their tables; `scheduler.records.store` reads and writes them.
+
+An address in use is a row whose key is network and address, so the database itself refuses a duplicate. Free addresses have
+no rows: an IPv6 subnet would not fit.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import Enum
+from typing import Any, Final
+
+from sqlalchemy import JSON, Boolean, Column, Integer, String, Table, UniqueConstraint
+
+from scheduler.metadata import METADATA
+
+
+class Protection(Enum):
+    """What hosts enforce on a network. It is one or the other, since a traffic rule overrides a card's address lock."""
+
+    ANTI_SPOOFING = "anti-spoofing"
+    SECURITY_GROUPS = "security-groups"
+    NONE = "none"
+
+
+class NetworkState(Enum):
+    """Only an active network takes new cards."""
+
+    CREATING = "creating"
+    ACTIVE = "active"
+    DELETING = "deleting"
+
+
+class Direction(Enum):
+    """Who opens the connection: the remote end (ingress), or the server (egress)."""
+
+    INGRESS = "ingress"
+    EGRESS = "egress"
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkRecord:
+    """One layer 2 network in all pools.
+
+    pool_network   its name in the pools; `PoolRecord.networks` has the exceptions
+    shared         other projects may put servers on it
+    external       routers and floating addresses of any project may use it
+    vlan, device   the tag and the hosts' interface, if Ringstead created it in the pools; else 0 and empty
+    """
+
+    id: str
+    name: str
+    project: str
+    state: NetworkState
+    pool_network: str
+    protection: Protection
+    shared: bool = False
+    external: bool = False
+    vlan: int = 0
+    device: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class SubnetRecord:
+    """A block of addresses on a network. Those from `range_start` to `range_end` are allocated automatically."""
+
+    id: str
+    name: str
+    project: str
+    network_id: str
+    cidr: str
+    gateway: str
+    range_start: str
+    range_end: str
+    dns: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class PortRecord:
+    """A server's place on a network: one network card. `position` orders the cards of a server."""
+
+    id: str
+    project: str
+    network_id: str
+    server_id: str
+    position: int
+    mac: str
+    group_ids: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class AddressRecord:
+    """An address in use. `id` is `NETWORK_ID/ADDRESS`; the owner is a port or a floating address."""
+
+    id: str
+    subnet_id: str
+    address: str
+    owner_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class SecurityGroupRecord:
+    """A named set of rules."""
+
+    id: str
+    name: str
+    project: str
+
+
+@dataclass(frozen=True, slots=True)
+class RuleRecord:
+    """Traffic that a group allows. Ports are 0 for `icmp` and `any`; the remote end is a CIDR or a group, never both."""
+
+    id: str
+    group_id: str
+    direction: Direction
+    protocol: str
+    port_min: int
+    port_max: int
+    remote_cidr: str
+    remote_group_id: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class RouterRecord:
+    """A router. `id` is also its server's; `network_id` is the external network."""
+
+    id: str
+    name: str
+    project: str
+    network_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class FloatingIpRecord:
+    """An external address, which is its `name`. While it is attached, a router translates it to a port's address."""
+
+    id: str
+    name: str
+    project: str
+    network_id: str
+    port_id: str = ""
+    router_id: str = ""
+
+
+_ID = String(64)
+_NAME = String(255)
+_ADDRESS = String(64)
+
+
+def _named(table: str, *columns: Column[Any] | UniqueConstraint) -> Table:
+    return Table(
+        table,
+        METADATA,
+        Column("id", _ID, primary_key=True),
+        Column("name", _NAME, nullable=False),
+        Column("project", _NAME, nullable=False),
+        *columns,
+    )
+
+
+TABLES: Final[Mapping[type[Any], Table]] = {
+    NetworkRecord: _named(
+        "networks",
+        Column("state", String(16), nullable=False),
+        Column("pool_network", _NAME, nullable=False),
+        Column("protection", String(16), nullable=False),
+        Column("shared", Boolean, nullable=False),
+        Column("external", Boolean, nullable=False),
+        Column("vlan", Integer, nullable=False),
+        Column("device", String(16), nullable=False),
+        UniqueConstraint("project", "name"),
+    ),
+    SubnetRecord: _named(
+        "subnets",
+        Column("network_id", _ID, nullable=False),
+        Column("cidr", _ADDRESS, nullable=False),
+        Column("gateway", _ADDRESS, nullable=False),
+        Column("range_start", _ADDRESS, nullable=False),
+        Column("range_end", _ADDRESS, nullable=False),
+        Column("dns", JSON, nullable=False),
+        UniqueConstraint("project", "name"),
+    ),
+    PortRecord: Table(
+        "ports",
+        METADATA,
+        Column("id", _ID, primary_key=True),
+        Column("project", _NAME, nullable=False),
+        Column("network_id", _ID, nullable=False),
+        Column("server_id", _ID, nullable=False, index=True),
+        Column("position", Integer, nullable=False),
+        Column("mac", String(17), nullable=False, unique=True),
+        Column("group_ids", JSON, nullable=False),
+    ),
+    AddressRecord: Table(
+        "addresses",
+        METADATA,
+        Column("id", String(128), primary_key=True),
+        Column("subnet_id", _ID, nullable=False, index=True),
+        Column("address", _ADDRESS, nullable=False),
+        Column("owner_id", _ID, nullable=False, index=True),
+    ),
+    SecurityGroupRecord: _named("security_groups", UniqueConstraint("project", "name")),
+    RuleRecord: Table(
+        "security_group_rules",
+        METADATA,
+        Column("id", _ID, primary_key=True),
+        Column("group_id", _ID, nullable=False, index=True),
+        Column("direction", String(8), nullable=False),
+        Column("protocol", String(8), nullable=False),
+        Column("port_min", Integer, nullable=False),
+        Column("port_max", Integer, nullable=False),
+        Column("remote_cidr", _ADDRESS, nullable=False),
+        Column("remote_group_id", _ID, nullable=False),
+    ),
+    RouterRecord: _named("routers", Column("network_id", _ID, nullable=False), UniqueConstraint("project", "name")),
+    FloatingIpRecord: _named(
+        "floating_ips",
+        Column("network_id", _ID, nullable=False),
+        Column("port_id", _ID, nullable=False, index=True),
+        Column("router_id", _ID, nullable=False),
+    ),
+}
+NOUNS: Final[Mapping[type[Any], str]] = {
+    NetworkRecord: "network",
+    SubnetRecord: "subnet",
+    PortRecord: "network card",
+    AddressRecord: "address",
+    SecurityGroupRecord: "security group",
+    RuleRecord: "rule",
+    RouterRecord: "router",
+    FloatingIpRecord: "floating address",
+}

@@ -1,0 +1,87 @@
+"""Compiled flows against what the rules say, packet by packet."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable
+from functools import cache
+from ipaddress import ip_address, ip_network
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from scheduler.networks.backend import Flow
+from scheduler.networks.errors import Unenforceable
+from scheduler.networks.flows import Member, check_enforceable, compile_flows
+from scheduler.records.networks import Direction, RuleRecord
+
+CARD = Member("02:00:00:00:00:01", "10.0.0.2")
+PEER = Member("02:00:00:00:00:02", "10.0.0.3", ("peers",))
+REMOTES = [PEER, *(Member("02:00:00:00:00:09", each) for each in ("10.0.0.9", "10.1.0.1", "192.0.2.7", "203.0.113.1"))]
+PORTS = (22, 23, 80, 40000)
+PACKETS = [("icmp", 0, 0), ("gre", 0, 0), *itertools.product(("tcp", "udp"), PORTS, PORTS)]
+End = tuple[Member, int]
+
+
+def rule(direction: Direction, protocol: str, ports: tuple[int, int], remote: str) -> RuleRecord:
+    """A rule for a CIDR, or for the group `peers`."""
+    return RuleRecord("r", "g", direction, protocol, *ports, *(("", remote) if remote == "peers" else (remote, "")))
+
+
+remotes = st.sampled_from(["0.0.0.0/0", "10.0.0.0/8", "10.0.0.0/24", "192.0.2.7/32", "peers"])
+ranges = st.sampled_from([(22, 22), (22, 23), (80, 80)])
+with_ports = st.builds(rule, st.sampled_from(Direction), st.sampled_from(["tcp", "udp"]), ranges, remotes)
+without = st.builds(rule, st.just(Direction.INGRESS), st.sampled_from(["icmp", "any"]), st.just((0, 0)), remotes)
+rule_sets = st.tuples(st.lists(with_ports, max_size=5), st.lists(without, max_size=1)).map(
+    lambda two: (*two[0], *two[1])
+)
+
+
+@cache
+def within(address: str, cidr: str) -> bool:
+    """Whether the address is in the block."""
+    return ip_address(address) in ip_network(cidr)
+
+
+def switched(flows: Iterable[Flow], protocol: str, source: End, target: End) -> bool:
+    """What a switch does with a packet. Flows of equal priority must agree."""
+    hits = []
+    for flow in flows:
+        (by_mac, _), (by_address, port) = (source, target) if flow.direction == "to" else (target, source)
+        if flow.mac in ("", by_mac.mac) and flow.protocol in ("ip", protocol) and flow.port in (0, port):
+            hits += [flow] if within(by_address.address, flow.cidr) else []
+    [verdict] = {flow.allow for flow in hits if flow.priority == max(each.priority for each in hits)}
+    return verdict
+
+
+def allowed(rules: Iterable[RuleRecord], protocol: str, local_port: int, remote: End) -> bool:
+    """What the rules say."""
+    for each in rules:
+        port = local_port if each.direction is Direction.INGRESS else remote[1]
+        named = within(remote[0].address, each.remote_cidr) if each.remote_cidr else remote[0] is PEER
+        if named and (each.protocol == "any" or (each.protocol == protocol and each.port_min <= port <= each.port_max)):
+            return True
+    return False
+
+
+@given(rule_sets)
+@settings(max_examples=150, derandomize=True, deadline=None)
+def test_flows_pass_exactly_what_the_rules_allow(rules: tuple[RuleRecord, ...]) -> None:
+    """In both directions, and also when the sender shares the switch and may send anything."""
+    try:
+        flows = compile_flows(CARD, rules, (PEER,))
+    except Unenforceable:
+        assert any(each.remote_cidr == "192.0.2.7/32" for each in rules)  # all other blocks are nested
+        return
+    open_peer = compile_flows(PEER, (rule(Direction.INGRESS, "any", (0, 0), "0.0.0.0/0"),))
+    for remote, (protocol, here, there) in itertools.product(REMOTES, PACKETS):
+        expected = allowed(rules, protocol, here, (remote, there))
+        assert switched((*flows, *open_peer), protocol, (remote, there), (CARD, here)) == expected
+        assert switched(flows, protocol, (CARD, here), (remote, there)) == expected
+
+
+def test_too_many_flows_are_refused() -> None:
+    """The message names the limit."""
+    with pytest.raises(Unenforceable, match="limit is 500"):
+        check_enforceable(rule(Direction.INGRESS, "tcp", (n, n + 63), "0.0.0.0/0") for n in (100, 200, 300, 400))
