@@ -149,6 +149,8 @@ class NetworkFacts:
     bridge: str
     hosts: frozenset[str] = frozenset()
     """Uuids of the hosts with an interface on it; a network that is internal to hosts has none."""
+    network_id: str = ""
+    """Set where Ringstead created it for a project; no server joins it by default."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,6 +37,7 @@ from scheduler.hypervisor import (
 from scheduler.xen.api.session import PoolSession
 from scheduler.xen.api.settings import PoolSettings
 from scheduler.xen.api.tasks import nothing
+from scheduler.xen.networking.pool import XenNetworking
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import host_facts, inventory, text
 from scheduler.xen.pool.follower import Follower
@@ -49,6 +50,7 @@ from scheduler.xen.verbs.disks import Disks
 from scheduler.xen.verbs.migration import Migrations
 from scheduler.xen.verbs.servers import Servers
 from scheduler.xen.verbs.snapshots import Snapshots
+from scheduler.xen.verbs.traffic import Traffic
 from scheduler.xen.verbs.transfer import Transfers
 from scheduler.xen.verbs.volumes import Volumes
 
@@ -70,7 +72,9 @@ class XenPool:
         self._attachments = Attachments(context)
         self._arrivals = Arrivals(context)
         self._migrations = Migrations(context, self._arrivals)
-        self._servers = Servers(context, disks, self._arrivals)
+        traffic = Traffic(context)
+        self.networking = XenNetworking(context, traffic)
+        self._servers = Servers(context, disks, self._arrivals, traffic)
         self._building = Building(context, self._servers, disks, self._attachments)
         self._snapshots = Snapshots(context, self._servers, disks, self._attachments)
         self._volumes = Volumes(context, disks, transfers)

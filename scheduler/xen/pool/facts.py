@@ -26,6 +26,8 @@ from scheduler.xen.pool.picture import Picture
 from scheduler.xen.pool.tags import Record
 
 NULL = "OpaqueRef:NULL"
+NETWORK_TAG = "ringstead-network"
+"""On a network that Ringstead created: the cluster's id and the network's."""
 NO_CLAIM = Claim("", "", False)
 WHOLE = re.compile(r"-?[0-9]{1,19}")
 DISKLESS_SR_TYPES = frozenset({"iso", "udev"})
@@ -181,6 +183,7 @@ def network_facts(picture: Picture, network: Record) -> NetworkFacts:
         uuid=text(network, "uuid"),
         name=text(network, "name_label"),
         bridge=text(network, "bridge"),
+        network_id=mapping(network, "other_config").get(NETWORK_TAG, "").rpartition(" ")[2],
         hosts=frozenset(uuid for uuid in hosts if uuid),
     )
 

@@ -18,7 +18,23 @@ from typing import Any
 
 from scheduler.xen.pool.tags import Record
 
-CLASSES = ("pool", "host", "host_metrics", "VM", "VDI", "VBD", "VIF", "SR", "PBD", "network", "PIF", "console", "task")
+CLASSES = (
+    "pool",
+    "host",
+    "host_metrics",
+    "VM",
+    "VM_metrics",
+    "VM_guest_metrics",
+    "VDI",
+    "VBD",
+    "VIF",
+    "SR",
+    "PBD",
+    "network",
+    "PIF",
+    "console",
+    "task",
+)
 """What is followed."""
 _BY_LOWER = {name.lower(): name for name in CLASSES}
 

@@ -1,7 +1,7 @@
 """The life of a server in a pool once it is made: powered, named, removed. `building` makes it.
 
 Starting is three calls, because a VM that is on the wrong host should not have run a single instruction of its guest:
-`VM.start_on` paused, a look at where it is, `VM.unpause`.
+`VM.start_on` paused, a look at where it is, `VM.unpause`. Its security groups are applied while it is paused.
 
 Removing goes from the VM to its disks: a disk without VM is found again by its tags, a VM without disks would be a
 server that looks whole.
@@ -10,8 +10,9 @@ server that looks whole.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 
-from scheduler.hypervisor import Gone, PowerAction, Refused, TryAgain, VmFacts, WrongState
+from scheduler.hypervisor import Gone, HypervisorError, PowerAction, Refused, TryAgain, VmFacts, WrongState
 from scheduler.xen.api.errors import NoAnswer
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
@@ -21,6 +22,7 @@ from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.arrivals import Arrivals
 from scheduler.xen.verbs.disks import Disks
 from scheduler.xen.verbs.guest_tools import once_tools_run
+from scheduler.xen.verbs.traffic import Traffic
 from scheduler.xen.verbs.undo import undoing
 
 CLEAN_S_MAX = 300.0
@@ -31,7 +33,8 @@ UNWILLING = frozenset({"VM_SHUTDOWN_TIMEOUT", "VM_FAILED_SHUTDOWN_ACKNOWLEDGMENT
 class Servers:
     """VMs of one pool."""
 
-    def __init__(self, context: Context, disks: Disks, arrivals: Arrivals) -> None:
+    def __init__(self, context: Context, disks: Disks, arrivals: Arrivals, traffic: Traffic | None = None) -> None:
+        self._traffic = traffic or Traffic(context)
         self._context = context
         self._disks = disks
         self._arrivals = arrivals
@@ -144,6 +147,9 @@ class Servers:
             if error.code in UNWILLING:
                 raise TryAgain(str(error), error.code) from None
             raise
+        if action in (PowerAction.REBOOT, PowerAction.RESET, PowerAction.RESUME):
+            with suppress(HypervisorError):  # it must not be rebooted twice; the keeper retries and reports
+                await self._traffic.enforce_for(ref)
         return await self.facts(server_id)
 
     async def _power(self, ref: str, state: str, action: PowerAction, host_ref: str) -> None:
@@ -193,6 +199,7 @@ class Servers:
                 record = await self._context.call("VM.get_record", ref)
                 if host_ref and text(record, "resident_on") != host_ref:
                     raise TryAgain(f"pool {self._context.name}: the server came up on another host than it was sent to")
+            await self._traffic.enforce_for(ref)
             await self._to(ref, "VM.unpause", "Running")
             undo.forget()
 

@@ -1,0 +1,1 @@
+"""`scheduler.networks.backend.Networking` over XenAPI."""

@@ -1,0 +1,79 @@
+"""From XenAPI's records to what `server show` says about a guest. Pure.
+
+Guests write their own metrics, so addresses are parsed and text is cut and made printable before it reaches a terminal.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from datetime import UTC, datetime
+from ipaddress import ip_address
+from typing import Final
+
+from scheduler.networks.backend import CardFacts, GuestDisk, GuestFacts
+from scheduler.xen.networking.cards import vifs_of
+from scheduler.xen.pool.facts import mapping, number, text, vbds_of
+from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.tags import Record
+
+DATA_PREFIX: Final = "vm-data/ringstead/"
+"""A pool passes on only keys below `vm-data` (xenopsd, `allowed_xsdata_prefixes`)."""
+
+
+def guest_facts(picture: Picture, vm: Record, filter_problem: str) -> GuestFacts:
+    """One VM. A pool keeps the metrics of a halted VM; they are left out."""
+    runs = text(vm, "power_state") in ("Running", "Paused")
+    metrics = picture.record("VM_guest_metrics", text(vm, "guest_metrics")) if runs else None
+    version = mapping(metrics, "PV_drivers_version")
+    cards = (
+        CardFacts(
+            mac,
+            text(picture.record("network", text(vif, "network")), "name_label"),
+            vif.get("currently_attached") is True,
+            tuple(dict.fromkeys(_addresses(mapping(metrics, "networks"), text(vif, "device")))),
+        )
+        for mac, (_, vif) in vifs_of(picture, vm).items()
+    )
+    return GuestFacts(
+        cards=tuple(cards),
+        disks=tuple(_disk(picture, vbd) for _, vbd in vbds_of(picture, vm)),
+        tools=_printable(".".join(version[part] for part in ("major", "minor", "micro") if part in version), 40),
+        system=_printable(mapping(metrics, "os_version").get("name", "").partition("|")[0], 100),
+        started_s=_started_s(picture.record("VM_metrics", text(vm, "metrics")) or {}) if runs else 0.0,
+        data={
+            key.removeprefix(DATA_PREFIX): _printable(value, 2048)
+            for key, value in mapping(vm, "xenstore_data").items()
+            if key.startswith(DATA_PREFIX)
+        },
+        filter_problem=filter_problem,
+    )
+
+
+def _disk(picture: Picture, vbd: Record) -> GuestDisk:
+    vdi = picture.record("VDI", text(vbd, "VDI"))
+    storage = text(picture.record("SR", text(vdi, "SR")), "name_label")
+    return GuestDisk(text(vbd, "device"), text(vdi, "name_label"), number(vdi, "virtual_size"), storage)
+
+
+def _addresses(reported: Mapping[str, str], device: str) -> Iterator[str]:
+    """Keys are `0/ip`, `0/ipv4/0`, `0/ipv6/1`."""
+    for key, value in sorted(reported.items()):
+        if key.startswith(f"{device}/ip"):
+            try:
+                address = ip_address(value.partition("%")[0])
+            except ValueError:
+                continue
+            if not address.is_link_local:
+                yield str(address)
+
+
+def _printable(written: str, length_max: int) -> str:
+    return "".join(each if each.isprintable() else "?" for each in written[:length_max])
+
+
+def _started_s(metrics: Record) -> float:
+    try:
+        started = datetime.fromisoformat(str(metrics.get("start_time")))
+    except ValueError:
+        return 0.0
+    return max(0.0, started.replace(tzinfo=started.tzinfo or UTC).timestamp())

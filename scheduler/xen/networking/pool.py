@@ -1,0 +1,75 @@
+"""The networking of one Xen pool: passes each verb to the module of its subject."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+import trio
+
+from scheduler.networks.backend import Card, GuestFacts, Networking
+from scheduler.records.networks import Protection
+from scheduler.xen.networking import vlans
+from scheduler.xen.networking.cards import Cards
+from scheduler.xen.networking.guests import DATA_PREFIX, guest_facts
+from scheduler.xen.pool import tags
+from scheduler.xen.pool.context import Context
+from scheduler.xen.pool.facts import is_arriving, is_server, mapping, text
+from scheduler.xen.verbs.traffic import Traffic, is_bonded
+
+
+class XenNetworking(Networking):
+    """See `Networking` for each verb."""
+
+    def __init__(self, context: Context, traffic: Traffic) -> None:
+        self.updating = trio.Lock()
+        self._context = context
+        self._traffic = traffic
+        self._cards = Cards(context, traffic)
+
+    def guests(self) -> Mapping[str, GuestFacts]:
+        picture, cluster = self._context.see(self._context.follower.picture), self._context.cluster
+        return {
+            server_id: guest_facts(picture, vm, self._traffic.problem(text(vm, "resident_on")))
+            for vm in picture.table("VM").values()
+            if is_server(vm) and (server_id := tags.server_of(vm, cluster))
+            if not is_arriving(picture, vm) and not tags.is_unfinished(vm, cluster)
+        }
+
+    async def cannot_enforce(self, protection: Protection, *, network: str = "", device: str = "") -> Mapping[str, str]:
+        picture, found = self._context.follower.picture, {}
+        restrictions = mapping(next(iter(picture.table("pool").values()), None), "restrictions")
+        for ref, host in list(picture.table("host").items()):
+            reason = ""
+            if protection is Protection.SECURITY_GROUPS:
+                reason = await self._traffic.lacks(ref, host)
+                if not reason and is_bonded(picture, ref, network, device):
+                    reason = "XCP-ng's plugin cannot open ports on a bond; use an interface that is not bonded"
+            elif protection is Protection.ANTI_SPOOFING and restrictions.get("restrict_vif_locking") == "true":
+                reason = "its licence does not include VIF locking"
+            if reason:
+                found[text(host, "uuid")] = (
+                    f"host {text(host, 'name_label')} cannot enforce {protection.value}: {reason}"
+                )
+        return found
+
+    async def set_cards(self, server_id: str, cards: Sequence[tuple[str, Card]], remove: str = "") -> None:
+        await self._cards.set(server_id, cards, remove)
+
+    async def update_cards(self, server_cards: Mapping[str, Sequence[Card]]) -> None:
+        await self._cards.update(server_cards)
+
+    async def enforce(self) -> None:
+        await self._traffic.enforce()
+
+    async def set_guest_data(self, server_id: str, data: Mapping[str, str]) -> None:
+        ref, vm = self._context.vm(await self._context.now(), server_id)
+        values = {key: value for key, value in mapping(vm, "xenstore_data").items() if not key.startswith(DATA_PREFIX)}
+        values |= {DATA_PREFIX + key: value for key, value in data.items()}
+        await self._context.call("VM.set_xenstore_data", ref, values)
+        await self._context.now()
+
+    async def create_vlan(self, network_id: str, name: str, device: str, tag: int) -> None:
+        await vlans.create_vlan(self._context, network_id, name, device, tag)
+
+    async def delete_vlan(self, network_id: str) -> None:
+        await vlans.delete_vlan(self._context, network_id)

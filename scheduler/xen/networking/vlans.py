@@ -1,0 +1,55 @@
+"""VLAN networks that Ringstead creates in a pool. They carry the cluster's and the network's id; no other is removed."""
+
+from __future__ import annotations
+
+from scheduler.hypervisor import Refused, WrongState
+from scheduler.xen.api.session import Value
+from scheduler.xen.pool.context import Context
+from scheduler.xen.pool.facts import NETWORK_TAG, is_server, mapping, number, refs, text
+from scheduler.xen.pool.picture import Picture
+
+
+def _ours(context: Context, picture: Picture, network_id: str) -> list[str]:
+    mark = f"{context.cluster} {network_id}"
+    return [
+        ref for ref, each in picture.table("network").items() if mapping(each, "other_config").get(NETWORK_TAG) == mark
+    ]
+
+
+async def create_vlan(context: Context, network_id: str, name: str, device: str, tag: int) -> None:
+    """See `Networking.create_vlan`. A dead host is left out."""
+    picture = await context.now()
+    network = next(iter(_ours(context, picture, network_id)), "")
+    pifs = {ref: pif for ref, pif in picture.table("PIF").items() if text(pif, "device") == device}
+    trunks = {text(pif, "host"): ref for ref, pif in pifs.items() if str(pif.get("VLAN")) == "-1"}
+    if not trunks:
+        known = ", ".join(sorted({text(pif, "device") for pif in picture.table("PIF").values()}))
+        raise Refused(f"pool {context.name} has no interface {device}; it has {known}")
+    for pif in pifs.values():
+        if number(pif, "VLAN") == tag:
+            if text(pif, "network") != network:
+                other = text(picture.record("network", text(pif, "network")), "name_label")
+                raise Refused(f"pool {context.name} has VLAN {tag} already, as {other!r}: name it with --pool-network")
+            trunks.pop(text(pif, "host"), None)
+    if not network:
+        # `automatic` false: XenCenter does not add the network to new VMs.
+        config = {NETWORK_TAG: f"{context.cluster} {network_id}", "automatic": "false"}
+        record: dict[str, Value] = {"name_label": name, "name_description": "", "MTU": 1500, "other_config": config}
+        network = str(await context.call("network.create", record))
+    for host, trunk in trunks.items():
+        if context.follower.is_live(host, picture.record("host", host) or {}):
+            await context.call("VLAN.create", trunk, tag, network)
+
+
+async def delete_vlan(context: Context, network_id: str) -> None:
+    """See `Networking.delete_vlan`."""
+    picture = await context.now()
+    for ref in _ours(context, picture, network_id):
+        network = picture.record("network", ref)
+        for vif in refs(network, "VIFs"):
+            vm = picture.record("VM", text(picture.record("VIF", vif), "VM")) or {}
+            what = f"{'VM' if is_server(vm) else 'snapshot or template'} {text(vm, 'name_label')!r}"
+            raise WrongState(f"pool {context.name}: {what} is still on the network; remove it or its card")
+        for vlan in [text(picture.record("PIF", pif), "VLAN_master_of") for pif in refs(network, "PIFs")]:
+            await context.call("VLAN.destroy", vlan)
+        await context.call("network.destroy", ref)

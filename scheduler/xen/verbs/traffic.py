@@ -1,0 +1,267 @@
+"""Keeps the flows in each host's switch equal to those that the cards on the host carry.
+
+Problem: XCP-ng's plugin tells one host at a time, and the host forgets: at a reboot, a restart of its toolstack, a move.
+
+Idea: a card's flows are stored in its VIF's `other_config`, so they travel with the VM and are known when it starts. Each
+flow has a cookie that is the cluster's prefix and a hash of the flow. So `dump-flows` shows what is missing and what is
+stale, with no record of what was sent. A switch is compared when something about it changed, and every VERIFY_S besides.
+
+A flow without a MAC becomes one entry for each switch port that exists at that moment (`build_rules_strings` in
+`sdncontroller.py`). These flows are sent again whenever the ports change.
+
+Invariants: flows with other cookies are never touched. During a change nothing passes that neither the old nor the new flows
+allow: drops are added first and removed last.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from functools import lru_cache
+from typing import Final
+
+import trio
+
+from scheduler.hypervisor import HypervisorError, NextHost, Refused
+from scheduler.networks.backend import Flow
+from scheduler.xen.pool import tags
+from scheduler.xen.pool.context import Context
+from scheduler.xen.pool.facts import mapping, refs, text, uuid_of
+from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.tags import Record
+
+PLUGIN: Final = "sdncontroller.py"
+OWNER: Final = "ringstead-card-of"
+"""In a VIF's `other_config`: the server that it was made for. A clone's VIFs name another server, and do not count."""
+FLOWS: Final = "ringstead-flows"
+VERIFY_S: Final = 30.0
+PROBE_KEPT_S: Final = 300.0
+CALL_S_MAX: Final = 20.0
+_ANY_RULE: Final = {"direction": "to", "protocol": "ip", "ipRange": "192.0.2.0", "mac": "02:00:00:00:00:00"}
+"""The plugin wants a whole rule even where only the cookie counts."""
+_DUMPED: Final = re.compile(r"cookie=(0x[0-9a-f]{16}),.* actions=(\S+)")
+
+
+def encode_flows(flows: tuple[Flow, ...]) -> str:
+    """Flows as a VIF carries them."""
+    rows = [(f.priority, f.allow, f.direction, f.mac, f.cidr, f.protocol, f.port) for f in flows]
+    return json.dumps(rows, separators=(",", ":"))
+
+
+@lru_cache(maxsize=4096)
+def decode_flows(written: str) -> tuple[Flow, ...]:
+    """The reverse. Refused."""
+    try:
+        return tuple(Flow(*row) for row in json.loads(written))
+    except (ValueError, TypeError):
+        raise Refused(f"the value of {FLOWS} on a network card is damaged") from None
+
+
+@dataclass
+class Switch:
+    """What a switch should hold: (bridge, encoded flows) of each card. It is compared again when `ports` changes."""
+
+    cards: set[tuple[str, str]] = field(default_factory=set)
+    ports: set[tuple[str, ...]] = field(default_factory=set)
+
+
+def switches(picture: Picture, cluster: str) -> dict[tuple[str, str], Switch]:
+    """By host reference and bridge. A VM on its way to a host counts there already."""
+    found: dict[tuple[str, str], Switch] = {}
+    seen = set()
+    for vif in picture.table("VIF").values():
+        config, vm = mapping(vif, "other_config"), picture.record("VM", text(vif, "VM")) or {}
+        if FLOWS not in config or config.get(OWNER) != tags.server_of(vm, cluster) or tags.is_snapshot(vm):
+            continue
+        network = picture.record("network", text(vif, "network")) or {}
+        for host in {text(vm, "resident_on"), text(vm, "scheduled_to_be_resident_on")} & picture.table("host").keys():
+            switch = found.setdefault((host, _parent_bridge(picture, host, network)), Switch())
+            switch.cards.add((text(network, "bridge"), config[FLOWS]))
+            if (host, text(vif, "network")) not in seen:
+                seen.add((host, text(vif, "network")))
+                switch.ports.update(_ports(picture, host, network))
+    return found
+
+
+def _parent_bridge(picture: Picture, host: str, network: Record) -> str:
+    """The flows of a VLAN are in the bridge of its interface, and `dump-flows` does not look that up."""
+    own = [pif for pif in picture.table("PIF").values() if text(pif, "host") == host]
+    devices = {text(pif, "device") for pif in own if picture.record("network", text(pif, "network")) is network}
+    for pif in own:
+        if text(pif, "device") in devices and str(pif.get("VLAN")) == "-1":
+            return text(picture.record("network", text(pif, "network")), "bridge")
+    return text(network, "bridge")
+
+
+def is_bonded(picture: Picture, host: str, network: str, device: str) -> bool:
+    """Whether a host's interface of that name, or on the network of that uuid, is a bond.
+
+    The plugin finds no uplink on a bond (`update_args_from_ovs`), so an open port would be open on this host only.
+    """
+    own = [pif for pif in picture.table("PIF").values() if text(pif, "host") == host]
+    devices = {text(pif, "device") for pif in own if uuid_of(picture, "network", text(pif, "network")) == network}
+    return any(refs(pif, "bond_master_of") for pif in own if text(pif, "device") in (devices or {device}))
+
+
+def _ports(picture: Picture, host: str, network: Record) -> Iterator[tuple[str, ...]]:
+    """Whatever changes when a network's switch ports on a host are made anew. A port's entry starts with its bridge."""
+    yield _life(picture.record("host", host))
+    for ref in refs(network, "VIFs"):
+        vif = picture.record("VIF", ref) or {}
+        vm = picture.record("VM", text(vif, "VM")) or {}
+        if vif.get("currently_attached") is True and text(vm, "resident_on") == host:
+            yield (
+                text(network, "bridge"),
+                ref,
+                str(vm.get("domid")),
+                text(vif, "locking_mode"),
+                *refs(vif, "ipv4_allowed"),
+            )
+
+
+def _life(host: Record | None) -> tuple[str, ...]:
+    """When the host and its toolstack were started (xapi, `dbsync_slave.ml`)."""
+    config = mapping(host, "other_config")
+    return config.get("boot_time", ""), config.get("agent_start_time", "")
+
+
+class Traffic:
+    """The switches of one pool."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._prefix = "0xe" + hashlib.sha256(context.cluster.encode()).hexdigest()[:4]
+        self._locks: defaultdict[tuple[str, str], trio.Lock] = defaultdict(trio.Lock)
+        self._verified: dict[tuple[str, str], tuple[Switch, float]] = {}
+        self._probed: dict[tuple[str, ...], tuple[str, float]] = {}
+        self._problems: dict[tuple[str, str], str] = {}
+
+    def problem(self, host: str) -> str:
+        """Why a host's flows could not be applied at the last attempt; empty if they could."""
+        return next((problem for key, problem in self._problems.items() if key[0] == host), "")
+
+    async def lacks(self, ref: str, host: Record) -> str:
+        """Why a host cannot enforce flows; empty if it can."""
+        if mapping(host, "software_version").get("network_backend", "openvswitch") != "openvswitch":
+            return "it does not use Open vSwitch"
+        key = (ref, *_life(host))
+        reason, until = self._probed.get(key, ("", None))
+        if until is None or trio.current_time() > until:
+            if not self._context.follower.is_live(ref, host):
+                return "it does not answer"
+            try:
+                reason = await self._probe(ref)
+            except HypervisorError as error:
+                return str(error)
+            self._probed[key] = reason, trio.current_time() + PROBE_KEPT_S
+        return reason
+
+    async def _probe(self, host: str) -> str:
+        """The plugin has no version call. Every version refuses this rule; one that knows cookies names the cookie."""
+        try:
+            await self._call(host, "del-rule", {**_ANY_RULE, "bridge": "xenbr0", "protocol": "tcp", "cookie": "probe"})
+        except HypervisorError as error:
+            if "not a valid cookie" in str(error):
+                return ""
+            if error.code != "XENAPI_MISSING_PLUGIN" and not error.code.isdecimal():
+                raise
+        return "that needs XCP-ng with xcp-ng-xapi-plugins 1.16.0 or later"
+
+    async def enforce_for(self, vm_ref: str) -> None:
+        """Bring the switches of a VM's host up to date, if the VM has flows. NextHost."""
+        picture = self._context.follower.picture
+        vifs = (picture.record("VIF", ref) for ref in refs(picture.record("VM", vm_ref), "VIFs"))
+        if any(FLOWS in mapping(vif, "other_config") for vif in vifs):
+            await self.enforce(text((await self._context.now()).record("VM", vm_ref), "resident_on"))
+
+    async def enforce(self, only_host: str | None = None) -> None:
+        """Bring the switches of all live hosts up to date, side by side; or of one, whatever is known of it. NextHost."""
+        context = self._context
+        vifs = context.follower.picture.table("VIF").values()
+        if not self._verified and not any(FLOWS in mapping(vif, "other_config") for vif in vifs):
+            return
+        picture = await context.now()
+        wanted = switches(picture, context.cluster)
+        hosts = {ref for ref, host in picture.table("host").items() if context.follower.is_live(ref, host)}
+        keys = [key for key in {*wanted, *self._verified} if key[0] in (hosts if only_host is None else {only_host})]
+        self._problems = {key: problem for key, problem in self._problems.items() if key in wanted}
+        async with trio.open_nursery() as nursery:
+            for key in keys:
+                known, until = self._verified.get(key, (None, 0.0))
+                if only_host or known != wanted.get(key) or trio.current_time() > until or key in self._problems:
+                    nursery.start_soon(self._try, key, picture.table("host")[key[0]])
+        for key in keys:
+            if key in self._problems and key in wanted:
+                raise NextHost(self._problems[key])
+
+    async def _try(self, key: tuple[str, str], host: Record) -> None:
+        async with self._locks[key]:
+            try:
+                if reason := await self.lacks(key[0], host):
+                    raise Refused(reason)
+                await self._converge(*key)
+                self._problems.pop(key, None)
+            except HypervisorError as error:
+                self._problems[key] = f"host {text(host, 'name_label')} does not enforce security groups: {error}"
+
+    async def _converge(self, host: str, parent: str) -> None:
+        key = (host, parent)
+        present = await self._dump(host, parent)
+        # Read after the dump: a flow that another controller has just added must not look stale.
+        switch = switches(await self._context.now(), self._context.cluster).get(key, Switch())
+        # The plugin refuses a VLAN's bridge that has no port yet. A flow with a MAC does not need that bridge.
+        with_ports = {port[0] for port in switch.ports}
+        wanted = {
+            self._cookie(bridge, flow): (parent if flow.mac else bridge, flow)
+            for bridge, flows in sorted(switch.cards)
+            for flow in decode_flows(flows)
+            if flow.mac or bridge in with_ports
+        }
+        same_ports = key in self._verified and self._verified[key][0].ports == switch.ports
+        missing = {c: each for c, each in wanted.items() if c not in present or not (each[1].mac or same_ports)}
+        stale = {cookie: allows for cookie, allows in present.items() if cookie not in wanted}
+        self._verified[key] = Switch(), 0.0  # if this is interrupted, nothing is known
+        for allow in (False, True):
+            for cookie, (bridge, flow) in missing.items():
+                if flow.allow == allow:
+                    await self._call(host, "add-rule", {**rule_arguments(flow), "bridge": bridge, "cookie": cookie})
+            for cookie, allows in stale.items():
+                if allows != allow:
+                    await self._call(host, "del-rule", {**_ANY_RULE, "bridge": parent, "cookie": cookie})
+        self._verified[key] = switch, trio.current_time() + VERIFY_S
+        if not wanted:
+            del self._verified[key]
+
+    def _cookie(self, bridge: str, flow: Flow) -> str:
+        return self._prefix + hashlib.sha256(f"{bridge} {encode_flows((flow,))}".encode()).hexdigest()[:11]
+
+    async def _dump(self, host: str, bridge: str) -> dict[str, bool]:
+        """Our cookies in a switch, and whether their flows allow."""
+        answer = await self._call(host, "dump-flows", {"bridge": bridge})
+        try:
+            found = _DUMPED.findall(json.loads(answer)["stdout"])
+        except (ValueError, KeyError, TypeError):
+            raise Refused(f"{PLUGIN} answers dump-flows with {answer[:60]!r}") from None
+        return {cookie: action != "drop" for cookie, action in found if cookie.startswith(self._prefix)}
+
+    async def _call(self, host: str, function: str, arguments: Mapping[str, str]) -> str:
+        call = self._context.call
+        return str(await call("host.call_plugin", host, PLUGIN, function, dict(arguments), timeout_s=CALL_S_MAX))
+
+
+def rule_arguments(flow: Flow) -> dict[str, str]:
+    """A flow as arguments of `add-rule`."""
+    arguments = {
+        "priority": str(flow.priority),
+        "allow": "true" if flow.allow else "false",
+        "direction": flow.direction,
+        "protocol": flow.protocol,
+        "ipRange": flow.cidr,
+        "mac": flow.mac,
+        "port": str(flow.port or ""),
+    }
+    return {name: value for name, value in arguments.items() if value}
