@@ -30,6 +30,7 @@ from scheduler.lifecycle import tasks
 from scheduler.lifecycle.chooser import RingChooser
 from scheduler.lifecycle.executor import Executor, ExecutorSettings
 from scheduler.lifecycle.machine import MACHINES
+from scheduler.lifecycle.networking import keeper
 from scheduler.lifecycle.observed.refresh import Refresher
 from scheduler.lifecycle.observed.watch import Watcher
 from scheduler.lifecycle.operations import TransactionContext
@@ -156,6 +157,7 @@ class Controller:
         self.tools.pools.links[record.id] = PoolLink(record, hypervisor)
         scope = self._scopes[record.id] = trio.CancelScope()
         self._nursery.start_soon(self._follow, scope, record, hypervisor)
+        self._nursery.start_soon(keeper.keep, self.tools, record.id, self._settings.look_s)
 
     async def unlink(self, pool_id: str) -> None:
         """Follow it no longer."""

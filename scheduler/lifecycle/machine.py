@@ -113,6 +113,12 @@ def _undoing(action: str, then: Go) -> Stage:
     return Stage(action, {Event.OK: then}, Go("itself"), None)
 
 
+def _or_undone(action: str, undo: str, verb: str) -> Machine:
+    """One stage, that is rolled back if it fails."""
+    stage = Stage(action, {Event.OK: Go(DONE)}, Go("undo"), exhausted=Event.IMPOSSIBLE)
+    return Machine("do", {"do": stage, "undo": _undoing(undo, Go(FAILED))}, verb=verb)
+
+
 def _taking_over(action: str, verb: str) -> Machine:
     """What is there becomes ours, and is claimed where it is."""
     stages = {
@@ -239,6 +245,11 @@ MACHINES: Final[Mapping[str, Machine]] = {
     "detach": _simple("detach_volume", "detach volume"),
     "extend": _simple("extend_volume", "extend volume"),
     "volume-snapshot": _simple("snapshot_volume", "snapshot volume"),
+    "nic-add": _or_undone("add_card", "remove_card", "add network card"),
+    "nic-remove": _simple("remove_card", "remove network card"),
+    "network-create": _or_undone("create_vlan", "delete_vlan", "create network"),
+    "network-extend": _simple("create_vlan", "extend network"),
+    "network-delete": _simple("delete_vlan", "delete network"),
     "drain": Machine(
         "plan",
         {

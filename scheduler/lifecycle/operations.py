@@ -26,6 +26,7 @@ from scheduler.lifecycle import tasks
 from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.pools import UUID
 from scheduler.lifecycle.requests import parse_zone
+from scheduler.networks import ports
 from scheduler.placement.request import LOCAL, SHARED, Policy
 from scheduler.placement.resources import Zone, zone_name
 from scheduler.records import store, tables
@@ -163,6 +164,9 @@ class NewServer:
     id: str = ""
     """The id that it is to have, by which a request that is repeated is known again; empty for a new one."""
     first_boot: FirstBoot = field(default_factory=FirstBoot)
+    cards: Sequence[ports.NewCard] = ()
+    """Cards on managed networks, after the one on `network`. Alone, `network` may also name a pool's own network."""
+    security_groups: Sequence[str] = ()
 
 
 def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
@@ -209,7 +213,7 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
         zone=check_zone(desk, wanted.zone),
         group_id=group.id if group is not None else "",
         member_index=index,
-        network=wanted.network,
+        network="" if ports.wanted_cards(connection, wanted.project, wanted.network, wanted.cards) else wanted.network,
         options={key: value for key, value in others.items() if value},
     )
 
@@ -227,6 +231,8 @@ def create_server(desk: TransactionContext, wanted: NewServer) -> tuple[ServerRe
                 f"volume {volume.name} is {volume.state.value}; only an available one can be attached"
             )
         store.change(desk.connection, VolumeRecord, volume.id, server_id=server.id, state=VolumeState.IN_USE)
+    cards = ports.wanted_cards(desk.connection, wanted.project, wanted.network, wanted.cards)
+    ports.add_cards(desk.connection, desk.new_id, server, cards, wanted.security_groups)
     return server, desk.submit("build", server.id, server.project, **({"stopped": True} if wanted.stopped else {}))
 
 
@@ -262,6 +268,7 @@ def withdraw(desk: TransactionContext, task: TaskRecord) -> None:
     if task.kind == "build" and server is not None and server.state is ServerState.ERROR:
         forget_first_boot(desk.connection, server.id)
         store.remove(desk.connection, ServerRecord, server.id)
+        ports.release_server(desk.connection, server.id)
     if task.kind == "volume-create" and volume is not None and volume.state is VolumeState.ERROR:
         store.remove(desk.connection, VolumeRecord, volume.id)
 

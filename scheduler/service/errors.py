@@ -18,6 +18,7 @@ from scheduler.errors import NoValidHost, QuotaExceeded, RequestError, Scheduler
 from scheduler.hypervisor import HypervisorError, NextHost, NextSr, TryAgain, WrongState
 from scheduler.lifecycle.operations import Busy, NoPlace
 from scheduler.lifecycle.tools import CAPACITY, QUOTA, ImageUnreadable
+from scheduler.networks.errors import SubnetExhausted
 from scheduler.records.schema import DatabaseUnusable
 from scheduler.records.secrets import SecretUnreadable
 from scheduler.records.store import AmbiguousName, NoSuchRecord
@@ -57,6 +58,7 @@ _KINDS: Final[tuple[tuple[type[Exception], ErrorKind], ...]] = (
     (Busy, ErrorKind.BUSY),
     (QuotaExceeded, ErrorKind.QUOTA),
     (NoValidHost, ErrorKind.CAPACITY),
+    (SubnetExhausted, ErrorKind.CAPACITY),
     (ImageUnreadable, ErrorKind.UNAVAILABLE),
     (SecretUnreadable, ErrorKind.UNAVAILABLE),
     (DatabaseUnusable, ErrorKind.UNAVAILABLE),

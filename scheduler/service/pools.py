@@ -221,10 +221,10 @@ class NetworkDetails:
 
 
 @dataclass(frozen=True)
-class ListNetworks(Request[tuple[NetworkDetails, ...]]):
+class ListPoolNetworks(Request[tuple[NetworkDetails, ...]]):
     """Every name that a new server's network can have."""
 
-    action: ClassVar[str] = "network.list"
+    action: ClassVar[str] = "pool-network.list"
 
     async def perform(self, context: Context) -> tuple[NetworkDetails, ...]:
         having: dict[str, list[PoolDetails]] = {}

@@ -6,7 +6,7 @@ needs a place, the answer waits until it has one: that there is no room, or no q
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import ClassVar
 
@@ -15,9 +15,13 @@ from sqlalchemy import Connection
 from scheduler.errors import RequestError
 from scheduler.hypervisor import PowerAction, VmFacts
 from scheduler.lifecycle import operations, tasks
+from scheduler.lifecycle.networking import hosts as network_hosts
+from scheduler.lifecycle.networking.status import ServerStatus, guests_of, status_of
 from scheduler.lifecycle.operations import NewServer, TransactionContext, known_zone
 from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.requests import request_of
+from scheduler.networks.backend import GuestFacts
+from scheduler.networks.layout import read_layout
 from scheduler.placement.placement import Placement, Verdict
 from scheduler.placement.request import ServerRequest
 from scheduler.placement.resources import Host, zone_name
@@ -55,6 +59,8 @@ class ServerDetails:
     silence: str = ""
     hostname: str = ""
     key_pairs: tuple[str, ...] = ()
+    status: ServerStatus | None = None
+    """Cards, disks and guest; `ListServers` and `ShowServer` have it."""
 
 
 def server_details(connection: Connection, server: ServerRecord) -> ServerDetails:
@@ -89,6 +95,18 @@ def with_silence(details: ServerDetails, links: Mapping[str, PoolLink]) -> Serve
     hosts = () if link.inventory is None else link.inventory.hosts
     is_dead = any(host.uuid == server.host_id and not host.live for host in hosts)
     return replace(details, silence="dead") if is_dead else details
+
+
+def _observed(
+    context: Context, connection: Connection, servers: Iterable[ServerRecord], guests: Mapping[str, GuestFacts]
+) -> list[ServerDetails]:
+    """Servers with what their pools last said of them."""
+    tools, layout, found = context.controller.tools, read_layout(connection), []
+    for server in servers:
+        details = with_silence(server_details(connection, server), tools.pools.links)
+        status = status_of(layout, server.id, guests.get(server.id), None if details.silence else tools.now_s())
+        found.append(replace(details, status=status))
+    return found
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,7 +144,7 @@ class CreateServer(Request[ServerWork]):
 
     async def perform(self, context: Context) -> ServerWork:
         wanted = _checked(self.wanted)
-        context.controller.tools.pools.hosts_offering(wanted.template, wanted.network)
+        await _offering(context, wanted)
 
         def create(transaction: TransactionContext) -> tuple[ServerRecord, TaskRecord]:
             known = store.find(transaction.connection, ServerRecord, wanted.id) if wanted.id else None
@@ -139,6 +157,14 @@ class CreateServer(Request[ServerWork]):
         answer = await _begin(context, create)
         await await_claim(context.controller, answer.task_id, f"server {wanted.name} is not created")
         return answer
+
+
+async def _offering(context: Context, wanted: NewServer) -> frozenset[str]:
+    """The hosts that have the template and networks of a new server; empty for all. RequestError, Unenforceable."""
+    pools = context.controller.tools.pools
+    networks = await context.controller.read(lambda c: network_hosts.networks_wanted(c, pools, wanted))
+    unfit = await network_hosts.unfit_hosts(pools, networks)
+    return network_hosts.offering(pools, wanted.template, "" if networks else wanted.network, wanted.zone, unfit)
 
 
 def _checked(wanted: NewServer) -> NewServer:
@@ -172,7 +198,7 @@ class ExplainPlacement(Request[PlacementReport]):
         context.require("host", "")  # the answer names them all
         wanted = _checked(self.wanted)
         controller = context.controller
-        offering = controller.tools.pools.hosts_offering(wanted.template, wanted.network)
+        offering = await _offering(context, wanted)
 
         def read(transaction: TransactionContext) -> ServerRequest:
             server = operations.new_server(transaction, wanted)
@@ -222,13 +248,13 @@ class ListServers(Request[tuple[ServerDetails, ...]]):
     state: str = ""
 
     async def perform(self, context: Context) -> tuple[ServerDetails, ...]:
-        links = context.controller.tools.pools.links
+        guests = guests_of(context.controller.tools.pools)
 
         def read(connection: Connection) -> tuple[ServerDetails, ...]:
             zone = known_zone(connection, self.zone)
             records = store.all_of(connection, ServerRecord, **({"project": self.project} if self.project else {}))
             shown = context.visible("server", records)
-            found = [with_silence(server_details(connection, server), links) for server in shown]
+            found = _observed(context, connection, shown, guests)
             return tuple(
                 each for each in found if zone in ("", each.zone) and self.state in ("", each.record.state.value)
             )
@@ -245,12 +271,13 @@ class ShowServer(Request[tuple[ServerDetails, tuple[SnapshotRecord, ...]]]):
     project: str = ""
 
     async def perform(self, context: Context) -> tuple[ServerDetails, tuple[SnapshotRecord, ...]]:
+        guests = guests_of(context.controller.tools.pools)
+
         def read(connection: Connection) -> tuple[ServerDetails, tuple[SnapshotRecord, ...]]:
             server = store.named(connection, ServerRecord, self.name, self.project)
             context.require("server", server.name, server.project)
             snapshots = store.all_of(connection, SnapshotRecord, server_id=server.id)
-            links = context.controller.tools.pools.links
-            return with_silence(server_details(connection, server), links), tuple(snapshots)
+            return _observed(context, connection, [server], guests)[0], tuple(snapshots)
 
         return await context.controller.read(read)
 

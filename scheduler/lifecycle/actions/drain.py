@@ -18,6 +18,7 @@ move as planned failed is asked once more, to wherever there is room; then it is
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Final
 
 import trio
@@ -26,6 +27,7 @@ from sqlalchemy import Connection, func, select
 from scheduler.errors import ClaimStateError, Conflict, KeyReused, KeySpent
 from scheduler.hypervisor import Gone, HypervisorError
 from scheduler.lifecycle import tasks
+from scheduler.lifecycle.actions.networks import unfit_for
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.requests import move_request_of
 from scheduler.lifecycle.tools import Job, Outcome, Tools
@@ -93,7 +95,11 @@ async def requests_on(tools: Tools, hosts: set[str], *, any_zone: bool) -> dict[
         for claim in claims
         if claim.role is Role.HELD and claim.host is not None and claim.host.host_id in hosts
     }
-    return await tools.database.transact(lambda c: _requests(tools, c, held, lies, any_zone))
+    requests = await tools.database.transact(lambda c: _requests(tools, c, held, lies, any_zone))
+    unfit = await unfit_for(tools, requests)
+    return {
+        key: replace(each, excluded_host_ids=each.excluded_host_ids.union(unfit[key])) for key, each in requests.items()
+    }
 
 
 def _requests(

@@ -26,8 +26,10 @@ from scheduler.hypervisor import (
     Refused,
     VmFacts,
 )
+from scheduler.lifecycle.actions.networks import enforce_after_move, unfit_for
 from scheduler.lifecycle.actions.servers import read_server
 from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.networking.hosts import hosts_in, require_one
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.pools import networks_between as networks_between
 from scheduler.lifecycle.requests import move_request_of, parse_zone
@@ -56,6 +58,8 @@ async def claim_target(job: Job) -> Outcome:
                 there = holds.disks[0]
                 lying[volume.id] = (replace(volume, size_bytes=there.size_bytes), there.sr_id)
         to_zone = parse_zone(str(data.get("to_zone", "")))
+        unfit = (await unfit_for(job.tools, [server.id]))[server.id]
+        require_one(data.get("to_hosts") or hosts_in(job.tools.pools, to_zone), unfit)
         cut_off = await _cut_off(job, server, held.host.host_id, data.get("to_hosts") or (), to_zone)
         request = move_request_of(
             server,
@@ -64,7 +68,7 @@ async def claim_target(job: Job) -> Outcome:
             group,
             to_hosts=data.get("to_hosts") or [],
             to_zone=to_zone,
-            excluded={*data.get("excluded", ()), *cut_off},
+            excluded={*data.get("excluded", ()), *cut_off, *unfit},
             copy_disks=bool(data.get("copy_disks", True)),
             here=job.tools.pools.zone_of_host(held.host.host_id),
             any_zone=bool(data.get("any_zone")),
@@ -177,6 +181,7 @@ async def settle_move(job: Job) -> Outcome:
     server, volumes, _ = await read_server(job)
     if not await _has_arrived(job) and job.task.attempt < ARRIVAL_LOOKS:
         return Outcome(Event.AGAIN, f"server {server.name} is still arriving in its pool")
+    warning = await enforce_after_move(job)
     owners = [server.id, *[volume.id for volume in volumes if (await job.holds(volume.id))[0] is not None]]
     settled = await job.tools.database.block(lambda: job.tools.claims.finish_move(owners, guard=job.fenced))
     data = job.task.data
@@ -194,7 +199,7 @@ async def settle_move(job: Job) -> Outcome:
         for volume_id, sr_id in places.items():
             store.change(connection, VolumeRecord, volume_id, sr_id=sr_id, pool_id=data["pool"])
 
-    return Outcome(changes=[note])
+    return Outcome(data=warning, changes=[note])
 
 
 async def _has_arrived(job: Job) -> bool:

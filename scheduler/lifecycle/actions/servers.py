@@ -29,12 +29,16 @@ from scheduler.hypervisor import (
     WrongState,
 )
 from scheduler.lifecycle import tasks
+from scheduler.lifecycle.actions.networks import put_cards, unfit_for
 from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.networking.hosts import offering as hosts_offering
 from scheduler.lifecycle.observed.adoption import identified
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.pools import MIB
 from scheduler.lifecycle.requests import request_of
 from scheduler.lifecycle.tools import Job, Outcome, mac_of
+from scheduler.networks import ports
+from scheduler.networks.layout import read_layout
 from scheduler.records import store
 from scheduler.records.types import (
     GroupRecord,
@@ -75,7 +79,8 @@ async def claim_server(job: Job) -> Outcome:
     server, volumes, group = await read_server(job)
     held, _ = await job.holds(server.id)
     if held is None:
-        offering = job.tools.pools.hosts_offering(server.template, server.network)
+        unfit = (await unfit_for(job.tools, [server.id]))[server.id]
+        offering = hosts_offering(job.tools.pools, server.template, server.network, server.zone, unfit)
         excluded = job.task.data.get("excluded", ())
         request = request_of(server, volumes, group, excluded=excluded, hosts=offering)
         await job.tools.database.block(lambda: job.tools.chooser.book(request, job.claim_key, guard=job.fenced))
@@ -103,16 +108,8 @@ async def create_server(job: Job) -> Outcome:
         if image is None or image.state is not ImageState.READY:
             raise Refused(f"image {server.image_id} is not there any more")
     pool_id = str(job.task.data["pool"])
-    nics = (
-        NicSpec(
-            network_of(
-                job.tools.pools.seen(pool_id),
-                job.tools.pools.network_in(pool_id, server.network),
-                held.host.host_id,
-            ),
-            mac_of(server.id, 0),
-        ),
-    )
+    managed = (await job.tools.database.transact(read_layout)).ports.get(server.id, ())
+    nics = () if managed else _unmanaged_nics(job, server, pool_id, held.host.host_id)
     root = DiskSpec(
         server.disk_id,
         f"{server.name} root",
@@ -120,7 +117,7 @@ async def create_server(job: Job) -> Outcome:
         held.disks[0].sr_id,
         None if image is None else job.tools.images.source(image),
     )
-    interfaces = [GuestInterface(nic.mac) for nic in nics if nic.network]
+    interfaces = [GuestInterface(nic.mac) for nic in nics] + [port.guest_interface() for port in managed]
     guest = await job.tools.database.transact(lambda c: guest_of(c, server, interfaces))
     spec = ServerSpec(
         server.id,
@@ -131,18 +128,26 @@ async def create_server(job: Job) -> Outcome:
         root,
         server.template,
         disks=() if guest is None else (drive_spec(server, guest, root.sr),),
-        nics=nics if nics[0].network else (),
+        nics=nics,
     )
     hypervisor = job.tools.pools.hypervisor(pool_id)
     vm = await hypervisor.create_server(spec, held.host.host_id, job.progress)
+    if managed:
+        await put_cards(job.tools, server.id, pool_id)
     return Outcome(changes=[lambda connection: store.change(connection, ServerRecord, server.id, vm_uuid=vm.uuid)])
+
+
+def _unmanaged_nics(job: Job, server: ServerRecord, pool_id: str, host: str) -> tuple[NicSpec, ...]:
+    """The card of a server without ports: on the pool's network that it names, or on the first."""
+    network = network_of(job.tools.pools.seen(pool_id), job.tools.pools.network_in(pool_id, server.network), host)
+    return (NicSpec(network, mac_of(server.id, 0)),) if network else ()
 
 
 def network_of(inventory: PoolInventory, name: str, host: str) -> str:
     """The uuid of the pool's network of that name; without a name the first that the host has an interface on. Refused."""
     networks = sorted(inventory.networks, key=lambda network: (host not in network.hosts, network.bridge, network.uuid))
     if not name:
-        return networks[0].uuid if networks else ""
+        return next((network.uuid for network in networks if not network.network_id), "")
     for network in networks:
         if name in (network.name, network.uuid):
             return network.uuid
@@ -255,6 +260,7 @@ async def forget_server(job: Job) -> Outcome:
         for snapshot in store.all_of(connection, SnapshotRecord, server_id=subject):
             store.remove(connection, SnapshotRecord, snapshot.id)
         store.remove(connection, ServerRecord, subject)
+        ports.release_server(connection, subject)
 
     return Outcome(changes=[forget])
 
@@ -316,6 +322,7 @@ async def revert_server(job: Job) -> Outcome:
     server, _, _ = await read_server(job)
     hypervisor = job.tools.pools.hypervisor(server.pool_id)
     await hypervisor.revert_server(server.id, job.task.data["snapshot"])
+    await put_cards(job.tools, server.id, server.pool_id)  # the snapshot's addresses may be another server's by now
     held, _ = await job.holds(server.id)
     if not job.task.data.get("start") or held is None or held.host is None:
         return Outcome(changes=[_state(server.id, ServerState.STOPPED)])

@@ -7,9 +7,10 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler.lifecycle.actions import adopt, drain, level, move, servers, volumes
+from scheduler.lifecycle.actions import adopt, drain, level, move, networks, servers, volumes
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records import store
+from scheduler.records.networks import NetworkRecord, NetworkState
 from scheduler.records.types import (
     ImageRecord,
     ImageState,
@@ -57,6 +58,10 @@ ACTIONS: Final[Mapping[str, Action]] = {
         volumes.detach_volume,
         volumes.extend_volume,
         volumes.snapshot_volume,
+        networks.add_card,
+        networks.remove_card,
+        networks.create_vlan,
+        networks.delete_vlan,
         drain.plan_drain,
         drain.await_moves,
         level.plan_level,
@@ -89,6 +94,9 @@ def _note_failure(connection: Connection, task: TaskRecord) -> None:
         return
     if task.kind == "volume-create":
         store.change(connection, VolumeRecord, task.subject, state=VolumeState.ERROR, fault=task.error)
+        return
+    if task.kind == "network-delete":
+        store.change(connection, NetworkRecord, task.subject, state=NetworkState.ACTIVE)
         return
     if task.kind == "capture":
         store.change(connection, ImageRecord, task.data["image"], state=ImageState.ERROR, fault=task.error)

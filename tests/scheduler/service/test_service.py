@@ -211,13 +211,13 @@ def test_networks_by_the_names_that_servers_can_ask_for() -> None:
 
     async def work(cloud: CloudService) -> None:
         await cloud.ask(ADMIN, pools.SetPool("p2", {"DMZ": "lan"}))
-        assert await cloud.ask(ADMIN, pools.ListNetworks()) == (
+        assert await cloud.ask(ADMIN, pools.ListPoolNetworks()) == (
             pools.NetworkDetails("DMZ", ("p2",), ("r1z2",)),
             pools.NetworkDetails("lan", ("p1", "p2"), ("r1z1", "r1z2")),
         )
         [uuid_there] = world.pools["p2"].networks
         await cloud.ask(ADMIN, pools.SetPool("p2", {"DMZ": uuid_there}))
-        assert (await cloud.ask(ADMIN, pools.ListNetworks()))[0] == pools.NetworkDetails("DMZ", ("p2",), ("r1z2",))
+        assert (await cloud.ask(ADMIN, pools.ListPoolNetworks()))[0] == pools.NetworkDetails("DMZ", ("p2",), ("r1z2",))
 
     run(world, work)
 

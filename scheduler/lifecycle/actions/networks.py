@@ -1,0 +1,100 @@
+"""Actions on network cards and VLANs, and what other actions ask about a server's networks.
+
+Invariant: a port is recorded before its card exists and released after the card is gone, so no card has an address that
+is free.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from sqlalchemy import Connection
+
+from scheduler.hypervisor import HypervisorError
+from scheduler.lifecycle.networking import hosts
+from scheduler.lifecycle.networking.subnets import forget_network
+from scheduler.lifecycle.tools import Job, Outcome, Tools
+from scheduler.networks import ports
+from scheduler.networks.backend import networking_of
+from scheduler.networks.layout import read_layout
+from scheduler.records import store
+from scheduler.records.networks import NetworkRecord, NetworkState
+from scheduler.records.types import ServerRecord
+
+
+async def unfit_for(tools: Tools, server_ids: Iterable[str]) -> dict[str, dict[str, str]]:
+    """For each server, the hosts that cannot take its cards, with the reasons."""
+    layout = await tools.database.transact(read_layout)
+    return {
+        each: await hosts.unfit_hosts(tools.pools, [port.network for port in layout.ports.get(each, ())])
+        for each in server_ids
+    }
+
+
+async def put_cards(tools: Tools, server_id: str, pool_id: str, remove: str = "") -> None:
+    """Give a server's VM the cards of its ports, except the one with the MAC `remove`."""
+    layout = await tools.database.transact(read_layout)
+    kept = [port for port in layout.ports.get(server_id, ()) if port.record.mac != remove]
+    tools.pools.seen(pool_id)
+    link = tools.pools.links[pool_id]
+    if kept or remove or networking_of(link.hypervisor):
+        cards = [(hosts.pool_network(link, port.network).uuid, layout.card(port)) for port in kept]
+        await hosts.networking(link).set_cards(server_id, cards, remove)
+
+
+async def enforce_after_move(job: Job) -> dict[str, list[str]]:
+    """Give the new host its flows. The move is over either way, so a failure is a notice for the task's data."""
+    backend = networking_of(job.tools.pools.hypervisor(str(job.task.data["pool"])))
+    try:
+        if backend is not None:
+            await backend.enforce()
+    except HypervisorError as error:
+        return {"notices": [*job.task.data.get("notices", ()), f"{error}; the controller keeps trying"]}
+    return {}
+
+
+async def _pool_of(job: Job) -> str:
+    return (await job.tools.database.transact(lambda c: store.named(c, ServerRecord, job.task.subject))).pool_id
+
+
+async def add_card(job: Job) -> Outcome:
+    """Create the card of a new port, and plug it in if the server runs."""
+    await put_cards(job.tools, job.task.subject, await _pool_of(job))
+    return Outcome()
+
+
+async def remove_card(job: Job) -> Outcome:
+    """Remove a card, then release its port if it has one."""
+    mac, pool_id = str(job.task.data["mac"]), await _pool_of(job)
+    if await job.tools.pools.hypervisor(pool_id).find_server(job.task.subject) is not None:
+        await put_cards(job.tools, job.task.subject, pool_id, remove=mac)
+
+    def release(connection: Connection) -> None:
+        store.find(connection, ServerRecord, job.task.subject, lock=True)
+        for port in ports.ports_of(connection, job.task.subject):
+            if port.mac == mac:
+                ports.release_port(connection, port.id)
+
+    return Outcome(changes=[release])
+
+
+async def create_vlan(job: Job) -> Outcome:
+    """Create a network's VLAN in the task's pools."""
+    pools = job.tools.pools
+    network = await job.tools.database.transact(lambda c: store.named(c, NetworkRecord, job.task.subject))
+    for pool_id in job.task.data["pools"]:
+        await pools.look(pool_id)
+        backend = hosts.networking(pools.links[pool_id])
+        await backend.create_vlan(network.id, network.pool_network, network.device, network.vlan)
+        await pools.look(pool_id, fresh=True)
+    return Outcome(changes=[lambda c: store.change(c, NetworkRecord, network.id, state=NetworkState.ACTIVE)])
+
+
+async def delete_vlan(job: Job) -> Outcome:
+    """Remove a network's VLAN from the task's pools, or from all; then its records."""
+    for pool_id, link in list(job.tools.pools.links.items()):
+        backend = networking_of(link.hypervisor)
+        if backend is not None and pool_id in job.task.data.get("pools", [pool_id]):
+            await backend.delete_vlan(job.task.subject)
+            await job.tools.pools.look(pool_id, fresh=True)
+    return Outcome(changes=[lambda connection: forget_network(connection, job.task.subject)])

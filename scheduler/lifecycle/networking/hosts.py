@@ -1,0 +1,115 @@
+"""Which hosts can take a server's cards: those that have the networks and can enforce their protection.
+
+Creating, moving, draining and adding a card all ask here, so a server never reaches a host where it would be unprotected.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+
+from sqlalchemy import Connection
+
+from scheduler.errors import RequestError
+from scheduler.hypervisor import NetworkFacts, Refused
+from scheduler.lifecycle.operations import NewServer
+from scheduler.lifecycle.pools import PoolLink, Pools
+from scheduler.lifecycle.requests import parse_zone
+from scheduler.networks import ports
+from scheduler.networks.backend import Networking, networking_of
+from scheduler.networks.errors import Unenforceable
+from scheduler.records import store
+from scheduler.records.networks import NetworkRecord, Protection
+
+
+def networking(link: PoolLink) -> Networking:
+    """A pool's networking. Refused."""
+    found = networking_of(link.hypervisor)
+    if found is None:
+        raise Refused(f"the driver of pool {link.record.name} does not manage networks")
+    return found
+
+
+def candidates(link: PoolLink, name: str) -> list[NetworkFacts]:
+    """The networks of a pool that this name or uuid stands for."""
+    called = link.record.networks.get(name, name)
+    return [each for each in (link.inventory.networks if link.inventory else ()) if called in (each.name, each.uuid)]
+
+
+def same_network(pools: Pools, name: str, other: str) -> bool:
+    """Whether two names stand for one network in any pool."""
+    return name == other or any({*candidates(link, name)} & {*candidates(link, other)} for link in pools.links.values())
+
+
+def pool_network(link: PoolLink, network: NetworkRecord) -> NetworkFacts:
+    """The pool's part of a network. Refused, saying what to do."""
+    found, pool = candidates(link, network.pool_network), link.record.name
+    if len(found) == 1:
+        return found[0]
+    if link.inventory is None:
+        raise Refused(f"pool {pool}: {link.problem}")
+    if network.vlan and not found:
+        raise Refused(f"pool {pool} lacks network {network.name}: `ringstead network extend` creates it there")
+    raise Refused(
+        f"pool {pool} has {len(found) or 'no'} networks called {network.pool_network!r}:"
+        " `ringstead pool set --network` says which is meant"
+    )
+
+
+async def unfit_in_pool(link: PoolLink, network: NetworkRecord) -> dict[str, str]:
+    """The hosts of one pool that cannot take a card on this network: uuid -> reason."""
+    hosts = link.inventory.hosts if link.inventory else ()
+    try:
+        here, backend = pool_network(link, network), networking(link)
+    except Refused as error:
+        return {host.uuid: str(error) for host in hosts}
+    if link.problem and network.protection is not Protection.NONE:
+        return {host.uuid: f"pool {link.record.name} does not answer" for host in hosts}
+    unfit = dict(await backend.cannot_enforce(network.protection, network=here.uuid))
+    for host in hosts:
+        # Without an interface, the servers on this host could not reach those on others.
+        if host.uuid not in here.hosts:
+            unfit[host.uuid] = f"host {host.name} has no interface on network {network.name}"
+    return unfit
+
+
+async def unfit_hosts(pools: Pools, networks: Iterable[NetworkRecord]) -> dict[str, str]:
+    """The hosts that cannot take cards on all of these networks: uuid -> reason."""
+    unfit: dict[str, str] = {}
+    for network in dict.fromkeys(networks):
+        for link in list(pools.links.values()):
+            unfit |= await unfit_in_pool(link, network)
+    return unfit
+
+
+def hosts_in(pools: Pools, zone: tuple[int, int] | None) -> list[str]:
+    """The hosts of a zone, or all."""
+    links = [link for link in pools.links.values() if zone in (None, (link.record.region, link.record.zone))]
+    return [host.uuid for link in links if link.inventory is not None for host in link.inventory.hosts]
+
+
+def require_one(hosts: Collection[str], unfit: Mapping[str, str]) -> None:
+    """Unenforceable, with the first host's reason, if all of these hosts are unfit."""
+    if hosts and all(host in unfit for host in hosts):
+        raise Unenforceable(unfit[next(iter(hosts))])
+
+
+def offering(pools: Pools, template: str, network: str, zone: str, unfit: Mapping[str, str]) -> frozenset[str]:
+    """`Pools.hosts_offering` without the unfit hosts. Unenforceable if that leaves none in the zone."""
+    found = pools.hosts_offering(template, network)
+    if not unfit:
+        return found
+    wanted = [host for host in hosts_in(pools, parse_zone(zone)) if not found or host in found]
+    require_one(wanted, unfit)
+    return frozenset(wanted).difference(unfit) or found
+
+
+def networks_wanted(connection: Connection, pools: Pools, wanted: NewServer) -> list[NetworkRecord]:
+    """The managed networks of a new server. RequestError if it names one by its name in a pool, which would bypass it."""
+    cards = ports.wanted_cards(connection, wanted.project, wanted.network, wanted.cards)
+    managed = store.all_of(connection, NetworkRecord) if wanted.network and not cards else []
+    if any(same_network(pools, wanted.network, each.pool_network) for each in managed):
+        raise RequestError(
+            f"the pools' network {wanted.network!r} is managed by Ringstead: name one from"
+            f" `ringstead network list --project {wanted.project}`"
+        )
+    return [ports.joinable_network(connection, card.network, wanted.project) for card in cards]

@@ -1,0 +1,100 @@
+"""Keeps each pool's address locks, flows and router configurations equal to the records.
+
+Problem: hosts forget their flows, other tools move and start servers, and a controller can die after recording a rule.
+
+Idea: no list of pending changes. `apply` compares everything with the pool and writes what differs. Each controller does so
+every few seconds, and a request does so before it answers.
+
+It never adds or removes a card: it runs beside the tasks that do, and its records may be a moment old.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+import structlog
+import trio
+from sqlalchemy import Connection
+from sqlalchemy.exc import DBAPIError
+
+from scheduler.errors import SchedulerError
+from scheduler.hypervisor import HypervisorError, Unreachable
+from scheduler.lifecycle.tools import Tools
+from scheduler.networks import router_config
+from scheduler.networks.backend import Networking, networking_of
+from scheduler.networks.layout import Layout, read_layout
+from scheduler.records import store
+from scheduler.records.types import ServerRecord
+
+log = structlog.get_logger("scheduler.networks")
+
+ANSWER_S_MAX: Final = 60.0
+"""How long a request waits for the pools. The command line waits for 90 seconds."""
+
+
+async def apply(tools: Tools, backend: Networking) -> None:
+    """Bring one pool up to date. HypervisorError."""
+    try:
+        async with backend.updating:
+            await _update(backend, await tools.database.transact(read_layout))
+    except (HypervisorError, DBAPIError):
+        await backend.enforce()  # the cards still carry their last flows
+        raise
+    await backend.enforce()
+
+
+async def _update(backend: Networking, layout: Layout) -> None:
+    guests = backend.guests() if layout.ports else {}
+    here = {server_id: ports for server_id, ports in layout.ports.items() if server_id in guests}
+    if here:
+        await backend.update_cards({key: [layout.card(port) for port in ports] for key, ports in here.items()})
+    for router_id in layout.routers.keys() & here.keys():
+        data = router_config.guest_data(router_config.plan_of(layout, router_id))
+        if not data.items() <= guests[router_id].data.items():
+            await backend.set_guest_data(router_id, data)
+
+
+async def apply_for(tools: Tools, server_ids: Iterable[str]) -> None:
+    """Bring the pools of these servers up to date. Unreachable if one is not; it catches up by itself."""
+
+    def pool_ids(connection: Connection) -> set[str]:
+        return {server.pool_id for each in server_ids if (server := store.find(connection, ServerRecord, each))}
+
+    async def apply_in(name: str, backend: Networking) -> None:
+        try:
+            with trio.fail_after(ANSWER_S_MAX):
+                await apply(tools, backend)
+        except HypervisorError as error:
+            problems.append(str(error))
+        except trio.TooSlowError:
+            problems.append(f"pool {name} needs more than {ANSWER_S_MAX:.0f} s")
+
+    problems: list[str] = []
+    concerned = await tools.database.transact(pool_ids)
+    async with trio.open_nursery() as nursery:
+        for pool_id, link in tools.pools.links.items():
+            if pool_id in concerned and link.problem:
+                problems.append(f"pool {link.record.name} does not answer")
+            elif pool_id in concerned and (backend := networking_of(link.hypervisor)):
+                nursery.start_soon(apply_in, link.record.name, backend)
+    if problems:
+        raise Unreachable(f"the change is recorded but not in effect yet, and is retried until it is: {min(problems)}")
+
+
+async def keep(tools: Tools, pool_id: str, every_s: float) -> None:
+    """Apply again and again, for as long as this connection to the pool is in use."""
+    link, last = tools.pools.links.get(pool_id), ""
+    backend = None if link is None else networking_of(link.hypervisor)
+    while link is not None and backend is not None and tools.pools.links.get(pool_id) is link:
+        try:
+            if not link.problem:
+                await apply(tools, backend)
+                last = ""
+        except (HypervisorError, SchedulerError, DBAPIError) as error:
+            if str(error) != last:
+                log.warning("networking is not up to date", pool=link.record.name, reason=str(error))
+            last = str(error)
+        except Exception:  # a defect that one pool brings out must not end the controller
+            log.exception("updating networking failed unforeseen", pool=link.record.name)
+        await trio.sleep(every_s)

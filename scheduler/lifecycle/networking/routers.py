@@ -1,0 +1,138 @@
+"""Requests about routers and floating addresses, each validated and recorded in one transaction.
+
+A router is a server, so it is placed, moved and restarted like any other. Its first port is on an external network; each
+other port holds the gateway address of a subnet. That address can be taken once, so a subnet has at most one router.
+"""
+
+from __future__ import annotations
+
+from ipaddress import ip_network
+from typing import Final
+
+from sqlalchemy import Connection
+
+from scheduler.errors import RequestError
+from scheduler.lifecycle import tasks
+from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
+from scheduler.networks import ports
+from scheduler.networks.addresses import parse_address, version_of
+from scheduler.networks.errors import AddressTaken
+from scheduler.networks.layout import Port, read_layout
+from scheduler.records import store
+from scheduler.records.networks import FloatingIpRecord, NetworkRecord, PortRecord, RouterRecord, SubnetRecord
+from scheduler.records.types import ServerRecord
+
+FLOATING_MAX: Final = 250
+"""On one router. Its configuration has to fit into XenStore."""
+
+
+def _external(connection: Connection, name: str, project: str) -> NetworkRecord:
+    ports.lock(connection)
+    network = ports.find_network(connection, name, project)
+    if not network.external:
+        raise RequestError(f"network {network.name} is not external; name one that was created with --external")
+    return network
+
+
+def _allocate(connection: Connection, network: NetworkRecord, owner_id: str, address: str) -> str:
+    found = ports.allocate(connection, network, owner_id, [address] if address else [], versions=[4])
+    if not found:
+        raise RequestError(f"network {network.name} has no IPv4 subnet; add one with `ringstead subnet create`")
+    return found[0].address
+
+
+def make_router(transaction: TransactionContext, server: ServerRecord, external: str, address: str) -> RouterRecord:
+    """Make a new server without ports a router of the same name."""
+    connection = transaction.connection
+    network = _external(connection, external, server.project)
+    router = RouterRecord(server.id, server.name, server.project, network.id)
+    store.add(connection, router)
+    _allocate(connection, network, ports.add_port(connection, transaction.new_id(), server, network).id, address)
+    return router
+
+
+def add_subnet(transaction: TransactionContext, server: ServerRecord, name: str) -> PortRecord:
+    """Give a router's server a port with the subnet's gateway address. RequestError, InUse."""
+    connection = transaction.connection
+    own = read_layout(connection).ports[server.id]
+    subnet = store.named(connection, SubnetRecord, name, server.project)
+    if version_of(subnet) != 4 or not subnet.gateway:
+        raise RequestError(f"a router needs an IPv4 subnet with a gateway, and {subnet.name} is none")
+    for other in (port.fixed[0].subnet for port in own):
+        if other.network_id == subnet.network_id:
+            raise InUse(f"the router is on that network already, with subnet {other.name}")
+        if ip_network(other.cidr).overlaps(ip_network(subnet.cidr)):
+            raise InUse(f"subnet {subnet.name} overlaps {other.name} ({other.cidr}), which the router has already")
+    network = store.named(connection, NetworkRecord, subnet.network_id)
+    if network.external:
+        raise RequestError(f"subnet {subnet.name} is on an external network, whose gateway is not Ringstead's")
+    port = ports.add_port(connection, transaction.new_id(), server, network)
+    try:
+        ports.take(connection, subnet, subnet.gateway, port.id)
+    except AddressTaken:
+        raise InUse(f"subnet {subnet.name} has a router already") from None
+    return port
+
+
+def removable_port(connection: Connection, router: RouterRecord, subnet_name: str) -> PortRecord:
+    """The router's port on a subnet, if no floating address needs it. RequestError, InUse."""
+    layout = read_layout(connection)
+    subnet = store.named(connection, SubnetRecord, subnet_name, router.project)
+    port = next((each for each in layout.ports[router.id][1:] if each.fixed[0].subnet == subnet), None)
+    if port is None:
+        raise RequestError(f"router {router.name} is not the gateway of subnet {subnet.name}")
+    for other in layout.all_ports():
+        if other.floating and other.fixed[0].subnet == subnet:
+            raise InUse(f"floating address {other.floating[0].name} needs this route; detach it first")
+    return port.record
+
+
+def create_floating(transaction: TransactionContext, external: str, project: str, address: str) -> FloatingIpRecord:
+    """Reserve an address of an external network for a project."""
+    connection, floating_id = transaction.connection, transaction.new_id()
+    network = _external(connection, external, check_name("project", project))
+    floating = FloatingIpRecord(floating_id, _allocate(connection, network, floating_id, address), project, network.id)
+    store.add(connection, floating)
+    return floating
+
+
+def attach_floating(
+    transaction: TransactionContext, floating: FloatingIpRecord, server: ServerRecord, fixed: str
+) -> None:
+    """Point a floating address at the server's first card that a router reaches, or at the one with the `fixed` address."""
+    connection = transaction.connection
+    port, router = _route(connection, floating, server, fixed and str(parse_address(fixed)))
+    task = tasks.open_task(connection, router.id)
+    if task is not None and task.kind in ("nic-add", "nic-remove", "delete"):  # the route may be about to go
+        transaction.not_busy("router", router.name, router.id)
+    if port.floating and port.floating[0].id != floating.id:
+        raise InUse(f"server {server.name} has floating address {port.floating[0].name} there; detach it first")
+    if (
+        floating.router_id != router.id
+        and store.count_of(connection, FloatingIpRecord, router_id=router.id) >= FLOATING_MAX
+    ):
+        raise InUse(f"router {router.name} has {FLOATING_MAX} floating addresses, which is the limit")
+    store.change(connection, FloatingIpRecord, floating.id, port_id=port.record.id, router_id=router.id)
+
+
+def _route(
+    connection: Connection, floating: FloatingIpRecord, server: ServerRecord, fixed: str
+) -> tuple[Port, RouterRecord]:
+    layout = read_layout(connection)
+    if server.id in layout.routers:
+        raise RequestError(f"{server.name} is a router; attach the address to a server behind it")
+    routers = {
+        port.fixed[0].subnet.id: router
+        for router in layout.routers.values()
+        if router.network_id == floating.network_id
+        for port in layout.ports[router.id][1:]
+    }
+    own = [port for port in layout.ports.get(server.id, ()) if port.fixed and fixed in ("", port.fixed[0].address)]
+    if fixed and not own:
+        raise RequestError(f"server {server.name} does not have the IPv4 address {fixed}")
+    for port in own:
+        if port.fixed[0].subnet.id in routers:
+            return port, routers[port.fixed[0].subnet.id]
+    raise RequestError(
+        f"no router connects server {server.name} to the network of {floating.name}; `ringstead router create` makes one"
+    )

@@ -1,0 +1,163 @@
+"""Requests about networks and subnets, each validated and recorded in one transaction.
+
+Invariants: one network of a pool has at most one record, and the subnets of a network do not overlap. Either would hand out
+an address twice on one wire.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from ipaddress import ip_network
+from typing import Final
+
+from sqlalchemy import Connection
+
+from scheduler.errors import RequestError
+from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
+from scheduler.networks.addresses import Block, host_address, host_range, parse_address, parse_cidr
+from scheduler.networks.errors import Unenforceable
+from scheduler.networks.ports import lock
+from scheduler.records import store
+from scheduler.records.networks import (
+    AddressRecord,
+    FloatingIpRecord,
+    NetworkRecord,
+    NetworkState,
+    PortRecord,
+    Protection,
+    SubnetRecord,
+)
+
+VLAN_MAX: Final = 4094
+DNS_SERVERS_MAX: Final = 3
+"""What a guest's resolver uses."""
+_SPECIAL: Final = tuple(
+    map(ip_network, ("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3", "::/8", "fe80::/10", "ff00::/8"))
+)
+
+
+@dataclass(frozen=True, slots=True)
+class NewNetwork:
+    """An existing network of the pools (`pool_network`, by default of the same name), or a new VLAN on `device`."""
+
+    pool_network: str = ""
+    vlan: int | None = None
+    device: str = ""
+    protection: Protection = Protection.ANTI_SPOOFING
+    shared: bool = False
+    external: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class NewSubnet:
+    """`gateway` None is the first address, and empty is no gateway. The range is by default the whole block."""
+
+    cidr: str
+    gateway: str | None = None
+    range_start: str = ""
+    range_end: str = ""
+    dns: tuple[str, ...] = ()
+
+
+def new_network(network_id: str, name: str, project: str, wanted: NewNetwork) -> NetworkRecord:
+    """The record that the network would have. RequestError."""
+    check_name("network", name)
+    check_name("project", project)
+    if "=" in name:
+        raise RequestError(f"network name {name!r} has an equals sign, which --network uses for a fixed address")
+    if wanted.vlan is None:
+        if wanted.device:
+            raise RequestError("a device is only needed for a new VLAN: give --vlan too")
+        state, called, device = NetworkState.ACTIVE, wanted.pool_network or name, ""
+    else:
+        state, called, device = NetworkState.CREATING, f"{name} (VLAN {wanted.vlan})", wanted.device or "eth0"
+        if wanted.pool_network:
+            raise RequestError("a network is a new VLAN or an existing network of the pools: name one of the two")
+        if not 1 <= wanted.vlan <= VLAN_MAX:
+            raise RequestError(f"VLAN {wanted.vlan} is outside 1..{VLAN_MAX}")
+        if not re.fullmatch(r"[A-Za-z0-9_.-]{1,15}", device):
+            raise RequestError(f"{device[:40]!r} is not the name of an interface, such as eth1 or bond0")
+    return NetworkRecord(
+        network_id,
+        name,
+        project,
+        state,
+        called,
+        wanted.protection,
+        shared=wanted.shared,
+        external=wanted.external,
+        vlan=wanted.vlan or 0,
+        device=device,
+    )
+
+
+def delete_network(transaction: TransactionContext, name: str, project: str) -> tuple[NetworkRecord, int | None]:
+    """Delete an unused network with its subnets. A VLAN needs a task, whose number is returned. InUse, Busy."""
+    connection = transaction.connection
+    lock(connection)
+    network = store.named(connection, NetworkRecord, name, project)
+    transaction.not_busy("network", network.name, network.id)
+    if any(store.count_of(connection, kind, network_id=network.id) for kind in (PortRecord, FloatingIpRecord)):
+        raise InUse(f"network {network.name} is in use; `ringstead network show` lists what to remove first")
+    if not network.vlan:
+        forget_network(connection, network.id)
+        return network, None
+    store.change(connection, NetworkRecord, network.id, state=NetworkState.DELETING)
+    return network, transaction.submit("network-delete", network.id, project).id
+
+
+def forget_network(connection: Connection, network_id: str) -> None:
+    """Remove the records of an unused network."""
+    lock(connection)
+    for subnet in store.all_of(connection, SubnetRecord, network_id=network_id):
+        store.remove(connection, SubnetRecord, subnet.id)
+    store.remove(connection, NetworkRecord, network_id)
+
+
+def create_subnet(
+    transaction: TransactionContext, name: str, network: NetworkRecord, wanted: NewSubnet
+) -> SubnetRecord:
+    """Add a subnet; the caller holds the lock. RequestError, InUse, NameTaken, Unenforceable."""
+    check_name("subnet", name)
+    block = _checked_block(transaction.connection, network, wanted.cidr)
+    first, last = host_range(block)
+    gateway = str(first) if wanted.gateway is None else wanted.gateway and str(host_address(wanted.gateway, block))
+    start, end = (
+        host_address(wanted.range_start or str(first), block),
+        host_address(wanted.range_end or str(last), block),
+    )
+    if int(start) > int(end):
+        raise RequestError(f"the range {start}-{end} ends before it starts")
+    if len(wanted.dns) > DNS_SERVERS_MAX:
+        raise RequestError(f"a subnet has at most {DNS_SERVERS_MAX} DNS servers")
+    dns = tuple(str(parse_address(each)) for each in wanted.dns)
+    subnet = SubnetRecord(
+        transaction.new_id(), name, network.project, network.id, str(block), gateway, str(start), str(end), dns
+    )
+    store.add(transaction.connection, subnet)
+    return subnet
+
+
+def _checked_block(connection: Connection, network: NetworkRecord, cidr: str) -> Block:
+    block = parse_cidr(cidr)
+    if block.num_addresses < 4:
+        raise RequestError(f"{block} is too small for a subnet; the smallest is a /{block.max_prefixlen - 2}")
+    if special := next((each for each in _SPECIAL if block.overlaps(each)), None):
+        raise RequestError(f"{block} overlaps {special}, which is reserved; use a block such as 10.0.0.0/24")
+    if block.version == 6 and network.protection is Protection.SECURITY_GROUPS:
+        raise Unenforceable(f"network {network.name} has security groups, and XCP-ng cannot enforce them on IPv6")
+    for other in store.all_of(connection, SubnetRecord, network_id=network.id):
+        if block.overlaps(ip_network(other.cidr)):
+            raise InUse(f"{block} overlaps subnet {other.name} ({other.cidr}); choose another block")
+    return block
+
+
+def delete_subnet(connection: Connection, name: str, project: str) -> SubnetRecord:
+    """Delete a subnet none of whose addresses is in use. InUse."""
+    lock(connection)
+    subnet = store.named(connection, SubnetRecord, name, project)
+    if store.count_of(connection, AddressRecord, subnet_id=subnet.id):
+        raise InUse(f"subnet {subnet.name} is in use; `ringstead network show` lists what to remove first")
+    store.remove(connection, SubnetRecord, subnet.id)
+    return subnet

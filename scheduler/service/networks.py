@@ -1,0 +1,357 @@
+"""Networks, subnets and the network cards of servers: what can be asked for."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from ipaddress import ip_address
+from typing import ClassVar
+
+from sqlalchemy import Connection
+
+from scheduler.errors import RequestError
+from scheduler.hypervisor import Unreachable
+from scheduler.lifecycle.networking import hosts, subnets
+from scheduler.lifecycle.networking.status import guests_of, status_of
+from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
+from scheduler.lifecycle.operations import InUse, TransactionContext, idle_server
+from scheduler.lifecycle.pools import Pools
+from scheduler.networks import ports
+from scheduler.networks.addresses import free_count
+from scheduler.networks.errors import Unenforceable
+from scheduler.networks.layout import read_layout
+from scheduler.records import store
+from scheduler.records.networks import (
+    AddressRecord,
+    FloatingIpRecord,
+    NetworkRecord,
+    PortRecord,
+    RouterRecord,
+    SubnetRecord,
+)
+from scheduler.records.types import ServerRecord, ServerState
+from scheduler.service.servers import ServerDetails, server_details
+from scheduler.service.service import Context, InProject, Request
+
+
+@dataclass(frozen=True, slots=True)
+class SubnetDetails:
+    """A subnet with its network's name, and how many addresses are in use and can still be allocated."""
+
+    record: SubnetRecord
+    network: str
+    used_count: int
+    free_count: int
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkUser:
+    """A card or floating address on a network. `server` and `mac` are empty for a floating address."""
+
+    address: str
+    project: str
+    server: str = ""
+    mac: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkDetails:
+    """A network. `task_id` works on it. Only `ShowNetwork` fills in `users`, and the `obstacles` that keep hosts from it."""
+
+    record: NetworkRecord
+    subnets: tuple[SubnetDetails, ...] = ()
+    users: tuple[NetworkUser, ...] = ()
+    obstacles: tuple[str, ...] = ()
+    task_id: int | None = None
+
+
+def _subnets(connection: Connection, network: NetworkRecord) -> tuple[SubnetDetails, ...]:
+    found = []
+    for subnet in store.all_of(connection, SubnetRecord, network_id=network.id):
+        taken = [each.address for each in store.all_of(connection, AddressRecord, subnet_id=subnet.id)]
+        found.append(SubnetDetails(subnet, network.name, len(taken), free_count(subnet, taken)))
+    return tuple(found)
+
+
+def _visible(context: Context, connection: Connection, project: str) -> list[NetworkRecord]:
+    return [
+        each
+        for each in store.all_of(connection, NetworkRecord)
+        if each.shared or each.external or (project in ("", each.project) and context.visible("network", [each]))
+    ]
+
+
+def _vlan_task(pools: Pools) -> dict[str, list[str]]:
+    """A VLAN is created in the pools that answer. Unreachable if none does."""
+    up = [pool_id for pool_id, link in pools.links.items() if not link.problem]
+    if not up:
+        raise Unreachable("no pool answers; `ringstead pool list` says why")
+    down = [link.record.name for link in pools.links.values() if link.problem]
+    return {
+        "pools": up,
+        "notices": [f"pool {name} does not answer: run `ringstead network extend` later" for name in down],
+    }
+
+
+@dataclass(frozen=True)
+class CreateNetwork(InProject[NetworkDetails]):
+    """A network, and with `subnet` its first subnet under the same name."""
+
+    action: ClassVar[str] = "network.create"
+    wanted: NewNetwork = field(default_factory=NewNetwork)
+    subnet: NewSubnet | None = None
+
+    async def perform(self, context: Context) -> NetworkDetails:
+        context.require("pool", "")  # wires and VLANs belong to no project
+        tools = context.controller.tools
+        network = subnets.new_network(tools.new_id(), self.name, self.project, self.wanted)
+        data = _vlan_task(tools.pools)
+        await _check_usable(tools.pools, network)
+
+        def create(transaction: TransactionContext) -> NetworkDetails:
+            connection = transaction.connection
+            ports.lock(connection)
+            others = store.all_of(connection, NetworkRecord)
+            store.add(connection, network)
+            for other in others:
+                same_vlan = network.vlan and (other.vlan, other.device) == (network.vlan, network.device)
+                if same_vlan or hosts.same_network(tools.pools, other.pool_network, network.pool_network):
+                    raise InUse(f"network {other.name} of project {other.project} is that network of the pools already")
+            if self.subnet is not None:
+                subnets.create_subnet(transaction, self.name, network, self.subnet)
+            task = transaction.submit("network-create", network.id, self.project, **data).id if network.vlan else None
+            return NetworkDetails(network, _subnets(connection, network), task_id=task)
+
+        return await context.controller.request(create)
+
+
+async def _check_usable(pools: Pools, network: NetworkRecord) -> None:
+    """Refuse a network that no host could put a server on."""
+    links = [link for link in pools.links.values() if not link.problem]
+    if not network.vlan and not any(hosts.candidates(link, network.pool_network) for link in links):
+        known = sorted(
+            {repr(each.name) for link in links for each in pools.seen(link.record.id).networks if each.hosts}
+        )
+        raise RequestError(
+            f"no pool has a network {network.pool_network[:80]!r}: create one with --vlan, or give --pool-network one of"
+            f" {', '.join(known[:10])}"
+        )
+    unfit: dict[str, str] = {}
+    for link in links:
+        if network.vlan:
+            unfit |= await hosts.networking(link).cannot_enforce(network.protection, device=network.device)
+        else:
+            unfit |= await hosts.unfit_in_pool(link, network)
+    hosts.require_one([host.uuid for link in links for host in pools.seen(link.record.id).hosts], unfit)
+
+
+@dataclass(frozen=True)
+class ExtendNetwork(InProject[NetworkDetails]):
+    """Create a network's VLAN in the pools and on the hosts that lack it."""
+
+    action: ClassVar[str] = "network.extend"
+
+    async def perform(self, context: Context) -> NetworkDetails:
+        context.require("pool", "")
+        data = _vlan_task(context.controller.tools.pools)
+
+        def extend(transaction: TransactionContext) -> NetworkDetails:
+            ports.lock(transaction.connection)
+            network = store.named(transaction.connection, NetworkRecord, self.name, self.project)
+            transaction.not_busy("network", network.name, network.id)
+            if not network.vlan:
+                raise RequestError(
+                    f"network {network.name} is not a VLAN of Ringstead's: create it with the pool's tools"
+                )
+            return NetworkDetails(
+                network, task_id=transaction.submit("network-extend", network.id, self.project, **data).id
+            )
+
+        return await context.controller.request(extend)
+
+
+@dataclass(frozen=True)
+class ListNetworks(Request[tuple[NetworkDetails, ...]]):
+    """All, or those that a project can use."""
+
+    action: ClassVar[str] = "network.list"
+    project: str = ""
+
+    async def perform(self, context: Context) -> tuple[NetworkDetails, ...]:
+        return await context.controller.read(
+            lambda c: tuple(NetworkDetails(each, _subnets(c, each)) for each in _visible(context, c, self.project))
+        )
+
+
+@dataclass(frozen=True)
+class ShowNetwork(Request[NetworkDetails]):
+    """One, with who is on it."""
+
+    action: ClassVar[str] = "network.show"
+    name: str
+    project: str = ""
+
+    async def perform(self, context: Context) -> NetworkDetails:
+        def read(connection: Connection) -> NetworkDetails:
+            network = ports.find_network(connection, self.name, self.project)
+            if not (network.shared or network.external):
+                context.require("network", network.name, network.project)
+            users = (each for each in _users(connection, network) if context.sees("server", each.server, each.project))
+            return NetworkDetails(network, _subnets(connection, network), tuple(users))
+
+        found = await context.controller.read(read)
+        unfit = await hosts.unfit_hosts(
+            context.controller.tools.pools, [found.record] if context.sees("host", "") else []
+        )
+        return NetworkDetails(found.record, found.subnets, found.users, tuple(sorted(set(unfit.values()))))
+
+
+def _users(connection: Connection, network: NetworkRecord) -> list[NetworkUser]:
+    names = {server.id: server.name for server in store.all_of(connection, ServerRecord)}
+    found = [NetworkUser(f.name, f.project) for f in store.all_of(connection, FloatingIpRecord, network_id=network.id)]
+    for port in store.all_of(connection, PortRecord, network_id=network.id):
+        addresses = [each.address for each in store.all_of(connection, AddressRecord, owner_id=port.id)]
+        server = names.get(port.server_id, port.server_id)
+        found += [NetworkUser(address, port.project, server, port.mac) for address in addresses or [""]]
+    return sorted(found, key=lambda user: int(ip_address(user.address or 0)))
+
+
+@dataclass(frozen=True)
+class DeleteNetwork(InProject[NetworkDetails]):
+    """An unused one, with its subnets."""
+
+    action: ClassVar[str] = "network.delete"
+
+    async def perform(self, context: Context) -> NetworkDetails:
+        network, task = await context.controller.request(lambda t: subnets.delete_network(t, self.name, self.project))
+        return NetworkDetails(network, task_id=task)
+
+
+@dataclass(frozen=True)
+class CreateSubnet(InProject[SubnetDetails]):
+    """A subnet on one of the project's own networks."""
+
+    action: ClassVar[str] = "subnet.create"
+    network: str
+    wanted: NewSubnet
+
+    async def perform(self, context: Context) -> SubnetDetails:
+        def create(transaction: TransactionContext) -> SubnetDetails:
+            ports.lock(transaction.connection)
+            network = store.named(transaction.connection, NetworkRecord, self.network, self.project)
+            subnet = subnets.create_subnet(transaction, self.name, network, self.wanted)
+            return SubnetDetails(subnet, network.name, 0, free_count(subnet, ()))
+
+        return await context.controller.request(create)
+
+
+@dataclass(frozen=True)
+class ListSubnets(Request[tuple[SubnetDetails, ...]]):
+    """Those of the networks that `ListNetworks` has."""
+
+    action: ClassVar[str] = "subnet.list"
+    project: str = ""
+
+    async def perform(self, context: Context) -> tuple[SubnetDetails, ...]:
+        return await context.controller.read(
+            lambda c: tuple(each for network in _visible(context, c, self.project) for each in _subnets(c, network))
+        )
+
+
+@dataclass(frozen=True)
+class DeleteSubnet(InProject[SubnetRecord]):
+    """An unused one."""
+
+    action: ClassVar[str] = "subnet.delete"
+
+    async def perform(self, context: Context) -> SubnetRecord:
+        return await context.controller.request(lambda t: subnets.delete_subnet(t.connection, self.name, self.project))
+
+
+# ----------------------------------------------------------------------------------------------------------------- cards
+
+
+@dataclass(frozen=True, slots=True)
+class CardWork:
+    """The task that adds or removes the card with this MAC."""
+
+    server: ServerDetails
+    task_id: int
+    mac: str
+
+
+def card_task(transaction: TransactionContext, kind: str, server: ServerRecord, mac: str) -> CardWork:
+    """Submit `nic-add` or `nic-remove`."""
+    task = transaction.submit(kind, server.id, server.project, mac=mac)
+    return CardWork(server_details(transaction.connection, server), task.id, mac)
+
+
+def pluggable_server(transaction: TransactionContext, name: str, project: str) -> ServerRecord:
+    """A server whose cards can change now."""
+    return idle_server(transaction, name, project, [ServerState.ACTIVE, ServerState.STOPPED])
+
+
+def require_fit(server: ServerRecord, unfit: dict[str, str]) -> None:
+    """Unenforceable if the server's host is among the unfit."""
+    if server.host_id in unfit:
+        raise Unenforceable(f"server {server.name} cannot join that network where it is: {unfit[server.host_id]}")
+
+
+def _plain_server(transaction: TransactionContext, name: str, project: str) -> ServerRecord:
+    server = pluggable_server(transaction, name, project)
+    if store.find(transaction.connection, RouterRecord, server.id) is not None:
+        raise RequestError(f"{server.name} is a router: use `ringstead router add-subnet` and `remove-subnet`")
+    return server
+
+
+@dataclass(frozen=True)
+class AddCard(InProject[CardWork]):
+    """Another network card for a server, running or stopped."""
+
+    action: ClassVar[str] = "server.nic-add"
+    card: ports.NewCard
+    security_groups: tuple[str, ...] = ()
+
+    async def perform(self, context: Context) -> CardWork:
+        controller = context.controller
+        network = await controller.read(lambda c: ports.joinable_network(c, self.card.network, self.project))
+        unfit = await hosts.unfit_hosts(controller.tools.pools, [network])
+
+        def add(transaction: TransactionContext) -> CardWork:
+            server = _plain_server(transaction, self.name, self.project)
+            require_fit(server, unfit)
+            [port] = ports.add_cards(
+                transaction.connection, transaction.new_id, server, [self.card], self.security_groups
+            )
+            return card_task(transaction, "nic-add", server, port.mac)
+
+        return await controller.request(add)
+
+
+@dataclass(frozen=True)
+class RemoveCard(InProject[CardWork]):
+    """Remove the card with this MAC, address, network or port id, and free its addresses."""
+
+    action: ClassVar[str] = "server.nic-remove"
+    card: str
+
+    async def perform(self, context: Context) -> CardWork:
+        guests = guests_of(context.controller.tools.pools)
+
+        def remove(transaction: TransactionContext) -> CardWork:
+            server = _plain_server(transaction, self.name, self.project)
+            cards = status_of(read_layout(transaction.connection), server.id, guests.get(server.id), None).cards
+            macs = [
+                card.mac
+                for card in cards
+                if self.card == card.network
+                or self.card.lower() in {card.mac, card.port_id, *(a.partition("/")[0] for a in card.addresses)} - {""}
+            ]
+            if not macs:
+                raise store.NoSuchRecord(
+                    f"server {server.name} has no card {self.card[:60]!r}; `ringstead server show` lists them"
+                )
+            if len(macs) > 1:
+                raise store.AmbiguousName(f"server {server.name} has several such cards; name one: {', '.join(macs)}")
+            return card_task(transaction, "nic-remove", server, macs[0])
+
+        return await context.controller.request(remove)

@@ -1,0 +1,288 @@
+"""Routers and floating addresses: what can be asked for.
+
+Neither is called active until the agent in the router has confirmed the current configuration; `problem` says why not.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import ClassVar
+
+from sqlalchemy import Connection
+
+from scheduler.first_boot.servers import FirstBoot
+from scheduler.lifecycle import operations
+from scheduler.lifecycle.networking import hosts, keeper, routers
+from scheduler.lifecycle.networking.status import guests_of
+from scheduler.lifecycle.operations import InUse, NewServer, TransactionContext
+from scheduler.networks import ports, router_config
+from scheduler.networks.backend import GuestFacts
+from scheduler.networks.layout import read_layout
+from scheduler.records import store
+from scheduler.records.networks import FloatingIpRecord, NetworkRecord, RouterRecord, SubnetRecord
+from scheduler.records.types import Restart, ServerRecord, ServerState
+from scheduler.service.networks import card_task, pluggable_server, require_fit
+from scheduler.service.servers import server_details, with_silence
+from scheduler.service.service import Context, InProject, Request
+from scheduler.service.tasks import await_claim
+
+
+@dataclass(frozen=True, slots=True)
+class RouterDetails:
+    """A router with its external network and address, and the subnets whose gateway it is."""
+
+    record: RouterRecord
+    network: str
+    address: str
+    subnets: tuple[SubnetRecord, ...]
+    problem: str
+
+
+@dataclass(frozen=True, slots=True)
+class RouterWork:
+    """A router, and the task that works on its server."""
+
+    record: RouterRecord
+    task_id: int
+
+
+@dataclass(frozen=True, slots=True)
+class FloatingIpDetails:
+    """A floating address. The other names are empty while it is not attached; `problem` is its router's."""
+
+    record: FloatingIpRecord
+    network: str
+    server: str = ""
+    fixed_address: str = ""
+    router: str = ""
+    problem: str = ""
+
+
+async def _routers(context: Context) -> dict[str, RouterDetails]:
+    pools = context.controller.tools.pools
+    guests = guests_of(pools)
+
+    def read(connection: Connection) -> dict[str, RouterDetails]:
+        layout, found = read_layout(connection), {}
+        for key, router in layout.routers.items():
+            server = with_silence(server_details(connection, store.named(connection, ServerRecord, key)), pools.links)
+            if server.silence:
+                problem = "its host does not answer"
+            elif server.record.state is not ServerState.ACTIVE:
+                problem = f"its server is {server.record.state.value}"
+            else:
+                problem = router_config.problem(router_config.plan_of(layout, key), guests.get(key, GuestFacts()).data)
+            outside, *inside = layout.ports[key]
+            subnets = tuple(port.fixed[0].subnet for port in inside)
+            found[key] = RouterDetails(router, outside.network.name, outside.fixed[0].address, subnets, problem)
+        return found
+
+    return await context.controller.read(read)
+
+
+@dataclass(frozen=True)
+class CreateRouter(InProject[RouterWork]):
+    """A router between an external network and some subnets, and a server of the same name that runs it."""
+
+    action: ClassVar[str] = "router.create"
+    external: str
+    flavor: str
+    image: str
+    subnets: tuple[str, ...] = ()
+    address: str = ""
+    zone: str = ""
+
+    async def perform(self, context: Context) -> RouterWork:
+        context.require("server", self.name, self.project)
+        first_boot = FirstBoot(user_data=router_config.user_data().encode())
+        wanted = NewServer(self.name, self.project, self.flavor, self.image, zone=self.zone, first_boot=first_boot)
+
+        def create(transaction: TransactionContext) -> RouterWork:
+            server, task = operations.create_server(transaction, wanted)
+            store.change(transaction.connection, ServerRecord, server.id, restart=Restart.ALWAYS, start_order=-1)
+            router = routers.make_router(transaction, server, self.external, self.address)
+            for subnet in self.subnets:
+                routers.add_subnet(transaction, server, subnet)
+            return RouterWork(router, task.id)
+
+        answer = await context.controller.request(create)
+        await await_claim(context.controller, answer.task_id, f"router {self.name} is not created")
+        return answer
+
+
+@dataclass(frozen=True)
+class ListRouters(Request[tuple[RouterDetails, ...]]):
+    """All, or those of a project."""
+
+    action: ClassVar[str] = "router.list"
+    project: str = ""
+
+    async def perform(self, context: Context) -> tuple[RouterDetails, ...]:
+        found = [each for each in (await _routers(context)).values() if self.project in ("", each.record.project)]
+        return tuple(each for each in found if context.visible("router", [each.record]))
+
+
+@dataclass(frozen=True)
+class AddRouterSubnet(InProject[RouterWork]):
+    """Make a router the gateway of another subnet."""
+
+    action: ClassVar[str] = "router.add-subnet"
+    subnet: str
+
+    async def perform(self, context: Context) -> RouterWork:
+        def network(connection: Connection) -> NetworkRecord:
+            subnet = store.named(connection, SubnetRecord, self.subnet, self.project)
+            return store.named(connection, NetworkRecord, subnet.network_id)
+
+        unfit = await hosts.unfit_hosts(context.controller.tools.pools, [await context.controller.read(network)])
+
+        def add(transaction: TransactionContext) -> RouterWork:
+            router = store.named(transaction.connection, RouterRecord, self.name, self.project)
+            server = pluggable_server(transaction, router.id, self.project)
+            require_fit(server, unfit)
+            port = routers.add_subnet(transaction, server, self.subnet)
+            return RouterWork(router, card_task(transaction, "nic-add", server, port.mac).task_id)
+
+        return await context.controller.request(add)
+
+
+@dataclass(frozen=True)
+class RemoveRouterSubnet(InProject[RouterWork]):
+    """Take a router off a subnet that has no floating addresses."""
+
+    action: ClassVar[str] = "router.remove-subnet"
+    subnet: str
+
+    async def perform(self, context: Context) -> RouterWork:
+        def remove(transaction: TransactionContext) -> RouterWork:
+            router = store.named(transaction.connection, RouterRecord, self.name, self.project)
+            server = pluggable_server(transaction, router.id, self.project)
+            port = routers.removable_port(transaction.connection, router, self.subnet)
+            return RouterWork(router, card_task(transaction, "nic-remove", server, port.mac).task_id)
+
+        return await context.controller.request(remove)
+
+
+@dataclass(frozen=True)
+class DeleteRouter(InProject[RouterWork]):
+    """One without floating addresses, with its server."""
+
+    action: ClassVar[str] = "router.delete"
+
+    async def perform(self, context: Context) -> RouterWork:
+        def delete(transaction: TransactionContext) -> RouterWork:
+            router = store.named(transaction.connection, RouterRecord, self.name, self.project)
+            if attached := store.all_of(transaction.connection, FloatingIpRecord, router_id=router.id):
+                raise InUse(f"floating address {attached[0].name} needs router {router.name}; detach it first")
+            return RouterWork(router, operations.delete_server(transaction, router.id, self.project)[1].id)
+
+        return await context.controller.request(delete)
+
+
+# ---------------------------------------------------------------------------------------------------- floating addresses
+
+
+async def _floating(context: Context, **where: str) -> tuple[FloatingIpDetails, ...]:
+    known = await _routers(context)
+
+    def read(connection: Connection) -> tuple[FloatingIpDetails, ...]:
+        by_id, found = {port.record.id: port for port in read_layout(connection).all_ports()}, []
+        for each in context.visible("floating-ip", store.all_of(connection, FloatingIpRecord, **where)):
+            network = store.named(connection, NetworkRecord, each.network_id).name
+            port, router = by_id.get(each.port_id), known.get(each.router_id)
+            if port is None or router is None:
+                found.append(FloatingIpDetails(each, network))
+            else:
+                server, fixed = store.named(connection, ServerRecord, port.record.server_id).name, port.fixed[0].address
+                found.append(FloatingIpDetails(each, network, server, fixed, router.record.name, router.problem))
+        return tuple(found)
+
+    return await context.controller.read(read)
+
+
+async def _change(
+    context: Context, name: str, project: str, change: Callable[[TransactionContext, FloatingIpRecord], object]
+) -> FloatingIpRecord:
+    """Change a floating address, and tell the routers that had it and have it."""
+
+    def work(transaction: TransactionContext) -> tuple[FloatingIpRecord, FloatingIpRecord]:
+        ports.lock(transaction.connection)
+        before = store.named(transaction.connection, FloatingIpRecord, name.strip(), project)
+        change(transaction, before)
+        return before, store.find(transaction.connection, FloatingIpRecord, before.id) or before
+
+    before, after = await context.controller.request(work)
+    await keeper.apply_for(context.controller.tools, {before.router_id, after.router_id})
+    return after
+
+
+@dataclass(frozen=True)
+class CreateFloatingIp(InProject[FloatingIpRecord]):
+    """Reserve the address `name` of an external network, or any if that is empty."""
+
+    action: ClassVar[str] = "floating-ip.create"
+    network: str
+
+    async def perform(self, context: Context) -> FloatingIpRecord:
+        return await context.controller.request(
+            lambda t: routers.create_floating(t, self.network, self.project, self.name)
+        )
+
+
+@dataclass(frozen=True)
+class ListFloatingIps(Request[tuple[FloatingIpDetails, ...]]):
+    """All, or those of a project."""
+
+    action: ClassVar[str] = "floating-ip.list"
+    project: str = ""
+
+    async def perform(self, context: Context) -> tuple[FloatingIpDetails, ...]:
+        return await _floating(context, **({"project": self.project} if self.project else {}))
+
+
+@dataclass(frozen=True)
+class AttachFloatingIp(InProject[FloatingIpRecord]):
+    """Point it at a server, also if another server has it. `fixed_address` chooses among the server's cards."""
+
+    action: ClassVar[str] = "floating-ip.attach"
+    server: str
+    fixed_address: str = ""
+
+    async def perform(self, context: Context) -> FloatingIpRecord:
+        context.require("server", self.server, self.project)
+
+        def attach(transaction: TransactionContext, floating: FloatingIpRecord) -> None:
+            server = store.named(transaction.connection, ServerRecord, self.server, self.project)
+            routers.attach_floating(transaction, floating, server, self.fixed_address)
+
+        return await _change(context, self.name, self.project, attach)
+
+
+@dataclass(frozen=True)
+class DetachFloatingIp(InProject[FloatingIpRecord]):
+    """The project keeps the address."""
+
+    action: ClassVar[str] = "floating-ip.detach"
+
+    async def perform(self, context: Context) -> FloatingIpRecord:
+        def detach(transaction: TransactionContext, floating: FloatingIpRecord) -> None:
+            store.change(transaction.connection, FloatingIpRecord, floating.id, port_id="", router_id="")
+
+        return await _change(context, self.name, self.project, detach)
+
+
+@dataclass(frozen=True)
+class DeleteFloatingIp(InProject[FloatingIpRecord]):
+    """Give back an address that is not attached."""
+
+    action: ClassVar[str] = "floating-ip.delete"
+
+    async def perform(self, context: Context) -> FloatingIpRecord:
+        def delete(transaction: TransactionContext, floating: FloatingIpRecord) -> None:
+            if floating.port_id:
+                raise InUse(f"floating address {floating.name} is attached; detach it first")
+            ports.release_addresses(transaction.connection, floating.id)
+            store.remove(transaction.connection, FloatingIpRecord, floating.id)
+
+        return await _change(context, self.name, self.project, delete)
