@@ -29,6 +29,11 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "host": ("ringstead.commands.cloud.pools", "Hosts of the pools."),
     "image": ("ringstead.commands.cloud.volumes", "What servers start from."),
     "keypair": ("ringstead.commands.cloud.first_boot", "SSH keys for logging in to servers."),
+    "network": ("ringstead.commands.cloud.networks", "Networks that span pools."),
+    "subnet": ("ringstead.commands.cloud.networks", "Blocks of addresses on networks."),
+    "security-group": ("ringstead.commands.cloud.security_groups", "Packet filters that XCP-ng hosts enforce."),
+    "router": ("ringstead.commands.cloud.routers", "Routers between subnets and an external network."),
+    "floating-ip": ("ringstead.commands.cloud.routers", "External addresses that routers forward to servers."),
     "pool": ("ringstead.commands.cloud.pools", "Xen pools."),
     "quota": ("ringstead.commands.cloud.pools", "What a project may hold."),
     "reconcile": ("ringstead.commands.cloud.pools", "Hold what is recorded against what the pools run."),
@@ -59,7 +64,7 @@ class LazyGroup(click.Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name in _ELSEWHERE:
-            name = f"{cmd_name}_" if iskeyword(cmd_name) else cmd_name
+            name = f"{cmd_name}_" if iskeyword(cmd_name) else cmd_name.replace("-", "_")
             command: click.Command = getattr(importlib.import_module(_ELSEWHERE[cmd_name][0]), name)
             return command
         return super().get_command(ctx, cmd_name)

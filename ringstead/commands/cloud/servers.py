@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from ringstead.commands.cloud.cards import network_option, nic, security_group_option, status_pairs, with_cards
 from ringstead.commands.cloud.client import (
     SIZE,
     Controller,
@@ -40,7 +41,7 @@ _SPEC_OPTIONS = (
     click.option("--disk", "disk_bytes", type=SIZE, metavar="SIZE", help="Its disk.  [the flavor's]"),
     storage_option,
     click.option("--volume", "volumes", multiple=True, metavar="NAME", help="Attach this volume; may be repeated."),
-    click.option("--network", metavar="NAME", help="Network of the pool.  [the first]"),
+    network_option,
     click.option("--same-host", "same_host_as", multiple=True, metavar="SERVER", help="On the host of this server."),
     click.option(
         "--different-host",
@@ -66,9 +67,13 @@ def server() -> None:
     """Virtual machines."""
 
 
+server.add_command(nic)
+
+
 @server.command()
 @click.argument("name")
 @spec_options
+@security_group_option
 @first_boot_options
 @project_option
 @click.option("--stopped", is_flag=True, help="Do not start it.")
@@ -77,7 +82,9 @@ def server() -> None:
 def create(name: str, data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
     """Create a server."""
     controller = Controller(data, config)
-    answer = controller.ask("server.create", id=str(uuid.uuid4()), name=name, **with_first_boot(controller, wanted))
+    answer = controller.ask(
+        "server.create", id=str(uuid.uuid4()), name=name, **with_first_boot(controller, with_cards(wanted))
+    )
     finish(controller, answer, "server", wait=wait, as_json=as_json)
 
 
@@ -100,6 +107,7 @@ def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
             "VCPUS": "vcpus",
             "MEMORY": lambda each: f"{each['memory_mib']}M",
             "DISK": lambda each: size_text(each["disk_bytes"]),
+            "ADDRESSES": lambda each: ",".join(each.get("addresses", ())),
         },
         right=["VCPUS", "MEMORY", "DISK"],
         as_json=as_json,
@@ -145,6 +153,7 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
             ("group", found["group"]),
             ("volumes", ", ".join(f"{each['name']} ({each['device']})" for each in found["volumes"])),
             ("snapshots", ", ".join(each["name"] for each in found["snapshots"])),
+            *status_pairs(found),
             ("returns", f"{found['restart']}, order {found['start_order']}"),
             ("created", when_text(found["created_s"])),
         ]
@@ -310,7 +319,7 @@ def console(name: str, project: str | None, data: Path, config: Path | None, as_
 @cloud_command
 def place(data: Path, config: Path | None, as_json: bool, explain: bool, **wanted: Any) -> None:
     """Say where a server would go. Nothing is created or claimed."""
-    answer = Controller(data, config).ask("server.place", **wanted)
+    answer = Controller(data, config).ask("server.place", **with_cards(wanted))
     if as_json:
         click.echo(json.dumps(answer))
     elif answer["chosen"] is None:

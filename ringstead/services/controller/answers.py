@@ -68,6 +68,7 @@ def server(details: ServerDetails) -> Answer:
         "pool": details.pool,
         "image": details.image,
         "group": details.group,
+        **({} if details.status is None else {**asdict(details.status), "addresses": details.status.addresses}),
         "hostname": details.hostname,
         "key_pairs": list(details.key_pairs),
         "volumes": [

@@ -13,13 +13,16 @@ it cannot be done now.
 from __future__ import annotations
 
 import base64
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from dataclasses import asdict
-from typing import Any, Final, Protocol, TypeVar
+from typing import Final, TypeVar
 
 from ringstead.processes.control import Answer, Operation
 from ringstead.services.controller import answers
 from ringstead.services.controller.answers import plain
+from ringstead.services.controller.messages import DEFAULT_PROJECT as DEFAULT_PROJECT
+from ringstead.services.controller.messages import Message, Serve, project, text, words
+from ringstead.services.controller.network_api import network_operations, new_card
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.hypervisor import PowerAction
 from scheduler.lifecycle.operations import NewServer, check_disk_bytes
@@ -27,10 +30,8 @@ from scheduler.service import hosts, images, key_pairs, pools, quotas, servers, 
 from scheduler.service.errors import ErrorKind, explain
 from scheduler.service.service import Caller, CloudService, Request, Resource
 
-Message = Mapping[str, Any]
 A = TypeVar("A")
 
-DEFAULT_PROJECT: Final = "default"
 QUOTA_FIELDS: Final = ("servers", "vcpus", "memory_mib", "volumes", "disk_bytes")
 OPERATOR: Final = Caller("operator", admin=True)
 """Whoever can connect to the socket: only the user that the cluster runs as."""
@@ -54,6 +55,7 @@ def control_operations(cloud: CloudService) -> dict[str, Operation]:
         **_servers_and_groups(serve),
         **_key_pairs(serve),
         **_volumes(serve),
+        **network_operations(serve),
         **_images_and_flavors(serve),
         **_pools_and_hosts(serve),
         **_zones_and_the_rest(serve),
@@ -73,12 +75,6 @@ def explained(operation: Callable[[Message], Awaitable[Answer]]) -> Operation:
             return {"error": str(known), "code": 2 if known.kind in (ErrorKind.INVALID, ErrorKind.NOT_FOUND) else 1}
 
     return answer
-
-
-class Serve(Protocol):
-    """Makes an operation of how its message is read and how its answer is written."""
-
-    def __call__(self, read: Callable[[Message], Request[A]], write: Callable[[A], Answer]) -> Operation: ...
 
 
 def _servers_and_groups(serve: Serve) -> dict[str, Operation]:
@@ -266,21 +262,6 @@ def _zones_and_the_rest(serve: Serve) -> dict[str, Operation]:
 # -------------------------------------------------------------------------------------------------------- reading messages
 
 
-def project(message: Message) -> str:
-    """The project that a message is about."""
-    return text(message, "project") or DEFAULT_PROJECT
-
-
-def text(message: Message, field: str) -> str:
-    """A word that may be left out."""
-    return str(message.get(field) or "")
-
-
-def words(message: Message, field: str) -> tuple[str, ...]:
-    """Words that may be left out."""
-    return tuple(message.get(field) or ())
-
-
 def disk_bytes(message: Message, field: str) -> int:
     """A size that may be left out: 0 for the service. A message that says 0 asks for a disk of nothing. RequestError."""
     asked = message.get(field)
@@ -300,6 +281,8 @@ def new_server(message: Message) -> NewServer:
         zone=text(message, "zone"),
         group=text(message, "group"),
         network=text(message, "network"),
+        cards=tuple(new_card(each) for each in message.get("cards") or ()),
+        security_groups=words(message, "security_groups"),
         volumes=words(message, "volumes"),
         disk_bytes=disk_bytes(message, "disk_bytes"),
         same_host_as=words(message, "same_host_as"),

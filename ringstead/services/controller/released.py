@@ -9,9 +9,10 @@ from typing import Any
 from sqlalchemy import Connection
 
 from ringstead.processes.control import Answer, Operation
-from ringstead.services.controller import answers, control_api
+from ringstead.services.controller import answers, control_api, messages
 from ringstead.services.controller.answers import plain
-from ringstead.services.controller.control_api import Message, control_operations, may
+from ringstead.services.controller.control_api import control_operations, may
+from ringstead.services.controller.messages import Message
 from scheduler.lifecycle.controller import Controller
 from scheduler.lifecycle.operations import NewServer, check_id, known_zone
 from scheduler.lifecycle.pools import PoolLink
@@ -70,7 +71,7 @@ def guarded(operation: Callable[[Request], Awaitable[Answer]]) -> Operation:
 
 def project_of(request: Request) -> str:
     """The project that a request is about."""
-    return control_api.project(request)
+    return messages.project(request)
 
 
 def asked_zone(connection: Connection, request: Request, key: str = "zone") -> str:

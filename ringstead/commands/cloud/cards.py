@@ -1,0 +1,109 @@
+"""`ringstead server nic`, the `--network` option of servers, and their status lines."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import click
+
+from ringstead.commands.cloud.client import Controller, cloud_command, finish, project_option, size_text, wait_option
+
+network_option = click.option(
+    "--network",
+    multiple=True,
+    metavar="NAME[=ADDRESS]",
+    help="A card on this network, with a fixed address if given; may be repeated.  [the pool's first network]",
+)
+security_group_option = click.option(
+    "--security-group", "security_groups", multiple=True, metavar="NAME", help="Security group; may be repeated."
+)
+
+
+def parse_card(written: str) -> dict[str, Any]:
+    """`lan`, `lan=10.0.0.5` or `lan=10.0.0.5,fd00::5`. A pool's own network may be called `vlan=5`."""
+    match = re.fullmatch(r"([^=]+)=([^=.:]*[.:][^=]*)", written)
+    return {"network": match[1], "addresses": match[2].split(",")} if match else {"network": written}
+
+
+def with_cards(wanted: dict[str, Any]) -> dict[str, Any]:
+    """The options of a new server as the controller takes them. A single name may also be a pool's own network."""
+    cards = [parse_card(each) for each in wanted["network"]]
+    if len(cards) == 1 and "addresses" not in cards[0]:
+        return {**wanted, **cards[0]}
+    return {**wanted, "network": None, "cards": cards}
+
+
+def status_pairs(server: dict[str, Any]) -> Sequence[tuple[str, object]]:
+    """The lines of `server show` about cards, disks and the guest."""
+    if "cards" not in server:  # a controller of an earlier version
+        return ()
+    runs = server["uptime_s"] is not None
+    disks = (
+        f"{d['device'] or '-'}  {size_text(d['size_bytes'])}  {d['name']}, on {d['storage']}" for d in server["disks"]
+    )
+    return [
+        ("addresses", ", ".join(server["addresses"])),
+        *(("network card", _card_text(card, runs)) for card in server["cards"]),
+        ("UNPROTECTED", server["filter_problem"]),
+        *(("attached disk", each) for each in disks),
+        ("guest tools", server["guest_tools"] or ("not detected" if runs else "")),
+        ("guest system", server["guest_system"]),
+        ("uptime", _uptime_text(server["uptime_s"]) if runs else ""),
+    ]
+
+
+def _card_text(card: dict[str, Any], runs: bool) -> str:
+    allocated = {each.partition("/")[0] for each in card["addresses"]}
+    parts = [
+        f"{card['mac']} on {card['network']}",
+        *card["addresses"],
+        *(f"floating {each}" for each in card["floating"]),
+    ]
+    parts += [f"guest reports {each}" for each in card["reported"] if each not in allocated]
+    if card["protection"] == "security-groups":
+        parts.append(f"security groups: {' + '.join(card['security_groups']) or 'none, so nothing passes'}")
+    elif card["protection"] != "none":
+        parts.append(card["protection"])
+    return ", ".join([*parts, *(["unplugged"] if runs and not card["plugged"] else [])])
+
+
+def _uptime_text(uptime_s: int) -> str:
+    days, rest = divmod(uptime_s, 86400)
+    return (f"{days} d " if days else "") + f"{rest // 3600}:{rest // 60 % 60:02}:{rest % 60:02}"
+
+
+@click.group()
+def nic() -> None:
+    """Network cards of a server, running or stopped."""
+
+
+@nic.command()
+@click.argument("name", metavar="SERVER")
+@click.argument("network", metavar="NETWORK[=ADDRESS]")
+@security_group_option
+@project_option
+@wait_option
+@cloud_command
+def add(network: str, data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
+    """Add a network card. Configure its address in the guest afterwards."""
+    controller = Controller(data, config)
+    answer = controller.ask("server.nic-add", **parse_card(network), **wanted)
+    finish(controller, answer, "server", wait=wait, as_json=as_json)
+    for card in () if as_json else controller.ask("server.show", name=answer["server"]["id"])["server"]["cards"]:
+        if card["mac"] == answer["mac"]:
+            click.echo(f"network card {_card_text(card, runs=False)}; configure it in the guest")
+
+
+@nic.command()
+@click.argument("name", metavar="SERVER")
+@click.argument("card")
+@project_option
+@wait_option
+@cloud_command
+def remove(data: Path, config: Path | None, as_json: bool, wait: bool, **which: Any) -> None:
+    """Remove a network card and free its addresses. CARD is its network, address or MAC."""
+    controller = Controller(data, config)
+    finish(controller, controller.ask("server.nic-remove", **which), "server", wait=wait, as_json=as_json)

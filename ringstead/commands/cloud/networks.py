@@ -1,0 +1,203 @@
+"""`ringstead network` and `ringstead subnet`."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import click
+
+from ringstead.commands.cloud.client import (
+    Controller,
+    cloud_command,
+    finish,
+    project_option,
+    say,
+    short,
+    show_list,
+    show_pairs,
+    table,
+)
+from ringstead.errors import UsageError
+
+
+def _range(context: click.Context, parameter: click.Parameter, value: str | None) -> list[str] | None:
+    ends = None if value is None else [each.strip() for each in value.split("-")]
+    if ends is not None and (len(ends) != 2 or not all(ends)):
+        raise click.BadParameter("write it like 10.0.0.100-10.0.0.200")
+    return ends
+
+
+def _gateway(context: click.Context, parameter: click.Parameter, value: str | None) -> str | None:
+    return "" if value is not None and value.lower() == "none" else value
+
+
+def _subnet_options(function: Any) -> Any:
+    for option in (
+        click.option("--dns", multiple=True, metavar="ADDRESS", help="DNS server; may be repeated."),
+        click.option("--range", callback=_range, metavar="FIRST-LAST", help="Allocate only these addresses.  [all]"),
+        click.option("--gateway", callback=_gateway, metavar="ADDRESS", help="Or `none`.  [the first address]"),
+    ):
+        function = option(function)
+    return function
+
+
+_wait_option = click.option("--wait/--no-wait", default=True, help="Stay until it is done.  [wait]")
+
+
+@click.group()
+def network() -> None:
+    """Networks that span pools."""
+
+
+@network.command()
+@click.argument("name")
+@click.option("--pool-network", metavar="NAME", help="Use this existing network of the pools.  [NAME]")
+@click.option("--vlan", type=int, metavar="TAG", help="Create this VLAN in all pools instead.")
+@click.option("--device", metavar="NAME", help="The hosts' interface for the VLAN.  [eth0]")
+@click.option("--subnet", "cidr", metavar="CIDR", help="Also create a subnet called NAME.")
+@_subnet_options
+@click.option(
+    "--protection",
+    type=click.Choice(["anti-spoofing", "security-groups", "none"], case_sensitive=False),
+    default="anti-spoofing",
+    show_default=True,
+    help="What the hosts enforce.",
+)
+@click.option("--shared", is_flag=True, help="All projects may put servers on it.")
+@click.option("--external", is_flag=True, help="Routers and floating addresses may use it.")
+@project_option
+@_wait_option
+@cloud_command
+def create(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
+    """Create a network."""
+    if wanted["cidr"] is None and (wanted["gateway"] is not None or wanted["range"] or wanted["dns"]):
+        raise UsageError("--gateway, --range and --dns describe a subnet: give --subnet too")
+    controller = Controller(data, config)
+    finish(controller, controller.ask("network.create", **wanted), "network", wait=wait, as_json=as_json)
+
+
+@network.command()
+@click.argument("name")
+@project_option
+@_wait_option
+@cloud_command
+def extend(data: Path, config: Path | None, as_json: bool, wait: bool, **which: Any) -> None:
+    """Create a network's VLAN in pools that were added later."""
+    controller = Controller(data, config)
+    finish(controller, controller.ask("network.extend", **which), "network", wait=wait, as_json=as_json)
+
+
+def _scope(found: dict[str, Any]) -> str:
+    return ", ".join(word for word in ("shared", "external") if found[word]) or "private"
+
+
+@network.command(name="list")
+@project_option
+@cloud_command
+def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+    """List networks."""
+    show_list(
+        Controller(data, config).ask("network.list", project=project)["networks"],
+        {
+            "ID": lambda each: short(each["id"]),
+            "NAME": "name",
+            "PROJECT": "project",
+            "STATE": "state",
+            "SCOPE": _scope,
+            "PROTECTION": "protection",
+            "SUBNETS": lambda each: ", ".join(block["cidr"] for block in each["subnets"]),
+        },
+        as_json=as_json,
+    )
+
+
+@network.command()
+@click.argument("name")
+@project_option
+@cloud_command
+def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
+    """Show a network, the addresses in use, and the hosts that cannot use it."""
+    found = Controller(data, config).ask("network.show", **which)["network"]
+    if as_json:
+        click.echo(json.dumps(found))
+        return
+    show_pairs(
+        [
+            *((key, found[key]) for key in ("id", "name", "project", "state", "protection")),
+            ("scope", _scope(found)),
+            ("in pools", found["pool_network"]),
+            ("device", found["device"]),
+            *(("subnet", f"{each['name']}: {each['cidr']}, {each['free_count']:,} free") for each in found["subnets"]),
+            *(("unavailable", each) for each in found["obstacles"]),
+        ]
+    )
+    if found["users"]:
+        click.echo()
+        rows = [
+            [each["address"], each["server"] or "(floating)", each["project"], each["mac"]] for each in found["users"]
+        ]
+        table(["ADDRESS", "SERVER", "PROJECT", "MAC"], rows)
+
+
+@network.command()
+@click.argument("name")
+@project_option
+@_wait_option
+@cloud_command
+def delete(data: Path, config: Path | None, as_json: bool, wait: bool, **which: Any) -> None:
+    """Delete an unused network with its subnets, and its VLAN if Ringstead created it."""
+    controller = Controller(data, config)
+    answer = controller.ask("network.delete", **which)
+    answer["network"]["state"] = "deleted" if wait or answer["task"] is None else "deleting"
+    finish(controller, answer, "network", wait=wait, as_json=as_json, again=dict)
+
+
+@click.group()
+def subnet() -> None:
+    """Blocks of addresses on networks."""
+
+
+@subnet.command(name="create")
+@click.argument("name")
+@click.argument("cidr")
+@click.option("--network", required=True, metavar="NAME", help="The network that it is on.")
+@_subnet_options
+@project_option
+@cloud_command
+def subnet_create(data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+    """Create an IPv4 or IPv6 subnet, such as 10.0.0.0/24."""
+    answer = Controller(data, config).ask("subnet.create", **wanted)
+    say(answer, "subnet {name}: {cidr}, {free_count:,} free".format(**answer["subnet"]), as_json=as_json)
+
+
+@subnet.command(name="list")
+@project_option
+@cloud_command
+def subnet_list(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+    """List subnets."""
+    show_list(
+        Controller(data, config).ask("subnet.list", project=project)["subnets"],
+        {
+            "NAME": "name",
+            "PROJECT": "project",
+            "NETWORK": "network",
+            "CIDR": "cidr",
+            "GATEWAY": "gateway",
+            "DNS": lambda each: ", ".join(each["dns"]),
+            "USED": "used_count",
+            "FREE": "free_count",
+        },
+        right=["USED", "FREE"],
+        as_json=as_json,
+    )
+
+
+@subnet.command(name="delete")
+@click.argument("name")
+@project_option
+@cloud_command
+def subnet_delete(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
+    """Delete an unused subnet."""
+    say(Controller(data, config).ask("subnet.delete", **which), f"subnet {which['name']} is deleted", as_json=as_json)

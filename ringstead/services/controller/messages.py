@@ -1,0 +1,35 @@
+"""Reading the messages of the controller's socket."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any, Final, Protocol, TypeVar
+
+from ringstead.processes.control import Answer, Operation
+from scheduler.service.service import Request
+
+Message = Mapping[str, Any]
+A = TypeVar("A")
+
+DEFAULT_PROJECT: Final = "default"
+
+
+class Serve(Protocol):
+    """Makes an operation of how its message is read and how its answer is written."""
+
+    def __call__(self, read: Callable[[Message], Request[A]], write: Callable[[A], Answer]) -> Operation: ...
+
+
+def project(message: Message) -> str:
+    """The project that a message is about."""
+    return text(message, "project") or DEFAULT_PROJECT
+
+
+def text(message: Message, field: str) -> str:
+    """A word that may be left out."""
+    return str(message.get(field) or "")
+
+
+def words(message: Message, field: str) -> tuple[str, ...]:
+    """Words that may be left out."""
+    return tuple(message.get(field) or ())
