@@ -44,6 +44,7 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "daemon": ("ringstead.commands.cluster.daemons", "Show, pause, resume and slow a node's daemons."),
     "device": ("ringstead.commands.cluster.devices", "Show devices; take them out of service and back."),
     "user": ("ringstead.commands.cluster.users", "Add, list, show and remove users."),
+    "key": ("ringstead.commands.cluster.keys", "Keys that encrypt objects."),
     "ring": ("ringstead.commands.ring.group", "Make and change rings."),
     "rebalance": ("ringstead.commands.cluster.rebalance", "Move data to where a changed ring wants it."),
     "import": ("ringstead.commands.imports.group", "Copy buckets from another S3 server."),
@@ -52,7 +53,7 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "xensim": ("ringstead.commands.xensim", "Simulate XenAPI pools."),
 }
 """Commands in modules of their own, with the help that `ringstead --help` shows without importing them."""
-_LOGGING = frozenset({"device", "rebalance", "serve", "status", "up", "user", "xensim"})
+_LOGGING = frozenset({"device", "key", "rebalance", "serve", "status", "up", "user", "xensim"})
 """Commands whose code logs."""
 
 
