@@ -70,7 +70,7 @@ Other codes are named with their command.
 """
 
 SUBJECTS: Final[dict[str, tuple[str, ...]]] = {
-    "Cluster": ("up", "status", "user", "device", "daemon", "serve", "config", "fsck", "version"),
+    "Cluster": ("up", "status", "user", "bucket", "notify", "device", "daemon", "serve", "config", "fsck", "version"),
     "Ring": ("ring", "rebalance"),
     "Servers and volumes": ("server", "volume", "image", "flavor", "quota", "task"),
     "Pools and hosts": ("pool", "host", "az", "zone", "reconcile"),

@@ -4,6 +4,7 @@
     /minio/health/…     the same for probes that were set up for MinIO (see minio_probes)
     /metrics            what the workers of this machine have done (see metrics); for clients of some networks only
     /v1/…  /auth/…  /v1.0  /info     Swift
+    a website's host    that website
     all else            S3
 
 A request that carries an S3 signature is S3's whatever its path, so a bucket may be called `v1` or `info`.
@@ -52,10 +53,13 @@ class ProxyServer:
         access_log: AccessLog | None = None,
         metrics_networks: Sequence[str] = PRIVATE_NETWORKS,
         proxies: TrustedProxies | None = None,
+        websites: tuple[Callable[[Request], bytes], Handler] | None = None,
         cluster_health: Callable[[], Verdict | None] = lambda: None,
     ) -> None:
         self._swift = swift
         self._s3 = s3
+        self._websites = websites
+        """Which bucket's website a request is for, and who answers it then."""
         self._metrics = metrics
         self._healthy = healthy
         self._verdict = verdict
@@ -77,6 +81,8 @@ class ProxyServer:
             return await self._s3(request)
         if request.query and any(mark in request.query for mark in _SIGNED):
             return await self._s3(request)
+        if b"x-auth-token" not in headers and self._websites and self._websites[0](request):
+            return await self._websites[1](request)
         dialect = dialect_of(request.target)
         if dialect == "swift":
             return await self._swift(request)

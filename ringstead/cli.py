@@ -41,6 +41,8 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "task": ("ringstead.commands.cloud.pools", "Work on servers and volumes."),
     "volume": ("ringstead.commands.cloud.volumes", "Disks that outlive servers."),
     "zone": ("ringstead.commands.cloud.zones", "What a zone holds, and what would be lost with it."),
+    "bucket": ("ringstead.commands.cluster.buckets", "Usage and quotas of buckets and projects."),
+    "notify": ("ringstead.commands.cluster.notify", "Webhooks and brokers for buckets' events."),
     "daemon": ("ringstead.commands.cluster.daemons", "Show, pause, resume and slow a node's daemons."),
     "device": ("ringstead.commands.cluster.devices", "Show devices; take them out of service and back."),
     "user": ("ringstead.commands.cluster.users", "Add, list, show and remove users."),
@@ -53,7 +55,7 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "xensim": ("ringstead.commands.xensim", "Simulate XenAPI pools."),
 }
 """Commands in modules of their own, with the help that `ringstead --help` shows without importing them."""
-_LOGGING = frozenset({"device", "key", "rebalance", "serve", "status", "up", "user", "xensim"})
+_LOGGING = frozenset({"bucket", "notify", "device", "key", "rebalance", "serve", "status", "up", "user", "xensim"})
 """Commands whose code logs."""
 
 

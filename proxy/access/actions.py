@@ -74,6 +74,11 @@ class Action(Enum):
     PUT_BUCKET_TAGGING = "PutBucketTagging"
     GET_BUCKET_VERSIONING = "GetBucketVersioning"
     PUT_BUCKET_VERSIONING = "PutBucketVersioning"
+    DELETE_BUCKET_WEBSITE = "DeleteBucketWebsite"
+    GET_BUCKET_WEBSITE = "GetBucketWebsite"
+    PUT_BUCKET_WEBSITE = "PutBucketWebsite"
+    GET_INVENTORY_CONFIGURATION = "GetInventoryConfiguration"
+    PUT_INVENTORY_CONFIGURATION = "PutInventoryConfiguration"
     GET_LIFECYCLE_CONFIGURATION = "GetLifecycleConfiguration"
     PUT_LIFECYCLE_CONFIGURATION = "PutLifecycleConfiguration"
 
@@ -153,14 +158,13 @@ OF_ACCOUNTS: Final = frozenset(
 """What no bucket's policy is about."""
 WITHOUT_REQUESTS: Final = frozenset(
     (
-        "DeleteBucketWebsite",
-        "GetAnalyticsConfiguration", "GetBucketWebsite",
-        "GetEncryptionConfiguration", "GetIntelligentTieringConfiguration", "GetInventoryConfiguration",
+        "GetAnalyticsConfiguration",
+        "GetEncryptionConfiguration", "GetIntelligentTieringConfiguration",
         "GetMetricsConfiguration", "GetObjectTorrent",
         "GetObjectVersionForReplication", "GetObjectVersionTorrent", "GetReplicationConfiguration",
         "ObjectOwnerOverrideToBucketOwner", "PutAnalyticsConfiguration",
-        "PutBucketWebsite", "PutEncryptionConfiguration", "PutIntelligentTieringConfiguration",
-        "PutInventoryConfiguration", "PutMetricsConfiguration",
+        "PutEncryptionConfiguration", "PutIntelligentTieringConfiguration",
+        "PutMetricsConfiguration",
         "PutReplicationConfiguration", "ReplicateDelete",
         "ReplicateObject", "ReplicateTags", "RestoreObject",
     )

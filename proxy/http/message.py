@@ -57,10 +57,22 @@ class BodyTimeout(BodyError):
     """The client sent nothing for as long as it may: answer 408 and close."""
 
 
+class Caller(Protocol):
+    """Who sent a request."""
+
+    @property
+    def full_name(self) -> str:
+        """For logs and events."""
+
+    @property
+    def account(self) -> str:
+        """Their own."""
+
+
 class Request:
     """One HTTP request, its head parsed and its body unread."""
 
-    __slots__ = ("body", "client", "headers", "method", "path", "query", "scheme", "target", "transaction_id")
+    __slots__ = ("body", "caller", "client", "headers", "method", "path", "query", "scheme", "target", "transaction_id")
 
     def __init__(
         self,
@@ -84,6 +96,8 @@ class Request:
         self.transaction_id = transaction_id
         """Goes into the logs and back to the client (X-Trans-Id, x-amz-request-id)."""
         self.scheme = scheme
+        self.caller: Caller | None = None
+        """Set by the dialect once it has authenticated the request."""
 
 
 class ResponseStream(Protocol):

@@ -28,6 +28,7 @@ from collections.abc import Callable
 from typing import Final, Literal, TypeAlias
 
 from proxy.store.entry import object_info
+from proxy.store.events.publisher import expiring
 from proxy.store.expiry_queue import (
     QueuedExpiry,
     delete_at_of,
@@ -39,6 +40,7 @@ from proxy.store.object_lock import check_deletion
 from proxy.store.replicas.locking import hold_object, version_of
 from proxy.store.replicas.newest import Version, find_certainly
 from proxy.store.store import ObjectStore
+from proxy.store.version_names import is_version, own_name, version_id
 from storage_node.timestamp import wall_clock_us
 from storage_node.wire.operations import DeleteObject, Entry, Status
 
@@ -99,6 +101,11 @@ class Expiry:
         deletion = DeleteObject(hold.placement.hash, version.key, entry.timestamp + 1, hold.timestamp)
         await hold.commit(deletion, _SUCCESS)
         await self._unlist(version.key, entry.timestamp + 1)
+        stored = ObjectName(*split_object_key(version.key))
+        with expiring():
+            await store.events.removed(
+                own_name(stored), hold.timestamp, version_id(stored) if is_version(stored) else ""
+            )
         if noted is not None:
             await store.leftover_segments.clear(noted.leftover, take, self._now_us())
 

@@ -26,15 +26,19 @@ from proxy.networks import parse_networks
 from proxy.s3.access import BucketAccess, action_of, also_does, prefix_of
 from proxy.s3.authentication import Authenticator
 from proxy.s3.body.checksums import HashPool
+from proxy.s3.buckets.access_logging import AccessLogging
 from proxy.s3.buckets.acls import AclOperations
 from proxy.s3.buckets.buckets import Buckets
 from proxy.s3.buckets.cors import BucketCors
 from proxy.s3.buckets.encryption import DefaultEncryption
+from proxy.s3.buckets.inventory import InventorySettings
 from proxy.s3.buckets.lifecycle import Lifecycle
+from proxy.s3.buckets.notifications import Notifications
 from proxy.s3.buckets.object_lock import ObjectLocks
 from proxy.s3.buckets.policies import Policies
 from proxy.s3.buckets.subresources import Subresources
 from proxy.s3.buckets.versioning import Versioning
+from proxy.s3.buckets.website import WebsiteSettings
 from proxy.s3.call import ANONYMOUS, Call, Operation
 from proxy.s3.errors import S3Error, error_response, from_store_error
 from proxy.s3.objects.attributes import Attributes
@@ -106,6 +110,10 @@ class S3App:
             **self._cors.operations(),
             **DefaultEncryption(store, settings.settle_s).operations(),
             **Lifecycle(store).operations(),
+            **AccessLogging(store).operations(),
+            **InventorySettings(store).operations(),
+            **Notifications(store, settings.settle_s).operations(),
+            **WebsiteSettings(store).operations(),
             **Policies(store).operations(),
             **Versioning(store, settings.settle_s).operations(),
             **ObjectLocks(store, settings.settle_s, now_us).operations(),
@@ -187,6 +195,7 @@ class S3App:
         action = action_of(operation, parameters)
         settings = None
         if call.user is not ANONYMOUS:
+            request.caller = call.user
             settings = owned(self._store, call.user, call.account, bucket, action, key, call)
         if (
             settings is None

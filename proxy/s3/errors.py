@@ -81,6 +81,7 @@ CODES: dict[str, tuple[int, str]] = {
     "InvalidRequest": (400, "The request is not valid."),
     "InvalidStorageClass": (400, "The storage class that you specified is not valid."),
     "InvalidTag": (400, "The tag that you provided is not valid."),
+    "InvalidTargetBucketForLogging": (400, "The target bucket for logging does not exist."),
     "InvalidURI": (400, "The specified URI couldn't be parsed."),
     "KeyTooLongError": (400, "Your key is too long."),
     "MalformedACLError": (400, "The ACL that you provided was not well formed or did not validate."),
@@ -124,6 +125,7 @@ CODES: dict[str, tuple[int, str]] = {
     ),
     "OwnershipControlsNotFoundError": (404, "The bucket ownership controls were not found"),
     "PreconditionFailed": (412, "At least one of the pre-conditions you specified did not hold"),
+    "QuotaExceeded": (403, "The quota is used up."),
     "ReplicationConfigurationNotFoundError": (404, "The replication configuration was not found"),
     "RequestHeaderSectionTooLarge": (400, "Your request headers exceeded the maximum allowed size."),
     "RequestTimeTooSkewed": (403, "The difference between the request time and the server's time is too large."),
@@ -226,6 +228,8 @@ def from_store_error(error: model.StoreError, bucket: str, key: str) -> S3Error:
         case model.EntityTooLarge():
             limit = str(model.OBJECT_SIZE_BYTES_MAX)
             return S3Error("EntityTooLarge", fields=(("MaxSizeAllowed", limit),), close=True)
+        case model.QuotaExceeded():
+            return S3Error("QuotaExceeded", str(error))
         case model.NameInvalid():
             return S3Error("InvalidURI", str(error))
         case model.InsufficientStorage():

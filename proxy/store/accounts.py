@@ -37,6 +37,7 @@ from proxy.store.model import (
     Unavailable,
 )
 from proxy.store.names import ACCOUNT, CONTAINER, RESERVED_ACCOUNT, account_key, container_key
+from proxy.store.quota_limits import ACCOUNT_QUOTA, Quota, quota_of
 from proxy.store.settings import ContainerSettings
 from storage_node.timestamp import microseconds
 from storage_node.wire.operations import Catalog, CommonPrefix
@@ -58,6 +59,8 @@ class Accounts:
         self._cluster = catalogs.cluster
         self._deleted_cache: dict[str, tuple[float, bool]] = {}
         """When each was looked at, and whether it was deleted."""
+        self.quotas: dict[str, Quota] = {}
+        """Of the accounts that had one at their last `ensure_account`."""
 
     async def head_account(self, account: str) -> AccountInfo:
         """An account's totals and metadata. Raises NoSuchAccount, Unavailable."""
@@ -89,6 +92,7 @@ class Accounts:
             new = True
         if new or metadata:
             await self._catalogs.put_catalog(ACCOUNT, account_key(account), metadata, create=True)
+            self._deleted_cache.pop(account, None)
         return new
 
     async def update_account(self, account: str, changes: Mapping[str, str]) -> None:
@@ -96,6 +100,7 @@ class Accounts:
         await self.head_account(account)
         if not await self._catalogs.put_catalog(ACCOUNT, account_key(account), changes, create=False):
             raise NoSuchAccount(f"account {account} does not exist")
+        self._deleted_cache.pop(account, None)
 
     async def ensure_account(self, account: str) -> None:
         """Raise AccountDeleted if the account was deleted more than a few seconds ago. Nothing else is asked of it.
@@ -111,7 +116,11 @@ class Accounts:
                 if seen is None:
                     return
             else:
-                seen = now_s, catalog is not None and is_live(catalog) and DELETED in items_of(catalog)
+                metadata = items_of(catalog) if catalog is not None and is_live(catalog) else {}
+                self.quotas.pop(account, None)
+                if (quota := quota_of(metadata, ACCOUNT_QUOTA)) is not None:
+                    self.quotas[account] = quota
+                seen = now_s, DELETED in metadata
                 remember(self._deleted_cache, account, seen)
         if seen is not None and seen[1]:
             raise AccountDeleted(f"account {account} was deleted")

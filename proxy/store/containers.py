@@ -84,6 +84,8 @@ class Containers:
         self.cluster = catalogs.cluster
         self._cache: dict[tuple[str, bytes], tuple[float, ContainerSettings]] = {}
         """When each was seen, and its settings."""
+        self.watched: set[bytes] = set()
+        """The names of those that were seen with access logs or notifications, in any account."""
         self._home_cache: dict[tuple[str, bytes], tuple[float, int]] = {}
         """For reads: until when that counts; a creation of 0 where it could not be found out."""
 
@@ -370,7 +372,10 @@ class Containers:
         if cached is not None and cached.changed > info.meta_timestamp:
             return
         now_s = self.cluster.monotonic()
-        remember(self._cache, (account, container), (now_s, parse(account, container, info)))
+        settings = parse(account, container, info)
+        if settings.logging or settings.notifications:
+            self.watched.add(container)
+        remember(self._cache, (account, container), (now_s, settings))
         remember(self._home_cache, (account, container), (now_s + HOME_CACHE_S, info.timestamp))
         self.cluster.clock.observe(info.timestamp)
 

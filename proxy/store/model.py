@@ -372,6 +372,10 @@ class EntityTooLarge(StoreError):
     """The body is longer than an object may be."""
 
 
+class QuotaExceeded(StoreError):
+    """The write would pass a quota (413 in Swift, 403 in S3)."""
+
+
 class NameInvalid(StoreError):
     """A name that is too long, empty where it must not be, or holds what it must not."""
 

@@ -25,6 +25,7 @@ from proxy.store.lifecycle import LIFECYCLE, unpack
 from proxy.store.lifecycle import Rules as LifecycleRules
 from proxy.store.model import ContainerInfo, Metadata
 from proxy.store.object_lock import OBJECT_LOCK, BucketLock, unpack_bucket_lock
+from proxy.store.quota_limits import CONTAINER_QUOTA, Quota, quota_of
 
 READ_ACL: Final = "sys:read-acl"
 WRITE_ACL: Final = "sys:write-acl"
@@ -45,6 +46,9 @@ SOURCE: Final = "sys:source"
 """The old server that missing objects are read from, encrypted. No request can set it."""
 MIGRATED: Final = "sys:migrated"
 """It had a source once. What clients deleted meanwhile is forgotten, so nothing may be imported any more."""
+WEBSITE: Final = "sys:website"
+LOGGING: Final = "sys:logging"
+NOTIFICATIONS: Final = "sys:notifications"
 _TEMP_URL_KEYS: Final = ("meta:temp-url-key", "meta:temp-url-key-2")
 
 
@@ -89,6 +93,11 @@ class ContainerSettings:
     source: str = ""
     migrated: bool = False
     """See SOURCE and MIGRATED."""
+    quota: Quota | None = None
+    website: str = ""
+    logging: str = ""
+    notifications: str = ""
+    """These three are S3's configurations, validated and as JSON (proxy.s3.buckets.shapes)."""
 
 
 def parse(account: str, container: bytes, info: ContainerInfo) -> ContainerSettings:
@@ -116,6 +125,10 @@ def parse(account: str, container: bytes, info: ContainerInfo) -> ContainerSetti
         creator=metadata.get(CREATOR, ""),
         ownership=metadata.get(OWNERSHIP, ""),
         grants=_grants(metadata),
+        quota=quota_of(metadata, CONTAINER_QUOTA),
+        website=metadata.get(WEBSITE, ""),
+        logging=metadata.get(LOGGING, ""),
+        notifications=metadata.get(NOTIFICATIONS, ""),
         blocks_public_acls=metadata.get(PUBLIC_ACCESS_BLOCK, "")[:1] == "1",
         ignores_public_acls=metadata.get(PUBLIC_ACCESS_BLOCK, "")[1:2] == "1",
     )

@@ -15,6 +15,8 @@ Idea: parts side by side, each with one subject and given the parts that it need
     expiry_queue        which objects expire when
     leftover_segments   parts of multipart uploads whose object is gone
     writes              objects: PUT, POST, COPY, DELETE
+    events              notifications, queued for their targets
+    admission           quotas before a write, and events after it
 
 `ObjectStore` makes them and offers their methods as its own. They are bound, not wrapped: a call costs what a call of the
 part costs.
@@ -32,9 +34,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from proxy.store.accounts import Accounts
+from proxy.store.admission import Admission
 from proxy.store.catalogs import Catalogs
 from proxy.store.containers import Containers
 from proxy.store.encryption.key_service import KeyService, MasterKeys, no_master_keys
+from proxy.store.events.publisher import Publisher
 from proxy.store.expiry_queue import ExpiryQueue
 from proxy.store.late_rows import LateRows
 from proxy.store.leftover_segments import LeftoverSegments
@@ -77,6 +81,8 @@ class ObjectStore:
         self.writes = writes = Writes(
             containers, reads, commits, self.late_rows, self.expiry_queue, self.leftover_segments, versions
         )
+        self.events = Publisher(containers)
+        admission = Admission(accounts, containers, reads, writes, self.events)
 
         self.create_account = accounts.create_account
         self.head_account = accounts.head_account
@@ -111,12 +117,12 @@ class ObjectStore:
         self.describe = reads.describe
         self.find = reads.find
 
-        self.put_object = writes.put_object
-        self.put_manifest = writes.put_manifest
-        self.update_object = writes.update_object
+        self.put_object = admission.put_object
+        self.put_manifest = admission.put_manifest
+        self.update_object = admission.update_object
         self.change_held = writes.change_held
         self.copy_object = writes.copy_object
-        self.delete_object = writes.delete_object
+        self.delete_object = admission.delete_object
         self.announce_end = writes.announce_end
         self.check_early = commits.check_early
         self.hold = commits.hold

@@ -146,6 +146,7 @@ class SwiftApp:
             scope = SignedUrl(*target, container_only=await tempurl.check_signature(service, request, target))
         elif token:
             user = service.identity.known_token(token) or await service.identity.by_token(token)
+        request.caller = user
         call = Call(request, target, user, signed or owns(user, target.account), signed=scope)
         operation = operation_of(call)
         refuse_unsupported(call)

@@ -30,12 +30,14 @@ from proxy.store.model import (
     NoSuchContainer,
     NoSuchObject,
 )
+from proxy.store.quota_limits import ACCOUNT_QUOTA
 from proxy.store.settings import READ_ACL, WRITE_ACL
 from proxy.swift.call import Call, Service, authorized
 from proxy.swift.errors import HTML, SwiftError, page
 from proxy.swift.listings import TEXT, Item, chosen_format, list_query, rendered
 from proxy.swift.metadata import add_catalog_headers, catalog_changes, check_merged
 from proxy.swift.objects.reading import DEGRADED
+from proxy.swift.quotas import account_quota_headers
 from proxy.swift.settings import POLICY
 from proxy.swift.times import decimal_seconds
 from storage_node.timestamp import microseconds
@@ -87,6 +89,8 @@ async def put_account(service: Service, call: Call) -> Response:
 async def post_account(service: Service, call: Call) -> Response:
     """POST: merge metadata. 204; 400, 404."""
     changes = catalog_changes(call.headers, b"account", service.settings)
+    if not changes.keys().isdisjoint(ACCOUNT_QUOTA):
+        await authorized(service, call, Action.ADMINISTER_ACCOUNT, call.account, b"")
 
     async def update() -> None:
         info = await service.store.head_account(call.account)
@@ -123,6 +127,7 @@ def _account_headers(info: AccountInfo) -> HeaderList:
         (b"X-Timestamp", decimal_seconds(microseconds(info.timestamp))),
         (b"Accept-Ranges", b"bytes"),
     ]
+    headers += account_quota_headers(info.metadata)
     add_catalog_headers(headers, info.metadata, b"X-Account-Meta-", owner=True)
     if info.consistency.degraded:
         headers.append(DEGRADED)

@@ -133,6 +133,8 @@ def _from_store(error: model.StoreError) -> SwiftError:
             return SwiftError(422)
         case model.EntityTooLarge():
             return SwiftError(413, str(error), close=True)
+        case model.QuotaExceeded():
+            return SwiftError(413, f"Upload exceeds quota. {error}")
         case model.NameInvalid():
             return SwiftError(400, str(error))
         case model.InsufficientStorage():

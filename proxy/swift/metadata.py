@@ -23,8 +23,10 @@ from proxy.access.container_acl import blocks_public_acls, clean_read_acl, clean
 from proxy.http.message import HeaderList
 from proxy.store.dynamic_large import DLO, parse_dlo
 from proxy.store.model import Metadata
+from proxy.store.quota_limits import ACCOUNT_QUOTA, CONTAINER_QUOTA
 from proxy.store.settings import READ_ACL, WRITE_ACL, is_public
 from proxy.swift.errors import SwiftError
+from proxy.swift.quotas import account_quota_changes, check_quota
 from proxy.swift.settings import SwiftSettings
 
 META = "meta:"
@@ -127,6 +129,9 @@ def catalog_changes(headers: Mapping[bytes, bytes], kind: bytes, settings: Swift
     check_limits(changes, settings)
     if kind == b"container":
         _acl_changes(headers, changes)
+    else:
+        changes |= account_quota_changes(headers)
+    check_quota(changes, CONTAINER_QUOTA if kind == b"container" else ACCOUNT_QUOTA)
     return changes
 
 

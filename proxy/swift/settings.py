@@ -97,6 +97,8 @@ def info_document(settings: SwiftSettings, version: str) -> dict[str, Any]:
         "ringstead": {"version": version},
         "tempauth": {"account_acls": False},
         "container_acl": {},
+        "account_quotas": {},
+        "container_quotas": {},
         "slo": {
             "max_manifest_segments": settings.slo_segment_count_max,
             "max_manifest_size": settings.slo_manifest_bytes_max,

@@ -1,10 +1,10 @@
 """Features of Swift that are missing here: a request for one is refused, and the answer names it.
 
-Problem: Swift's clients take 2xx for "done". A quota that is stored and not enforced, a symlink that is an empty object, or
-`DELETE o?version-id=…` that deletes the current object is worse than an error.
+Problem: Swift's clients take 2xx for "done". A setting that is stored and has no effect, a symlink that is an empty
+object, or `DELETE o?version-id=…` that deletes the current object is worse than an error.
 
 Idea: the tables below name each header and query parameter that Swift's middlewares act on and that nothing here reads.
-Whoever builds a feature removes its lines. A value that asks for what is the case anyway (no versioning, no quota) is
+Whoever builds a feature removes its lines. A value that asks for what is the case anyway (no versioning) is
 accepted, so that settings can be cleared.
 
 Rejected: refusing every header and parameter that is not known. Proxies and browsers add their own, and Swift ignores them.
@@ -23,13 +23,12 @@ from proxy.swift.metadata import truthy
 VERSIONING = "object versioning"
 SYMLINKS = "symbolic links"
 SYNC = "container synchronisation"
-QUOTAS = "quotas"
+QUOTAS = "quotas by storage policy"
 WEB = "static web pages"
 ETAG_QUOTES = "the choice of quoted ETags"
 
 _ACCOUNT_HEADERS = {
     b"x-account-access-control": "access control lists of accounts",
-    b"x-account-meta-quota-bytes": QUOTAS,
     b"x-account-rfc-compliant-etags": ETAG_QUOTES,
 }
 _CONTAINER_HEADERS = {
@@ -41,7 +40,7 @@ _CONTAINER_HEADERS = {
     b"x-container-sharding": "sharding of containers on request",
     b"x-container-rfc-compliant-etags": ETAG_QUOTES,
 }
-_PREFIXES = {b"x-account-quota-": QUOTAS, b"x-container-meta-quota-": QUOTAS, b"x-container-meta-web-": WEB}
+_PREFIXES = {b"x-account-quota-bytes-": QUOTAS, b"x-account-quota-count-": QUOTAS, b"x-container-meta-web-": WEB}
 """Of accounts' and containers' headers."""
 _SWITCHES = frozenset(
     (

@@ -23,6 +23,7 @@ from ringstead.settings.config import COMMAND_WRITER_FIRST, COMMAND_WRITER_LAST,
 if TYPE_CHECKING:
     from proxy.identity.identity import Identity
     from proxy.store.replicas.cluster import Cluster
+    from proxy.store.store import ObjectStore
 
 T = TypeVar("T")
 
@@ -102,20 +103,28 @@ async def open_cluster(settings: ProxyConfig) -> AsyncIterator[Cluster]:
 
 
 @asynccontextmanager
-async def open_identity(settings: ProxyConfig) -> AsyncIterator[Identity]:
-    """The users of a running cluster. Raises ClusterDown where too few devices are up to read or write any."""
-    from proxy.identity.identity import Identity
+async def open_store(settings: ProxyConfig) -> AsyncIterator[ObjectStore]:
+    """The store of a running cluster. Raises ClusterDown where too few devices are up to read or write."""
     from proxy.store.model import Unavailable
     from proxy.store.store import ObjectStore
-    from ringstead.settings.cluster_key import load_cluster_key
 
     async with open_cluster(settings) as cluster:
         if not any(replica.reachable for replica in cluster.replicas.values()):
             raise ClusterDown("no device answers; is the cluster running? (`ringstead up`)")
         try:
-            yield Identity(ObjectStore(cluster), load_cluster_key(settings.cluster_key_file))
+            yield ObjectStore(cluster)
         except Unavailable as error:
             raise ClusterDown(f"too few devices answer: {error}") from error
+
+
+@asynccontextmanager
+async def open_identity(settings: ProxyConfig) -> AsyncIterator[Identity]:
+    """The users of a running cluster. Raises as `open_store`."""
+    from proxy.identity.identity import Identity
+    from ringstead.settings.cluster_key import load_cluster_key
+
+    async with open_store(settings) as store:
+        yield Identity(store, load_cluster_key(settings.cluster_key_file))
 
 
 def run_command(command: Callable[[], Awaitable[T]]) -> T:

@@ -24,6 +24,7 @@ from proxy.monitoring.health.asking import is_readable
 from proxy.monitoring.health.watch import HealthWatch, replicator_backlog
 from proxy.monitoring.metrics import Metrics
 from proxy.monitoring.rejections import Rejections
+from proxy.reports.activity import Activity
 from proxy.s3.app import S3App
 from proxy.s3.settings import S3Settings
 from proxy.server import ProxyServer
@@ -31,6 +32,7 @@ from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
 from proxy.swift.app import SwiftApp
 from proxy.swift.settings import SwiftSettings
+from proxy.website import Websites
 from ringstead.errors import ClusterBusy, ConfigError
 from ringstead.processes.control import Answer, control_path, serve_control
 from ringstead.processes.file_limit import connections_within, raise_file_limit
@@ -48,6 +50,8 @@ if TYPE_CHECKING:  # what parses certificates is loaded only where there is one
 
 DRAIN_S: Final = 10.0
 """How long running requests may take to finish when it is told to stop."""
+FLUSH_S: Final = 3.0
+"""How long storing the buckets' access logs may take after that."""
 
 
 def log_access(
@@ -89,10 +93,19 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         lifecycle_day_s=config.lifecycle_day_s,
         customer_key_http_networks=config.customer_key_http_networks,
     )
+    activity = Activity(store, s3_settings)
+    metrics.add_gauge(
+        "bucket_log_lines_dropped",
+        "Lines of buckets' access logs that could not be stored.",
+        lambda: activity.logs.dropped,
+    )
+    s3 = S3App(store, identity, s3_settings).handle
+    websites = Websites(store, s3, config.website_domains)
     proxy_server = ProxyServer(
-        SwiftApp(store, identity, SwiftSettings(public_url=config.public_url.rstrip("/"))).handle,
-        S3App(store, identity, s3_settings).handle,
+        activity.of_swift(SwiftApp(store, identity, SwiftSettings(public_url=config.public_url.rstrip("/"))).handle),
+        activity.of_s3(s3),
         metrics,
+        websites=(websites.bucket_of, activity.of_websites(websites)),
         healthy=lambda: "stopping" if stop.asked else unhealthy(cluster),
         verdict=lambda: str(health.verdict or ""),
         cluster_health=lambda: health.verdict,
@@ -124,12 +137,15 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         nursery.start_soon(follower.run, (cluster,), sources)
         await nursery.start(metrics.run)
         nursery.start_soon(health.run)
+        nursery.start_soon(activity.logs.run, config.bucket_log_interval_s)
         await nursery.start(serve_control, control_path(config.socket_dir, config.title), {"statistics": statistics})
         async with trio.open_nursery() as serving:
             await serving.start(partial(server.serve, listeners))
             ready()
             await stop.wait()
             server.stop(DRAIN_S)
+        with trio.move_on_after(FLUSH_S):
+            await activity.logs.flush()
         nursery.cancel_scope.cancel()
 
 

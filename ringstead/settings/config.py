@@ -184,6 +184,14 @@ class ProxyConfig(ServiceConfig):
         ("localhost",),
         'Domains under which buckets are host names: "s3.example.com" makes BUCKET.s3.example.com work.',
     )
+    website_domains: tuple[str, ...] = setting(
+        ("s3-website.localhost",),
+        'Domains of websites: with "example.org", BUCKET.example.org shows that bucket, and example.org the bucket '
+        "`example.org`. The APIs need a host name outside of these.",
+    )
+    bucket_log_interval_s: float = setting(
+        60.0, "How often buckets' access logs are stored. Seconds.", minimum=0.1, maximum=3600.0
+    )
     tls_certificate_file: Path | None = setting(
         None,
         "A PEM file with the certificate for HTTPS and those of its issuers. With it, `port` takes HTTPS from everybody, "
@@ -299,7 +307,7 @@ class DaemonsConfig(ServiceConfig):
     expirer_objects_per_s: float = setting(200.0, "How many expired objects are deleted in a second.", minimum=0.1)
     lifecycle_interval_s: float = setting(
         10.0,
-        "How often new lifecycle rules are looked for. Seconds.",
+        "How often new lifecycle rules and inventories are looked for. Seconds.",
         minimum=0.1,
         maximum=3600.0,
     )
@@ -311,6 +319,11 @@ class DaemonsConfig(ServiceConfig):
     )
     lifecycle_day_s: float = _lifecycle_day()
     master_key_file: Path | None = _master_key_file()
+    notifier_interval_s: float = setting(
+        0.5, "How often the queues of notification targets are looked at. Seconds.", minimum=0.05, maximum=60.0
+    )
+    notifier_events_per_s: float = setting(1_000.0, "How many events a node sends in a second.", minimum=0.1)
+    inventory_rows_per_s: float = setting(5_000.0, "How many objects inventory reports list in a second.", minimum=1.0)
     aborter_age_s: float = setting(
         7 * 86400.0,
         "How long a multipart upload may go without a new part before it is aborted. Seconds.",

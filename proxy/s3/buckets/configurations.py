@@ -1,14 +1,8 @@
-"""Bucket configurations that ask for what a bucket is already.
+"""Small bucket configurations: public access block, ownership controls, acceleration and request payment.
 
-Problem: tools set a bucket up before they use it: block public access, enforce the owner, send an empty
-list of notifications. Refusing these stops a tool that would have got what it wants; accepting any other would be a promise
-that nobody keeps.
-
-Idea: each configuration is read whole. Elements that ask for the present state are accepted; what has several such states is
-remembered in the bucket's metadata, so that GET shows what was set. Anything else is NotImplemented, by the element's name.
-
-The public access block has an effect: a bucket can be public by its Swift ACL (see `proxy.store.settings`), so the
-two flags about ACLs are obeyed there. The two about policies hold anyway, since there are no policies.
+The first two are stored in the bucket's metadata, where `proxy.store.settings` reads them. The others can only be set to
+what a bucket is already, because tools set them up before they use a bucket. Anything else is NotImplemented, by the
+element's name.
 
 Source: the requests named in `CONFIGURATIONS`, in the Amazon S3 API Reference.
 
@@ -52,11 +46,6 @@ def _only(node: Element, allowed: tuple[str, ...]) -> None:
         name = local_name(child)
         if name not in allowed:
             raise S3Error("NotImplemented", f"{name} in {local_name(node)} is not implemented.")
-
-
-def _nothing(root: Element) -> str:
-    _only(root, ())
-    return ""
 
 
 def _one_value(name: str, accepted: str) -> Callable[[Element], str]:
@@ -106,8 +95,6 @@ CONFIGURATIONS: Final[dict[str, Configuration]] = {
     "BucketAccelerateConfiguration": Configuration(
         "AccelerateConfiguration", _one_value("Status", "Suspended"), _render_status, "sys:accelerate"
     ),
-    "BucketLogging": Configuration("BucketLoggingStatus", _nothing, str),
-    "BucketNotificationConfiguration": Configuration("NotificationConfiguration", _nothing, str),
     "BucketOwnershipControls": Configuration(
         "OwnershipControls",
         _read_ownership,

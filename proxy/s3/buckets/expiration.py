@@ -39,6 +39,7 @@ from proxy.s3.settings import S3Settings
 from proxy.store.cache import remember
 from proxy.store.catalogs import is_live, items_of
 from proxy.store.entry import CorruptEntry, object_info
+from proxy.store.events.publisher import expiring
 from proxy.store.expiry_queue import lead_of
 from proxy.store.leftover_segments import Take
 from proxy.store.lifecycle import (
@@ -240,7 +241,8 @@ class Expiration:
                 if kept:
                     entry = version.entry
                     unchanged = Conditions(if_state=(entry.timestamp, entry.meta_timestamp))
-                    await self._store.delete_object(*target, unchanged)
+                    with expiring():
+                        await self._store.delete_object(*target, unchanged)
                 else:
                     await self._expiry.delete_version(version, version.entry, take)
                 return rule_id
@@ -338,7 +340,8 @@ class Expiration:
         _, is_newest = await self._store.versions.stored(target, due.version)
         if (is_newest and not info.delete_marker) or not tags_of(info.metadata).issuperset(due.rule.tags):
             return False
-        await self._store.delete_object(*target, version=due.version)
+        with expiring():
+            await self._store.delete_object(*target, version=due.version)
         return True
 
     # ----------------------------------------------------------------------------------------------------------- uploads

@@ -34,24 +34,20 @@ from proxy.store.store import ObjectStore
 _LISTS: dict[str, str] = {
     "GetBucketAnalyticsConfiguration": "ListBucketAnalyticsConfigurationResult",
     "GetBucketIntelligentTieringConfiguration": "ListBucketIntelligentTieringConfigurationsOutput",
-    "GetBucketInventoryConfiguration": "ListInventoryConfigurationsResult",
     "GetBucketMetricsConfiguration": "ListMetricsConfigurationsResult",
 }
 """With an id, one configuration (there is none); without, a list (it is empty)."""
 
 _ABSENT: dict[str, str] = {
     "GetBucketReplication": "ReplicationConfigurationNotFoundError",
-    "GetBucketWebsite": "NoSuchWebsiteConfiguration",
 }
 """The error that says that nobody has set it."""
 
 _GONE_ANYWAY = (
     "DeleteBucketAnalyticsConfiguration",
     "DeleteBucketIntelligentTieringConfiguration",
-    "DeleteBucketInventoryConfiguration",
     "DeleteBucketMetricsConfiguration",
     "DeleteBucketReplication",
-    "DeleteBucketWebsite",
 )
 
 _REFUSED = (
@@ -71,10 +67,8 @@ _REFUSED = (
     "PutBucketAnalyticsConfiguration",
     "PutBucketDefaultStorageClass",
     "PutBucketIntelligentTieringConfiguration",
-    "PutBucketInventoryConfiguration",
     "PutBucketMetricsConfiguration",
     "PutBucketReplication",
-    "PutBucketWebsite",
     "PutObjectAnnotation",
     "RenameObject",
     "RestoreObject",

@@ -94,13 +94,13 @@ class Versioning:
         return Response(200, [CONTENT_TYPE], render_versions(call.bucket, request, listing, owner))
 
 
-def check_devices(store: ObjectStore) -> None:
-    """Raises InvalidRequest while a device runs a release that knows no versions."""
+def check_devices(store: ObjectStore, feature: str = "Versions can be kept") -> None:
+    """Raises InvalidRequest while a device runs version 0.1.0, whose proxies would ignore the feature."""
     for replica in store.cluster.replicas.values():
         if replica.client.connected and replica.client.version < ROUTES[GetNewest].since:
             raise S3Error(
                 "InvalidRequest",
-                f"Versions can be kept once all nodes are upgraded; {replica.device.node} is not yet.",
+                f"{feature} once all nodes are upgraded; {replica.device.node} is not yet.",
             )
 
 

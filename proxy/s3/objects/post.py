@@ -85,7 +85,7 @@ class Posting:
             fields["key"] = fields["key"].replace(_FILE_NAME, reader.file_name)
         user, policy = ANONYMOUS, ANY_FORM
         if any(name in fields for name in _CREDENTIALS):
-            user = await self._signer(fields)
+            user = request.caller = await self._signer(fields)
             policy = parse_policy(fields["policy"])
             check_policy(policy, fields, bucket.decode(), self._now_us() / 1_000_000)
         key = check_key(_required(fields, "key").encode())

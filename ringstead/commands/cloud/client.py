@@ -10,7 +10,6 @@ A controller that is just starting is given a moment: `ringstead up` has the obj
 from __future__ import annotations
 
 import json
-import re
 import sys
 import threading
 import time
@@ -21,6 +20,9 @@ from typing import Any, Final, TypeVar
 import click
 
 from ringstead.commands.options import config_option, data_option, json_option
+from ringstead.commands.sizes import LIMIT as LIMIT
+from ringstead.commands.sizes import SIZE as SIZE
+from ringstead.commands.sizes import BinarySize as BinarySize
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
 from ringstead.processes.control import ask, control_path
 
@@ -35,33 +37,6 @@ ANSWER_TIMEOUT_S: Final = 90.0
 WAIT_STEP_S: Final = 2.0
 REFUSALS_MAX: Final = 7
 """How often in a row a pool refuses what has to be done before nobody waits for it any longer: after half a minute."""
-
-_SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*([kKmMgGtT]?)(?:i?[bB])?")
-_SHIFTS: Final = {"": 0, "k": 10, "m": 20, "g": 30, "t": 40}
-
-
-class BinarySize(click.ParamType[int]):
-    """A size as people give it to virtual machines: 512M, 20G, 1.5T; in powers of 1024. A bare number is bytes."""
-
-    name = "size"
-
-    def __init__(self, *, unlimited: bool = False) -> None:
-        self._unlimited = unlimited
-
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
-        if isinstance(value, int):
-            return value
-        if self._unlimited and str(value).strip() == "-1":
-            return -1
-        match = _SIZE.fullmatch(str(value).strip())
-        if match is None:
-            self.fail(f"{value!r} is no size: write 512M, 20G or 1.5T", param, ctx)
-        return int(float(match[1]) * (1 << _SHIFTS[match[2].lower()]))
-
-
-SIZE: Final = BinarySize()
-LIMIT: Final = BinarySize(unlimited=True)
-"""The most that something may be: a size, or -1 for no limit."""
 
 
 class Controller:

@@ -25,6 +25,8 @@ import structlog
 import trio
 
 from proxy.monitoring.health.watch import HealthWatch, replicator_backlog
+from proxy.reports.inventory import Inventories
+from proxy.reports.notifier import Notifier
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
 from replicator.daemons.aborter import Aborter, AborterSettings
@@ -32,6 +34,7 @@ from replicator.daemons.auditor import Auditor, AuditorSettings
 from replicator.daemons.daemon import Daemon
 from replicator.daemons.expirer import Expirer, ExpirerSettings
 from replicator.daemons.lifecycle import Lifecycle, LifecycleSettings
+from replicator.daemons.queue_worker import QueueWorker, WorkerSettings
 from replicator.daemons.reaper import Reaper, ReaperSettings
 from replicator.daemons.reclaimer import Reclaimer, ReclaimSettings
 from replicator.daemons.replicator import Replicator, ReplicatorSettings
@@ -55,7 +58,7 @@ from ringstead.services.daemons.store_daemons import (
     StoreUploads,
     mend_row,
 )
-from ringstead.settings.cluster_key import load_wire_key
+from ringstead.settings.cluster_key import load_cluster_key, load_wire_key
 from ringstead.settings.config import DaemonsConfig
 from ringstead.settings.master_keys import MasterKeyFile
 from storage_node.timestamp import Clock
@@ -183,9 +186,38 @@ def _make_daemons(
         ),
         path=config.state_file.with_name(f"{config.state_file.stem}-lifecycle.json"),
     )
-    return [
-        daemon.daemon() for daemon in (replicator, auditor, updater, expirer, lifecycle, aborter, reaper, reclaimer)
-    ]
+    daemons = (replicator, auditor, updater, expirer, lifecycle, aborter, reaper, reclaimer)
+    return [*(daemon.daemon() for daemon in daemons), *_reporting_daemons(config, store)]
+
+
+def _reporting_daemons(config: DaemonsConfig, store: ObjectStore) -> list[Daemon]:
+    notifier = QueueWorker(
+        Notifier(store.events.targets, load_cluster_key(config.cluster_key_file)),
+        WorkerSettings(
+            name="notifier",
+            text="Sends buckets' events to webhooks and brokers.",
+            waits="events that their target has not confirmed",
+            unit="events",
+            units_per_s=config.notifier_events_per_s,
+            interval_s=config.notifier_interval_s,
+            retry_s_max=30.0,
+            parallel=16,
+        ),
+    )
+    inventory = QueueWorker(
+        Inventories(store, int(config.lifecycle_day_s * 1_000_000)),
+        WorkerSettings(
+            name="inventory",
+            text="Writes buckets' inventory reports.",
+            waits="reports that are due",
+            unit="rows",
+            units_per_s=config.inventory_rows_per_s,
+            interval_s=config.lifecycle_interval_s,
+            retry_s_max=3600.0,
+            parallel=2,
+        ),
+    )
+    return [notifier.daemon(), inventory.daemon()]
 
 
 def _end_move(generations: Generations, epoch: int) -> None:

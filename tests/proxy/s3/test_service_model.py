@@ -39,6 +39,7 @@ WORKS = {
     "PutBucketOwnershipControls",
     *("PutBucketLogging", "PutBucketNotification", "PutBucketNotificationConfiguration", "PutPublicAccessBlock"),
     *("ListBucketAnalyticsConfigurations", "ListBucketIntelligentTieringConfigurations"),
+    *("PutBucketInventoryConfiguration", "PutBucketWebsite"),
     *("ListBucketInventoryConfigurations", "ListBucketMetricsConfigurations"),
     # Nothing is there to delete.
     *("DeleteBucketAnalyticsConfiguration", "DeleteBucketLifecycle"),
@@ -90,6 +91,16 @@ GIVEN: dict[str, dict[str, Any]] = {
     "PutBucketAcl": {"ACL": "private"},
     "PutBucketCors": {"CORSConfiguration": {"CORSRules": [{"AllowedMethods": ["GET"], "AllowedOrigins": ["*"]}]}},
     "PutBucketEncryption": {"ServerSideEncryptionConfiguration": {"Rules": [{"BucketKeyEnabled": False}]}},
+    "PutBucketWebsite": {"WebsiteConfiguration": {"IndexDocument": {"Suffix": "index.html"}}},
+    "PutBucketInventoryConfiguration": {
+        "InventoryConfiguration": {
+            "Id": "text",
+            "IsEnabled": True,
+            "IncludedObjectVersions": "All",
+            "Schedule": {"Frequency": "Daily"},
+            "Destination": {"S3BucketDestination": {"Bucket": f"arn:aws:s3:::{BUCKET}", "Format": "CSV"}},
+        }
+    },
     "PutBucketPolicy": {"Policy": POLICY},
     "PutBucketLifecycle": RULES,
     "PutBucketLifecycleConfiguration": RULES,

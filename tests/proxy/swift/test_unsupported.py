@@ -8,15 +8,12 @@ from proxy.swift.settings import SwiftSettings, info_document
 from tests.proxy.swift.conftest import Cloud
 
 MISSING_IN_INFO = (
-    "account_quotas", "bulk_upload", "container_quotas", "container_sync", "etag_quoter", "formpost",
+    "bulk_upload", "container_sync", "etag_quoter", "formpost",
     "object_versioning", "staticweb", "symlink", "versioned_writes",
 )  # fmt: skip
 """What Swift's /info calls the features whose requests are refused."""
 ACCOUNT = (
     ("X-Account-Access-Control", '{"read-only": ["art:bob"]}'),
-    ("X-Account-Meta-Quota-Bytes", "1000"),
-    ("X-Account-Quota-Bytes", "1000"),
-    ("X-Account-Quota-Count", "5"),
     ("X-Account-Quota-Bytes-Policy-Default", "1000"),
     ("X-Account-Rfc-Compliant-Etags", "true"),
 )
@@ -26,8 +23,6 @@ CONTAINER = (
     ("X-Versions-Enabled", "true"),
     ("X-Container-Sync-To", "//realm/cluster/AUTH_x/c"),
     ("X-Container-Sync-Key", "secret"),
-    ("X-Container-Meta-Quota-Bytes", "1000"),
-    ("X-Container-Meta-Quota-Count", "5"),
     ("X-Container-Meta-Web-Index", "index.html"),
     ("X-Container-Meta-Web-Listings", "true"),
     ("X-Container-Rfc-Compliant-Etags", "true"),

@@ -51,7 +51,7 @@ async def test_an_untouched_bucket_looks_as_at_aws(world: S3World) -> None:
 async def test_what_cannot_be_set_is_refused(world: S3World) -> None:
     """NotImplemented, and the bucket is what it was."""
     main = world.main
-    for name in ("analytics&id=x", "replication", "website"):
+    for name in ("analytics&id=x", "replication", "metrics"):
         refused = await main("PUT", "/bucket", b"<X/>", query=name)
         assert (refused.status, refused.code) == (501, "NotImplemented"), name
     for name in ("policy", "lifecycle", "encryption"):
@@ -96,7 +96,6 @@ async def test_what_asks_for_the_present_state_is_kept(world: S3World, name: str
     ("name", "document"),
     [
         ("notification", "<NotificationConfiguration><EventBridgeConfiguration/></NotificationConfiguration>"),
-        ("logging", "<BucketLoggingStatus><LoggingEnabled/></BucketLoggingStatus>"),
         (
             "versioning",
             "<VersioningConfiguration><Status>Suspended</Status><MfaDelete>Enabled</MfaDelete></VersioningConfiguration>",

@@ -1,0 +1,1 @@
+"""What buckets report about themselves: event notifications, access logs and inventories."""

@@ -1,0 +1,138 @@
+"""Sends a message to a webhook or an AMQP broker, and returns once the receiver has confirmed it.
+
+The calls block, so they run in worker threads. urllib3 and pika are imported when they are first needed: most clusters have
+no target.
+
+Source: `confirm_delivery` and `basic_publish` in pika's BlockingChannel. With confirms, a mandatory message that no
+queue takes raises UnroutableError, so it stays in our queue instead of being dropped by the broker.
+
+Invariant: no error message contains a URL's path, a token or a password.
+"""
+
+from __future__ import annotations
+
+import logging
+import ssl
+from base64 import b64encode
+from contextlib import suppress
+from typing import Any, Final, NamedTuple, Protocol
+from urllib.parse import unquote, urlsplit
+
+TIMEOUT_S: Final = 10.0
+ANSWER_BYTES_MAX: Final = 64 * 1024
+"""After a longer answer of a webhook the connection is closed instead of read to its end."""
+SCHEMES: Final = ("http", "https", "amqp", "amqps")
+
+
+class NotDelivered(Exception):
+    """The target's fault, or the network's. The message may have arrived all the same."""
+
+
+class Endpoint(NamedTuple):
+    """How to reach a target."""
+
+    url: str
+    secret: str = ""
+    """The password of the URL's user. Without a user, a webhook's bearer token."""
+    ca_pem: str = ""
+    """Certificates to trust instead of the system's."""
+    exchange: str = ""
+    routing_key: str = ""
+
+    def tls(self) -> ssl.SSLContext:
+        """Verifies the target's certificate."""
+        return ssl.create_default_context(cadata=self.ca_pem or None)
+
+
+class Sender(Protocol):
+    """A connection to one target, opened with the first message."""
+
+    def send(self, message: bytes) -> None:
+        """Raises NotDelivered."""
+
+    def close(self) -> None:
+        """Never raises."""
+
+
+def sender_for(endpoint: Endpoint) -> Sender:
+    """By the URL's scheme."""
+    return _Broker(endpoint) if urlsplit(endpoint.url).scheme.startswith("amqp") else _Webhook(endpoint)
+
+
+class _Webhook:
+    def __init__(self, endpoint: Endpoint) -> None:
+        import urllib3
+
+        self._url = endpoint.url
+        url = urlsplit(endpoint.url)
+        headers = {"content-type": "application/json", "user-agent": "Ringstead"}
+        if url.username:
+            login = f"{unquote(url.username)}:{endpoint.secret}".encode()
+            headers["authorization"] = f"Basic {b64encode(login).decode()}"
+        elif endpoint.secret:
+            headers["authorization"] = f"Bearer {endpoint.secret}"
+        tls = endpoint.tls() if url.scheme == "https" else None
+        self._pool = urllib3.PoolManager(headers=headers, ssl_context=tls, timeout=TIMEOUT_S, retries=False)
+
+    def send(self, message: bytes) -> None:
+        from urllib3.exceptions import HTTPError
+
+        try:
+            with self._pool.request("POST", self._url, body=message, redirect=False, preload_content=False) as answer:
+                answer.read(ANSWER_BYTES_MAX, decode_content=False)
+        except (HTTPError, OSError) as error:
+            raise NotDelivered(f"the webhook can't be reached: {error.__cause__ or error}") from error
+        if not 200 <= answer.status < 300:
+            raise NotDelivered(f"the webhook answered {answer.status}")
+
+    def close(self) -> None:
+        self._pool.clear()
+
+
+class _Broker:
+    def __init__(self, endpoint: Endpoint) -> None:
+        self._endpoint = endpoint
+        self._connection: Any = None
+        self._channel: Any = None
+
+    def send(self, message: bytes) -> None:
+        import pika
+        from pika.adapters.utils.connection_workflow import AMQPConnectorException
+
+        endpoint = self._endpoint
+        properties = pika.BasicProperties(content_type="application/json", delivery_mode=pika.DeliveryMode.Persistent)
+        try:
+            if self._channel is None:
+                self._connect()
+            self._channel.basic_publish(endpoint.exchange, endpoint.routing_key, message, properties, mandatory=True)
+        except pika.exceptions.UnroutableError as error:
+            raise NotDelivered(f"the broker has no queue for the routing key {endpoint.routing_key!r}") from error
+        except (pika.exceptions.AMQPError, AMQPConnectorException, OSError) as error:
+            raise NotDelivered(f"the broker took no message: {str(error) or 'no connection'}") from error
+
+    def _connect(self) -> None:
+        import pika
+
+        logging.getLogger("pika").setLevel(logging.CRITICAL)  # it logs a traceback for each error that it raises
+        url = urlsplit(self._endpoint.url)
+        secure = url.scheme == "amqps"
+        parameters = pika.ConnectionParameters(
+            host=str(url.hostname),
+            port=url.port or (5671 if secure else 5672),
+            virtual_host=unquote(url.path[1:]) or "/",
+            credentials=pika.PlainCredentials(unquote(url.username or "guest"), self._endpoint.secret or "guest"),
+            ssl_options=pika.SSLOptions(self._endpoint.tls(), url.hostname) if secure else None,
+            socket_timeout=TIMEOUT_S,
+            blocked_connection_timeout=TIMEOUT_S,
+            heartbeat=int(TIMEOUT_S),
+        )
+        self._connection = pika.BlockingConnection(parameters)
+        self._channel = self._connection.channel()
+        self._channel.confirm_delivery()
+
+    def close(self) -> None:
+        from pika.exceptions import AMQPError
+
+        if self._connection is not None:
+            with suppress(AMQPError, OSError):
+                self._connection.close()

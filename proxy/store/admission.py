@@ -1,0 +1,159 @@
+"""What surrounds every write of an object: quotas before it, events after it.
+
+Both dialects, the daemons and the services write through here, so none of them can forget either.
+
+Invariant: a container without a quota or notifications pays a few dictionary look-ups.
+"""
+
+from __future__ import annotations
+
+from contextlib import closing
+from functools import partial
+from typing import Final
+
+from proxy.store.accounts import Accounts
+from proxy.store.cache import remember
+from proxy.store.containers import Containers
+from proxy.store.events.publisher import ORIGIN, Event, Publisher
+from proxy.store.model import (
+    NO_CONDITIONS,
+    BodySource,
+    Conditions,
+    Manifest,
+    Metadata,
+    NoSuchObject,
+    NoSuchVersion,
+    ObjectInfo,
+    PutObjectRequest,
+)
+from proxy.store.names import ObjectName, internal
+from proxy.store.object_reads import Reads
+from proxy.store.object_writes import Writes
+from proxy.store.quotas.ledger import Ledger
+from proxy.store.quotas.reservation import MeteredBody, Reservation
+from proxy.store.quotas.usage import Usage
+from proxy.store.settings import ContainerSettings
+from proxy.store.upload_names import parts_container
+
+_PARTS: Final = parts_container(b"")
+
+
+class Admission:
+    """The methods of `Writes`, which also raise QuotaExceeded."""
+
+    def __init__(
+        self, accounts: Accounts, containers: Containers, reads: Reads, writes: Writes, events: Publisher
+    ) -> None:
+        self._accounts = accounts
+        self._containers = containers
+        self._reads = reads
+        self._writes = writes
+        self._events = events
+        self._ledgers: dict[tuple[str, bytes], Ledger] = {}
+
+    async def put_object(
+        self, account: str, container: bytes, name: bytes, body: BodySource, request: PutObjectRequest
+    ) -> ObjectInfo:
+        """Store an object. A part of an upload counts towards its bucket's bytes."""
+        bucket = container.removeprefix(_PARTS)
+        if internal(bucket):
+            return await self._writes.put_object(account, container, name, body, request)
+        settings = self._containers.cached_settings(account, bucket) or await self._settings(account, bucket)
+        if settings.quota is None and account not in self._accounts.quotas:
+            info = await self._writes.put_object(account, container, name, body, request)
+        else:
+            with closing(self._reservation(settings, ObjectName(account, container, name))) as reservation:
+                await reservation.add(Usage(body.length or 0, int(bucket == container)))
+                metered = MeteredBody(body, reservation) if body.length is None else body
+                info = await self._writes.put_object(account, container, name, metered, request)
+        if container in self._containers.watched and request.conditions.imported is None:
+            await self._written(ObjectName(account, container, name), info, created=True)
+        return info
+
+    async def put_manifest(
+        self,
+        account: str,
+        container: bytes,
+        name: bytes,
+        manifest: Manifest,
+        etag: str,
+        size_bytes: int,
+        request: PutObjectRequest,
+    ) -> ObjectInfo:
+        """Store an object that is made of others, whose bytes were admitted before."""
+        target = ObjectName(account, container, name)
+        with closing(self._reservation(await self._settings(account, container), target)) as reservation:
+            await reservation.add(Usage(0, 1))
+            info = await self._writes.put_manifest(*target, manifest, etag, size_bytes, request)
+        if request.conditions.imported is None:
+            await self._written(target, info, created=True)
+        return info
+
+    async def update_object(
+        self,
+        account: str,
+        container: bytes,
+        name: bytes,
+        metadata: Metadata,
+        content_type: str | None,
+        version: str | None = None,
+    ) -> ObjectInfo:
+        """Replace an object's metadata."""
+        info = await self._writes.update_object(account, container, name, metadata, content_type, version)
+        await self._written(ObjectName(account, container, name), info, created=False)
+        return info
+
+    async def delete_object(
+        self,
+        account: str,
+        container: bytes,
+        name: bytes,
+        conditions: Conditions = NO_CONDITIONS,
+        version: str | None = None,
+        *,
+        bypass: bool = False,
+    ) -> ObjectInfo:
+        """Delete an object or a version. A repeated deletion repeats the event, which the first may not have queued."""
+        stamp = self._containers.cluster.clock.stamp
+        begun = stamp() if container in self._containers.watched else 0
+        try:
+            info = await self._writes.delete_object(account, container, name, conditions, version, bypass=bypass)
+        except NoSuchObject as gone:
+            if begun and (gone.deleted_timestamp or isinstance(gone, NoSuchVersion)):
+                target = ObjectName(account, container, name)
+                await self._events.removed(target, gone.deleted_timestamp or begun, version or "")
+            raise
+        if container in self._containers.watched and conditions.imported is None:
+            marker = info.delete_marker and version is None
+            timestamp = info.timestamp if marker else max(begun or stamp(), info.timestamp + 1)
+            await self._events.removed(ObjectName(account, container, name), timestamp, info.version, marker=marker)
+        return info
+
+    async def _written(self, target: ObjectName, info: ObjectInfo, *, created: bool) -> None:
+        if target.container in self._containers.watched:
+            origin = ORIGIN.get()()
+            name, timestamp = (origin.created, info.timestamp) if created else (origin.updated, info.meta_timestamp)
+            await self._events.publish(Event(name, target, timestamp, info.version, info.size_bytes, info.etag), origin)
+
+    async def _settings(self, account: str, container: bytes) -> ContainerSettings:
+        await self._containers.ensure_container(account, container)
+        return self._containers.last_settings(ObjectName(account, container, b""))
+
+    def _reservation(self, settings: ContainerSettings, target: ObjectName) -> Reservation:
+        account = settings.account
+        quotas = []
+        for bucket, quota in ((settings.container, settings.quota), (b"", self._accounts.quotas.get(account))):
+            if quota is not None:
+                if (account, bucket) not in self._ledgers:
+                    remember(self._ledgers, (account, bucket), Ledger(self._containers, account, bucket))
+                quotas.append((self._ledgers[account, bucket], quota))
+        return Reservation(quotas, partial(self._replaced, settings, target))
+
+    async def _replaced(self, settings: ContainerSettings, target: ObjectName) -> Usage:
+        """The room that overwriting an object frees."""
+        if settings.versioning:
+            return Usage()
+        try:
+            return Usage((await self._reads.head_object(*target, raw_manifest=True)).size_bytes, 1)
+        except NoSuchObject:
+            return Usage()

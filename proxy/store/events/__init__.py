@@ -1,0 +1,1 @@
+"""Event notifications: which changes of a bucket are queued, and for which targets."""

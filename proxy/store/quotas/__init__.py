@@ -1,0 +1,1 @@
+"""Limits on what a bucket or a project may store."""

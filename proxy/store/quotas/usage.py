@@ -1,0 +1,74 @@
+"""What a bucket or a project stores, as quotas count it: objects, their older versions and unfinished uploads.
+
+The devices keep exact totals of each listing, so a bucket costs three reads. An account's own totals are not used: they lag
+by seconds and leave older versions out.
+
+A bucket with versions has two listings, and the larger total counts. That is exact if versioning was on from the start.
+Otherwise it can be too low, by no more than the objects from before versioning that were never overwritten.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from proxy.store.accounts import UNFINISHED
+from proxy.store.catalogs import is_live
+from proxy.store.containers import Containers
+from proxy.store.model import ListQuery
+from proxy.store.names import ACCOUNT, CONTAINER, account_key, container_key
+from proxy.store.row_table import RowTable
+from proxy.store.upload_names import part_prefix, parts_container, split_marker, uploads_container
+from proxy.store.version_names import versions_container
+
+UPLOADS_LISTED_MAX: Final = 32
+"""With more unfinished uploads than this, the aborter's count is used, which is up to ten seconds old."""
+
+
+class Usage(NamedTuple):
+    """What is stored."""
+
+    size_bytes: int = 0
+    object_count: int = 0
+
+    def plus(self, other: Usage, factor: int = 1) -> Usage:
+        """The sum; with a factor of -1 the difference."""
+        return Usage(self.size_bytes + factor * other.size_bytes, self.object_count + factor * other.object_count)
+
+
+async def bucket_usage(containers: Containers, account: str, bucket: bytes) -> Usage:
+    """What one bucket stores. Raises Unavailable."""
+    current = await _totals(containers, account, bucket)
+    versions = await _totals(containers, account, versions_container(bucket))
+    return Usage(
+        max(current.size_bytes, versions.size_bytes) + await _unfinished_bytes(containers, account, bucket),
+        max(current.object_count, versions.object_count),
+    )
+
+
+async def usage_by_bucket(containers: Containers, account: str) -> dict[bytes, Usage]:
+    """What each bucket of a project stores. Raises Unavailable."""
+    usage: dict[bytes, Usage] = {}
+    marker = b""
+    while rows := await containers.catalogs.list_rows(ACCOUNT, account_key(account), ListQuery(marker=marker)):
+        for row in rows:
+            usage[row.name] = await bucket_usage(containers, account, row.name)
+        marker = rows[-1].name
+    return usage
+
+
+async def _totals(containers: Containers, account: str, container: bytes) -> Usage:
+    catalog, _ = await containers.catalogs.find_catalog(CONTAINER, container_key(account, container))
+    return Usage(catalog.size_bytes, catalog.row_count) if catalog is not None and is_live(catalog) else Usage()
+
+
+async def _unfinished_bytes(containers: Containers, account: str, bucket: bytes) -> int:
+    uploads = await RowTable(containers, uploads_container(bucket), account).page(UPLOADS_LISTED_MAX + 1)
+    if len(uploads) > UPLOADS_LISTED_MAX:
+        counted = await RowTable(containers, UNFINISHED, account).get(bucket)
+        return counted.size_bytes if counted is not None else 0
+    parts = container_key(account, parts_container(bucket))
+    size_bytes = 0
+    for upload in uploads:
+        query = ListQuery(prefix=part_prefix(*split_marker(upload.name)))
+        size_bytes += sum(part.size_bytes for part in await containers.catalogs.list_rows(CONTAINER, parts, query))
+    return size_bytes

@@ -1,0 +1,229 @@
+"""`ringstead notify`: the webhooks and AMQP brokers that buckets can send events to."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeVar
+from urllib.parse import urlsplit
+
+import click
+
+from ringstead.commands.figures import age_text
+from ringstead.commands.options import config_option, data_option, json_option
+from ringstead.commands.output import count_text, print_table
+from ringstead.errors import RingsteadError, UsageError
+
+if TYPE_CHECKING:
+    from proxy.reports.notifier import Notifier
+    from proxy.reports.senders import Endpoint
+    from proxy.store.events.targets import Target
+
+T = TypeVar("T")
+FILE_BYTES_MAX: Final = 16 * 1024
+URL_CHARS_MAX: Final = 2048
+
+
+@click.group()
+def notify() -> None:
+    """Webhooks and brokers for buckets' events."""
+
+
+@notify.command()
+@click.argument("name")
+@click.argument("url")
+@click.option("--project", "projects", multiple=True, metavar="NAME", help="Who may use it; can be repeated.  [all]")
+@click.option("--secret-file", type=click.File("rb"), help="The password of the URL's user, or a bearer token.")
+@click.option("--ca-file", type=click.File("rb"), help="Trust these certificates (PEM) instead of the system's.")
+@click.option("--exchange", default="", help="AMQP: the exchange.  [the default exchange]")
+@click.option("--routing-key", help="AMQP: the routing key; with the default exchange, the queue.  [NAME]")
+@click.option("--replace", is_flag=True, help="Replace a target of that name. Its waiting events stay.")
+@data_option
+@config_option
+def add(
+    name: str,
+    url: str,
+    projects: tuple[str, ...],
+    secret_file: BinaryIO | None,
+    ca_file: BinaryIO | None,
+    exchange: str,
+    routing_key: str | None,
+    replace: bool,
+    data: Path,
+    config: Path | None,
+) -> None:
+    """Add the target NAME: https://HOST/PATH, or amqps://USER@HOST/VHOST."""
+    from proxy.reports.senders import Endpoint
+    from proxy.store.events.targets import TARGETS_MAX
+
+    if not re.fullmatch(r"[A-Za-z0-9_][A-Za-z0-9_-]{0,79}", name):
+        raise UsageError(f"{name!r} is no name for a target: use up to 80 letters, digits, dashes and underscores")
+    if (exchange or routing_key) and not url.lower().startswith("amqp"):
+        raise UsageError("--exchange and --routing-key are for amqp:// and amqps:// targets only")
+    key = name if routing_key is None else routing_key
+    endpoint = Endpoint(url.strip(), _text(secret_file), _text(ca_file), exchange, key)
+    _check(endpoint)
+
+    async def run(notifier: Notifier) -> Target:
+        known = await notifier.targets.all()
+        if name in known and not replace:
+            raise UsageError(f"there is a target {name} already; --replace changes it")
+        if len(known.keys() | {name}) > TARGETS_MAX:
+            raise RingsteadError(f"a cluster has {TARGETS_MAX} targets at most; remove one")
+        return await notifier.register(name, endpoint, projects)
+
+    target = _with_notifier(data, config, run)
+    click.echo(f"buckets can now send events to {target.arn}; `ringstead notify test {name}` tries the target")
+
+
+@notify.command(name="list")
+@data_option
+@config_option
+@json_option
+def list_(data: Path, config: Path | None, as_json: bool) -> None:
+    """List the targets, and the events that wait for each."""
+
+    async def run(notifier: Notifier) -> list[dict[str, Any]]:
+        lines = []
+        for name, target in (await notifier.targets.all()).items():
+            count, since_us = await notifier.backlog(name) or (0, 0)
+            backlog = {"waiting": count, "oldest_s": max(0.0, time.time() - since_us / 1e6) if count else 0.0}
+            lines.append({"name": name, "arn": target.arn, "url": target.shown, "projects": target.projects, **backlog})
+        return lines
+
+    lines = _with_notifier(data, config, run)
+    if as_json:
+        click.echo(json.dumps(lines))
+    elif not lines:
+        click.echo("there are no targets; `ringstead notify add NAME URL` adds one")
+    else:
+        names = ["NAME", "ARN", "URL", "PROJECTS"]
+        rows = [
+            [
+                *(line["name"], line["arn"], line["url"], ", ".join(line["projects"]) or "all"),
+                *(f"{line['waiting']:,}", age_text(line["oldest_s"]) if line["waiting"] else ""),
+            ]
+            for line in lines
+        ]
+        print_table([*names, "WAITING", "OLDEST"], rows, left=names)
+
+
+@notify.command(name="test")
+@click.argument("name")
+@data_option
+@config_option
+def try_(name: str, data: Path, config: Path | None) -> None:
+    """Send a test event to the target NAME, from this machine."""
+    from proxy.reports.senders import NotDelivered, sender_for
+
+    async def run(notifier: Notifier) -> Endpoint:
+        return notifier.endpoint(await _find(notifier, name))
+
+    sender = sender_for(_with_notifier(data, config, run))
+    now = time.strftime("%Y-%m-%dT%H:%M:%S.000Z", time.gmtime())
+    try:
+        sender.send(json.dumps({"Service": "Ringstead", "Event": "s3:TestEvent", "Time": now}).encode())
+    except NotDelivered as error:
+        raise RingsteadError(f"{error}; repair it, or change the target with `notify add --replace`") from error
+    finally:
+        sender.close()
+    click.echo(f"{name} has confirmed the test event")
+
+
+@notify.command()
+@click.argument("name")
+@data_option
+@config_option
+def skip(name: str, data: Path, config: Path | None) -> None:
+    """Print and discard the oldest event of the target NAME, if that keeps refusing it."""
+
+    async def run(notifier: Notifier) -> bytes:
+        queue = notifier.targets.queue((await _find(notifier, name)).name)
+        for row in await queue.page(1):
+            await queue.remove(row)
+            return row.payload
+        raise RingsteadError(f"no event waits for {name}")
+
+    click.echo(_with_notifier(data, config, run))
+
+
+@notify.command()
+@click.argument("name")
+@click.option("--discard", is_flag=True, help="Also if events still wait for it.")
+@data_option
+@config_option
+def remove(name: str, discard: bool, data: Path, config: Path | None) -> None:
+    """Remove the target NAME. Rules that name it send nothing any more."""
+    from proxy.concurrency import for_each
+
+    async def run(notifier: Notifier) -> None:
+        queue = notifier.targets.queue((await _find(notifier, name)).name)
+        if (backlog := await notifier.backlog(name)) and not discard:
+            raise RingsteadError(f"{name} has {count_text(backlog[0], 'undelivered event')}; wait, or add --discard")
+        await notifier.targets.remove(name)
+        while rows := await queue.page(1000):
+            await for_each(rows, queue.remove, 100)
+
+    _with_notifier(data, config, run)
+    click.echo(f"removed {name}")
+
+
+def _with_notifier(data: Path, config: Path | None, action: Callable[[Notifier], Awaitable[T]]) -> T:
+    from proxy.reports.notifier import Notifier
+    from ringstead.commands import access
+    from ringstead.settings.cluster_key import load_cluster_key
+
+    settings = access.Target(data, config).settings()
+
+    async def run() -> T:
+        async with access.open_store(settings) as store:
+            return await action(Notifier(store.events.targets, load_cluster_key(settings.cluster_key_file)))
+
+    return access.run_command(run)
+
+
+async def _find(notifier: Notifier, name: str) -> Target:
+    target = (await notifier.targets.all()).get(name)
+    if target is None:
+        raise UsageError(f"there is no target {name!r}; `ringstead notify list` shows them")
+    return target
+
+
+def _text(file: BinaryIO | None) -> str:
+    from ring.text import NotText, text_of
+
+    if file is None:
+        return ""
+    content = file.read(FILE_BYTES_MAX + 1)
+    if len(content) > FILE_BYTES_MAX:
+        raise UsageError(f"{file.name} is longer than {FILE_BYTES_MAX // 1024} KiB; keep only what the target needs")
+    try:
+        return text_of(content).strip()
+    except NotText as error:
+        raise UsageError(f"{file.name}: {error}") from None
+
+
+def _check(endpoint: Endpoint) -> None:
+    from proxy.reports.senders import SCHEMES
+
+    try:
+        url = urlsplit(endpoint.url)
+        valid = url.scheme in SCHEMES and (url.hostname or "").encode("idna") and url.port != 0
+    except ValueError:
+        valid = False
+    if not valid or not re.fullmatch(f"[!-~]{{1,{URL_CHARS_MAX}}}", endpoint.url):
+        raise UsageError("that is no URL of a target: write https://HOST/PATH or amqps://USER@HOST/VHOST")
+    if url.password is not None:
+        raise UsageError("other users can read a command line: move the URL's password to --secret-file")
+    if not (endpoint.secret.isprintable() and (url.username or endpoint.secret.isascii())):
+        raise UsageError("--secret-file must hold one line, and a token ASCII characters only")
+    if max(len(endpoint.exchange.encode()), len(endpoint.routing_key.encode())) > 255:
+        raise UsageError("an exchange or a routing key has 255 bytes at most")
+    try:
+        if endpoint.ca_pem:
+            endpoint.tls()
+    except (OSError, TypeError):
+        raise UsageError("--ca-file holds no certificate in PEM format") from None

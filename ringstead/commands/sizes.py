@@ -1,0 +1,35 @@
+"""Sizes in options, in powers of 1024."""
+
+from __future__ import annotations
+
+import re
+from typing import Any, Final
+
+import click
+
+_SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*([kKmMgGtT]?)(?:i?[bB])?")
+_SHIFTS: Final = {"": 0, "k": 10, "m": 20, "g": 30, "t": 40}
+
+
+class BinarySize(click.ParamType[int]):
+    """A size as people write it: 512M, 20G, 1.5T; in powers of 1024. A bare number is bytes."""
+
+    name = "size"
+
+    def __init__(self, *, unlimited: bool = False) -> None:
+        self._unlimited = unlimited
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        if isinstance(value, int):
+            return value
+        if self._unlimited and str(value).strip() == "-1":
+            return -1
+        match = _SIZE.fullmatch(str(value).strip())
+        if match is None:
+            self.fail(f"{value!r} is no size: write 512M, 20G or 1.5T", param, ctx)
+        return int(float(match[1]) * (1 << _SHIFTS[match[2].lower()]))
+
+
+SIZE: Final = BinarySize()
+LIMIT: Final = BinarySize(unlimited=True)
+"""The most that something may be: a size, or -1 for no limit."""

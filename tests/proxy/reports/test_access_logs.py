@@ -1,0 +1,56 @@
+"""Access logs, from the request to the stored object."""
+
+import re
+import shlex
+
+from tests.proxy.s3.steps import contents
+
+
+def enable(client, target="reports", more=""):
+    enabled = f"<TargetBucket>{target}</TargetBucket><TargetPrefix>log/</TargetPrefix>{more}"
+    document = f"<BucketLoggingStatus><LoggingEnabled>{enabled}</LoggingEnabled></BucketLoggingStatus>"
+    return client("PUT", "/bucket", document.encode(), query="logging")
+
+
+async def stored(world):
+    await world.activity.logs.flush()
+    ((key, text),) = (await contents(world.main, "reports")).items()
+    return key, [shlex.split(re.sub(r"[][]", '"', line)) for line in text.decode().splitlines()]
+
+
+async def test_requests_are_logged_with_caller_and_outcome(world):
+    """Writes, streamed reads and refusals each have a line; other buckets have none."""
+    await enable(world.main)
+    await world.main("PUT", "/bucket/a b", bytes(900_000))
+    await world.main("GET", "/bucket/a b", headers={"range": "bytes=1-"})
+    await world.other("GET", "/bucket")
+    await world.main("GET", "/reports")
+    key, lines = await stored(world)
+    assert re.fullmatch(r"log/\d{4}(-\d\d){5}-[0-9A-F]{16}", key)
+    assert [[line[4], *line[6:8], *line[9:11], line[12]] for line in lines] == [
+        ["main:tester", "REST.PUT.LOGGING_STATUS", "-", "200", "-", "-"],
+        ["main:tester", "REST.PUT.OBJECT", "a%20b", "200", "-", "900000"],
+        ["main:tester", "REST.GET.OBJECT", "a%20b", "206", "-", "900000"],
+        ["other:tester", "REST.GET.BUCKET", "-", "403", "AccessDenied", "-"],
+    ]
+    assert lines[2][11] == "899999"
+
+
+async def test_text_stays_in_its_field(world):
+    """Quotes and line feeds don't break a line, and signatures are left out."""
+    await enable(world.main, more="<TargetObjectKeyFormat><PartitionedPrefix/></TargetObjectKeyFormat>")
+    await world.main("GET", "/bucket/a\n'", b"", {"user-agent": 'x" [y\\'}, "X-Amz-%53ignature=secret", sign=False)
+    key, lines = await stored(world)
+    assert key.startswith("log/main/us-east-1/bucket/2")
+    assert [len(line) for line in lines] == [26, 26]
+    assert "secret" not in str(lines)
+
+
+async def test_the_target_must_be_a_bucket_of_the_project(world):
+    """Another project's bucket is refused, and lines for a deleted target are counted as dropped."""
+    await world.other("PUT", "/theirs")
+    assert (await enable(world.main, "theirs")).code == "InvalidTargetBucketForLogging"
+    await enable(world.main)
+    await world.main("DELETE", "/reports")
+    await world.activity.logs.flush()
+    assert world.activity.logs.dropped == 1

@@ -1,0 +1,83 @@
+"""Inventory reports, from the configuration to the files."""
+
+import csv
+import gzip
+import json
+from hashlib import md5
+from urllib.parse import unquote_plus
+
+from proxy.reports import inventory
+from proxy.store.lifecycle import DAY_US
+from tests.proxy.s3.steps import contents, keep_versions, unpaced
+
+NAME = "/AUTH_main/bucket/all"
+
+
+def configure(client, versions="Current", form="CSV", field="EncryptionStatus"):
+    document = f"""<InventoryConfiguration><Id>all</Id><IsEnabled>true</IsEnabled>
+        <Destination><S3BucketDestination><Bucket>arn:aws:s3:::reports</Bucket><Format>{form}</Format>
+        </S3BucketDestination></Destination><IncludedObjectVersions>{versions}</IncludedObjectVersions>
+        <OptionalFields><Field>{field}</Field><Field>Size</Field></OptionalFields>
+        <Schedule><Frequency>Daily</Frequency></Schedule></InventoryConfiguration>"""
+    return client("PUT", "/bucket", document.encode(), query="id=all&inventory")
+
+
+async def report(world):
+    assert await inventory.Inventories(world.store).work(NAME, unpaced) == ""
+    files = await contents(world.main, "reports")
+    (key,) = (key for key in files if key.endswith("manifest.json"))
+    assert files[key.replace(".json", ".checksum")].decode() == md5(files[key]).hexdigest()
+    manifest = json.loads(files[key])
+    assert all(md5(files[file["key"]]).hexdigest() == file["MD5checksum"] for file in manifest["files"])
+    text = "".join(gzip.decompress(files[file["key"]]).decode() for file in manifest["files"])
+    return list(csv.DictReader(text.splitlines(), manifest["fileSchema"].split(", ")))
+
+
+async def test_every_key_is_listed_once_and_stays_text(world, monkeypatch):
+    """Across pages and files each key has one row, and none begins like a formula."""
+    monkeypatch.setattr(inventory, "PAGE", 2)
+    monkeypatch.setattr(inventory, "FILE_ROWS_MAX", 4)
+    keys = sorted([" a", "-1", "=A1", "+1", "@x", 'q","\n', "ü/x"])
+    for key in keys:
+        await world.main("PUT", f"/bucket/{key}", b"abc")
+    await configure(world.main)
+    rows = await report(world)
+    assert [unquote_plus(row["Key"]) for row in rows] == keys
+    assert not any(row["Key"][0] in "=+-@" for row in rows)
+    assert {(row["Size"], row["EncryptionStatus"]) for row in rows} == {("3", "NOT-SSE")}
+
+
+async def test_all_versions(world):
+    """Versions and delete markers are listed, newest first."""
+    await world.main("PUT", "/bucket/a", b"1")
+    await keep_versions(world.main)
+    await world.main("PUT", "/bucket/a", b"22")
+    await world.main("DELETE", "/bucket/a")
+    await configure(world.main, "All")
+    rows = [(len(row["VersionId"]), row["IsLatest"], row["IsDeleteMarker"], row["Size"]) for row in await report(world)]
+    assert rows == [(16, "true", "true", ""), (16, "false", "false", "2"), (0, "false", "false", "1")]
+
+
+async def test_the_schedule(world):
+    """A report stays due until it is written, is due again the next day, and ends with its configuration."""
+    due = inventory.Inventories(world.store)
+    await configure(world.main)
+    now_us = world.store.now_us()
+    world.store.now_us = lambda: now_us
+    await world.main("DELETE", "/reports")
+    assert "destination bucket does not exist" in await due.work(NAME, unpaced)
+    await world.main("PUT", "/reports")
+    assert await report(world) == []
+    assert await due.waiting() == {}
+    now_us += DAY_US
+    assert list(await due.waiting()) == [NAME]
+    await world.main("DELETE", "/bucket", query="id=all&inventory")
+    await due.work(NAME, unpaced)
+    assert await due.waiting() == {}
+
+
+async def test_what_is_not_written_is_refused(world):
+    """Other formats and unknown columns are named in the error, and nothing is stored."""
+    assert b"Parquet is not implemented" in (await configure(world.main, form="Parquet")).body
+    assert b"ObjectOwner" in (await configure(world.main, field="ObjectOwner")).body
+    assert (await world.main("GET", "/bucket", query="inventory")).texts("InventoryConfiguration/Id") == []

@@ -1,0 +1,26 @@
+"""The worker on a virtual clock."""
+
+import trio
+
+from replicator.daemons.queue_worker import QueueWorker, WorkerSettings
+
+SETTINGS = WorkerSettings(name="w", text="", waits="", unit="u", units_per_s=9, interval_s=1, retry_s_max=8, parallel=2)
+
+
+async def test_queues_are_independent(autojump_clock):
+    """A hanging queue has one task and delays no other; a failing one backs off and is reported."""
+    attempts = {"hangs": [], "fails": []}
+
+    class Queues:
+        async def waiting(self):
+            return dict.fromkeys(attempts, (2, 0))
+
+        async def work(self, name, take):
+            attempts[name].append(trio.current_time())
+            return await trio.sleep_forever() if name == "hangs" else "down"
+
+    worker = QueueWorker(Queues(), SETTINGS, lambda: 5_000_000)
+    with trio.move_on_after(30):
+        await worker.run()
+    assert attempts == {"hangs": [0], "fails": [0, 1, 3, 7, 15, 23]}
+    assert worker.statistics() == (4, 5.0, 6, ("fails: down",), False)
