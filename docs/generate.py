@@ -72,7 +72,7 @@ Other codes are named with their command.
 SUBJECTS: Final[dict[str, tuple[str, ...]]] = {
     "Cluster": ("up", "status", "user", "bucket", "notify", "device", "daemon", "serve", "config", "fsck", "version"),
     "Ring": ("ring", "rebalance"),
-    "Servers and volumes": ("server", "volume", "image", "flavor", "quota", "task"),
+    "Servers and volumes": ("server", "volume", "backup", "image", "flavor", "quota", "task"),
     "Pools and hosts": ("pool", "host", "az", "zone", "reconcile"),
     "Tools": ("import", "xensim", "bench"),
 }

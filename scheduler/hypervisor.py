@@ -223,6 +223,8 @@ class VmFacts:
     unnamed: bool = False
     """The tags of `copy_of` say for which VM they were written no more than that: an earlier version wrote them. It is the
     server, or a copy of it; the records may tell (`scheduler.lifecycle.observed.adoption`)."""
+    cards: tuple[tuple[str, str], ...] = ()
+    """MAC and network uuid of each interface, in the guest's order."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -377,6 +377,11 @@ class ControllerConfig(ServiceConfig):
         minimum=1.0,
         maximum=3600.0,
     )
+    console_address: str = setting("127.0.0.1", "Where servers' consoles are served, as WebSockets without TLS.")
+    console_port: int = setting(0, "The port for that. 0: any free one.", minimum=0, maximum=65535)
+    console_url: str = setting(
+        "", "Where browsers reach it through a reverse proxy: wss://cloud.example.com/console. Empty: directly."
+    )
     look_s: float = setting(2.0, "How often the pools are looked at. Seconds.", minimum=0.1, maximum=3600.0)
     vcpu_ratio: float = setting(
         4.0,

@@ -27,6 +27,7 @@ from ring.topology import Device
 from scheduler.errors import SchedulerError
 from scheduler.hypervisor import Hypervisor, HypervisorError
 from scheduler.lifecycle import tasks
+from scheduler.lifecycle.backups.planner import run_planner
 from scheduler.lifecycle.chooser import RingChooser
 from scheduler.lifecycle.executor import Executor, ExecutorSettings
 from scheduler.lifecycle.machine import MACHINES
@@ -109,6 +110,8 @@ class Controller:
             await nursery.start(self.executor.run)
             nursery.start_soon(self._keep_looking)
             nursery.start_soon(self._keep_house)
+            if self.tools.backups is not None:
+                nursery.start_soon(run_planner, self.tools)
 
     async def _keep_looking(self) -> None:
         while True:

@@ -194,6 +194,17 @@ MACHINES: Final[Mapping[str, Machine]] = {
         "evacuate server",
     ),
     "adopt": _taking_over("adopt_server", "take over server"),
+    "adopt-vm": Machine(
+        "tag",
+        {
+            "tag": Stage("tag_vm", {Event.OK: Go("claim")}, Go("undo")),
+            "claim": Stage("claim_vm", {Event.OK: Go("cards")}, Go("undo")),
+            "cards": Stage("adopt_cards", {Event.OK: Go(DONE)}, Go("undo")),
+            "undo": _undoing("disown_vm", Go(FAILED)),
+        },
+        verb="adopt VM",
+    ),
+    "disown": Machine("disown", {"disown": _undoing("disown_vm", Go(DONE))}, verb="disown server"),
     "volume-adopt": _taking_over("adopt_volume", "take over volume"),
     "power": _simple("power_server", "change power of server"),
     "restart": Machine(
@@ -250,6 +261,66 @@ MACHINES: Final[Mapping[str, Machine]] = {
     "network-create": _or_undone("create_vlan", "delete_vlan", "create network"),
     "network-extend": _simple("create_vlan", "extend network"),
     "network-delete": _simple("delete_vlan", "delete network"),
+    "volume-move": Machine(
+        "claim",
+        {
+            "claim": Stage(
+                "claim_volume_target", {Event.OK: Go("copy"), Event.ARRIVED: Go(DONE)}, _CLAIM_FAILS, 8, Event.NO_ROOM
+            ),
+            "copy": Stage("copy_volume", {Event.OK: Go("settle")}, Go("back")),
+            "settle": _undoing("settle_volume_move", Go(DONE)),
+            "back": _undoing("abort_volume_move", Go(FAILED)),
+        },
+        verb="move volume",
+    ),
+    "backup": Machine(
+        "snapshot",
+        {
+            "snapshot": Stage("snapshot_for_backup", {Event.OK: Go("export")}, Go("fail"), 10),
+            "export": Stage("export_backup", {Event.OK: Go("seal")}, Go("fail"), 10),
+            "seal": Stage("seal_backup", {Event.OK: Go("tidy")}, Go("fail"), None),
+            "tidy": Stage("tidy_backup", {}, Go(DONE)),
+            "fail": _undoing("fail_backup", Go(FAILED)),
+        },
+        verb="back up",
+    ),
+    "backup-verify": _simple("verify_backup", "verify backup"),
+    "backup-test": Machine(
+        "restore",
+        {
+            "restore": Stage("restore_for_test", {Event.OK: Go(DONE)}, Go("fail")),
+            "fail": _undoing("fail_test", Go(FAILED)),
+        },
+        verb="test backup",
+    ),
+    "backup-prune": _simple("prune_backups", "delete backups", attempts_max=None),
+    "restore": Machine(
+        "fill",
+        {
+            "fill": Stage("fill_disks", {Event.OK: Go("exchange")}, Go(FAILED)),
+            "exchange": _undoing("exchange_server_disks", Go("start")),
+            "start": Stage("start_restored", {Event.OK: Go(DONE)}, Go(FAILED)),
+        },
+        verb="restore server",
+    ),
+    "restore-new": Machine(
+        "volumes",
+        {
+            "volumes": Stage("restore_volumes", {Event.OK: Go("assemble")}, Go("undo")),
+            "assemble": Stage("assemble_server", {Event.OK: Go("start")}, Go("undo"), None),
+            "start": Stage("start_restored", {Event.OK: Go(DONE)}, Go(FAILED)),
+            "undo": _undoing("undo_restore", Go(FAILED)),
+        },
+        verb="restore server",
+    ),
+    "volume-restore": Machine(
+        "fill",
+        {
+            "fill": Stage("fill_disks", {Event.OK: Go("exchange")}, Go(FAILED)),
+            "exchange": _undoing("exchange_disks", Go(DONE)),
+        },
+        verb="restore volume",
+    ),
     "drain": Machine(
         "plan",
         {

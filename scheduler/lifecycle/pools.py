@@ -22,6 +22,7 @@ from types import MappingProxyType
 from typing import Final
 
 from ring.topology import Device
+from scheduler.capabilities import is_temporary
 from scheduler.errors import RequestError
 from scheduler.hypervisor import (
     DiskFacts,
@@ -285,7 +286,7 @@ def srs_of(link: PoolLink, records: Mapping[str, SrRecord], thin_ratio: float = 
         return []
     foreign: dict[str, int] = {}
     for disk in link.inventory.disks:
-        if not disk.disk_id or disk.snapshot_of:
+        if not disk.disk_id or is_temporary(disk.disk_id) or disk.snapshot_of:
             taken = min(disk.used_bytes, disk.size_bytes) if disk.frozen else disk.size_bytes
             foreign[disk.sr] = foreign.get(disk.sr, 0) + taken
     found = []

@@ -86,7 +86,15 @@ def move_request_of(
         for share in held.disks
     ]
     there = [
-        Disk(volume.id, volume.size_bytes, near=Nearness.HOST, volume=True, sr_id=sr_id, movable=copy_disks)
+        Disk(
+            volume.id,
+            volume.size_bytes,
+            volume_type=volume.type if volume.type_id else None,
+            near=Nearness.HOST,
+            volume=True,
+            sr_id=sr_id,
+            movable=copy_disks,
+        )
         for volume, sr_id in volumes.values()
     ]
     away_from = {*excluded, *((held.host.host_id,) if held.host is not None else ())}

@@ -15,6 +15,7 @@ from typing import Any, Final, Protocol
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
+from scheduler.backups.repository import BackupStore
 from scheduler.booking import Booked
 from scheduler.claims.claim import Claims, Guard
 from scheduler.database import Database
@@ -37,6 +38,7 @@ from scheduler.placement.claim import Claim, Role
 from scheduler.placement.moves import Move, MovePlan
 from scheduler.placement.placement import Explanation
 from scheduler.placement.request import ServerRequest, VolumeRequest
+from scheduler.placement.resources import Sr
 from scheduler.records.types import ImageRecord, TaskRecord
 
 LACKS: Final = "lacks"
@@ -83,6 +85,10 @@ class Chooser(Protocol):
         """How to level the load of these hosts by moving some of these servers among them."""
         ...
 
+    def srs(self) -> tuple[Sr, ...]:
+        """All SRs."""
+        ...
+
     def note_failure(self, host_id: str) -> None:
         """A build failed there: weigh it down for a while."""
         ...
@@ -116,6 +122,7 @@ class Tools:
     now_s: Callable[[], float]
     new_id: Callable[[], str]
     lease_clock: Callable[[Connection], float] | None = None
+    backups: BackupStore | None = None
 
 
 @dataclass(frozen=True)

@@ -22,13 +22,16 @@ from scheduler.records.types import (
     FlavorRecord,
     ImageRecord,
     ImageState,
+    PoolRecord,
     ServerRecord,
     ServerState,
     SnapshotRecord,
+    SrRecord,
     TaskRecord,
     VolumeRecord,
     VolumeState,
 )
+from scheduler.records.volume_types import VolumeTypeRecord
 
 FLAVOR_VCPUS_MAX: Final = 128
 """More than any guest of Xen can have."""
@@ -80,6 +83,7 @@ def create_volume(
         size_bytes,
         desk.now_s,
         type=volume_type,
+        type_id=type_id_of(desk, volume_type),
         zone=check_zone(desk, zone),
         image_id="" if source is None else source.id,
     )
@@ -88,6 +92,11 @@ def create_volume(
     return volume, desk.submit(
         "volume-create", volume.id, project, near_host=host, storage=check_storage(storage), **copy
     )
+
+
+def type_id_of(desk: TransactionContext, name: str) -> str:
+    """The id of the volume type of that name; empty for a bare tag."""
+    return next((each.id for each in store.all_of(desk.connection, VolumeTypeRecord) if each.name == name), "")
 
 
 def idle_volume(desk: TransactionContext, name: str, project: str, *states: VolumeState) -> VolumeRecord:
@@ -139,6 +148,38 @@ def extend_volume(
     if check_disk_bytes(size_bytes) <= volume.size_bytes:
         raise RequestError(f"volume {volume.name} has {volume.size_bytes} bytes; it can only grow")
     return volume, desk.submit("extend", volume.id, volume.project, size_bytes=size_bytes)
+
+
+def move_volume(
+    desk: TransactionContext,
+    name: str,
+    project: str,
+    *,
+    zone: str,
+    pool: str,
+    sr: str,
+    near: str,
+    volume_type: str | None,
+) -> tuple[VolumeRecord, TaskRecord]:
+    """A detached one without snapshots, to an SR that meets all that is named. `volume_type` None: it keeps its type."""
+    connection = desk.connection
+    if not (zone or pool or sr or near) and volume_type is None:
+        raise RequestError("say where the volume goes: a zone, a pool, an SR, near a server, or a type")
+    volume = idle_volume(desk, name, project, VolumeState.AVAILABLE, VolumeState.IN_USE)
+    if volume.server_id:
+        raise InUse(f"volume {volume.name} is attached and moves with its server: migrate that, or detach the volume")
+    if store.count_of(connection, SnapshotRecord, volume_id=volume.id):
+        raise InUse(f"volume {volume.name} has snapshots, which cannot move with it; delete them first")
+    kind = volume.type if volume_type is None else volume_type
+    data = {
+        "to_zone": check_zone(desk, zone),
+        "to_pool": store.named(connection, PoolRecord, pool).id if pool else "",
+        "to_sr": store.named(connection, SrRecord, sr).id if sr else "",
+        "near_host": idle_server(desk, near, project).host_id if near else "",
+        "type": kind,
+        "type_id": type_id_of(desk, kind),
+    }
+    return volume, desk.submit("volume-move", volume.id, volume.project, scratch=desk.new_id(), **data)
 
 
 def snapshot_volume(

@@ -20,6 +20,8 @@ from sqlalchemy import Connection, Row, Table, delete, func, insert, or_, select
 
 from scheduler.errors import SchedulerError
 from scheduler.records import first_boot, networks, tables
+from scheduler.records.backups import BACKUPS, SCHEDULES, BackupRecord, ScheduleRecord
+from scheduler.records.console_tokens import CONSOLE_TOKENS, ConsoleTokenRecord
 from scheduler.records.types import (
     FlavorRecord,
     GroupRecord,
@@ -32,6 +34,7 @@ from scheduler.records.types import (
     TaskRecord,
     VolumeRecord,
 )
+from scheduler.records.volume_types import VOLUME_TYPES, VolumeTypeRecord
 
 R = TypeVar("R")
 """One of the classes of `scheduler.records.types`."""
@@ -47,6 +50,10 @@ TABLES: Final[Mapping[type[Any], Table]] = {
     SrRecord: tables.SRS,
     TaskRecord: tables.TASKS,
     VolumeRecord: tables.VOLUMES,
+    VolumeTypeRecord: VOLUME_TYPES,
+    BackupRecord: BACKUPS,
+    ScheduleRecord: SCHEDULES,
+    ConsoleTokenRecord: CONSOLE_TOKENS,
     first_boot.KeyPairRecord: first_boot.KEY_PAIRS,
     first_boot.FirstBootRecord: first_boot.FIRST_BOOTS,
     **networks.TABLES,
@@ -62,6 +69,10 @@ NOUNS: Final[Mapping[type[Any], str]] = {
     SrRecord: "SR",
     TaskRecord: "task",
     VolumeRecord: "volume",
+    VolumeTypeRecord: "volume type",
+    BackupRecord: "backup",
+    ScheduleRecord: "backup schedule",
+    ConsoleTokenRecord: "console token",
     first_boot.KeyPairRecord: "key pair",
     first_boot.FirstBootRecord: "first boot",
     **networks.NOUNS,

@@ -164,6 +164,7 @@ VOLUMES = Table(
     Column("image_id", _ID, nullable=False),
     Column("fault", Text, nullable=False),
     Column("disk_uuid", _ID, nullable=False, server_default=""),
+    Column("type_id", _ID, nullable=False, server_default=""),
     UniqueConstraint("project", "name"),
 )
 TASKS = Table(

@@ -228,6 +228,8 @@ class VolumeRecord:
     fault: str = ""
     disk_uuid: str = ""
     """The pool's, of its disk, once it is known. It changes when the disk moves."""
+    type_id: str = ""
+    """Set if `type` is a recorded volume type, which holds when its server moves, too. A bare tag does not."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -213,6 +213,28 @@ class ExtendVolume(InProject[VolumeWork]):
 
 
 @dataclass(frozen=True)
+class MoveVolume(InProject[VolumeWork]):
+    """A detached one, to storage that meets all that is named, in any pool. `type` is its new type; None keeps it."""
+
+    action: ClassVar[str] = "volume.move"
+    zone: str = ""
+    pool: str = ""
+    sr: str = ""
+    near: str = ""
+    type: str | None = None
+
+    async def perform(self, context: Context) -> VolumeWork:
+        if self.pool or self.sr:
+            context.require("storage", self.sr or self.pool)
+        where = {"zone": self.zone, "pool": self.pool, "sr": self.sr, "near": self.near}
+        answer = await _begin(
+            context, lambda d: volume_operations.move_volume(d, self.name, self.project, volume_type=self.type, **where)
+        )
+        await await_claim(context.controller, answer.task_id, f"volume {answer.volume.record.name} stays where it is")
+        return answer
+
+
+@dataclass(frozen=True)
 class SnapshotVolume(InProject[VolumeWork]):
     """Keep it as it is now."""
 

@@ -17,6 +17,7 @@ from contextlib import AbstractAsyncContextManager
 
 import trio
 
+from scheduler.capabilities import BackupVerbs, ConsoleVerbs, DisownVerbs
 from scheduler.hypervisor import (
     Adoption,
     AttachedDisk,
@@ -45,8 +46,11 @@ from scheduler.xen.pool.picture import Picture
 from scheduler.xen.verbs.adoptions import Adoptions
 from scheduler.xen.verbs.arrivals import Arrivals
 from scheduler.xen.verbs.attachments import Attachments
+from scheduler.xen.verbs.backups import Backups
 from scheduler.xen.verbs.building import Building
+from scheduler.xen.verbs.consoles import Consoles
 from scheduler.xen.verbs.disks import Disks
+from scheduler.xen.verbs.disowning import Disowning
 from scheduler.xen.verbs.migration import Migrations
 from scheduler.xen.verbs.servers import Servers
 from scheduler.xen.verbs.snapshots import Snapshots
@@ -79,6 +83,9 @@ class XenPool:
         self._snapshots = Snapshots(context, self._servers, disks, self._attachments)
         self._volumes = Volumes(context, disks, transfers)
         self._adoptions = Adoptions(context)
+        self.disowning: DisownVerbs = Disowning(context)
+        self.backups: BackupVerbs = Backups(context, disks, self._volumes)
+        self.consoles: ConsoleVerbs = Consoles(context, self._servers)
         self._free: dict[str, int] = {}
         self._free_at = -math.inf
         self._free_of = -1

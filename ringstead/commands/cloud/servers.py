@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from ringstead.commands.cloud.adoption import adopt, disown
 from ringstead.commands.cloud.cards import network_option, nic, security_group_option, status_pairs, with_cards
 from ringstead.commands.cloud.client import (
     SIZE,
@@ -26,6 +27,7 @@ from ringstead.commands.cloud.client import (
     table,
     wait_option,
 )
+from ringstead.commands.cloud.console import console
 from ringstead.commands.cloud.first_boot import first_boot_options, with_first_boot
 from ringstead.commands.cloud.when import when_text
 from ringstead.errors import UsageError
@@ -67,6 +69,9 @@ def server() -> None:
     """Virtual machines."""
 
 
+server.add_command(adopt)
+server.add_command(disown)
+server.add_command(console)
 server.add_command(nic)
 
 
@@ -224,23 +229,6 @@ def set_(name: str, data: Path, config: Path | None, as_json: bool, **wanted: An
 
 @server.command()
 @click.argument("name")
-@click.argument("vm", metavar="VM")
-@project_option
-@wait_option
-@cloud_command
-def adopt(name: str, vm: str, project: str | None, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
-    """Take over VM, a UUID or name in a pool, as server NAME.
-
-    A server whose own VM is gone goes on with this one, such as a restored backup. Where no server is called NAME, VM
-    becomes a server of its own, such as a clone. `ringstead reconcile` lists what is in the pools.
-    """
-    controller = Controller(data, config)
-    answer = controller.ask("server.adopt", name=name, vm=vm, project=project)
-    finish(controller, answer, "server", wait=wait, as_json=as_json)
-
-
-@server.command()
-@click.argument("name")
 @click.option("--host", metavar="HOST", help="To this host.")
 @click.option("--zone", metavar="ZONE", help="To this zone.")
 @project_option
@@ -299,16 +287,6 @@ def revert(
     controller = Controller(data, config)
     answer = controller.ask("server.revert", name=name, project=project, snapshot=snapshot)
     finish(controller, answer, "server", wait=wait, as_json=as_json)
-
-
-@server.command()
-@click.argument("name")
-@project_option
-@cloud_command
-def console(name: str, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
-    """Print where a server's console is; the pool's own user and password open it."""
-    answer = Controller(data, config).ask("server.console", name=name, project=project)
-    say(answer, answer["url"], as_json=as_json)
 
 
 @server.command()

@@ -11,6 +11,7 @@ from typing import Any
 
 import click
 
+from ringstead.commands.cloud import storage
 from ringstead.commands.cloud.client import (
     SIZE,
     Controller,
@@ -35,12 +36,16 @@ def volume() -> None:
     """Disks that outlive servers."""
 
 
+for _command in storage.COMMANDS:
+    volume.add_command(_command)
+
+
 @volume.command(name="create")
 @click.argument("name")
 @click.option("--size", "size_bytes", type=SIZE, metavar="SIZE", help="Such as 20G.  [the image's or source's]")
 @click.option("--zone", metavar="ZONE", help="Availability zone.  [any]")
 @click.option("--near", metavar="SERVER", help="Where this server's host can reach it.")
-@click.option("--type", "volume_type", metavar="TAG", help="On an SR with this tag.")
+@click.option("--type", "volume_type", metavar="TYPE", help="A volume type, or a tag that its SR must have.")
 @storage_option
 @click.option("--image", metavar="NAME", help="With the content of an image.")
 @click.option("--source", metavar="VOLUME", help="A copy of this volume, which is detached; in its pool.")
@@ -99,6 +104,7 @@ def volume_show(name: str, project: str | None, data: Path, config: Path | None,
             ("state", found["state"]),
             ("fault", found["fault"]),
             ("size", size_text(found["size_bytes"])),
+            ("type", found["type"]),
             ("zone", found["zone"]),
             ("pool", found["pool"]),
             ("SR", found["sr_id"]),

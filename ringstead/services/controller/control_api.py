@@ -20,13 +20,15 @@ from typing import Final, TypeVar
 from ringstead.processes.control import Answer, Operation
 from ringstead.services.controller import answers
 from ringstead.services.controller.answers import plain
+from ringstead.services.controller.backup_api import backup_operations
 from ringstead.services.controller.messages import DEFAULT_PROJECT as DEFAULT_PROJECT
 from ringstead.services.controller.messages import Message, Serve, project, text, words
 from ringstead.services.controller.network_api import network_operations, new_card
+from ringstead.services.controller.storage_api import storage_operations
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.hypervisor import PowerAction
 from scheduler.lifecycle.operations import NewServer, check_disk_bytes
-from scheduler.service import hosts, images, key_pairs, pools, quotas, servers, tasks, volumes
+from scheduler.service import adoption, consoles, hosts, images, key_pairs, pools, quotas, servers, tasks, volumes
 from scheduler.service.errors import ErrorKind, explain
 from scheduler.service.service import Caller, CloudService, Request, Resource
 
@@ -55,11 +57,25 @@ def control_operations(cloud: CloudService) -> dict[str, Operation]:
         **_servers_and_groups(serve),
         **_key_pairs(serve),
         **_volumes(serve),
+        **storage_operations(serve),
+        **backup_operations(serve),
+        **_adoption(serve),
         **network_operations(serve),
         **_images_and_flavors(serve),
         **_pools_and_hosts(serve),
         **_zones_and_the_rest(serve),
     }
+
+
+def console_operations(cloud: CloudService, local_url: str, public_url: str) -> dict[str, Operation]:
+    """Tokens for the console endpoint, which is at these URLs for this machine and for browsers."""
+
+    async def token(message: Message) -> Answer:
+        made = await cloud.ask(OPERATOR, consoles.CreateConsoleToken(message["name"], project(message)))
+        query = f"?token={made.token}"
+        return {"url": public_url + query, "local_url": local_url + query, "expires_s": made.expires_s}
+
+    return {"server.console-token": explained(token)}
 
 
 def explained(operation: Callable[[Message], Awaitable[Answer]]) -> Operation:
@@ -135,6 +151,21 @@ def _key_pairs(serve: Serve) -> dict[str, Operation]:
         ),
         "keypair.show": serve(lambda m: key_pairs.ShowKeyPair(m["name"], project(m)), one),
         "keypair.delete": serve(lambda m: key_pairs.DeleteKeyPair(m["name"], project(m)), one),
+    }
+
+
+def _adoption(serve: Serve) -> dict[str, Operation]:
+    return {
+        "server.adopt-vm": serve(
+            lambda m: adoption.AdoptVm(
+                text(m, "name"), project(m), m["pool"], m["vm"], words(m, "addresses"), words(m, "security_groups")
+            ),
+            answers.server_work,
+        ),
+        "server.disown": serve(
+            lambda m: adoption.DisownServer(m["name"], project(m), bool(m.get("release_addresses"))),
+            answers.server_work,
+        ),
     }
 
 

@@ -28,7 +28,9 @@ from ringstead.rings.following import RingFollower
 from ringstead.rings.in_force import addresses
 from ringstead.rings.spread import sources_of
 from ringstead.services.controller import topology as cloud_topology
-from ringstead.services.controller.control_api import OPERATOR, control_operations, may
+from ringstead.services.controller.backup_store import StoreBackups
+from ringstead.services.controller.console_proxy import ConsoleProxy
+from ringstead.services.controller.control_api import OPERATOR, console_operations, control_operations, may
 from ringstead.services.controller.images import StoreImages
 from ringstead.settings.cluster_key import copy_file, is_copy, load_cluster_key
 from ringstead.settings.config import ControllerConfig
@@ -104,7 +106,8 @@ async def run_controller(config: ControllerConfig, stop: Stop, ready: Callable[[
     follower = RingFollower(config)
     cluster = Cluster(follower.rings, key, Clock(config.writer), addresses(config), follower.local_devices())
     sources = partial(sources_of, cluster.replicas)
-    images = StoreImages(ObjectStore(cluster))
+    objects = ObjectStore(cluster)
+    images = StoreImages(objects)
     secrets = PoolSecrets(key)
     claims = SqlClaims(engine, time.time)
     chooser = RingChooser(
@@ -133,6 +136,7 @@ async def run_controller(config: ControllerConfig, stop: Stop, ready: Callable[[
         time.time,
         lambda: str(uuid.uuid4()),
         database_clock,
+        backups=StoreBackups(objects),
     )
     settings = controller_settings(config)
     topology = config.topology_file
@@ -144,7 +148,9 @@ async def run_controller(config: ControllerConfig, stop: Stop, ready: Callable[[
         await follower.catch_up((cluster,), sources)
         nursery.start_soon(follower.run, (cluster,), sources)
         await nursery.start(controller.run)
-        await nursery.start(serve_control, control_path(config.socket_dir, config.title), control_operations(cloud))
+        url = await nursery.start(ConsoleProxy(tools).run, config.console_address, config.console_port)
+        operations = control_operations(cloud) | console_operations(cloud, url, config.console_url or url)
+        await nursery.start(serve_control, control_path(config.socket_dir, config.title), operations)
         if config.simulator:
             nursery.start_soon(_add_simulated, cloud, config.simulator)
         ready()

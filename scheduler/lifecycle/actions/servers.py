@@ -30,6 +30,7 @@ from scheduler.hypervisor import (
 )
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.networks import put_cards, unfit_for
+from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.networking.hosts import offering as hosts_offering
 from scheduler.lifecycle.observed.adoption import identified
@@ -109,13 +110,13 @@ async def create_server(job: Job) -> Outcome:
             raise Refused(f"image {server.image_id} is not there any more")
     pool_id = str(job.task.data["pool"])
     managed = (await job.tools.database.transact(read_layout)).ports.get(server.id, ())
-    nics = () if managed else _unmanaged_nics(job, server, pool_id, held.host.host_id)
+    nics = _unmanaged_nics(job, server, pool_id, held.host.host_id, has_ports=bool(managed))
     root = DiskSpec(
         server.disk_id,
         f"{server.name} root",
         server.disk_bytes,
         held.disks[0].sr_id,
-        None if image is None else job.tools.images.source(image),
+        await restored_image(job) if image is None else job.tools.images.source(image),
     )
     interfaces = [GuestInterface(nic.mac) for nic in nics] + [port.guest_interface() for port in managed]
     guest = await job.tools.database.transact(lambda c: guest_of(c, server, interfaces))
@@ -137,10 +138,14 @@ async def create_server(job: Job) -> Outcome:
     return Outcome(changes=[lambda connection: store.change(connection, ServerRecord, server.id, vm_uuid=vm.uuid)])
 
 
-def _unmanaged_nics(job: Job, server: ServerRecord, pool_id: str, host: str) -> tuple[NicSpec, ...]:
-    """The card of a server without ports: on the pool's network that it names, or on the first."""
-    network = network_of(job.tools.pools.seen(pool_id), job.tools.pools.network_in(pool_id, server.network), host)
-    return (NicSpec(network, mac_of(server.id, 0)),) if network else ()
+def _unmanaged_nics(job: Job, server: ServerRecord, pool_id: str, host: str, *, has_ports: bool) -> tuple[NicSpec, ...]:
+    """The card of a server without ports: on the pool's network that it names, or on the first. A restore lists its own."""
+    pools, wanted = job.tools.pools, job.task.data.get("plain_cards", [] if has_ports else [(server.network, "")])
+    return tuple(
+        NicSpec(network, mac or mac_of(server.id, index))
+        for index, (name, mac) in enumerate(wanted)
+        if (network := network_of(pools.seen(pool_id), pools.network_in(pool_id, name), host))
+    )
 
 
 def network_of(inventory: PoolInventory, name: str, host: str) -> str:

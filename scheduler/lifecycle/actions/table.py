@@ -7,7 +7,19 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler.lifecycle.actions import adopt, drain, level, move, networks, servers, volumes
+from scheduler.lifecycle.actions import (
+    adopt,
+    adopt_vm,
+    backups,
+    drain,
+    level,
+    move,
+    networks,
+    restore,
+    servers,
+    volume_move,
+    volumes,
+)
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord, NetworkState
@@ -68,6 +80,10 @@ ACTIONS: Final[Mapping[str, Action]] = {
         adopt.adopt_server,
         adopt.adopt_volume,
         adopt.claim_adopted,
+        *adopt_vm.ACTIONS,
+        *backups.ACTIONS,
+        *restore.ACTIONS,
+        *volume_move.ACTIONS,
     )
 }
 

@@ -7,6 +7,7 @@ from sqlalchemy import Connection
 from scheduler.errors import Conflict, RequestError
 from scheduler.hypervisor import DiskSpec, Gone, Refused
 from scheduler.lifecycle.actions.servers import assert_identified
+from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.requests import volume_request_of
 from scheduler.lifecycle.tools import CAPACITY, LACKS, Job, Outcome
@@ -62,7 +63,7 @@ async def create_volume(job: Job) -> Outcome:
         volume.name,
         volume.size_bytes,
         held.disks[0].sr_id,
-        None if image is None else job.tools.images.source(image),
+        await restored_image(job) if image is None else job.tools.images.source(image),
         copy_of=str(job.task.data.get("copy_of", "")),
     )
     disk = await job.tools.pools.hypervisor(str(job.task.data["pool"])).create_disk(spec, job.progress)
@@ -128,7 +129,8 @@ async def attach_volume(job: Job) -> Outcome:
         raise Gone(f"server {server_id} is not there any more")
     if server.pool_id != volume.pool_id:
         raise RequestError(
-            f"volume {volume.name} lies in another pool than server {server.name}; migrate the server there first"
+            f"volume {volume.name} lies in another pool than server {server.name}; migrate the server there first, or "
+            "bring the volume with `ringstead volume move --near`"
         )
     hypervisor = job.tools.pools.hypervisor(volume.pool_id)
     attached = await hypervisor.attach_disk(server.id, volume.id, read_only=bool(job.task.data.get("read_only")))

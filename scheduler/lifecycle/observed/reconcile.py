@@ -24,6 +24,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum
 
+from scheduler.capabilities import is_temporary
 from scheduler.hypervisor import DiskFacts, PoolInventory, PowerState, VmFacts
 from scheduler.lifecycle.observed.adoption import Ambiguous
 from scheduler.lifecycle.observed.changes import STATES
@@ -360,7 +361,7 @@ def _disks(picture: Picture) -> Iterable[Difference]:
     for pool_id, inventory in picture.pools.items():
         in_vms = {attached.disk for vm in inventory.vms for attached in vm.disks}
         for disk in inventory.disks:
-            if not disk.disk_id or disk.uuid in in_vms or _is_busy(picture, disk):
+            if not disk.disk_id or disk.uuid in in_vms or is_temporary(disk.disk_id) or _is_busy(picture, disk):
                 continue
             if disk.disk_id not in known and not disk.unfinished and {disk.disk_id, disk.server_id} & picture.deleted:
                 text = (

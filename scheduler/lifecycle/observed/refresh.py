@@ -39,6 +39,7 @@ from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO, Host, Sr
 from scheduler.records import store
 from scheduler.records.tables import POOLS
 from scheduler.records.types import HostRecord, PoolRecord, SrRecord
+from scheduler.records.volume_types import VolumeTypeRecord, offered_types
 
 log = structlog.get_logger("scheduler.refresh")
 
@@ -83,7 +84,9 @@ class Refresher:
     async def settle(self) -> None:
         """Bring what was seen into records, limits and placement."""
         links = list(self.pools.links.values())
-        host_records, sr_records = await self.database.transact(lambda c: _register(c, links))
+        host_records, sr_records, types = await self.database.transact(
+            lambda c: (*_register(c, links), store.all_of(c, VolumeTypeRecord))
+        )
         hosts: list[Host] = []
         srs: list[Sr] = []
         for link in links:
@@ -97,7 +100,7 @@ class Refresher:
                 log.warning("a pool makes no sense", pool=link.record.name, reason=str(error))
                 continue
             hosts += its_hosts
-            srs += its_srs
+            srs += [replace(sr, volume_types=offered_types(sr.sr_id, sr.volume_types, types)) for sr in its_srs]
         await self.database.block(lambda: self._set_limits(hosts, srs, host_records, sr_records))
         self.follower.follow(hosts, srs)
         await self._enter_topology(host_records, sr_records)

@@ -228,6 +228,9 @@ def vm_facts(picture: Picture, vm: Record, cluster: str, ref: str = "") -> VmFac
     """One VM or snapshot of one."""
     claim = _claim(picture, ref)
     power = _POWER.get(text(vm, "power_state"), PowerState.HALTED)
+    vifs = sorted(
+        filter(None, (picture.record("VIF", at) for at in refs(vm, "VIFs"))), key=lambda v: number(v, "device")
+    )
     return VmFacts(
         uuid=text(vm, "uuid"),
         name=text(vm, "name_label"),
@@ -245,6 +248,7 @@ def vm_facts(picture: Picture, vm: Record, cluster: str, ref: str = "") -> VmFac
         networks=tuple(
             uuid_of(picture, "network", text(picture.record("VIF", vif), "network")) for vif in refs(vm, "VIFs")
         ),
+        cards=tuple((text(vif, "MAC").lower(), uuid_of(picture, "network", text(vif, "network"))) for vif in vifs),
         copy_of=claim.server_id,
         unnamed=claim.unnamed,
     )

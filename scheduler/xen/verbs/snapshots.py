@@ -20,6 +20,7 @@ from scheduler.xen.pool.facts import mapping, text, vbds_of
 from scheduler.xen.pool.picture import Picture
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.attachments import Attachments
+from scheduler.xen.verbs.backups import stop_tracking
 from scheduler.xen.verbs.disks import Disks
 from scheduler.xen.verbs.servers import Servers
 
@@ -60,6 +61,9 @@ class Snapshots:
         ref, vm = context.vm(picture, server_id)
         ignored = [vdi for vdi, _, _ in self._volumes(picture, vm)]
         if found is None:
+            # A snapshot inherits tracking, which nobody can switch off there, and no pool would move the server any more.
+            for vdi in self._disks.owned_by(picture, server_id):
+                await stop_tracking(context, vdi, picture.table("VDI")[vdi])
             try:
                 made = await context.task("VM.snapshot", ref, pending, ignored)
             except NoAnswer:
@@ -93,6 +97,10 @@ class Snapshots:
         await context.settle("VM", ref, lambda: context.task("VM.revert", found[0]), lambda _record: False)
         await context.sign("VM", ref)
         await self._servers.cut(ref)
+        # A disk that a restore has put in is not what the snapshot was taken of, so a pool may leave it behind.
+        own = {text(vbd, "VDI") for _, vbd in vbds_of(picture, vm)} - {vdi for vdi, _, _ in volumes}
+        after = await context.now()
+        await self._disks.destroy(v for v in own & after.table("VDI").keys() if not self._disks.is_in_a_vm(after, v))
         for vdi, record in list((await context.now()).table("VDI").items()):
             owner, _, mode = mapping(record, "other_config").get(tags.SET_ASIDE, "").partition(" ")
             disk_id = tags.disk_of(record, context.cluster)

@@ -1,0 +1,331 @@
+"""`ringstead backup`: backups of servers and volumes, their schedules, and restores."""
+
+from __future__ import annotations
+
+import json
+import re
+import uuid
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from ringstead.commands.cloud.client import (
+    Controller,
+    cloud_command,
+    finish,
+    project_option,
+    say,
+    show_list,
+    show_pairs,
+    size_text,
+    wait_option,
+)
+from ringstead.commands.cloud.when import when_text
+from ringstead.errors import RingsteadError, UsageError
+
+_UNITS_S: Final = {"w": 7 * 86400, "d": 86400, "h": 3600, "m": 60, "s": 1}
+_WORDS_S: Final = {"hourly": 3600, "daily": 86400, "weekly": 7 * 86400, "never": 0, "0": 0}
+_RESTORE_OPTIONS: Final = {
+    "new_server": {"zone", "network", "stopped"},
+    "into_server": set[str](),
+    "new_volume": {"zone", "near", "type"},
+    "into_volume": set[str](),
+}
+
+
+class Duration(click.ParamType[int]):
+    """30m, 6h, 1d, 2w, in seconds. A capital M is refused: it may mean months."""
+
+    name = "duration"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        text = str(value).strip()
+        if text.lower() in _WORDS_S:
+            return _WORDS_S[text.lower()]
+        match = re.fullmatch(r"([0-9]{1,9}) ?(m|(?i:[wdhs]|weeks?|days?|hours?|min|minutes?))", text, re.ASCII)
+        if match is None:
+            self.fail(f"{text[:40]!r} is no duration: write 30m, 6h, 1d or 2w", param, ctx)
+        return int(match[1]) * _UNITS_S[match[2][0].lower()]
+
+
+class TimeOfDay(click.ParamType[int]):
+    """02:30, in seconds after midnight."""
+
+    name = "hh:mm"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        match = re.fullmatch(r"([01]?[0-9]|2[0-3]):([0-5][0-9])", str(value).strip())
+        if match is None:
+            self.fail(f"{str(value)[:40]!r} is no time of day: write 02:30 or 22:00", param, ctx)
+        return int(match[1]) * 3600 + int(match[2]) * 60
+
+
+def duration_text(seconds: float) -> str:
+    """Its two largest units: 1d 2h."""
+    parts, left = [], int(seconds)
+    for unit in "dhms":
+        count, left = divmod(left, _UNITS_S[unit])
+        parts += [f"{count}{unit}"] if count else []
+    return " ".join(parts[:2]) or "0s"
+
+
+def _when(time_s: float) -> str:
+    return when_text(time_s) if time_s else ""
+
+
+_lock_option = click.option(
+    "--lock", "lock_s", type=Duration(), help="Nobody can delete a backup for this long, such as 30d. Cannot be undone."
+)
+
+
+@click.group()
+def backup() -> None:
+    """Backups of servers and volumes."""
+
+
+@backup.command()
+@click.argument("server", required=False)
+@click.option("--volume", metavar="NAME", help="Of this volume, instead of a SERVER.")
+@click.option("--name", metavar="NAME", help="What the backup is called.  [its source and the time]")
+@click.option("--full", is_flag=True, help="Read whole disks, not only the changed blocks.")
+@_lock_option
+@project_option
+@wait_option
+@cloud_command
+def create(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
+    """Back up SERVER with its volumes, while it runs."""
+    controller = Controller(data, config)
+    answer = controller.ask("backup.create", id=str(uuid.uuid4()), **wanted)
+    finish(controller, answer, "backup", wait=wait, as_json=as_json)
+
+
+@backup.command(name="list")
+@click.argument("source", required=False)
+@project_option
+@cloud_command
+def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
+    """List backups, or those of the server or volume SOURCE."""
+    show_list(
+        Controller(data, config).ask("backup.list", **where)["backups"],
+        {
+            "NAME": "name",
+            "PROJECT": "project",
+            "OF": lambda each: f"{each['source_kind']} {each['source_name']}",
+            "STATE": "state",
+            "CREATED": lambda each: when_text(each["created_s"]),
+            "READ": lambda each: size_text(each["read_bytes"]),
+            "ADDED": lambda each: size_text(each["stored_bytes"]),
+            "LOCKED UNTIL": lambda each: _when(each["locked_until_s"]),
+        },
+        right=["READ", "ADDED"],
+        as_json=as_json,
+    )
+
+
+@backup.command()
+@click.argument("name")
+@project_option
+@cloud_command
+def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
+    """Show a backup."""
+    found = Controller(data, config).ask("backup.show", **which)["backup"]
+    if as_json:
+        click.echo(json.dumps(found))
+        return
+    show_pairs(
+        [
+            *((field, found[field]) for field in ("id", "name", "project", "state", "fault", "note")),
+            ("of", f"{found['source_kind']} {found['source_name']}"),
+            ("disks", ", ".join(f"{each['name']} ({size_text(each['size_bytes'])})" for each in found["contents"])),
+            ("read", size_text(found["read_bytes"]) + (", changed blocks only" if found["increments"] else "")),
+            ("added", size_text(found["stored_bytes"])),
+            ("created", when_text(found["created_s"])),
+            ("verified", _when(found["verified_s"])),
+            (
+                "test restore",
+                f"{_when(found['tested_s'])}: {found['test_fault'] or 'passed'}" if found["tested_s"] else "",
+            ),
+            ("locked until", _when(found["locked_until_s"])),
+        ]
+    )
+
+
+@backup.command()
+@click.option("--max-age", "age_s_max", type=Duration(), help="It is a problem to have no verified backup this young.")
+@project_option
+@cloud_command
+def status(age_s_max: int | None, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+    """Show the age of each server's newest verified backup. Exits with 1 if there is a problem."""
+    rows = Controller(data, config).ask("backup.status", project=project)["sources"]
+    for row in rows:
+        if age_s_max and not row["problem"] and (row["age_s"] is None or row["age_s"] > age_s_max):
+            row["problem"] = f"no verified backup in the last {duration_text(age_s_max)}"
+    columns: dict[str, Any] = {
+        "NAME": lambda each: f"{each['kind']} {each['name']}",
+        "PROJECT": "project",
+        "SCHEDULES": lambda each: ", ".join(each["schedules"]),
+        "NEWEST VERIFIED": lambda each: each["backup"] or "none",
+        "AGE": lambda each: "" if each["age_s"] is None else duration_text(each["age_s"]),
+        "RESTORE TESTED": lambda each: _when(each["tested_s"]),
+        "PROBLEM": "problem",
+    }
+    show_list(rows, columns, right=["AGE"], as_json=as_json)
+    if any(row["problem"] for row in rows):
+        click.get_current_context().exit(1)
+
+
+@backup.command()
+@click.argument("name")
+@click.option("--restore", is_flag=True, help="Also restore it to temporary disks, and compare those.")
+@project_option
+@wait_option
+@cloud_command
+def verify(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
+    """Check every block of a backup against its checksum."""
+    controller = Controller(data, config)
+    finish(controller, controller.ask("backup.verify", **wanted), "backup", wait=wait, as_json=as_json)
+
+
+@backup.command()
+@click.argument("name")
+@click.option("--new-server", metavar="NAME", help="As a new server, with new volumes.")
+@click.option("--into-server", metavar="NAME", help="Replace this server's disks. What they hold now is lost.")
+@click.option("--new-volume", metavar="NAME", help="One disk, as a new volume.")
+@click.option("--into-volume", metavar="NAME", help="One disk, replacing what this detached volume holds.")
+@click.option(
+    "--disk", "disks", multiple=True, metavar="NAME", help="Only this disk: root, or a volume's name; may be repeated."
+)
+@click.option("--zone", metavar="ZONE", help="Of the new server or volume.  [any]")
+@click.option("--network", metavar="NAME", help="Put the new server on this network alone.  [those that it was on]")
+@click.option("--stopped", is_flag=True, help="Do not start the new server.")
+@click.option("--near", metavar="SERVER", help="Put the new volume where this server's host can reach it.")
+@click.option("--type", metavar="TYPE", help="Of the new volume.")
+@project_option
+@wait_option
+@cloud_command
+def restore(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
+    """Restore a backup to a new or an existing server or volume."""
+    targets = [option for option in _RESTORE_OPTIONS if wanted[option] is not None]
+    if len(targets) != 1:
+        raise UsageError("give one of --new-server, --into-server, --new-volume and --into-volume")
+    target = targets[0]
+    flag, noun = target.replace("_", "-"), target.partition("_")[2]
+    for option in sorted(set[str]().union(*_RESTORE_OPTIONS.values()) - _RESTORE_OPTIONS[target]):
+        if wanted[option]:
+            raise UsageError(f"--{option} does not go with --{flag}")
+    if noun == "volume" and len(wanted["disks"]) > 1:
+        raise UsageError("a volume holds one disk: give --disk once")
+    controller = Controller(data, config)
+    answer = controller.ask(f"backup.restore-{flag}", id=str(uuid.uuid4()), target=wanted[target], **wanted)
+    build = answer[noun]["task"]
+    if wait and build and build["id"] != answer["task"]:
+        controller.follow(build["id"], quiet=as_json)
+    finish(controller, answer, noun, wait=wait, as_json=as_json)
+
+
+@backup.command()
+@click.argument("name")
+@project_option
+@wait_option
+@cloud_command
+def delete(data: Path, config: Path | None, as_json: bool, wait: bool, **which: Any) -> None:
+    """Delete a backup. No other backup depends on it."""
+    controller = Controller(data, config)
+    answer = controller.ask("backup.delete", **which)
+    gone = {"backup": {**answer["backup"], "state": "deleted"}}
+    finish(controller, answer, "backup", wait=wait, as_json=as_json, again=lambda: gone)
+
+
+@backup.command()
+@cloud_command
+def scan(data: Path, config: Path | None, as_json: bool) -> None:
+    """Find backups in the object store that the controller's database has lost."""
+    answer = Controller(data, config).ask("backup.scan")
+    say(answer, f"backups found and recorded: {len(answer['backups'])}", as_json=as_json)
+    if answer["problems"]:
+        raise RingsteadError("; ".join(answer["problems"]))
+
+
+@backup.group()
+def schedule() -> None:
+    """Backups that are made, tested and deleted automatically."""
+
+
+def _schedule_options(function: Any) -> Any:
+    options = (
+        click.argument("name"),
+        click.option("--server", "servers", multiple=True, metavar="NAME", help="This server; may be repeated."),
+        click.option("--volume", "volumes", multiple=True, metavar="NAME", help="This volume; may be repeated."),
+        click.option("--tag", "tags", multiple=True, metavar="TAG", help="Servers with this tag; may be repeated."),
+        click.option("--every", "every_s", type=Duration(), help="How often, such as 6h or 1w.  [1d]"),
+        click.option("--at", "at_s", type=TimeOfDay(), help="Beginning at this time, in UTC.  [00:00]"),
+        click.option("--keep-last", type=int, metavar="N", help="Keep the newest N backups.  [7]"),
+        click.option("--keep-daily", type=int, metavar="N", help="Also keep the last one of each of N days."),
+        click.option("--keep-weekly", type=int, metavar="N", help="Also keep the last one of each of N weeks."),
+        click.option("--keep-monthly", type=int, metavar="N", help="Also keep the last one of each of N months."),
+        _lock_option,
+        click.option(
+            "--test-every", "test_every_s", type=Duration(), help="How often to test a restore, or never.  [1w]"
+        ),
+        click.option("--pause/--resume", "paused", default=None, help="A paused schedule makes and deletes nothing."),
+        project_option,
+        cloud_command,
+    )
+    for option in reversed(options):
+        function = option(function)
+    return function
+
+
+def _summary(found: dict[str, Any]) -> str:
+    when = "paused" if found["paused"] else f"every {duration_text(found['every_s'])}"
+    return f"backup schedule {found['name']}: {when}; covers {', '.join(found['covers']) or 'nothing at present'}"
+
+
+@schedule.command(name="create")
+@_schedule_options
+def schedule_create(data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+    """Create a schedule. Its first backups begin at once."""
+    answer = Controller(data, config).ask("backup-schedule.create", **wanted)
+    say(answer, _summary(answer["schedule"]), as_json=as_json)
+
+
+@schedule.command(name="set")
+@_schedule_options
+def schedule_set(data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+    """Change a schedule. --server, --volume and --tag each replace their list; an empty value empties it."""
+    answer = Controller(data, config).ask("backup-schedule.set", **wanted)
+    say(answer, _summary(answer["schedule"]), as_json=as_json)
+
+
+@schedule.command(name="list")
+@project_option
+@cloud_command
+def schedule_list(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+    """List schedules."""
+    rules = ("last", "daily", "weekly", "monthly")
+    show_list(
+        Controller(data, config).ask("backup-schedule.list", project=project)["schedules"],
+        {
+            "NAME": "name",
+            "PROJECT": "project",
+            "EVERY": lambda each: duration_text(each["every_s"]),
+            "NEXT": lambda each: "paused" if each["paused"] else when_text(each["next_s"]),
+            "KEEPS": lambda each: ", ".join(f"{each[f'keep_{rule}']} {rule}" for rule in rules if each[f"keep_{rule}"]),
+            "LOCK": lambda each: duration_text(each["lock_s"]) if each["lock_s"] else "",
+            "TEST": lambda each: duration_text(each["test_every_s"]) if each["test_every_s"] else "never",
+            "TAGS": lambda each: ", ".join(each["tags"]),
+            "COVERS": lambda each: ", ".join(each["covers"]),
+        },
+        as_json=as_json,
+    )
+
+
+@schedule.command(name="delete")
+@click.argument("name")
+@project_option
+@cloud_command
+def schedule_delete(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
+    """Delete a schedule. Its backups stay."""
+    answer = Controller(data, config).ask("backup-schedule.delete", **which)
+    say(answer, f"backup schedule {which['name']} is deleted; its backups stay", as_json=as_json)

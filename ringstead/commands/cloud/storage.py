@@ -1,0 +1,111 @@
+"""`ringstead volume type`, `volume storage` and `volume move`: where volumes lie."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import click
+
+from ringstead.commands.cloud.client import (
+    Controller,
+    cloud_command,
+    finish,
+    project_option,
+    say,
+    short,
+    show_list,
+    size_text,
+    wait_option,
+)
+
+
+@click.command()
+@click.argument("name")
+@click.option("--zone", metavar="ZONE", help="Into this zone.")
+@click.option("--pool", metavar="POOL", help="Into this pool.")
+@click.option("--sr", metavar="SR", help="Onto this storage repository.")
+@click.option("--near", metavar="SERVER", help="Where this server's host can reach it.")
+@click.option("--type", metavar="TYPE", help="Give it this type; an empty one means any storage.")
+@project_option
+@wait_option
+@cloud_command
+def move(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
+    """Move a detached volume to other storage, also in another pool."""
+    controller = Controller(data, config)
+    finish(controller, controller.ask("volume.move", **wanted), "volume", wait=wait, as_json=as_json)
+
+
+@click.command()
+@cloud_command
+def storage(data: Path, config: Path | None, as_json: bool) -> None:
+    """List the storage repositories (SRs) of all pools."""
+    show_list(
+        Controller(data, config).ask("storage.list")["srs"],
+        {
+            "ID": lambda each: short(each["id"]),
+            "NAME": "name",
+            "POOL": "pool",
+            "ZONE": "zone",
+            "KIND": lambda each: "shared" if each["shared"] else "local",
+            "SIZE": lambda each: size_text(each["size_bytes"]),
+            "FREE": lambda each: size_text(each["free_bytes"]),
+            "TYPES AND TAGS": lambda each: ", ".join(each["types"]),
+        },
+        right=["SIZE", "FREE"],
+        as_json=as_json,
+    )
+
+
+@click.group(name="type")
+def type_() -> None:
+    """Volume types: names for kinds of storage."""
+
+
+def _defining_command(verb: str, help_text: str) -> None:
+    @type_.command(name=verb, help=help_text)
+    @click.argument("name")
+    @click.option("--sr", "srs", multiple=True, metavar="SR", help="This storage repository; may be repeated.")
+    @click.option("--tag", "tags", multiple=True, metavar="TAG", help="Every SR with this tag; may be repeated.")
+    @cloud_command
+    def run(data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+        controller = Controller(data, config)
+        answer = controller.ask("volume-type.set", existing=verb == "set", **wanted)
+        where = _where(answer["type"], controller.ask("storage.list")["srs"])
+        say(answer, f"volume type {wanted['name']}: {where}", as_json=as_json)
+
+
+_defining_command("create", "Create a volume type.")
+_defining_command("set", "Replace the SRs and tags of a volume type. Its volumes stay where they are.")
+
+
+def _where(volume_type: dict[str, Any], srs: list[dict[str, Any]]) -> str:
+    return (
+        ", ".join(f"{sr['name']} ({sr['pool']})" for sr in srs if volume_type["name"] in sr["types"])
+        or "no SR at present"
+    )
+
+
+@type_.command(name="list")
+@cloud_command
+def type_list(data: Path, config: Path | None, as_json: bool) -> None:
+    """List volume types."""
+    controller = Controller(data, config)
+    srs = controller.ask("storage.list")["srs"]
+    show_list(
+        controller.ask("volume-type.list")["types"],
+        {"NAME": "name", "TAGS": lambda each: ", ".join(each["tags"]), "STORAGE": lambda each: _where(each, srs)},
+        as_json=as_json,
+    )
+
+
+@type_.command(name="delete")
+@click.argument("name")
+@cloud_command
+def type_delete(name: str, data: Path, config: Path | None, as_json: bool) -> None:
+    """Delete a volume type that no volume has."""
+    answer = Controller(data, config).ask("volume-type.delete", name=name)
+    say(answer, f"volume type {name} is deleted", as_json=as_json)
+
+
+COMMANDS = (move, storage, type_)

@@ -1,0 +1,115 @@
+"""Backups as objects of the store (`scheduler.backups.repository.BackupStore`).
+
+They are in a container of the reserved account, which no client can reach. It keeps versions and has object lock, so the
+storage nodes themselves refuse to delete a locked backup, whatever the controller's database says.
+
+Invariant: a listing that may be incomplete is an error, because blocks are deleted by what listings lack.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from typing import Final
+
+from proxy.store import object_lock
+from proxy.store.model import (
+    ListedObject,
+    ListQuery,
+    Metadata,
+    NoSuchObject,
+    ObjectInfo,
+    ObjectLocked,
+    PutObjectRequest,
+    StoreError,
+    Unavailable,
+)
+from proxy.store.names import RESERVED_ACCOUNT, ObjectName
+from proxy.store.settings import ENABLED, VERSIONING
+from proxy.store.store import ObjectStore
+from proxy.store.streams import BytesBody
+from scheduler.hypervisor import Refused, TryAgain
+from storage_node.wire.codec import ROUTES
+from storage_node.wire.operations import GetNewest
+
+CONTAINER: Final = b"server-backups"
+_SETTINGS: Final = {
+    VERSIONING: ENABLED,
+    object_lock.OBJECT_LOCK: object_lock.pack_bucket_lock(object_lock.BucketLock()),
+}
+
+
+class StoreBackups:
+    """Backups in one cluster's store."""
+
+    def __init__(self, store: ObjectStore) -> None:
+        self._store = store
+        self._created = False
+
+    @asynccontextmanager
+    async def _object(self, name: str) -> AsyncIterator[ObjectName]:
+        for replica in self._store.cluster.replicas.values():
+            if replica.client.connected and replica.client.version < ROUTES[GetNewest].since:
+                raise Refused(f"backups work once all nodes are upgraded; {replica.device.node} is not yet")
+        try:
+            if not self._created:
+                await self._store.create_account(RESERVED_ACCOUNT, {})
+                await self._store.create_container(RESERVED_ACCOUNT, CONTAINER, _SETTINGS)
+                self._created = True
+            yield ObjectName(RESERVED_ACCOUNT, CONTAINER, name.encode())
+        except StoreError as error:
+            raise TryAgain(f"the object store cannot serve backups: {str(error) or type(error).__name__}") from error
+
+    async def put(self, name: str, data: bytes) -> None:
+        """See `BackupStore.put`."""
+        async with self._object(name) as target:
+            await self._store.put_object(*target, BytesBody(data), PutObjectRequest())
+
+    async def get(self, name: str) -> bytes | None:
+        """See `BackupStore.get`."""
+        async with self._object(name) as target:
+            with suppress(NoSuchObject):
+                return bytes((await self._store.read_object(*target))[1])
+        return None
+
+    async def lock(self, name: str, until_s: float) -> None:
+        """See `BackupStore.lock`."""
+
+        def extended(info: ObjectInfo, _now_us: int) -> Metadata:
+            present = object_lock.retention_of(info.metadata)
+            until_us = max(int(until_s * 1e6), present.until_us if present else 0)
+            retention = object_lock.Retention(object_lock.COMPLIANCE, until_us)
+            return {**info.metadata, object_lock.RETENTION: object_lock.pack_retention(retention)}
+
+        async with self._object(name) as target:
+            await self._store.change_held(target, None, extended)
+
+    async def delete(self, name: str) -> bool:
+        """See `BackupStore.delete`. All versions go: a repeated write leaves two."""
+        async with self._object(name) as target:
+            try:
+                while True:
+                    newest = await self._store.head_object(*target)
+                    await self._store.delete_object(*target, version=newest.version)
+            except ObjectLocked:
+                return False
+            except NoSuchObject:
+                # A deletion that was interrupted may have left the row.
+                await self._store.versions.show_current(target)
+                return True
+
+    async def names(self, prefix: str) -> list[str]:
+        """See `BackupStore.names`."""
+        found: list[str] = []
+        marker = b""
+        async with self._object(prefix) as target:
+            while True:
+                page = await self._store.list_objects(
+                    RESERVED_ACCOUNT, CONTAINER, ListQuery(target.name, marker=marker)
+                )
+                if page.container.consistency.degraded:
+                    raise Unavailable("too few devices answer for a complete listing")
+                found += [item.name.decode() for item in page.items if isinstance(item, ListedObject)]
+                if not page.truncated:
+                    return found
+                marker = page.next_marker

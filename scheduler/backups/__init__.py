@@ -1,0 +1,1 @@
+"""Backups of servers and volumes: their format in the object store, and when they are made and deleted."""

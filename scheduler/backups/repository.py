@@ -1,0 +1,225 @@
+"""The backups of one server or volume in the object store.
+
+Problem: a nightly backup must cost what changed, any backup must be deletable, and locked objects cannot be rewritten.
+
+Idea: a disk is cut into blocks, each stored once under its SHA-256, compressed. A manifest lists all blocks of a backup, so
+none depends on another (docs/decisions/backups-are-lists-of-blocks.md).
+
+    blocks/SOURCE/SHA256      a Zstandard frame
+    manifests/SOURCE/BACKUP   see `scheduler.backups.manifest`
+
+Invariants: every block that is read is checked against its name. A manifest is written after its blocks and deleted before
+them. The caller never runs `collect_garbage` while a backup of the same source is written.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from typing import Final, Protocol, TypeVar
+
+import trio
+import zstandard
+
+from scheduler.backups.manifest import BlockMap, Damaged, Manifest, decode, encode
+from scheduler.backups.vhd import BLOCK_BYTES, ZEROS, Blocks, VhdImage
+from scheduler.hypervisor import Progress
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+BLOCKS_AT_ONCE: Final = 8
+"""Hides the store's latency, and bounds the memory of a transfer."""
+
+
+class BackupStore(Protocol):
+    """Objects by name. Every method raises TryAgain while the store cannot answer for certain."""
+
+    async def put(self, name: str, data: bytes) -> None:
+        """Store it durably."""
+        ...
+
+    async def get(self, name: str) -> bytes | None:
+        """None if there is no such object."""
+        ...
+
+    async def lock(self, name: str, until_s: float) -> None:
+        """Nobody can delete it before that time. Never shortens a lock."""
+        ...
+
+    async def delete(self, name: str) -> bool:
+        """Whether it is gone: False if it is locked."""
+        ...
+
+    async def names(self, prefix: str) -> list[str]:
+        """All that begin so."""
+        ...
+
+
+@dataclass
+class Written:
+    """What storing a disk has done."""
+
+    blocks: dict[int, bytes] = field(default_factory=dict)
+    read_bytes: int = 0
+    stored_bytes: int = 0
+
+
+class Repository:
+    """Blocks and manifests of one source."""
+
+    def __init__(self, store: BackupStore, source_id: str) -> None:
+        self._store = store
+        self._blocks = f"blocks/{source_id}/"
+        self._manifests = f"manifests/{source_id}/"
+
+    async def write_disk(self, blocks: Blocks, onto: BlockMap, known: set[bytes], progress: Progress) -> Written:
+        """Store blocks that replace those of `onto`. Digests in `known` count as stored, and new ones are added to it.
+        `progress` is told the number of blocks."""
+        written = Written(dict(onto))
+
+        async def write(block: tuple[int, bytes]) -> None:
+            index, data = block
+            written.read_bytes += len(data)
+            if data == ZEROS:
+                written.blocks.pop(index, None)
+                return
+            digest = written.blocks[index] = await digest_of(data)
+            if digest not in known:
+                known.add(digest)
+                stored_bytes = await self._write_block(digest, data)
+                written.stored_bytes += stored_bytes
+
+        batch: list[tuple[int, bytes]] = []
+        async with aclosing(blocks):
+            async for block in blocks:
+                batch.append(block)
+                if len(batch) == BLOCKS_AT_ONCE:
+                    await _gather(write, batch)
+                    batch.clear()
+                    progress(written.read_bytes // BLOCK_BYTES)
+        await _gather(write, batch)
+        return written
+
+    async def _write_block(self, digest: bytes, data: bytes) -> int:
+        """An interrupted attempt or an older backup may have stored it; a damaged one is replaced."""
+        try:
+            await self._read_block(digest)
+        except Damaged:
+            packed = await trio.to_thread.run_sync(zstandard.compress, data)
+            await self._store.put(self._blocks + digest.hex(), packed)
+            return len(packed)
+        return 0
+
+    async def _read_block(self, digest: bytes) -> bytes:
+        packed = await self._store.get(self._blocks + digest.hex())
+        if packed is None:
+            raise Damaged(f"block {digest.hex()[:16]} of the backup is missing")
+        return await trio.to_thread.run_sync(_unpack, packed, digest)
+
+    async def verify(self, digests: Collection[bytes], progress: Progress) -> None:
+        """Read these blocks. Raises Damaged."""
+        for number, batch in enumerate(_batches(sorted(digests))):
+            progress(number * BLOCKS_AT_ONCE / len(digests))
+            await _gather(self._read_block, batch)
+
+    def image(self, manifest: Manifest, disk_index: int) -> VhdImage:
+        """A disk as a pool imports it. Reading it raises Damaged."""
+        digests = manifest.blocks[disk_index]
+        indexes = sorted(digests)
+
+        async def blocks() -> Blocks:
+            for batch in _batches(indexes):
+                found = await _gather(self._read_block, [digests[index] for index in batch])
+                for block in zip(batch, found, strict=True):
+                    yield block
+
+        return VhdImage(manifest.record.disks[disk_index].size_bytes, indexes, blocks)
+
+    async def write_manifest(self, manifest: Manifest) -> None:
+        """With this the backup exists."""
+        await self._store.put(self._manifests + manifest.record.id, await trio.to_thread.run_sync(encode, manifest))
+
+    async def read_manifest(self, backup_id: str) -> Manifest:
+        """Raises Damaged."""
+        data = await self._store.get(self._manifests + backup_id)
+        if data is None:
+            raise Damaged(f"the manifest of backup {backup_id} is missing")
+        return await trio.to_thread.run_sync(decode, data, backup_id)
+
+    async def lock(self, manifest: Manifest, base: Manifest | None) -> None:
+        """Lock a backup as its record says, leaving out blocks that `base` has locked for long enough."""
+        until_s, digests = manifest.record.blocks_locked_until_s, manifest.digests()
+        if base is not None and base.record.blocks_locked_until_s >= until_s:
+            digests -= base.digests()
+        for batch in _batches(sorted(digests)):
+            await _gather(lambda digest: self._store.lock(self._blocks + digest.hex(), until_s), batch)
+        await self._store.lock(self._manifests + manifest.record.id, manifest.record.locked_until_s)
+
+    async def delete_manifest(self, backup_id: str) -> bool:
+        """Whether it is gone: False if it is locked."""
+        return await self._store.delete(self._manifests + backup_id)
+
+    async def collect_garbage(self, recorded: Iterable[str]) -> bool:
+        """Delete the blocks that no manifest names; False if locks keep some.
+
+        Manifests that are not among the `recorded` backups count too: the database may be older than the store. Raises
+        Damaged, before deleting anything, if a manifest cannot be read.
+        """
+        listed = {name.removeprefix(self._manifests) for name in await self._store.names(self._manifests)}
+        unused = set(await self._store.names(self._blocks))
+        for backup_id in sorted(listed.union(recorded)):
+            unused -= {self._blocks + digest.hex() for digest in (await self.read_manifest(backup_id)).digests()}
+        gone = [await _gather(self._store.delete, batch) for batch in _batches(sorted(unused))]
+        return all(map(all, gone))
+
+
+async def stored_backups(store: BackupStore) -> list[tuple[str, str]]:
+    """(source id, backup id) of every manifest."""
+    return [(name.split("/")[1], name.split("/")[2]) for name in await store.names("manifests/")]
+
+
+async def digest_of(data: bytes) -> bytes:
+    """A block's name."""
+    return (await trio.to_thread.run_sync(hashlib.sha256, data)).digest()
+
+
+async def block_map(blocks: Blocks) -> BlockMap:
+    """What a manifest would say of a disk."""
+    async with aclosing(blocks):
+        return {index: await digest_of(data) async for index, data in blocks if data != ZEROS}
+
+
+def _unpack(packed: bytes, digest: bytes) -> bytes:
+    try:
+        data = zstandard.decompress(packed) if zstandard.frame_content_size(packed) == BLOCK_BYTES else b""
+    except zstandard.ZstdError:
+        data = b""
+    if hashlib.sha256(data).digest() != digest:
+        raise Damaged(f"block {digest.hex()[:16]} of the backup does not match its checksum")
+    return data
+
+
+def _batches(items: Sequence[T]) -> Iterable[Sequence[T]]:
+    return (items[start : start + BLOCKS_AT_ONCE] for start in range(0, len(items), BLOCKS_AT_ONCE))
+
+
+async def _gather(work: Callable[[T], Awaitable[R]], items: Sequence[T]) -> list[R]:
+    """The results in order. The first error is raised as itself, not in a group, once all have ended."""
+    results: dict[int, R] = {}
+    errors: list[Exception] = []
+
+    async def run(position: int) -> None:
+        try:
+            results[position] = await work(items[position])
+        except Exception as error:
+            errors.append(error)
+
+    async with trio.open_nursery() as nursery:
+        for position in range(len(items)):
+            nursery.start_soon(run, position)
+    if errors:
+        raise errors[0]
+    return [results[position] for position in range(len(items))]

@@ -1,0 +1,147 @@
+"""Disks as blocks, out of and into the dynamic VHDs that pools export and import.
+
+A raw export sends every zero of an empty terabyte; a VHD has only the blocks that hold data. Both directions stream, and
+hold one block.
+
+Source: Microsoft, "Virtual Hard Disk Image Format Specification", 1.0 (2006).
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from contextlib import aclosing, asynccontextmanager
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+from scheduler.hypervisor import Hypervisor, ImageFormat, Refused, TryAgain
+
+BLOCK_BYTES: Final = 2 << 20
+ZEROS: Final = bytes(BLOCK_BYTES)
+_SECTOR: Final = 512
+_ALL_SECTORS: Final = b"\xff" * (BLOCK_BYTES // _SECTOR // 8)
+_UNUSED: Final = 0xFFFFFFFF
+_DYNAMIC: Final = 3
+_BLOCK_COUNT_MAX: Final = 1 << 20
+_FOOTER: Final = struct.Struct(">8sIIQI4sIIQQHBBI448x")
+_HEADER: Final = struct.Struct(">8sQQIII988x")
+
+Blocks: TypeAlias = AsyncGenerator[tuple[int, bytes], None]
+"""(index, BLOCK_BYTES of data); a disk's last block is padded with zeros."""
+
+
+class VhdReader:
+    """A VHD as it arrives. Raises Refused for what is none, TryAgain if it breaks off."""
+
+    def __init__(self, pieces: AsyncIterator[bytes]) -> None:
+        self._pieces = pieces
+        self._buffer = bytearray()
+        self._position = 0
+        self.size_bytes = 0
+        self.offsets: dict[int, int] = {}
+        """Where each block is in the file, in the order in which they come."""
+
+    async def read_table(self) -> None:
+        """Find out the disk's size and which blocks follow."""
+        footer = _FOOTER.unpack(await self._read(0, _FOOTER.size))
+        if footer[0] != b"conectix" or footer[-1] != _DYNAMIC:
+            raise Refused("the pool's export is no dynamic VHD")
+        self.size_bytes = footer[9]
+        cookie, _, table_at, _, entries, block_bytes = _HEADER.unpack(await self._read(footer[3], _HEADER.size))
+        count = -(-self.size_bytes // BLOCK_BYTES)
+        if cookie != b"cxsparse" or block_bytes != BLOCK_BYTES or count > min(entries, _BLOCK_COUNT_MAX):
+            raise Refused("the pool's export is no VHD with blocks of 2 MiB")
+        table = struct.unpack(f">{count}I", await self._read(table_at, 4 * count))
+        used = sorted((sector, index) for index, sector in enumerate(table) if sector != _UNUSED)
+        self.offsets = {index: sector * _SECTOR for sector, index in used}
+
+    async def blocks(self) -> Blocks:
+        """All blocks. The stream is read to its end, where the pool says whether the export succeeded."""
+        for index, offset in self.offsets.items():
+            bitmap = await self._read(offset, len(_ALL_SECTORS))
+            data = _masked(await self._read(offset + len(bitmap), BLOCK_BYTES), bitmap)
+            yield index, data[: self.size_bytes - index * BLOCK_BYTES].ljust(BLOCK_BYTES, b"\0")
+        async for _ in self._pieces:
+            pass
+
+    async def _read(self, offset: int, length: int) -> bytes:
+        if offset < self._position:
+            raise Refused("the pool's export is a VHD whose parts overlap")
+        while True:
+            skipped = min(offset - self._position, len(self._buffer))
+            del self._buffer[:skipped]
+            self._position += skipped
+            if self._position == offset and len(self._buffer) >= length:
+                return bytes(self._buffer[:length])
+            piece = await anext(self._pieces, None)
+            if piece is None:
+                raise TryAgain("the pool's export of a disk broke off")
+            self._buffer += piece
+
+
+def _masked(data: bytes, bitmap: bytes) -> bytes:
+    """A sector whose bit is not set is zeros, whatever the file holds."""
+    if bitmap == _ALL_SECTORS:
+        return data
+    return b"".join(
+        data[sector * _SECTOR : (sector + 1) * _SECTOR] if bitmap[sector // 8] & 0x80 >> sector % 8 else bytes(_SECTOR)
+        for sector in range(BLOCK_BYTES // _SECTOR)
+    )
+
+
+@asynccontextmanager
+async def exported(hypervisor: Hypervisor, disk_id: str) -> AsyncIterator[VhdReader]:
+    """A disk of a pool, with its table read."""
+    async with hypervisor.export_disk(disk_id, "vhd") as pieces:
+        reader = VhdReader(pieces)
+        await reader.read_table()
+        yield reader
+
+
+@dataclass(frozen=True)
+class VhdImage:
+    """An `ImageSource` made of blocks. `blocks` gives those of `indexes`, in that order, and is not called for a reader
+    that only looks at the head."""
+
+    disk_bytes: int
+    indexes: Sequence[int]
+    blocks: Callable[[], Blocks]
+    format: ImageFormat = "vhd"
+
+    @property
+    def size_bytes(self) -> int:
+        """Of the file."""
+        return self._offset(len(self.indexes)) + _FOOTER.size
+
+    @asynccontextmanager
+    async def open(self) -> AsyncIterator[AsyncIterator[bytes]]:
+        """The file's bytes."""
+        async with aclosing(self._pieces()) as pieces:
+            yield pieces
+
+    def _offset(self, position: int) -> int:
+        table_bytes = -(-self.disk_bytes * 4 // (BLOCK_BYTES * _SECTOR)) * _SECTOR
+        return _FOOTER.size + _HEADER.size + table_bytes + position * (len(_ALL_SECTORS) + BLOCK_BYTES)
+
+    async def _pieces(self) -> AsyncGenerator[bytes, None]:
+        size = self.disk_bytes
+        table = [_UNUSED] * -(-size // BLOCK_BYTES)
+        for position, index in enumerate(self.indexes):
+            table[index] = self._offset(position) // _SECTOR
+        # With the largest geometry, readers take the size from its own field.
+        fields = (b"conectix", 2, 0x10000, _FOOTER.size, 0, b"tap\0", 0x10000, 0, size, size, 65535, 16, 255, _DYNAMIC)
+        footer = _with_checksum(_FOOTER.pack(*fields), 64)
+        header = _HEADER.pack(b"cxsparse", 2**64 - 1, _FOOTER.size + _HEADER.size, 0x10000, len(table), BLOCK_BYTES)
+        head = footer + _with_checksum(header, 36) + struct.pack(f">{len(table)}I", *table)
+        yield head.ljust(self._offset(0), b"\xff")
+        expected = iter(self.indexes)
+        async with aclosing(self.blocks()) as blocks:
+            async for index, data in blocks:
+                if index != next(expected, None):
+                    raise TryAgain("the disk changed while it was read")
+                yield _ALL_SECTORS + data
+        yield footer
+
+
+def _with_checksum(data: bytes, offset: int) -> bytes:
+    return data[:offset] + struct.pack(">I", ~sum(data) & 0xFFFFFFFF) + data[offset + 4 :]

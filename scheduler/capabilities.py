@@ -1,0 +1,102 @@
+"""What a pool's driver may offer beyond `Hypervisor`: backups, consoles, and giving VMs back.
+
+They are separate protocols so that a driver without them stays a valid `Hypervisor`; asking it for one is `Refused`. The
+rules of `scheduler.hypervisor` hold here too: things are named by our ids, and every verb can be repeated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from contextlib import AbstractAsyncContextManager
+from typing import Any, Final, Protocol, TypeAlias, cast
+
+import trio
+
+from scheduler.hypervisor import Hypervisor, Refused
+
+BACKUP_DISK: Final = "backup-"
+"""How the id of a snapshot begins that a backup reads."""
+SCRATCH_DISK: Final = "scratch-"
+"""How the id of a disk begins that a task fills before it takes another disk's place, or only for a test."""
+
+ReadAt: TypeAlias = Callable[[int, int], Awaitable[bytes]]
+"""Reads (offset, length) of a disk."""
+
+
+def is_temporary(disk_id: str) -> bool:
+    """Whether a disk has neither record nor claim: `scheduler.lifecycle.backups.planner` removes it after use."""
+    return disk_id.startswith((BACKUP_DISK, SCRATCH_DISK))
+
+
+class BackupVerbs(Protocol):
+    """Changed block tracking, and what a restore needs."""
+
+    async def track_changes(self, disk_id: str) -> str:
+        """Switch tracking on if changed blocks can be read from this pool. Returns why not, or nothing."""
+        ...
+
+    async def changed_blocks(self, older: str, newer: str, block_bytes: int) -> list[int]:
+        """The blocks that differ between two snapshots of a disk, ascending. Any error means that nobody knows."""
+        ...
+
+    def open_snapshot(self, snapshot_id: str) -> AbstractAsyncContextManager[ReadAt]:
+        """Random access to a snapshot."""
+        ...
+
+    async def drop_data(self, snapshot_id: str) -> None:
+        """Free a snapshot's space. If it has a change log, that stays for `changed_blocks`."""
+        ...
+
+    async def replace_disk(self, disk_id: str, scratch_id: str) -> None:
+        """The scratch disk becomes that disk, at its place in its halted VM; the old one, if there is one, is deleted."""
+        ...
+
+    async def discard(self, disk_id: str) -> None:
+        """Delete a temporary disk, unless it is all that an interrupted `replace_disk` has left of a volume."""
+        ...
+
+    async def boot_settings(self, server_id: str) -> dict[str, Any]:
+        """What a guest needs to boot in another VM: firmware, its variables, virtual hardware."""
+        ...
+
+    async def set_boot_settings(self, server_id: str, settings: Mapping[str, Any]) -> None:
+        """Give them to a halted server."""
+        ...
+
+
+class ConsoleVerbs(Protocol):
+    """Screens of servers."""
+
+    async def connect(self, server_id: str) -> trio.abc.Stream:
+        """A connection that speaks RFB, from its first byte. Raises WrongState if the server does not run."""
+        ...
+
+
+class DisownVerbs(Protocol):
+    """The reverse of adoption."""
+
+    async def disown(self, server_id: str, vm_uuid: str, disk_ids: Collection[str]) -> None:
+        """Take this cluster's marks off a server's VM, its cards, disks and snapshots, and off these other disks."""
+        ...
+
+
+def backup_verbs(hypervisor: Hypervisor) -> BackupVerbs:
+    """Raises Refused."""
+    return cast("BackupVerbs", _offered(hypervisor, "backups"))
+
+
+def console_verbs(hypervisor: Hypervisor) -> ConsoleVerbs:
+    """Raises Refused."""
+    return cast("ConsoleVerbs", _offered(hypervisor, "consoles"))
+
+
+def disown_verbs(hypervisor: Hypervisor) -> DisownVerbs:
+    """Raises Refused."""
+    return cast("DisownVerbs", _offered(hypervisor, "disowning"))
+
+
+def _offered(hypervisor: Hypervisor, what: str) -> object:
+    verbs = getattr(hypervisor, what, None)
+    if verbs is None:
+        raise Refused(f"pool {hypervisor.name}: its driver does not support {what}")
+    return verbs

@@ -1,0 +1,130 @@
+"""Actions that adopt any VM with its disks and cards, and that disown a server. None of them stops the guest.
+
+A card becomes a port only if the guest stays online: a network's protection needs its addresses, and security groups
+let nothing in that no rule names. Other cards stay as they are, and the task says why.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from ipaddress import ip_address, ip_network
+from typing import Final
+
+from sqlalchemy import Connection
+
+from scheduler.capabilities import disown_verbs
+from scheduler.errors import RequestError, SchedulerError
+from scheduler.hypervisor import Adoption, TryAgain
+from scheduler.lifecycle.actions.servers import forget_server, read_server
+from scheduler.lifecycle.backups.description import vm_of
+from scheduler.lifecycle.networking import hosts
+from scheduler.lifecycle.observed.changes import STATES
+from scheduler.lifecycle.observed.repair import claim_where_it_is
+from scheduler.lifecycle.tools import Job, Outcome
+from scheduler.networks import ports
+from scheduler.records import store
+from scheduler.records.networks import NetworkRecord, PortRecord, Protection, SubnetRecord
+from scheduler.records.types import ServerRecord, SnapshotRecord, VolumeRecord
+
+
+async def tag_vm(job: Job) -> Outcome:
+    """Mark the VM and its disks as ours."""
+    server, volumes, _ = await read_server(job)
+    adoption = Adoption(server.vm_uuid, server.id, job.task.data["own"], {each.disk_uuid: each.id for each in volumes})
+    vm = await job.tools.pools.hypervisor(server.pool_id).adopt_server(adoption)
+    return Outcome(
+        changes=[lambda c: store.change(c, ServerRecord, server.id, state=STATES[vm.power], host_id=vm.host)]
+    )
+
+
+async def claim_vm(job: Job) -> Outcome:
+    """The server and its volumes, where they are. Limits count them as foreign until the next look: it is retried."""
+    server, volumes, _ = await read_server(job)
+    await job.tools.pools.look(server.pool_id, fresh=True)
+    for owner in (server.id, *(volume.id for volume in volumes)):
+        await claim_where_it_is(job.tools, owner, fresh=False)
+        if (await job.holds(owner))[0] is None:
+            raise TryAgain(f"no host that answers reaches the disks of {server.name}")
+    return Outcome()
+
+
+async def adopt_cards(job: Job) -> Outcome:
+    """Record a port for each card on one of Ringstead's networks."""
+    server, _, _ = await read_server(job)
+    cards = vm_of(server, await job.tools.pools.look(server.pool_id)).cards
+    link = job.tools.pools.links[server.pool_id]
+    guest = hosts.networking(link).guests().get(server.id)
+    reported = {card.mac: card.addresses for card in guest.cards} if guest else {}
+    known = await job.tools.database.transact(lambda c: store.all_of(c, NetworkRecord))
+    networks = {facts.uuid: each for each in known for facts in hosts.candidates(link, each.pool_network)}
+    ours = [(mac, networks[uuid]) for mac, uuid in cards if uuid in networks]
+    unfit = {each.id: (await hosts.unfit_hosts(job.tools.pools, [each])).get(server.host_id) for _, each in ours}
+
+    def record(connection: Connection) -> list[str]:
+        job.fenced(connection)
+        ports.release_server(connection, server.id)  # of an earlier attempt
+        notices, used = [], set[str]()
+        for mac, network in ours:
+            try:
+                if reason := unfit[network.id]:
+                    raise RequestError(reason)
+                with connection.begin_nested():
+                    used |= _add_port(job, connection, server, network, mac, reported.get(mac, ()))
+            except SchedulerError as error:
+                notices.append(f"card {mac} on network {network.name} is not managed: {error}")
+        if not used.issuperset((*job.task.data["addresses"], *job.task.data["groups"])):
+            raise RequestError(
+                notices[0] if notices else "no network of the VM has use for that address or security group"
+            )
+        return notices
+
+    return Outcome(data={"notices": await job.tools.database.transact(record)})
+
+
+def _add_port(
+    job: Job, connection: Connection, server: ServerRecord, network: NetworkRecord, mac: str, reported: Sequence[str]
+) -> set[str]:
+    """The addresses and group ids that it has got. SchedulerError."""
+    ports.lock(connection)
+    ports.joinable_network(connection, network.id, server.project)
+    subnets = [ip_network(each.cidr) for each in store.all_of(connection, SubnetRecord, network_id=network.id)]
+    addresses = [each for each in job.task.data["addresses"] if any(ip_address(each) in subnet for subnet in subnets)]
+    if subnets and not addresses:
+        addresses = [each for each in reported if not ip_address(each).is_link_local]
+    if not addresses and (subnets or network.protection is not Protection.NONE):
+        raise RequestError("its address is not known; disown the server and adopt it with --address")
+    groups: tuple[str, ...] = ()
+    if network.protection is Protection.SECURITY_GROUPS:
+        groups = ports.checked_groups(connection, server.project, job.task.data["groups"], [network])
+        if not groups:
+            raise RequestError("it would be cut off; disown the server and adopt it with --security-group")
+    port = ports.add_port(connection, job.tools.new_id(), server, network, groups)
+    store.change(connection, PortRecord, port.id, mac=mac)
+    ports.allocate(connection, network, port.id, addresses, [ip_address(each).version for each in addresses])
+    return {*addresses, *groups}
+
+
+def _snapshots(connection: Connection, volumes: Sequence[VolumeRecord]) -> list[SnapshotRecord]:
+    return [each for volume in volumes for each in store.all_of(connection, SnapshotRecord, volume_id=volume.id)]
+
+
+async def disown_vm(job: Job) -> Outcome:
+    """Take our marks off, release the claims, and remove the records of the server and its volumes."""
+    server, volumes, _ = await read_server(job)
+    snapshots = await job.tools.database.transact(lambda c: _snapshots(c, volumes))
+    disk_ids = {*(each.id for each in volumes), *(each.id for each in snapshots)}
+    for pool_id in {server.pool_id, *(each.pool_id for each in snapshots)}:
+        await disown_verbs(job.tools.pools.hypervisor(pool_id)).disown(server.id, server.vm_uuid, disk_ids)
+    owners = [server.id, *(volume.id for volume in volumes)]
+    await job.tools.database.block(lambda: job.tools.claims.release(owners, guard=job.fenced))
+
+    def forget_volumes(connection: Connection) -> None:
+        for snapshot in snapshots:
+            store.remove(connection, SnapshotRecord, snapshot.id)
+        for volume in volumes:
+            store.remove(connection, VolumeRecord, volume.id)
+
+    return Outcome(changes=[forget_volumes, *(await forget_server(job)).changes])
+
+
+ACTIONS: Final = (tag_vm, claim_vm, adopt_cards, disown_vm)

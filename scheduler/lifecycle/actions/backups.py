@@ -1,0 +1,363 @@
+"""Actions that make, verify, test and delete backups.
+
+A backup goes through `snapshot`, `export`, `seal` and `tidy`. Export stores the blocks, reads them back, and only then
+writes the manifest: a backup that exists has been verified. A controller that repeats it finds the blocks that were stored
+already. Changed block tracking only saves reading: whatever goes wrong with it, the whole disk is read instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import asdict, replace
+from typing import Any, Final
+
+from sqlalchemy import Connection
+
+from scheduler.backups import policy
+from scheduler.backups.manifest import BlockMap, Damaged, Manifest
+from scheduler.backups.repository import Repository, Written, block_map
+from scheduler.backups.vhd import BLOCK_BYTES, Blocks, exported
+from scheduler.capabilities import backup_verbs
+from scheduler.hypervisor import (
+    DiskSpec,
+    Gone,
+    Hypervisor,
+    HypervisorError,
+    NextSr,
+    PoolInventory,
+    Progress,
+    Refused,
+    TryAgain,
+)
+from scheduler.lifecycle import tasks
+from scheduler.lifecycle.backups import description
+from scheduler.lifecycle.backups.operations import Source, backup_store, repository_of, scratch_id, snapshot_id
+from scheduler.lifecycle.backups.restores import read_backup, read_manifest
+from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.tools import Change, Job, Outcome
+from scheduler.records import store
+from scheduler.records.backups import ROOT, BackupDisk, BackupRecord, BackupState
+from scheduler.records.types import ServerRecord, VolumeRecord
+
+COPY_SHARE: Final = 0.7
+"""Of an export's progress; the rest is verification."""
+PRUNE_AGAIN_S: Final = 3600.0
+FAILURES_KEPT: Final = 3
+"""Records of a schedule's failed backups of one source."""
+
+
+def _change(backup_id: str, **values: Any) -> Change:
+    return lambda connection: store.change(connection, BackupRecord, backup_id, **values)
+
+
+def part_of(progress: Progress, index: int, count: int) -> Progress:
+    """The progress of one of several equal parts."""
+    return lambda done: progress((index + done) / count)
+
+
+# ---------------------------------------------------------------------------------------------------------------- making
+
+
+async def snapshot_for_backup(job: Job) -> Outcome:
+    """Snapshot all disks, one right after the other. A repetition takes all anew, so they are never far apart."""
+    backup = await read_backup(job)
+    source, volumes = await job.tools.database.transact(lambda c: _idle_source(c, backup))
+    hypervisor = job.tools.pools.hypervisor(source.pool_id)
+    verbs = backup_verbs(hypervisor)
+    inventory = await job.tools.pools.look(source.pool_id, fresh=True)
+    disks, notes = _disks_of(source, volumes, inventory)
+    described: dict[str, Any] = {}
+    if isinstance(source, ServerRecord):
+        described = await job.tools.database.transact(lambda c: description.describe(c, source, inventory))
+        described["boot"] = await verbs.boot_settings(source.id)
+    untracked = []
+    for index, disk in enumerate(disks):
+        await hypervisor.delete_disk(snapshot_id(backup.id, index))
+        if reason := await verbs.track_changes(disk.disk_id):
+            untracked.append(index)
+            notes.append(f"whole disks are read: {reason}")
+    taken_s = job.tools.now_s()
+    for index, disk in enumerate(disks):
+        await hypervisor.snapshot_disk(disk.disk_id, snapshot_id(backup.id, index), f"backup {backup.name} {disk.name}")
+    return Outcome(
+        data={"pool": source.pool_id, "described": described, "untracked": untracked, "notices": notes},
+        changes=[_change(backup.id, contents=[asdict(disk) for disk in disks], created_s=taken_s)],
+    )
+
+
+def _idle_source(connection: Connection, backup: BackupRecord) -> tuple[Source, list[VolumeRecord]]:
+    """The source and its volumes, once no task works on them. Gone, TryAgain."""
+    volume = store.find(connection, VolumeRecord, backup.source_id)
+    source = volume or store.find(connection, ServerRecord, backup.source_id)
+    if source is None:
+        raise Gone(f"{backup.source_kind.value} {backup.source_name} was deleted")
+    volumes = [volume] if volume else store.all_of(connection, VolumeRecord, server_id=source.id)
+    if tasks.open_subjects(connection) & {source.id, *(key for each in volumes for key in (each.id, each.server_id))}:
+        raise TryAgain(f"{backup.source_kind.value} {source.name} is busy with another task")
+    return source, volumes
+
+
+def _disks_of(
+    source: Source, volumes: Sequence[VolumeRecord], inventory: PoolInventory
+) -> tuple[list[BackupDisk], list[str]]:
+    """What is backed up, and a note for each disk that is not. Gone."""
+    ids, notes = [source.id], []
+    names = {volume.id: f"{ROOT}-volume" if volume.name == ROOT else volume.name for volume in volumes}
+    if isinstance(source, ServerRecord):
+        inside = description.vm_of(source, inventory).disks
+        ids = [source.disk_id, *(each.disk_id for each in inside if description.is_data_disk(source, each.disk_id))]
+        notes = [f"disk {each.disk} is not Ringstead's and was left out" for each in inside if not each.disk_id]
+        names[source.disk_id] = ROOT
+    facts = {disk.disk_id: disk for disk in inventory.disks}
+    if ids[0] not in facts:
+        raise Gone(f"pool {inventory.name} does not have the disk of {source.name}")
+    types = {volume.id: volume.type for volume in volumes}
+    return [
+        BackupDisk(key, names.get(key, f"disk{index}"), facts[key].size_bytes, facts[key].uuid, types.get(key, ""))
+        for index, key in enumerate(ids)
+    ], notes
+
+
+async def export_backup(job: Job) -> Outcome:
+    """Store and verify the blocks, then write the manifest."""
+    backup = await read_backup(job)
+    base = None if job.task.data["full"] else await _newest_manifest(job, backup)
+    try:
+        manifest = await _Export(job, backup, base).run()
+    except Damaged:
+        if base is None:
+            raise
+        base = None  # a block that it shares with older backups is bad: storing it again repairs those too
+        manifest = await _Export(job, backup, None).run()
+    await repository_of(job.tools, backup).write_manifest(manifest)
+    note = manifest.record.note
+    return Outcome(data={"described": {}, "has_base": base is not None, "notices": [note] if note else []})
+
+
+async def _newest_manifest(job: Job, backup: BackupRecord) -> Manifest | None:
+    others = await job.tools.database.transact(lambda c: store.all_of(c, BackupRecord, source_id=backup.source_id))
+    for newest in policy.good(others)[:1]:
+        with suppress(Damaged):
+            return await repository_of(job.tools, backup).read_manifest(newest.id)
+    return None
+
+
+class _Export:
+    """One attempt to bring a backup's snapshots into the store. Blocks of `base` count as stored."""
+
+    def __init__(self, job: Job, backup: BackupRecord, base: Manifest | None) -> None:
+        self._job = job
+        self._backup = backup
+        self._base = base
+        self._repository = repository_of(job.tools, backup)
+        self._hypervisor = job.tools.pools.hypervisor(str(job.task.data["pool"]))
+        self._known = set() if base is None else base.digests()
+        self._notes: list[str] = list(job.task.data["notices"])
+        self._increments = 0
+
+    async def run(self) -> Manifest:
+        """Raises Damaged."""
+        job, backup, count = self._job, self._backup, len(self._backup.disks)
+        written = []
+        for index in range(count):
+            progress = part_of(lambda done: job.progress(done * COPY_SHARE), index, count)
+            written.append(await self._incremental(index, progress) or await self._whole(index, progress))
+        manifest = Manifest(backup, tuple(each.blocks for each in written), job.task.data["described"])
+        await self._repository.verify(
+            manifest.digests(), lambda done: job.progress(COPY_SHARE + done * (1 - COPY_SHARE))
+        )
+        lock_s = int(job.task.data["lock_s"])
+        record = replace(
+            backup,
+            state=BackupState.AVAILABLE,
+            read_bytes=sum(each.read_bytes for each in written),
+            stored_bytes=sum(each.stored_bytes for each in written),
+            increments=self._increments,
+            verified_s=job.tools.now_s(),
+            locked_until_s=backup.created_s + lock_s if lock_s else 0.0,
+            blocks_locked_until_s=policy.blocks_locked_until_s(backup.created_s, lock_s) if lock_s else 0.0,
+            note="; ".join(dict.fromkeys(self._notes)),
+        )
+        return replace(manifest, record=record)
+
+    async def _whole(self, index: int, progress: Progress) -> Written:
+        async with exported(self._hypervisor, snapshot_id(self._backup.id, index)) as vhd:
+            return await self._repository.write_disk(
+                vhd.blocks(), {}, self._known, lambda n: progress(n / len(vhd.offsets))
+            )
+
+    async def _incremental(self, index: int, progress: Progress) -> Written | None:
+        """None where the changes are not known."""
+        base, disk = self._base, self._backup.disks[index]
+        if base is None or base.record.increments >= policy.INCREMENTS_MAX or index in self._job.task.data["untracked"]:
+            return None
+        earlier = {(each.uuid, each.size_bytes): position for position, each in enumerate(base.record.disks)}
+        if (position := earlier.get((disk.uuid, disk.size_bytes))) is None:
+            return None
+        try:
+            written = await self._changes(index, snapshot_id(base.record.id, position), base.blocks[position], progress)
+        except HypervisorError as error:
+            self._notes.append(f"disk {disk.name} was read whole: {error}")
+            return None
+        self._increments = base.record.increments + 1
+        return written
+
+    async def _changes(self, index: int, older: str, onto: BlockMap, progress: Progress) -> Written:
+        verbs, snapshot = backup_verbs(self._hypervisor), snapshot_id(self._backup.id, index)
+        size_bytes = self._backup.disks[index].size_bytes
+        changed = await verbs.changed_blocks(older, snapshot, BLOCK_BYTES)
+        async with verbs.open_snapshot(snapshot) as read:
+
+            async def blocks() -> Blocks:
+                for block in changed:
+                    offset = block * BLOCK_BYTES
+                    yield block, (await read(offset, min(BLOCK_BYTES, size_bytes - offset))).ljust(BLOCK_BYTES, b"\0")
+
+            return await self._repository.write_disk(blocks(), onto, self._known, lambda n: progress(n / len(changed)))
+
+
+async def seal_backup(job: Job) -> Outcome:
+    """Lock it if that was asked for, and record it as available."""
+    manifest = await read_manifest(job)
+    record = manifest.record
+    if record.locked_until_s:
+        base = await _newest_manifest(job, record) if job.task.data["has_base"] else None
+        await repository_of(job.tools, record).lock(manifest, base)
+    return Outcome(changes=[_change(record.id, **asdict(record))])
+
+
+async def tidy_backup(job: Job) -> Outcome:
+    """Free the snapshots' space. The planner removes the change logs of earlier backups."""
+    backup = await read_backup(job)
+    verbs = backup_verbs(job.tools.pools.hypervisor(str(job.task.data["pool"])))
+    for index in range(len(backup.disks)):
+        await verbs.drop_data(snapshot_id(backup.id, index))
+    return Outcome()
+
+
+async def fail_backup(job: Job) -> Outcome:
+    """Record why. Its blocks stay for the next attempt until it is deleted; the planner removes its snapshots."""
+    backup = await read_backup(job)
+
+    def forget_older_failures(connection: Connection) -> None:
+        where = {"source_id": backup.source_id, "schedule_id": backup.schedule_id, "state": BackupState.FAILED}
+        failed = sorted(store.all_of(connection, BackupRecord, **where), key=lambda each: each.created_s)
+        for each in failed[:-FAILURES_KEPT] if backup.schedule_id else ():
+            store.change(connection, BackupRecord, each.id, state=BackupState.DELETING)
+
+    failure = _change(backup.id, state=BackupState.FAILED, fault=str(job.task.data.get("reason", "")))
+    return Outcome(data={"described": {}}, changes=[failure, forget_older_failures])
+
+
+# -------------------------------------------------------------------------------------------------------------- checking
+
+
+def _damaged(job: Job, error: Damaged) -> Outcome:
+    change = _change(job.task.data["backup"], state=BackupState.DAMAGED, fault=str(error))
+    return Outcome(Event.IMPOSSIBLE, str(error), changes=[change])
+
+
+def _verified(job: Job, **more: Any) -> Outcome:
+    values = {"state": BackupState.AVAILABLE, "verified_s": job.tools.now_s(), "fault": "", **more}
+    return Outcome(changes=[_change(job.task.data["backup"], **values)])
+
+
+async def verify_backup(job: Job) -> Outcome:
+    """Read every block."""
+    try:
+        manifest = await read_manifest(job)
+        await repository_of(job.tools, manifest.record).verify(manifest.digests(), job.progress)
+    except Damaged as error:
+        return _damaged(job, error)
+    return _verified(job)
+
+
+async def restore_for_test(job: Job) -> Outcome:
+    """Restore each disk to the storage that has most room, read it back from there, and delete it."""
+    try:
+        manifest = await read_manifest(job)
+        for index, disk in enumerate(manifest.record.disks):
+            room, sr_id = max(((room, sr_id) for sr_id, room in (await room_by_sr(job)).items()), default=(0, ""))
+            if room < disk.size_bytes:
+                raise NextSr(f"no storage has {disk.size_bytes:,} bytes free for a test restore of disk {disk.name}")
+            hypervisor = job.tools.pools.hypervisor(job.tools.pools.pool_of_sr(sr_id))
+            image = repository_of(job.tools, manifest.record).image(manifest, index)
+            spec = DiskSpec(
+                scratch_id(job.task, index), f"test of {manifest.record.name}", disk.size_bytes, sr_id, image
+            )
+            await hypervisor.create_disk(spec, part_of(job.progress, index, len(manifest.blocks)))
+            await assert_content(hypervisor, spec.disk_id, manifest.blocks[index])
+            await hypervisor.delete_disk(spec.disk_id)
+    except Damaged as error:
+        return _damaged(job, error)
+    return _verified(job, tested_s=job.tools.now_s(), test_fault="")
+
+
+async def fail_test(job: Job) -> Outcome:
+    """Record why."""
+    data = job.task.data
+    return Outcome(
+        changes=[_change(data["backup"], tested_s=job.tools.now_s(), test_fault=data.get("reason", "failed"))]
+    )
+
+
+async def room_by_sr(job: Job) -> dict[str, int]:
+    """The bytes that nobody has claimed, of each SR that takes disks."""
+    _, srs = await job.tools.database.block(job.tools.claims.usage)
+    return {each.limit.sr_id: each.limit.size_bytes - each.size_bytes for each in srs if each.limit.is_open}
+
+
+async def assert_content(hypervisor: Hypervisor, disk_id: str, expected: BlockMap) -> None:
+    """Refused unless the disk holds exactly these blocks."""
+    async with exported(hypervisor, disk_id) as vhd:
+        found = await block_map(vhd.blocks())
+    if found != expected:
+        raise Refused(f"pool {hypervisor.name}: a disk does not hold what was written to it; check its storage")
+
+
+# -------------------------------------------------------------------------------------------------------------- deleting
+
+
+async def prune_backups(job: Job) -> Outcome:
+    """Delete the manifests of the backups that are marked, then the blocks that no other needs."""
+    source_id, later_s = str(job.task.data["source"]), job.tools.now_s() + PRUNE_AGAIN_S
+    repository = Repository(backup_store(job.tools), source_id)
+    backups = await job.tools.database.transact(lambda c: store.all_of(c, BackupRecord, source_id=source_id))
+    marked = [each for each in backups if each.state in (BackupState.DELETING, BackupState.DELETED)]
+    locked = [each for each in marked if not await repository.delete_manifest(each.id)]
+    notices, is_clean = [], False
+    try:
+        is_clean = await repository.collect_garbage(each.id for each in (*policy.good(backups), *locked))
+    except Damaged as error:
+        notices.append(f"no space was freed: {error}; delete that backup")
+
+    def note(connection: Connection) -> None:
+        for each in marked:
+            if each in locked:  # by the storage nodes' clocks, which decide
+                store.change(connection, BackupRecord, each.id, state=BackupState.AVAILABLE, locked_until_s=later_s)
+            elif is_clean or (each.state is BackupState.DELETED and each is not last):
+                store.remove(connection, BackupRecord, each.id)
+            else:
+                values = {"name": each.id, "blocks_locked_until_s": max(later_s, each.blocks_locked_until_s)}
+                store.change(connection, BackupRecord, each.id, state=BackupState.DELETED, **values)
+
+    last = max(
+        (each for each in marked if each not in locked), key=lambda each: each.blocks_locked_until_s, default=None
+    )
+    if locked:
+        return Outcome(Event.IMPOSSIBLE, f"the object store still locks backup {locked[0].name}", changes=[note])
+    return Outcome(data={"notices": notices}, changes=[note])
+
+
+ACTIONS: Final = (
+    snapshot_for_backup,
+    export_backup,
+    seal_backup,
+    tidy_backup,
+    fail_backup,
+    verify_backup,
+    restore_for_test,
+    fail_test,
+    prune_backups,
+)

@@ -1,0 +1,156 @@
+"""Actions that restore a backup.
+
+Into a server or volume that exists: new disks are filled and read back beside the old ones while the server runs on. Only
+then is it switched off and are the disks exchanged, which is retried until it is done. A restore that fails before that
+has changed nothing.
+
+As a new server: its build has restored the root disk. If a volume cannot be restored, all of it is deleted.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Final
+
+import trio
+from sqlalchemy import Connection
+
+from scheduler.capabilities import backup_verbs
+from scheduler.errors import RequestError
+from scheduler.hypervisor import DiskSpec, Gone, NextSr, PowerAction, Refused
+from scheduler.lifecycle.actions.backups import assert_content, part_of, room_by_sr
+from scheduler.lifecycle.actions.servers import TURN_POLL_S, read_server, start_again
+from scheduler.lifecycle.backups.operations import repository_of, scratch_id
+from scheduler.lifecycle.backups.restores import read_backup, read_manifest, to_new_volume
+from scheduler.lifecycle.operations import TransactionContext
+from scheduler.lifecycle.tasks import open_task
+from scheduler.lifecycle.tools import Job, Outcome
+from scheduler.lifecycle.volume_operations import delete_volume
+from scheduler.records import store
+from scheduler.records.backups import SourceKind
+from scheduler.records.types import ServerRecord, ServerState, VolumeRecord, VolumeState
+
+
+async def fill_disks(job: Job) -> Outcome:
+    """A scratch disk with the backup's content beside each disk that is to be replaced, of that disk's size."""
+    manifest, pool_id = await read_manifest(job), str(job.task.data["pool"])
+    present = {disk.disk_id: disk for disk in (await job.tools.pools.look(pool_id, fresh=True)).disks}
+    room, specs = Counter(await room_by_sr(job)), {}
+    for disk_id, index in job.task.data["targets"].items():
+        disk, old = manifest.record.disks[index], present.get(disk_id)
+        if old is None:
+            raise Gone(f"the pool does not have disk {disk.name} any more; restore to a new server or volume")
+        if old.size_bytes < disk.size_bytes:
+            raise RequestError(f"disk {disk.name} of the backup has {disk.size_bytes:,} bytes; grow {old.name} first")
+        image = repository_of(job.tools, manifest.record).image(manifest, index)
+        specs[index] = DiskSpec(scratch_id(job.task, index), old.name, old.size_bytes, old.sr, image)
+        room[old.sr] -= 0 if specs[index].disk_id in present else old.size_bytes
+        if room[old.sr] < 0:
+            raise NextSr(f"the storage of {old.name} has no room for a second copy; restore to a new server or volume")
+    hypervisor = job.tools.pools.hypervisor(pool_id)
+    for position, (index, spec) in enumerate(specs.items()):
+        await hypervisor.create_disk(spec, part_of(job.progress, position, len(specs)))
+        await assert_content(hypervisor, spec.disk_id, manifest.blocks[index])
+    with_root = manifest.record.source_kind is SourceKind.SERVER and 0 in specs
+    return Outcome(data={"boot": manifest.server["boot"] if with_root else {}})
+
+
+async def exchange_disks(job: Job) -> Outcome:
+    """The scratch disks take the places of the old ones."""
+    verbs = backup_verbs(job.tools.pools.hypervisor(str(job.task.data["pool"])))
+    for disk_id, index in job.task.data["targets"].items():
+        await verbs.replace_disk(disk_id, scratch_id(job.task, index))
+    return Outcome(data={"boot": {}})
+
+
+async def exchange_server_disks(job: Job) -> Outcome:
+    """The same, in a server that is switched off for it. Its guest is asked first: it may have disks that stay."""
+    hypervisor, server_id = job.tools.pools.hypervisor(str(job.task.data["pool"])), job.task.subject
+    await hypervisor.power(server_id, PowerAction.CUT if job.task.attempt else PowerAction.SHUT_DOWN)
+    done = await exchange_disks(job)
+    await backup_verbs(hypervisor).set_boot_settings(server_id, job.task.data["boot"])
+    return Outcome(
+        data=done.data, changes=[lambda c: store.change(c, ServerRecord, server_id, state=ServerState.STOPPED)]
+    )
+
+
+async def start_restored(job: Job) -> Outcome:
+    """If it ran before, or is new and not asked to stay off."""
+    return await start_again(job) if job.task.data["start"] else Outcome()
+
+
+async def restore_volumes(job: Job) -> Outcome:
+    """Have the new server's volumes made where its host reaches them, and wait for that."""
+    server, _, _ = await read_server(job)
+    if server.state is ServerState.ERROR:
+        raise Refused(server.fault)
+    backup, wanted = await read_backup(job), job.task.data["volumes"]
+    offered = {name for sr in job.tools.chooser.srs() if server.host_id in sr.host_ids for name in sr.volume_types}
+
+    def submit(connection: Connection) -> None:
+        job.fenced(connection)
+        desk = TransactionContext(connection, job.tools.now_s(), job.tools.new_id)
+        for index, volume_id, name in wanted:
+            if store.find(connection, VolumeRecord, volume_id) is None:
+                disk = backup.disks[index]
+                kind = disk.volume_type if disk.volume_type in offered else ""
+                volume = VolumeRecord(
+                    volume_id, name, server.project, VolumeState.CREATING, disk.size_bytes, desk.now_s, kind
+                )
+                to_new_volume(desk, backup, index, volume, server.host_id)
+
+    def unfinished(connection: Connection) -> list[float]:
+        for _, volume_id, name in wanted:
+            volume = store.find(connection, VolumeRecord, volume_id)
+            if volume is None or volume.state is VolumeState.ERROR:
+                raise Refused(f"volume {name} could not be restored: {volume.fault if volume else 'it was deleted'}")
+        return [1 - task.progress for _, volume_id, _ in wanted if (task := open_task(connection, volume_id))]
+
+    await job.tools.database.transact(submit)
+    while left := await job.tools.database.transact(unfinished):
+        job.progress(1 - sum(left) / len(wanted))
+        await trio.sleep(TURN_POLL_S)
+    return Outcome()
+
+
+async def assemble_server(job: Job) -> Outcome:
+    """Give the new server its firmware settings, and its volumes in their old order."""
+    server, _, _ = await read_server(job)
+    hypervisor = job.tools.pools.hypervisor(server.pool_id)
+    await backup_verbs(hypervisor).set_boot_settings(server.id, (await read_manifest(job)).server["boot"])
+    attached = {key: await hypervisor.attach_disk(server.id, key) for _, key, _ in job.task.data["volumes"]}
+
+    def note(connection: Connection) -> None:
+        for key, disk in attached.items():
+            store.change(
+                connection, VolumeRecord, key, state=VolumeState.IN_USE, server_id=server.id, device=disk.device
+            )
+
+    return Outcome(changes=[note])
+
+
+async def undo_restore(job: Job) -> Outcome:
+    """Have the new server and its volumes deleted. One whose build failed stays in error, like any other."""
+
+    def submit(connection: Connection) -> None:
+        desk = TransactionContext(connection, job.tools.now_s(), job.tools.new_id)
+        server = store.find(connection, ServerRecord, job.task.subject, lock=True)
+        if server is not None and server.state not in (ServerState.ERROR, ServerState.DELETING):
+            store.change(connection, ServerRecord, server.id, state=ServerState.DELETING)
+            desk.submit("delete", server.id, server.project, vm=server.vm_uuid)
+        for _, volume_id, _ in job.task.data["volumes"]:
+            if (volume := store.find(connection, VolumeRecord, volume_id)) is not None and not volume.server_id:
+                delete_volume(desk, volume.id, volume.project)
+
+    return Outcome(changes=[submit])
+
+
+ACTIONS: Final = (
+    fill_disks,
+    exchange_disks,
+    exchange_server_disks,
+    start_restored,
+    restore_volumes,
+    assemble_server,
+    undo_restore,
+)

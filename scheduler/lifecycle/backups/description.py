@@ -1,0 +1,164 @@
+"""What a backup says of its server beside the disks, and the records of a new server that is made from that.
+
+Networks and security groups are described by name, so a restore works after they were created anew.
+
+A new server *replaces* the original if no record and no VM has its identity any more. It then gets the same MACs, addresses
+and instance id, and the guest notices nothing. Otherwise it is a copy: new cards, and a new instance id, so that cloud-init
+configures them; but no user data, which has run on these disks already.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import asdict, dataclass
+from typing import Any, Final
+
+from sqlalchemy import Connection
+
+from scheduler.backups.manifest import Manifest
+from scheduler.errors import RequestError
+from scheduler.first_boot.guest import hostname_for
+from scheduler.first_boot.servers import first_boot_of
+from scheduler.hypervisor import Gone, PoolInventory, VmFacts
+from scheduler.lifecycle.operations import TransactionContext, check_name, check_zone
+from scheduler.networks import ports
+from scheduler.networks.errors import AddressTaken
+from scheduler.networks.layout import read_layout
+from scheduler.networks.ports import NewCard
+from scheduler.records import store
+from scheduler.records.first_boot import FirstBootRecord
+from scheduler.records.networks import PortRecord
+from scheduler.records.types import PoolRecord, Restart, ServerRecord, ServerState, TaskRecord, TaskState
+
+_FIELDS: Final = ("memory_mib", "vcpus", "flavor", "start_order")
+_OTHER_SERVERS: Final = ("same_host_as", "different_host_from")
+
+
+@dataclass(frozen=True, slots=True)
+class SavedCard:
+    """A network card. With `has_port` the network is one of Ringstead's, else a pool's."""
+
+    mac: str
+    network: str
+    has_port: bool = False
+    addresses: Sequence[str] = ()
+    groups: Sequence[str] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class RestoredServer:
+    """A new server from a backup.
+
+    network   its only network, instead of those that it was on
+    disks     names of the disks that are restored beside the root disk; empty for all
+    """
+
+    name: str
+    zone: str = ""
+    network: str = ""
+    disks: tuple[str, ...] = ()
+    stopped: bool = False
+    id: str = ""
+
+
+def vm_of(server: ServerRecord, inventory: PoolInventory) -> VmFacts:
+    """Gone."""
+    for vm in inventory.vms:
+        if vm.server_id == server.id and not vm.snapshot_id and not vm.unfinished:
+            return vm
+    raise Gone(f"pool {inventory.name} does not have server {server.name}")
+
+
+def config_drive_id(server: ServerRecord) -> str:
+    """The disk id of its config drive."""
+    return f"{server.disk_id}-config"
+
+
+def is_data_disk(server: ServerRecord, disk_id: str) -> bool:
+    """Whether a disk in its VM is backed up beside the root disk. A config drive is not: it is made from records."""
+    return disk_id not in ("", server.disk_id, config_drive_id(server))
+
+
+def describe(connection: Connection, server: ServerRecord, inventory: PoolInventory) -> dict[str, Any]:
+    """As plain values, for the manifest. Gone."""
+    vm = vm_of(server, inventory)
+    common = {called: name for name, called in store.named(connection, PoolRecord, server.pool_id).networks.items()}
+    names = {each.uuid: common.get(each.uuid) or common.get(each.name, each.name) for each in inventory.networks}
+    cards = {mac: SavedCard(mac, names[network]) for mac, network in vm.cards}
+    own_ports = read_layout(connection).ports.get(server.id, ())
+    for port in own_ports:
+        addresses, groups = [each.address for each in port.fixed], [each.name for each in port.groups]
+        cards[port.record.mac] = SavedCard(port.record.mac, port.network.name, True, addresses, groups)
+    first_boot = first_boot_of(connection, server)
+    has_drive = any(each.disk_id == config_drive_id(server) for each in vm.disks)
+    return {
+        "fields": {name: getattr(server, name) for name in _FIELDS},
+        "options": {key: value for key, value in server.options.items() if key not in _OTHER_SERVERS},
+        "restart": server.restart.value,
+        "cards": [asdict(card) for card in cards.values()],
+        "first_boot": {**asdict(first_boot), "user_data": first_boot.user_data.hex()} if has_drive else None,
+    }
+
+
+def add_server(
+    desk: TransactionContext, manifest: Manifest, wanted: RestoredServer, macs_in_pools: Collection[str]
+) -> tuple[ServerRecord, list[tuple[str, str]], list[str]]:
+    """Record the server with its ports. Returns it, (network, MAC) of its cards without a port, and notices."""
+    connection, backup, saved = desk.connection, manifest.record, manifest.server
+    ports.lock(connection)
+    cards = [SavedCard(**card) for card in saved["cards"]]
+    replaces = not wanted.network and _is_gone(
+        connection, backup.source_id, {card.mac for card in cards}, macs_in_pools
+    )
+    if wanted.network:
+        cards = [
+            SavedCard("", wanted.network, bool(ports.wanted_cards(connection, backup.project, wanted.network, ())))
+        ]
+    plain = [(card.network, card.mac if replaces else "") for card in cards if not card.has_port]
+    server = ServerRecord(
+        wanted.id or desk.new_id(),
+        check_name("server", wanted.name),
+        backup.project,
+        ServerState.BUILDING,
+        disk_bytes=backup.disks[0].size_bytes,
+        disk_id=desk.new_id(),
+        created_s=desk.now_s,
+        zone=check_zone(desk, wanted.zone),
+        network=plain[0][0] if plain else "",
+        options=saved["options"],
+        restart=Restart(saved["restart"]),
+        **saved["fields"],
+    )
+    store.add(connection, server)
+    notices = [notice for card in cards if card.has_port and (notice := _add_port(desk, server, card, same=replaces))]
+    if saved["first_boot"]:
+        values = {**saved["first_boot"], "id": server.id, "user_data": bytes.fromhex(saved["first_boot"]["user_data"])}
+        if notices or not replaces:
+            values.update(instance_id=server.id, hostname=hostname_for(server.name), user_data=b"")
+        store.add(connection, FirstBootRecord(**values))
+    if cards and not replaces:
+        notices.append(f"server {server.name} is a copy of {backup.source_name}, with new MAC and IP addresses")
+    return server, plain, notices
+
+
+def _is_gone(connection: Connection, server_id: str, macs: set[str], macs_in_pools: Collection[str]) -> bool:
+    builds = store.all_of(connection, TaskRecord, state=TaskState.OPEN)
+    in_use = {mac for task in builds for _, mac in task.data.get("plain_cards", ())}
+    in_use.update(macs_in_pools, (port.mac for port in store.all_of(connection, PortRecord)))
+    return store.find(connection, ServerRecord, server_id) is None and not macs & in_use
+
+
+def _add_port(desk: TransactionContext, server: ServerRecord, card: SavedCard, *, same: bool) -> str:
+    """With `same`, it gets its old MAC and addresses; returns a notice if the addresses cannot be had."""
+    connection, notice = desk.connection, ""
+    if same:
+        try:
+            with connection.begin_nested():
+                wanted = NewCard(card.network, tuple(card.addresses))
+                (port,) = ports.add_cards(connection, desk.new_id, server, [wanted], card.groups)
+                store.change(connection, PortRecord, port.id, mac=card.mac)
+            return ""
+        except (AddressTaken, RequestError) as error:
+            notice = f"the server has a new address on network {card.network}: {error}"
+    ports.add_cards(connection, desk.new_id, server, [NewCard(card.network)], card.groups)
+    return notice

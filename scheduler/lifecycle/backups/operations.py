@@ -1,0 +1,165 @@
+"""Requests about backups: validated, recorded and made a task in one transaction.
+
+Problem: a backup takes hours, and its server must be stoppable, movable and restartable meanwhile. But deleting unused
+blocks must never run beside a backup that is about to use them.
+
+Idea: these tasks have a subject of their own for each source (`queue_of`). They run one after the other, and the server is
+not busy. A task names the backup that it reads in its data, and such a backup cannot be deleted.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import UTC, datetime
+from typing import Final, TypeAlias
+
+from sqlalchemy import Connection
+
+from scheduler.backups import policy
+from scheduler.backups.repository import BackupStore, Repository
+from scheduler.capabilities import BACKUP_DISK, SCRATCH_DISK
+from scheduler.errors import RequestError, SchedulerError
+from scheduler.lifecycle.operations import Busy, InUse, TransactionContext, WrongStateForThis, check_name
+from scheduler.lifecycle.tools import Tools
+from scheduler.records import store
+from scheduler.records.backups import BackupRecord, BackupState, SourceKind
+from scheduler.records.types import ServerRecord, ServerState, TaskRecord, TaskState, VolumeRecord, VolumeState
+
+Source: TypeAlias = ServerRecord | VolumeRecord
+
+LOCK_DAYS_MAX: Final = 3660
+COMPLETE: Final = (BackupState.AVAILABLE, BackupState.DAMAGED)
+_WITH_DISKS: Final = (ServerState.ACTIVE, ServerState.STOPPED, ServerState.PAUSED, ServerState.SUSPENDED,
+                      VolumeState.AVAILABLE, VolumeState.IN_USE)  # fmt: skip
+
+
+def queue_of(source_id: str) -> str:
+    """The subject of the tasks on a source's backups."""
+    return f"backups-{source_id}"
+
+
+def snapshot_id(backup_id: str, disk_index: int) -> str:
+    """The id of the snapshot that a backup reads."""
+    return f"{BACKUP_DISK}{backup_id}-{disk_index}"
+
+
+def scratch_id(task: TaskRecord, disk_index: int) -> str:
+    """The id of a disk that is kept for as long as the task is open."""
+    return f"{SCRATCH_DISK}{task.data['scratch']}-{disk_index}"
+
+
+def backup_store(tools: Tools) -> BackupStore:
+    """SchedulerError for a controller without one."""
+    if tools.backups is None:
+        raise SchedulerError("this controller has no store for backups")
+    return tools.backups
+
+
+def repository_of(tools: Tools, backup: BackupRecord) -> Repository:
+    """Where a backup is."""
+    return Repository(backup_store(tools), backup.source_id)
+
+
+def has_disks(source: Source) -> bool:
+    """Whether it is in a state in which it can be backed up."""
+    return source.state in _WITH_DISKS
+
+
+def check_lock(lock_s: int) -> None:
+    """RequestError."""
+    if not 0 <= lock_s <= LOCK_DAYS_MAX * policy.DAY_S:
+        raise RequestError(f"a backup can be locked for {LOCK_DAYS_MAX} days at most")
+
+
+def create_backup(
+    desk: TransactionContext,
+    source: Source,
+    *,
+    name: str = "",
+    lock_s: int = 0,
+    full: bool = False,
+    schedule_id: str = "",
+    id_: str = "",
+) -> tuple[BackupRecord, TaskRecord]:
+    """Without a name it is called after its source and the time. WrongStateForThis, NameTaken, RequestError."""
+    kind = SourceKind.SERVER if isinstance(source, ServerRecord) else SourceKind.VOLUME
+    if not has_disks(source):
+        raise WrongStateForThis(f"{kind.value} {source.name} is {source.state.value}: there is nothing to back up")
+    check_lock(lock_s)
+    called = check_name("backup", name) if name else f"{source.name[:38]}-{_time(desk.now_s):%Y%m%d-%H%M%S}"
+    backup = BackupRecord(
+        id_ or desk.new_id(),
+        called,
+        source.project,
+        kind,
+        source.id,
+        source.name,
+        BackupState.CREATING,
+        desk.now_s,
+        schedule_id,
+    )
+    backup = backup if name else with_free_name(desk.connection, backup)
+    store.add(desk.connection, backup)
+    return backup, desk.submit(
+        "backup", queue_of(source.id), source.project, backup=backup.id, lock_s=lock_s, full=full
+    )
+
+
+def with_free_name(connection: Connection, backup: BackupRecord) -> BackupRecord:
+    """The same, with the end of its id in its name if another backup has that name."""
+    taken = store.count_of(connection, BackupRecord, project=backup.project, name=backup.name)
+    return replace(backup, name=f"{backup.name[:54]}-{backup.id[-8:]}") if taken else backup
+
+
+def named_backup(connection: Connection, name: str, project: str) -> BackupRecord:
+    """Locked for this transaction. NoSuchRecord."""
+    backup = store.named(connection, BackupRecord, name, project, lock=True)
+    if backup.state is BackupState.DELETED:
+        raise store.NoSuchRecord(f"there is no backup {name!r}")
+    return backup
+
+
+def complete_backup(connection: Connection, name: str, project: str) -> BackupRecord:
+    """One that can be read; of a damaged one some disks may be whole. NoSuchRecord, WrongStateForThis."""
+    backup = named_backup(connection, name, project)
+    if backup.state not in COMPLETE:
+        raise WrongStateForThis(f"backup {backup.name} is {backup.state.value}; this needs one that is available")
+    return backup
+
+
+def verify_backup(
+    desk: TransactionContext, name: str, project: str, *, restore: bool
+) -> tuple[BackupRecord, TaskRecord]:
+    """Read all its blocks; with `restore`, write them to a pool and compare what that holds then."""
+    backup = complete_backup(desk.connection, name, project)
+    kind = "backup-test" if restore else "backup-verify"
+    return backup, desk.submit(
+        kind, queue_of(backup.source_id), backup.project, backup=backup.id, scratch=desk.new_id()
+    )
+
+
+def delete_backup(desk: TransactionContext, name: str, project: str) -> tuple[BackupRecord, TaskRecord]:
+    """One that is neither locked nor being read or written. InUse, Busy."""
+    backup = named_backup(desk.connection, name, project)
+    if backup.locked_until_s > desk.now_s:
+        raise InUse(f"backup {backup.name} is locked until {_time(backup.locked_until_s):%F %T} UTC")
+    if not mark_for_deletion(desk.connection, backup):
+        raise Busy(f"backup {backup.name} is being read or written; `ringstead task list` shows by which task")
+    return replace(backup, state=BackupState.DELETING), prune(desk, backup)
+
+
+def mark_for_deletion(connection: Connection, backup: BackupRecord) -> bool:
+    """False if a task needs it."""
+    store.find(connection, BackupRecord, backup.id, lock=True)
+    if any(task.data.get("backup") == backup.id for task in store.all_of(connection, TaskRecord, state=TaskState.OPEN)):
+        return False
+    return store.change(connection, BackupRecord, backup.id, state=BackupState.DELETING)
+
+
+def prune(desk: TransactionContext, backup: BackupRecord) -> TaskRecord:
+    """Have all backups of this one's source removed that are marked for deletion."""
+    return desk.submit("backup-prune", queue_of(backup.source_id), backup.project, source=backup.source_id)
+
+
+def _time(time_s: float) -> datetime:
+    return datetime.fromtimestamp(time_s, UTC)

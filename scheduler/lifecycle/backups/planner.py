@@ -1,0 +1,144 @@
+"""The planner: starts what schedules make due, and removes temporary disks that nothing needs.
+
+Every controller runs one. A round is one transaction that holds the schedules' rows, so two never start the same backup.
+
+Tasks remove their temporary disks, but do not wait for a pool that is down, and may be cancelled. What they leave is found
+here by its id. The pools are looked at before the records: a disk is made after the task that needs it, so a disk without a
+task is never just too new.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Final
+
+import structlog
+import trio
+from sqlalchemy import Connection
+
+from scheduler.backups import policy
+from scheduler.capabilities import BACKUP_DISK, SCRATCH_DISK, backup_verbs, is_temporary
+from scheduler.hypervisor import HypervisorError, PoolInventory
+from scheduler.lifecycle import tasks
+from scheduler.lifecycle.backups import operations
+from scheduler.lifecycle.backups.operations import Source, queue_of
+from scheduler.lifecycle.backups.schedules import sources_of
+from scheduler.lifecycle.operations import TransactionContext
+from scheduler.lifecycle.tools import Tools
+from scheduler.records import store
+from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord
+from scheduler.records.types import TaskRecord, TaskState
+
+log = structlog.get_logger("scheduler.backups")
+
+ROUND_S: Final = 10.0
+SWEEP_S_MAX: Final = 120.0
+TRANSFERS_MAX: Final = 4
+"""Schedules start no backup or test restore while this many run in the cluster."""
+
+
+async def run_planner(tools: Tools) -> None:
+    """Until cancelled."""
+    while True:
+        try:
+            await tools.database.transact(lambda c: plan(TransactionContext(c, tools.now_s(), tools.new_id)))
+            with trio.move_on_after(SWEEP_S_MAX):
+                await sweep(tools)
+        except Exception:  # the next round may work, and the controller's other work must go on
+            log.exception("backups could not be planned")
+        await trio.sleep(ROUND_S)
+
+
+def plan(desk: TransactionContext) -> None:
+    """One round. Sources that have waited longest go first, and backups before tests."""
+    connection = desk.connection
+    locked = [store.find(connection, ScheduleRecord, s.id, lock=True) for s in store.all_of(connection, ScheduleRecord)]
+    due: list[tuple[float, ScheduleRecord, Source]] = []
+    untested: list[BackupRecord] = []
+    for schedule in (each for each in locked if each is not None and not each.paused):
+        made = by_source(store.all_of(connection, BackupRecord, schedule_id=schedule.id))
+        for backups in made.values():
+            for backup in policy.expired(schedule, backups, desk.now_s):
+                operations.mark_for_deletion(connection, backup)
+        for source in filter(operations.has_disks, sources_of(connection, schedule)):
+            backups = made.get(source.id, [])
+            if policy.is_due(schedule, backups, desk.now_s):
+                due.append((max((each.created_s for each in backups), default=0.0), schedule, source))
+            elif (candidate := policy.to_test(schedule, backups, desk.now_s)) is not None:
+                untested.append(candidate)
+    _prune(desk)
+    for _, schedule, source in sorted(due, key=lambda each: each[0]):
+        if _may_start(connection, source.id):
+            operations.create_backup(desk, source, lock_s=schedule.lock_s, schedule_id=schedule.id)
+    for backup in untested:
+        if _may_start(connection, backup.source_id):
+            operations.verify_backup(desk, backup.id, backup.project, restore=True)
+
+
+def by_source(backups: Iterable[BackupRecord]) -> dict[str, list[BackupRecord]]:
+    """Grouped by the id of their server or volume."""
+    found = defaultdict(list)
+    for backup in backups:
+        found[backup.source_id].append(backup)
+    return dict(found)
+
+
+def _may_start(connection: Connection, source_id: str) -> bool:
+    running = store.all_of(connection, TaskRecord, state=TaskState.OPEN)
+    transfers = sum(task.kind in ("backup", "backup-test") for task in running)
+    return transfers < TRANSFERS_MAX and all(task.subject != queue_of(source_id) for task in running)
+
+
+def _prune(desk: TransactionContext) -> None:
+    waiting = store.all_of(desk.connection, BackupRecord, state=BackupState.DELETED)
+    unlocked = [each for each in waiting if each.blocks_locked_until_s <= desk.now_s]
+    for backup in (*store.all_of(desk.connection, BackupRecord, state=BackupState.DELETING), *unlocked):
+        if tasks.open_task(desk.connection, queue_of(backup.source_id)) is None:
+            operations.prune(desk, backup)
+
+
+async def sweep(tools: Tools) -> None:
+    """Remove temporary disks, except those of open tasks and the change log that each disk's next backup starts from."""
+    seen = [
+        (link.hypervisor, link.inventory)
+        for link in tools.pools.links.values()
+        if link.inventory is not None
+        and not link.problem
+        and any(is_temporary(d.disk_id) for d in link.inventory.disks)
+    ]
+    if not seen:
+        return
+    working, bases = await tools.database.transact(_needed)
+    for hypervisor, inventory in seen:
+        for disk_id in _unneeded(inventory, working, bases):
+            try:
+                await backup_verbs(hypervisor).discard(disk_id)
+            except HypervisorError as error:
+                log.warning("a temporary disk could not be removed", disk=disk_id, reason=str(error))
+
+
+def _needed(connection: Connection) -> tuple[tuple[str, ...], dict[str, str]]:
+    """How the ids of open tasks' disks begin; and the snapshots of the newest backups, each with its disk's uuid."""
+    working = tuple(
+        f"{prefix}{task.data[key]}-"
+        for task in store.all_of(connection, TaskRecord, state=TaskState.OPEN)
+        for prefix, key in ((BACKUP_DISK, "backup"), (SCRATCH_DISK, "scratch"))
+        if key in task.data
+    )
+    backups = by_source(policy.good(store.all_of(connection, BackupRecord, state=BackupState.AVAILABLE)))
+    bases = {
+        operations.snapshot_id(newest.id, index): disk.uuid
+        for newest, *_ in backups.values()
+        for index, disk in enumerate(newest.disks)
+    }
+    return working, bases
+
+
+def _unneeded(inventory: PoolInventory, working: tuple[str, ...], bases: dict[str, str]) -> list[str]:
+    ours = {disk.uuid for disk in inventory.disks if disk.disk_id}
+    return [
+        disk.disk_id
+        for disk in inventory.disks
+        if is_temporary(disk.disk_id) and not disk.disk_id.startswith(working) and bases.get(disk.disk_id) not in ours
+    ]

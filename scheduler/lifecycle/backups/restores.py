@@ -1,0 +1,128 @@
+"""Requests to restore a backup: as a new server or volume, or into one that exists.
+
+A new server or volume is made by the usual task, with the backup in the place of an image (`restored_image`), so placement,
+quotas and rollback are the usual ones. A second task, queued behind a server's build, adds its volumes and starts it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+
+from scheduler.backups.manifest import Manifest
+from scheduler.errors import RequestError
+from scheduler.hypervisor import Gone, ImageSource
+from scheduler.lifecycle.backups import description
+from scheduler.lifecycle.backups.operations import complete_backup, repository_of
+from scheduler.lifecycle.operations import NAME_CHARACTERS_MAX, TransactionContext, check_name, idle_server
+from scheduler.lifecycle.tools import Job
+from scheduler.lifecycle.volume_operations import idle_volume, type_id_of
+from scheduler.records import store
+from scheduler.records.backups import BackupRecord, SourceKind
+from scheduler.records.types import ServerRecord, ServerState, TaskRecord, VolumeRecord, VolumeState
+
+
+async def read_backup(job: Job) -> BackupRecord:
+    """The backup that the task names. Gone."""
+    backup = await job.tools.database.transact(lambda c: store.find(c, BackupRecord, job.task.data["backup"]))
+    if backup is None:
+        raise Gone(f"backup {job.task.data['backup']} has no record")
+    return backup
+
+
+async def read_manifest(job: Job) -> Manifest:
+    """Of the backup that the task names. Gone, Damaged."""
+    backup = await read_backup(job)
+    return await repository_of(job.tools, backup).read_manifest(backup.id)
+
+
+async def restored_image(job: Job) -> ImageSource | None:
+    """The content of the disk that a task makes, if that comes from a backup."""
+    if "backup" not in job.task.data:
+        return None
+    manifest = await read_manifest(job)
+    return repository_of(job.tools, manifest.record).image(manifest, int(job.task.data.get("disk_index", 0)))
+
+
+def disk_indexes(backup: BackupRecord, names: Sequence[str]) -> list[int]:
+    """Which of its disks are meant; all if none is named. RequestError."""
+    known = [disk.name for disk in backup.disks]
+    for name in names:
+        if name not in known:
+            raise RequestError(f"backup {backup.name} has no disk {name[:63]!r}; it has {', '.join(known)}")
+    return [index for index, name in enumerate(known) if not names or name in names]
+
+
+def one_disk(backup: BackupRecord, name: str) -> int:
+    """The disk of that name, or its only one. RequestError."""
+    indexes = disk_indexes(backup, [name] if name else [])
+    if len(indexes) > 1:
+        raise RequestError(
+            f"backup {backup.name} has several disks; name one: {', '.join(d.name for d in backup.disks)}"
+        )
+    return indexes[0]
+
+
+def to_new_server(
+    desk: TransactionContext, manifest: Manifest, wanted: description.RestoredServer, macs_in_pools: Collection[str]
+) -> tuple[ServerRecord, TaskRecord, TaskRecord]:
+    """The server, its build, and the task that ends the restore. RequestError, NameTaken."""
+    backup = complete_backup(desk.connection, manifest.record.id, manifest.record.project)
+    if backup.source_kind is not SourceKind.SERVER:
+        raise RequestError(f"backup {backup.name} is of a volume; restore it as a volume")
+    volumes: list[tuple[int, str, str]] = []
+    for index in sorted(set(disk_indexes(backup, wanted.disks)) - {0}):
+        name = f"{wanted.name[:40]}-{backup.disks[index].name}"[: NAME_CHARACTERS_MAX - 9].strip()
+        volume_id = desk.new_id()
+        taken = store.count_of(desk.connection, VolumeRecord, project=backup.project, name=name)
+        if taken or any(name == other for _, _, other in volumes):
+            name += f"-{volume_id[-8:]}"
+        volumes.append((index, volume_id, name))
+    server, plain_cards, notices = description.add_server(desk, manifest, wanted, macs_in_pools)
+    build = desk.submit("build", server.id, server.project, backup=backup.id, plain_cards=plain_cards, stopped=True)
+    data = {"backup": backup.id, "volumes": volumes, "start": not wanted.stopped, "notices": notices}
+    return server, build, desk.submit("restore-new", server.id, server.project, **data)
+
+
+def to_new_volume(
+    desk: TransactionContext, backup: BackupRecord, index: int, volume: VolumeRecord, near_host: str = ""
+) -> TaskRecord:
+    """Record the volume and have it made from that disk. RequestError, NameTaken."""
+    check_name("volume", volume.name)
+    store.add(desk.connection, replace(volume, type_id=type_id_of(desk, volume.type)))
+    return desk.submit(
+        "volume-create", volume.id, volume.project, near_host=near_host, backup=backup.id, disk_index=index
+    )
+
+
+def into_server(
+    desk: TransactionContext, backup: BackupRecord, name: str, disks: Sequence[str]
+) -> tuple[ServerRecord, TaskRecord]:
+    """The root disk replaces that of any server; each other disk replaces itself, and must be in that server."""
+    server = idle_server(desk, name, backup.project, [ServerState.ACTIVE, ServerState.STOPPED])
+    volumes = {volume.id: volume for volume in store.all_of(desk.connection, VolumeRecord, server_id=server.id)}
+    for volume in volumes.values():
+        desk.not_busy("volume", volume.name, volume.id)
+    targets: dict[str, int] = {}
+    for index in disk_indexes(backup, disks):
+        disk = backup.disks[index]
+        if index == 0 and backup.source_kind is SourceKind.SERVER:
+            targets[server.disk_id] = index
+        elif disk.disk_id not in targets and (disk.disk_id in volumes or disk.disk_id.startswith(server.disk_id)):
+            targets[disk.disk_id] = index
+        else:
+            raise RequestError(
+                f"disk {disk.name} of backup {backup.name} is not attached to server {server.name}; attach it, name "
+                "the other disks only, or restore to a new server"
+            )
+    data = {"targets": targets, "pool": server.pool_id, "start": server.state is ServerState.ACTIVE}
+    return server, desk.submit("restore", server.id, server.project, backup=backup.id, scratch=desk.new_id(), **data)
+
+
+def into_volume(
+    desk: TransactionContext, backup: BackupRecord, name: str, disk: str
+) -> tuple[VolumeRecord, TaskRecord]:
+    """One disk replaces the content of a detached volume."""
+    volume = idle_volume(desk, name, backup.project, VolumeState.AVAILABLE)
+    data = {"targets": {volume.id: one_disk(backup, disk)}, "pool": volume.pool_id, "scratch": desk.new_id()}
+    return volume, desk.submit("volume-restore", volume.id, volume.project, backup=backup.id, **data)

@@ -1,0 +1,96 @@
+"""Backup schedules: checked and stored, and which servers and volumes each one covers."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass, replace
+from typing import Final
+
+from sqlalchemy import Connection
+
+from scheduler.backups.policy import DAY_S
+from scheduler.errors import RequestError
+from scheduler.lifecycle.backups.operations import Source, check_lock
+from scheduler.lifecycle.operations import TransactionContext, check_name
+from scheduler.records import store
+from scheduler.records.backups import ScheduleRecord
+from scheduler.records.types import ServerRecord, VolumeRecord
+
+KEEP_MAX: Final = 1000
+SOURCES_MAX: Final = 1000
+INTERVAL_S_MIN: Final = 60
+INTERVAL_S_MAX: Final = 366 * DAY_S
+
+
+@dataclass(frozen=True)
+class ScheduleSettings:
+    """As `ScheduleRecord`, with names for servers and volumes. What is None keeps its value, or has the default."""
+
+    servers: tuple[str, ...] | None = None
+    volumes: tuple[str, ...] | None = None
+    tags: tuple[str, ...] | None = None
+    every_s: int | None = None
+    at_s: int | None = None
+    keep_last: int | None = None
+    keep_daily: int | None = None
+    keep_weekly: int | None = None
+    keep_monthly: int | None = None
+    lock_s: int | None = None
+    test_every_s: int | None = None
+    paused: bool | None = None
+
+
+def create_schedule(desk: TransactionContext, name: str, project: str, wanted: ScheduleSettings) -> ScheduleRecord:
+    """RequestError, NoSuchRecord, NameTaken."""
+    blank = ScheduleRecord(desk.new_id(), check_name("backup schedule", name), check_name("project", project))
+    schedule = _changed(desk.connection, blank, wanted)
+    store.add(desk.connection, schedule)
+    return schedule
+
+
+def set_schedule(desk: TransactionContext, name: str, project: str, wanted: ScheduleSettings) -> ScheduleRecord:
+    """RequestError, NoSuchRecord."""
+    schedule = _changed(desk.connection, store.named(desk.connection, ScheduleRecord, name, project, lock=True), wanted)
+    store.change(desk.connection, ScheduleRecord, schedule.id, **asdict(schedule))
+    return schedule
+
+
+def _changed(connection: Connection, schedule: ScheduleRecord, wanted: ScheduleSettings) -> ScheduleRecord:
+    after = replace(schedule, **{name: value for name, value in asdict(wanted).items() if value is not None})
+    _check(after)
+    if wanted.servers is not None:
+        ids = {store.named(connection, ServerRecord, name, schedule.project).id for name in wanted.servers}
+        after = replace(after, servers=tuple(sorted(ids)))
+    if wanted.volumes is not None:
+        ids = {store.named(connection, VolumeRecord, name, schedule.project).id for name in wanted.volumes}
+        after = replace(after, volumes=tuple(sorted(ids)))
+    return after
+
+
+def _check(schedule: ScheduleRecord) -> None:
+    if not 1 <= len(schedule.servers) + len(schedule.volumes) + len(schedule.tags) <= SOURCES_MAX:
+        raise RequestError(
+            f"a backup schedule needs at least one server, volume or tag, and takes {SOURCES_MAX} at most"
+        )
+    for tag in schedule.tags:
+        raise RequestError(f"tag {tag[:60]!r}: schedules by tag are not supported; name the servers")
+    for interval_s in (schedule.every_s, schedule.test_every_s or INTERVAL_S_MIN):
+        if not INTERVAL_S_MIN <= interval_s <= INTERVAL_S_MAX:
+            raise RequestError(
+                f"an interval of {interval_s} seconds is outside 1 minute..{INTERVAL_S_MAX // DAY_S} days"
+            )
+    if not 0 <= schedule.at_s < DAY_S:
+        raise RequestError("the time of day is outside 00:00..23:59")
+    counts = (schedule.keep_last, schedule.keep_daily, schedule.keep_weekly, schedule.keep_monthly)
+    if schedule.keep_last < 1 or not all(0 <= count <= KEEP_MAX for count in counts):
+        raise RequestError(f"a schedule keeps at least the last backup, and 0..{KEEP_MAX} by each rule")
+    check_lock(schedule.lock_s)
+
+
+def sources_of(connection: Connection, schedule: ScheduleRecord) -> list[Source]:
+    """What it covers now."""
+    servers = store.all_of(connection, ServerRecord, project=schedule.project)
+    volumes = store.all_of(connection, VolumeRecord, project=schedule.project)
+    return [
+        *(each for each in servers if each.id in schedule.servers),
+        *(each for each in volumes if each.id in schedule.volumes),
+    ]

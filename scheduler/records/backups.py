@@ -1,0 +1,167 @@
+"""Records of backups and their schedules.
+
+A backup's record is an index: its manifest in the object store has the same fields, and `ringstead backup scan` makes
+the records again from there.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import Enum
+from typing import Any, Final
+
+from sqlalchemy import JSON, BigInteger, Boolean, Column, Float, Integer, String, Table, Text, UniqueConstraint
+
+from scheduler.metadata import METADATA
+
+ROOT: Final = "root"
+"""What a server's first disk is called in its backups."""
+
+
+class BackupState(Enum):
+    """Whether a backup can be restored."""
+
+    CREATING = "creating"
+    AVAILABLE = "available"
+    """Complete, and every block was read back and matched its checksum."""
+    DAMAGED = "damaged"
+    """A later verification found a block missing or wrong."""
+    FAILED = "failed"
+    DELETING = "deleting"
+    DELETED = "deleted"
+    """Gone, except for blocks whose lock is not over yet. Not shown to anybody."""
+
+
+class SourceKind(Enum):
+    """What a backup is of."""
+
+    SERVER = "server"
+    VOLUME = "volume"
+
+
+@dataclass(frozen=True, slots=True)
+class BackupDisk:
+    """One disk in a backup. `uuid` is the pool's: changes are only tracked while it stays the same."""
+
+    disk_id: str
+    name: str
+    size_bytes: int
+    uuid: str
+    volume_type: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class BackupRecord:
+    """A backup of a server with its volumes, or of one volume. It outlives its source.
+
+    created_s               when its snapshots were taken; before that, when it was asked for
+    read_bytes              read from the pool
+    stored_bytes            added to the object store, compressed
+    increments              how many backups in a row, this one included, have read changed blocks only
+    verified_s              when all its blocks last matched their checksums
+    tested_s, test_fault    when a test restore last ended, and why it failed if it did
+    blocks_locked_until_s   blocks are locked a little longer than the backup (`scheduler.backups.policy`)
+    note                    what was left out, and why whole disks had to be read
+    """
+
+    id: str
+    name: str
+    project: str
+    source_kind: SourceKind
+    source_id: str
+    source_name: str
+    state: BackupState
+    created_s: float
+    schedule_id: str = ""
+    contents: tuple[Mapping[str, Any], ...] = ()
+    read_bytes: int = 0
+    stored_bytes: int = 0
+    increments: int = 0
+    verified_s: float = 0.0
+    tested_s: float = 0.0
+    test_fault: str = ""
+    locked_until_s: float = 0.0
+    blocks_locked_until_s: float = 0.0
+    fault: str = ""
+    note: str = ""
+
+    @property
+    def disks(self) -> tuple[BackupDisk, ...]:
+        """Its contents, a server's root disk first."""
+        return tuple(BackupDisk(**each) for each in self.contents)
+
+
+@dataclass(frozen=True, slots=True)
+class ScheduleRecord:
+    """What is backed up how often, and for how long it is kept.
+
+    servers, volumes   ids
+    tags               every server of the project that has one of them
+    at_s               seconds after midnight UTC from which intervals are counted
+    test_every_s       how often each source's newest backup gets a test restore; 0: never
+    """
+
+    id: str
+    name: str
+    project: str
+    servers: tuple[str, ...] = ()
+    volumes: tuple[str, ...] = ()
+    tags: tuple[str, ...] = ()
+    every_s: int = 86400
+    at_s: int = 0
+    keep_last: int = 7
+    keep_daily: int = 0
+    keep_weekly: int = 0
+    keep_monthly: int = 0
+    lock_s: int = 0
+    test_every_s: int = 7 * 86400
+    paused: bool = False
+
+
+BACKUPS = Table(
+    "backups",
+    METADATA,
+    Column("id", String(64), primary_key=True),
+    Column("name", String(255), nullable=False),
+    Column("project", String(255), nullable=False),
+    Column("source_kind", String(16), nullable=False),
+    Column("source_id", String(64), nullable=False, index=True),
+    Column("source_name", String(255), nullable=False),
+    Column("state", String(16), nullable=False),
+    Column("created_s", Float, nullable=False),
+    Column("schedule_id", String(64), nullable=False),
+    Column("contents", JSON, nullable=False),
+    Column("read_bytes", BigInteger, nullable=False),
+    Column("stored_bytes", BigInteger, nullable=False),
+    Column("increments", Integer, nullable=False),
+    Column("verified_s", Float, nullable=False),
+    Column("tested_s", Float, nullable=False),
+    Column("test_fault", Text, nullable=False),
+    Column("locked_until_s", Float, nullable=False),
+    Column("blocks_locked_until_s", Float, nullable=False),
+    Column("fault", Text, nullable=False),
+    Column("note", Text, nullable=False),
+    UniqueConstraint("project", "name"),
+)
+
+SCHEDULES = Table(
+    "backup_schedules",
+    METADATA,
+    Column("id", String(64), primary_key=True),
+    Column("name", String(255), nullable=False),
+    Column("project", String(255), nullable=False),
+    Column("servers", JSON, nullable=False),
+    Column("volumes", JSON, nullable=False),
+    Column("tags", JSON, nullable=False),
+    Column("every_s", Integer, nullable=False),
+    Column("at_s", Integer, nullable=False),
+    Column("keep_last", Integer, nullable=False),
+    Column("keep_daily", Integer, nullable=False),
+    Column("keep_weekly", Integer, nullable=False),
+    Column("keep_monthly", Integer, nullable=False),
+    Column("lock_s", Integer, nullable=False),
+    Column("test_every_s", Integer, nullable=False),
+    Column("paused", Boolean, nullable=False),
+    UniqueConstraint("project", "name"),
+)

@@ -1,0 +1,36 @@
+"""Volume types: names for sets of storage repositories, in any pools."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from sqlalchemy import JSON, Column, String, Table
+
+from scheduler.metadata import METADATA
+
+
+@dataclass(frozen=True, slots=True)
+class VolumeTypeRecord:
+    """The SRs of `sr_ids`, and every SR that has one of `tags` in its pool."""
+
+    id: str
+    name: str
+    sr_ids: tuple[str, ...] = ()
+    tags: tuple[str, ...] = ()
+
+
+def offered_types(sr_id: str, tags: frozenset[str], types: Iterable[VolumeTypeRecord]) -> frozenset[str]:
+    """What a volume on an SR may ask for. A tag is a type by itself, unless a recorded type has its name."""
+    matches = {each.name: sr_id in each.sr_ids or not tags.isdisjoint(each.tags) for each in types}
+    return frozenset(name for name in (*tags, *matches) if matches.get(name, True))
+
+
+VOLUME_TYPES = Table(
+    "volume_types",
+    METADATA,
+    Column("id", String(64), primary_key=True),
+    Column("name", String(255), nullable=False, unique=True),
+    Column("sr_ids", JSON, nullable=False),
+    Column("tags", JSON, nullable=False),
+)

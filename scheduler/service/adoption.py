@@ -1,0 +1,74 @@
+"""Adopting any VM, and disowning a server: what can be asked for.
+
+Both need the right to act on a VM, which is in no project: a disowned server counts against no quota.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import ClassVar
+
+from scheduler.lifecycle.adoption_operations import adopt_vm, disown_server, find_vm
+from scheduler.lifecycle.operations import NoPlace, TransactionContext
+from scheduler.lifecycle.tools import LACKS
+from scheduler.records import store
+from scheduler.records.types import PoolRecord, TaskState
+from scheduler.service.servers import ServerWork, server_details
+from scheduler.service.service import Context, InProject
+from scheduler.service.tasks import PLACE_S_MAX
+
+
+@dataclass(frozen=True)
+class AdoptVm(InProject[ServerWork]):
+    """A VM of a pool as a new server, with its disks and cards. `name` may be empty. `addresses` are the guest's, where it
+    reports none; `security_groups` are for its cards on networks that have them."""
+
+    action: ClassVar[str] = "server.adopt-vm"
+    pool: str
+    vm: str
+    addresses: tuple[str, ...] = ()
+    security_groups: tuple[str, ...] = ()
+
+    async def perform(self, context: Context) -> ServerWork:
+        context.require("vm", self.vm)
+        controller = context.controller
+        pool = await controller.read(lambda c: store.named(c, PoolRecord, self.pool))
+        inventory = await controller.tools.pools.look(pool.id, fresh=True)
+        vm = find_vm(inventory, self.vm)
+
+        def begin(desk: TransactionContext) -> ServerWork:
+            store.find(desk.connection, PoolRecord, pool.id, lock=True)  # one adoption of a VM at a time
+            server, task = adopt_vm(
+                desk,
+                self.name,
+                self.project,
+                pool.id,
+                inventory,
+                vm,
+                addresses=self.addresses,
+                groups=self.security_groups,
+            )
+            return ServerWork(server_details(desk.connection, server), task.id)
+
+        answer = await controller.request(begin)
+        task = await controller.await_task(answer.task_id, PLACE_S_MAX)
+        if task.state is TaskState.FAILED:
+            raise NoPlace(f"VM {vm.name!r} is not adopted: {task.error}", str(task.data.get(LACKS, "")))
+        return answer
+
+
+@dataclass(frozen=True)
+class DisownServer(InProject[ServerWork]):
+    """Forget a server and its volumes, and leave the VM as it is. One with addresses needs `release_addresses`."""
+
+    action: ClassVar[str] = "server.disown"
+    release_addresses: bool = False
+
+    async def perform(self, context: Context) -> ServerWork:
+        context.require("vm", self.name)
+
+        def begin(desk: TransactionContext) -> ServerWork:
+            server, task = disown_server(desk, self.name, self.project, release_addresses=self.release_addresses)
+            return ServerWork(server_details(desk.connection, server), task.id)
+
+        return await context.controller.request(begin)

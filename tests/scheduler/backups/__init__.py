@@ -1,0 +1,1 @@
+"""Backups, and what else moves the bytes of disks."""
