@@ -17,6 +17,8 @@ class Ringstead(System):
 
     name = "ringstead"
     answers_when = "2 of 3 replicas and 2 of 3 listing rows are fdatasynced"
+    checkout = Path(__file__).resolve().parents[2]
+    """Whose code runs."""
 
     def __init__(self, folder: Path, *options: str) -> None:
         super().__init__(folder)
@@ -43,7 +45,7 @@ class Ringstead(System):
             str(self.port),
             "--no-xen",
         ]
-        self.spawn([*command, *self.options], "up", {"PYTHONPATH": str(Path(__file__).resolve().parents[2])})
+        self.spawn([*command, *self.options], "up", {"PYTHONPATH": str(self.checkout), "PYTHONSAFEPATH": "1"})
         self.wait_http("/healthcheck")
         credentials = self._credentials()
         self.swift = swift_token(credentials["ST_AUTH"], credentials["ST_USER"], credentials["ST_KEY"])
