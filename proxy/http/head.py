@@ -152,9 +152,7 @@ class HeadParser:
         target = self._target
         if not target.startswith(b"/"):
             target = origin_form(target, headers)
-        expect = headers.get(b"expect")
-        if expect is not None and expect.lower() != b"100-continue":
-            raise HttpError(417, "the only expectation that can be met is 100-continue")
+        expect = headers.get(b"expect")  # others than 100-continue may be ignored (RFC 9110, 10.1.1), as S3 does
         return _new_head(
             RequestHead,
             (
@@ -165,7 +163,7 @@ class HeadParser:
                 is_http11,
                 content_length,
                 chunked,
-                expect is not None and is_http11,
+                expect is not None and is_http11 and expect.lower() == b"100-continue",
                 keep_alive and is_http11,
             ),
         )

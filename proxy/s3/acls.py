@@ -125,7 +125,8 @@ class Acls:
         found = tuple(dict.fromkeys(grant for grant in found if grant != full))
         if len(found) > GRANTS_MAX:
             raise S3Error("MalformedACLError", f"An ACL has at most {GRANTS_MAX} grants.")
-        if settings.ownership == OWNER_ENFORCED and any(grant != WITHOUT_OWNER for grant in found):
+        excludes_owner = canned == b"private" and user.account != settings.account
+        if settings.ownership == OWNER_ENFORCED and (excludes_owner or any(grant != WITHOUT_OWNER for grant in found)):
             raise S3Error("AccessControlListNotSupported")
         if settings.blocks_public_acls and any(grant.grantee in (EVERYBODY, USERS) for grant in found):
             raise S3Error("AccessDenied", "The bucket's public access block (BlockPublicAcls) forbids a public ACL.")

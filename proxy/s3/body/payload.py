@@ -145,7 +145,7 @@ def _given_checksum(headers: Mapping[bytes, bytes]) -> tuple[str, bytes | None]:
             try:
                 checksum = decode(algorithm, value)
             except ValueError:
-                raise S3Error("InvalidRequest", f"Value for {name.decode()} header is invalid.") from None
+                raise S3Error("BadDigest", f"Value for {name.decode()} header is invalid.") from None
     return algorithm, checksum
 
 

@@ -137,7 +137,10 @@ class Buckets:
             await self._uploads.drop_all(call.account, call.bucket)
         else:
             # The caller's own already, by S3 or, whoever has claimed the name, by Swift.
-            if TAGGING in metadata and metadata[TAGGING] != info.metadata.get(TAGGING):
+            differs = any(
+                metadata[item] != info.metadata.get(item) for item in metadata.keys() & {ACL, OWNERSHIP, TAGGING}
+            )
+            if differs or (OBJECT_LOCK in metadata and OBJECT_LOCK not in info.metadata):
                 raise S3Error("BucketAlreadyOwnedByYou", fields=(("BucketName", call.bucket_text),))
         headers: HeaderList = [(b"location", b"/" + call.bucket)]
         return Response(200, headers)

@@ -56,10 +56,10 @@ def tags_in(parent: Element, count_max: int) -> Tags:
 
 
 def check_tags(tags: Tags, count_max: int = TAG_COUNT_MAX) -> Tags:
-    """The tags in the order of their keys, if there may be so many. Raises BadRequest, InvalidTag."""
+    """The tags in the order of their keys, if there may be so many. Raises InvalidTag."""
     if len(tags) > count_max:
         owner = "Object" if count_max == TAG_COUNT_MAX else "Bucket"
-        raise S3Error("BadRequest", f"{owner} tags cannot be greater than {count_max}")
+        raise S3Error("InvalidTag", f"{owner} tags cannot be greater than {count_max}")
     if len({key for key, _ in tags}) != len(tags):
         raise S3Error("InvalidTag", "Cannot provide multiple Tags with the same key")
     for key, value in tags:

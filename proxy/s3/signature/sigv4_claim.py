@@ -287,10 +287,8 @@ def _parse_expires(value: bytes) -> int:
     if not digits.isdigit() or len(digits) > 18:
         raise bad_query("X-Amz-Expires should be a number")
     expires_s = int(value)
-    if expires_s < 0:
-        raise bad_query("X-Amz-Expires must be non-negative")
     if not 1 <= expires_s <= EXPIRES_S_MAX:
-        raise bad_query(f"X-Amz-Expires must be between 1 and {EXPIRES_S_MAX} seconds")
+        raise S3Error("AccessDenied", f"X-Amz-Expires must be between 1 and {EXPIRES_S_MAX} seconds")
     return expires_s
 
 

@@ -116,7 +116,6 @@ BAD: list[tuple[int, bytes]] = [
     (501, head_of(b"PUT / HTTP/1.1", b"Host: h", b"Transfer-Encoding: gzip, chunked")),
     (501, head_of(b"PUT / HTTP/1.1", b"Host: h", b"Transfer-Encoding: gzip")),
     (501, head_of(b"PUT / HTTP/1.1", b"Host: h", b"Transfer-Encoding: xchunked")),
-    (417, head_of(b"PUT / HTTP/1.1", b"Host: h", b"Expect: 200-ok", b"Content-Length: 3")),
     # Limits.
     (414, head_of(b"GET /" + b"a" * LIMITS.request_line_bytes_max + b" HTTP/1.1", b"Host: h")),
     (431, head_of(b"GET / HTTP/1.1", b"Host: h", b"X: " + b"a" * LIMITS.header_bytes_max)),
@@ -198,7 +197,7 @@ def test_no_bytes_are_too_much_for_the_parser(noise: bytes) -> None:
         except HttpError as error:
             status = error.status
         if status:
-            assert status in (400, 413, 414, 417, 431, 501, 505)
+            assert status in (400, 413, 414, 431, 501, 505)
         else:
             assert parsed.target.startswith(b"/")
             assert not (parsed.chunked and parsed.content_length is not None)

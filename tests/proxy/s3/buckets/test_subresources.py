@@ -158,7 +158,7 @@ async def test_tags_of_objects(world: S3World) -> None:
     assert "x-amz-tagging-count" not in (await main("GET", "/bucket/key")).headers
     many = b"".join(b"<Tag><Key>%d</Key><Value/></Tag>" % i for i in range(11))
     refused = await main("PUT", "/bucket/key", b"<Tagging><TagSet>" + many + b"</TagSet></Tagging>", query="tagging")
-    assert (refused.status, refused.code) == (400, "BadRequest")
+    assert (refused.status, refused.code) == (400, "InvalidTag")
     assert (await main("PUT", "/bucket/key", b"<Tagging/>", query="tagging")).code == "MalformedXML"
 
 
@@ -186,7 +186,7 @@ async def test_a_bucket_has_up_to_fifty_tags(world: S3World, count: int, charact
     if status == 204:
         assert list(zip(shown.texts("TagSet/Tag/Key"), shown.texts("TagSet/Tag/Value"), strict=True)) == pairs
     else:
-        assert (answer.code, shown.code) == ("BadRequest", "NoSuchTagSet")
+        assert (answer.status, shown.code) == (400, "NoSuchTagSet")
 
 
 async def test_a_bucket_is_created_with_tags(world: S3World) -> None:
@@ -221,3 +221,27 @@ async def test_methods_that_a_subresource_has_not(world: S3World, method: str) -
     missing = {"GET": "delete", "PUT": "location", "DELETE": "versions"}[method]
     answer = await world.main(method, "/bucket", query=missing)
     assert (answer.status, answer.code) == (405, "MethodNotAllowed")
+
+
+@pytest.mark.parametrize(
+    "header",
+    [
+        {"x-amz-acl": "public-read"},
+        {"x-amz-bucket-object-lock-enabled": "true"},
+        {"x-amz-object-ownership": "BucketOwnerEnforced"},
+    ],
+)
+async def test_creating_again_does_not_pretend_to_change_a_bucket(world: S3World, header: dict[str, str]) -> None:
+    """CreateBucket succeeds on one's own bucket only if that has what the request asks for."""
+    assert (await world.main("PUT", "/bucket", headers=header)).code == "BucketAlreadyOwnedByYou"
+    assert [(await world.main("PUT", "/new", headers=sent)).status for sent in (header, header, {})] == [200] * 3
+
+
+async def test_others_cannot_keep_objects_from_an_enforced_owner(world: S3World) -> None:
+    """With BucketOwnerEnforced the ACL `private` is accepted from the owner alone."""
+    await world.main("PUT", "/owned", headers={"x-amz-object-ownership": "BucketOwnerEnforced"})
+    await world.store.update_container("AUTH_main", b"owned", {"sys:write-acl": "other"})
+    assert (await world.main("PUT", "/owned/a", headers={"x-amz-acl": "private"})).status == 200
+    assert (
+        await world.other("PUT", "/owned/a", headers={"x-amz-acl": "private"})
+    ).code == "AccessControlListNotSupported"

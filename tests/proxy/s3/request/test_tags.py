@@ -25,7 +25,7 @@ def test_tags_survive_storing_and_showing(tags: tuple[tuple[str, str], ...]) -> 
 @pytest.mark.parametrize(
     ("tags", "code"),
     [
-        (tuple((str(i), "") for i in range(11)), "BadRequest"),
+        (tuple((str(i), "") for i in range(11)), "InvalidTag"),
         ((("a", "1"), ("a", "2")), "InvalidTag"),
         ((("", "1"),), "InvalidTag"),
         ((("k" * 129, "1"),), "InvalidTag"),

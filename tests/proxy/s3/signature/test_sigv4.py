@@ -311,9 +311,6 @@ def test_the_order_of_the_parts_is_free() -> None:
 @pytest.mark.parametrize(
     ("old", "new"),
     [
-        (b"X-Amz-Expires=60", b"X-Amz-Expires=0"),
-        (b"X-Amz-Expires=60", b"X-Amz-Expires=604801"),
-        (b"X-Amz-Expires=60", b"X-Amz-Expires=-1"),
         (b"X-Amz-Expires=60", b"X-Amz-Expires=soon"),
         (b"X-Amz-Expires=60", b"X-Amz-Expires=99999999999999999999"),
         (b"X-Amz-Expires=60", b"X-Amz-Expires="),
@@ -395,3 +392,11 @@ def test_signing_keys_are_kept_within_bounds() -> None:
         secret = f"secret-{number % 5}"
         assert verifier.signing_key(secret, "20130524", "r") == sigv4.signing_key(secret, "20130524", "r")
     assert len(verifier._keys) == 3
+
+
+@pytest.mark.parametrize("expires_s", [-1, 0, 604801])
+def test_a_lifetime_out_of_range_gives_no_access(expires_s: int) -> None:
+    """A presigned URL is valid for one second to seven days."""
+    _, query, headers = presigned(expires_s=expires_s)
+    with pytest.raises(S3Error, match="AccessDenied: X-Amz-Expires must be between"):
+        sigv4.parse_claim(query, headers)
