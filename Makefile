@@ -11,13 +11,14 @@ PACKAGES := old_imports ring storage_node replicator proxy scheduler ringstead
 SOURCES := $(wildcard $(PACKAGES) tests bench)
 ARGS ?=
 SEED ?= 1
+JOBS ?= 2
 
-.PHONY: help setup clients run test as-user long sim check docs lock clean bench
+.PHONY: help setup dev clients run test as-user long sim check docs lock clean bench
 
 help:
 	@echo "make run [ARGS=…]    a cluster on this machine (ARGS go to \`ringstead up\`)"
-	@echo "make test [ARGS=…]   the tests (ARGS go to pytest)"
-	@echo "make as-user         the cluster tests as an ordinary user, in a new clone; for root"
+	@echo "make test [ARGS=…]   the tests, in JOBS=2 processes (ARGS go to pytest)"
+	@echo "make as-user         the tests as an ordinary user, in a new clone; for root"
 	@echo "make long            client and fault tests and crash points at full size"
 	@echo "make sim SEED=… [COUNT=…]  a whole cluster on a virtual clock, with faults, from a seed"
 	@echo "make check           ruff and mypy"
@@ -25,6 +26,7 @@ help:
 	@echo "make bench [ARGS=…]  the benchmarks"
 	@echo "make clients         the clients of the first steps, aws and swift, in the virtual environment"
 	@echo "make setup           the virtual environment, from the lock file (the others do it)"
+	@echo "make dev             the same with what tests and lint need"
 	@echo "make lock            the lock files, from pyproject.toml"
 	@echo "make clean           remove the virtual environment and caches; data stays"
 
@@ -44,6 +46,8 @@ $(DEV_STAMP): $(STAMP) requirements-dev.lock
 	@$(INSTALL) --require-hashes -r requirements-dev.lock
 	@touch $@
 
+dev: $(DEV_STAMP)
+
 clients: $(STAMP)
 	@$(INSTALL) --require-hashes -r requirements-clients.lock
 
@@ -51,7 +55,7 @@ run: $(STAMP)
 	@exec $(BIN)/ringstead up $(ARGS)
 
 test: $(DEV_STAMP)
-	$(BIN)/python -m pytest $(ARGS)
+	$(BIN)/python -m pytest --numprocesses $(JOBS) --dist loadfile $(ARGS)
 
 as-user:
 	@.ci/as-user $(ARGS)
