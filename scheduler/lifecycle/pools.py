@@ -57,6 +57,8 @@ class PoolLink:
     """As last seen; kept while the pool is away."""
     problem: str = "not reached yet"
     """Why it cannot be used now; empty while it can."""
+    missing: frozenset[str] = frozenset()
+    """Servers that are recorded here, and whose VM no pool had at the last two looks."""
 
 
 @dataclass

@@ -45,8 +45,8 @@ from scheduler.service.tasks import await_adoption, await_claim
 @dataclass(frozen=True, slots=True)
 class ServerDetails:
     """A server. `zone`, `host` and `pool` are where it is, empty while it is nowhere; `record.zone` is where it was asked to
-    be. `task` is being worked on. `silence` is `dead` or `pool down` while its host does not answer: the state is the last
-    that was seen."""
+    be. `task` is being worked on. `silence` is `dead` or `pool down` while its host does not answer, and `VM missing` if no
+    pool has its VM: the state is the last that was seen."""
 
     record: ServerRecord
     zone: str
@@ -85,9 +85,11 @@ def server_details(connection: Connection, server: ServerRecord) -> ServerDetail
 
 
 def with_silence(details: ServerDetails, links: Mapping[str, PoolLink]) -> ServerDetails:
-    """The same, saying whether its host answers."""
+    """The same, saying whether its host answers and its VM is there."""
     server = details.record
     link = links.get(server.pool_id)
+    if link is not None and server.id in link.missing:
+        return replace(details, silence="VM missing")
     if link is None or server.state not in (ServerState.ACTIVE, ServerState.PAUSED):
         return details
     if link.problem:

@@ -78,6 +78,22 @@ def server_changes(
     return found
 
 
+def without_vm(
+    servers: Iterable[ServerRecord], pools: Mapping[str, PoolInventory], busy: Collection[str]
+) -> dict[str, str]:
+    """The recorded pool of each server whose VM is in none of `pools`, although its own answers.
+
+    This is shown and not recorded: the VM may be in a pool that is down, or come back from one that we do not know.
+    """
+    there = {vm.server_id for inventory in pools.values() for vm in inventory.vms if not vm.snapshot_id}
+    return {
+        server.id: server.pool_id
+        for server in servers
+        if server.state in STATES.values() and server.pool_id in pools
+        if server.id not in there and server.id not in busy
+    }
+
+
 def home(inventory: PoolInventory, server: ServerRecord, host_id: str) -> str:
     """Where a server that is off would start: on that host, unless it is in another pool or the server's disk is on the own
     storage of another host. Then on one that reaches the disk, if there is any."""

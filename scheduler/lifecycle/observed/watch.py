@@ -27,6 +27,7 @@ from scheduler.lifecycle.observed.changes import (
     server_changes,
     snapshots_that_came_along,
     volume_changes,
+    without_vm,
 )
 from scheduler.lifecycle.observed.recorded import Records, identities, read_records
 from scheduler.lifecycle.observed.repair import claim_where_it_is
@@ -53,6 +54,7 @@ class Watcher:
         self._seen: dict[str, tuple[ServerRecord, ServerChange]] = {}
         """What differed at the last look."""
         self._seen_volumes: dict[str, tuple[VolumeRecord, str]] = {}
+        self._without_vm: dict[str, str] = {}
         self._booted: dict[str, float] = {}
         """When the boot of a host was noticed whose servers have not all been dealt with."""
 
@@ -70,8 +72,16 @@ class Watcher:
         changes += [(SnapshotRecord, snapshot, {"pool_id": pool_id}) for snapshot, pool_id in came.items()]
         if changes:
             await tools.database.transact(lambda c: _write(c, changes))
+        self._note_missing(records, known.pools)
         await self._follow(records, known.pools)
         await self._follow_volumes(records, known.pools)
+
+    def _note_missing(self, records: Records, pools: Mapping[str, PoolInventory]) -> None:
+        """Note which servers had no VM at two looks in a row. One inventory may be older than a new server."""
+        before, self._without_vm = self._without_vm, without_vm(records.servers, pools, records.busy)
+        twice = before.items() & self._without_vm.items()
+        for pool_id, link in self._tools.pools.links.items():
+            link.missing = frozenset(server for server, recorded in twice if recorded == pool_id)
 
     async def _follow(self, records: Records, pools: Mapping[str, PoolInventory]) -> None:
         """Record what two looks in a row have shown, and have those servers started that return."""

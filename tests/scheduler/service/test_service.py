@@ -222,6 +222,26 @@ def test_networks_by_the_names_that_servers_can_ask_for() -> None:
     run(world, work)
 
 
+def test_a_server_whose_vm_another_tool_removed() -> None:
+    """The list says so within seconds, and no longer once the VM is back."""
+    world = World()
+
+    async def work(cloud: CloudService) -> None:
+        async def shown() -> list[str]:
+            await trio.sleep(10)
+            return [server.silence for server in await cloud.ask(ADMIN, servers.ListServers())]
+
+        await cloud.ask(ADMIN, servers.CreateServer(NewServer("web", "demo", "small", "debian")))
+        assert await shown() == [""]
+        vms = world.pools[world.server("web").pool_id].vms
+        key, vm = vms.popitem()
+        assert await shown() == ["VM missing"]
+        vms[key] = vm
+        assert await shown() == [""]
+
+    run(world, work)
+
+
 def test_a_server_behind_a_silent_host() -> None:
     """The list says that its host is dead, or its pool down, instead of only that it runs."""
     world = World()
