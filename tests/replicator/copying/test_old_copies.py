@@ -58,6 +58,9 @@ async def put_back(fleet: Fleet, *numbers: int) -> None:
         shutil.rmtree(path)
         path.with_suffix(".backup").rename(path)
     await fleet.start(*numbers)
+    with trio.fail_after(10):  # the progress check ends one round trip after the connection is made
+        while not all(fleet.peers.by_id[number].client.checked for number in numbers):
+            await trio.lowlevel.checkpoint()
 
 
 async def until_filled(fleet: Fleet) -> None:
