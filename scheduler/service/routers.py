@@ -68,7 +68,7 @@ async def _routers(context: Context) -> dict[str, RouterDetails]:
         for key, router in layout.routers.items():
             server = with_silence(server_details(connection, store.named(connection, ServerRecord, key)), pools.links)
             if server.silence:
-                problem = "its host does not answer"
+                problem = "its VM is missing" if server.silence == "VM missing" else "its host does not answer"
             elif server.record.state is not ServerState.ACTIVE:
                 problem = f"its server is {server.record.state.value}"
             else:
