@@ -30,6 +30,9 @@ from proxy.store.replicas.newest import find_version
 from proxy.store.replicas.newest_version import find_newest, name_of
 from proxy.store.version_names import id_of, version_id, version_name
 
+DELETED_BY_CLIENT = "a client has deleted it"
+"""The reason that an import takes as settled, not as a failure."""
+
 
 def whiteouts_container(container: bytes) -> bytes:
     """Where a container's whiteouts are."""
@@ -63,7 +66,7 @@ async def check_import(containers: Containers, target: ObjectName, timestamp: in
         await list_again(containers, stored.key)  # the first attempt may have died before its rows
         raise PreconditionFailed("this version was imported already", "If-None-Match")
     if settings.source and await is_stored(containers, whiteout_name(target, version)):
-        raise Superseded("a client has deleted it")
+        raise Superseded(DELETED_BY_CLIENT)
     if not timestamp:
         return
     # Devices compare a null version with others by the entry's timestamp, so the import would cover it.

@@ -20,6 +20,7 @@ from proxy.http.limits import HttpLimits
 from proxy.http.listeners import open_listeners
 from proxy.http.server import HttpServer
 from proxy.identity.identity import Identity
+from proxy.migration.read_through import ReadThrough
 from proxy.monitoring.health.asking import is_readable
 from proxy.monitoring.health.watch import HealthWatch, replicator_backlog
 from proxy.monitoring.metrics import Metrics
@@ -83,6 +84,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
     wire_key = load_wire_key(config.cluster_key_file)
     cluster = Cluster(follower.rings, wire_key, Clock(config.writer), addresses(config), follower.local_devices())
     store = ObjectStore(cluster, master_keys=MasterKeyFile(config).load)
+    store.reads.source = ReadThrough(store, key)
     identity = Identity(store, key)
     metrics = Metrics(config.title, config.socket_dir)
     health = HealthWatch(cluster, partial(replicator_backlog, config.socket_dir, time.time), lambda: follower.problem)

@@ -1,0 +1,162 @@
+"""Copies an object from its source into the store, once however many clients ask.
+
+The copy is a task of its own, so it goes on when the client leaves. A multipart object is copied in the same parts, as an
+ordinary upload: its ETag verifies them, and what a crash leaves is aborted like any forgotten upload.
+
+Invariants:
+- A copy is an import (proxy.store.imported): it replaces nothing and gives way to a deletion.
+- Bytes that differ from an ETag that is an MD5 are not stored.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from contextlib import aclosing, suppress
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+import structlog
+import trio
+
+from proxy.migration.source_objects import SourceObject
+from proxy.s3.errors import S3Error
+from proxy.s3.objects.completion import etag_of_parts
+from proxy.s3.objects.upload_store import Upload, UploadStore
+from proxy.s3.settings import PART_NUMBER_MAX, S3Settings
+from proxy.store.envelope import Mode
+from proxy.store.model import (
+    OBJECT_SIZE_BYTES_MAX,
+    BadDigest,
+    Conditions,
+    Manifest,
+    PreconditionFailed,
+    PutObjectRequest,
+    Segment,
+    SourceUnavailable,
+    StoreError,
+    Superseded,
+)
+from proxy.store.names import ObjectName
+from proxy.store.store import ObjectStore
+from proxy.store.upload_names import parts_container
+from storage_node.timestamp import microseconds
+
+log = structlog.get_logger("migration")
+
+SMALL_BYTES_MAX: Final = 8 * 1024**2
+"""Up to this size a reader waits for the copy."""
+COPIES_MAX: Final = 64
+LARGE_COPIES_MAX: Final = 4
+"""At a time, in one proxy. What finds no place is left to a later read or to the import."""
+WAIT_S: Final = 20.0
+"""How long a request waits for a copy: well below the timeouts of clients."""
+_ETAG: Final = re.compile(r"([0-9a-f]{32})(?:-([1-9][0-9]{0,4}))?")
+
+
+@dataclass
+class _Copy:
+    large: bool
+    ended: trio.Event = field(default_factory=trio.Event)
+    stored: bool | None = None
+    """False: somebody else wrote or deleted first. None: it runs, or has failed."""
+
+
+class Fetcher:
+    """The copies of one proxy."""
+
+    def __init__(self, store: ObjectStore) -> None:
+        self._store = store
+        self._uploads = UploadStore(store, S3Settings(), store.now_us, os.urandom)
+        self._running: dict[tuple[ObjectName, str], _Copy] = {}
+
+    def start(self, found: SourceObject) -> None:
+        """Begin a copy, unless it runs already or too many do."""
+        name, large = (found.target, found.info.version), found.info.size_bytes > SMALL_BYTES_MAX
+        crowded = large and sum(copy.large for copy in self._running.values()) >= LARGE_COPIES_MAX
+        if name not in self._running and len(self._running) < COPIES_MAX and not crowded:
+            self._running[name] = _Copy(large)
+            self._store.cluster.start_soon(self._run, found, self._running[name])
+
+    async def fetch(self, found: SourceObject) -> bool:
+        """Copy and wait; False if somebody else wrote or deleted first. Raises SourceUnavailable."""
+        self.start(found)
+        if copy := self._running.get((found.target, found.info.version)):
+            with trio.move_on_after(WAIT_S):
+                await copy.ended.wait()
+        if copy is None or copy.stored is None:
+            raise SourceUnavailable("this object has not been copied from the old server yet; retry")
+        return copy.stored
+
+    async def _run(self, found: SourceObject, copy: _Copy) -> None:
+        try:
+            await self._copy(found)
+            copy.stored = True
+        except PreconditionFailed as error:
+            copy.stored = None if error.racing else False
+        except Superseded:
+            copy.stored = False
+        except (StoreError, S3Error) as error:
+            log.warning(
+                "an object was not copied from the old server", key=found.target.key.decode(), reason=str(error)
+            )
+        except Exception:  # this task runs beside all connections to the devices, which must not end with it
+            log.exception("an object was not copied from the old server")
+        finally:
+            del self._running[found.target, found.info.version]
+            copy.ended.set()
+
+    async def _copy(self, found: SourceObject) -> None:
+        info = found.info
+        if info.version and microseconds(info.timestamp) > self._store.now_us():
+            raise SourceUnavailable("the version's time is in the future")  # it would cover a client's next write
+        conditions = (
+            Conditions(imported=info.timestamp) if info.version else Conditions(if_none_match=("*",), imported=0)
+        )
+        request = PutObjectRequest(info.content_type, info.metadata, conditions)
+        if found.client.source.keep_encryption:
+            request = replace(request, encryption=found.encryption)
+        etag = _ETAG.fullmatch(info.etag)
+        if info.delete_marker:
+            await self._store.delete_object(*found.target, conditions)
+        elif etag and etag[2] and info.size_bytes and int(etag[2]) <= PART_NUMBER_MAX:
+            await self._copy_parts(found, request, int(etag[2]))
+        elif info.size_bytes > OBJECT_SIZE_BYTES_MAX:
+            raise SourceUnavailable("only the import copies an object this large that has no parts")
+        else:
+            if etag and not etag[2] and (found.encryption is None or found.encryption.mode is Mode.S3):
+                request = replace(request, expected_md5=bytes.fromhex(etag[1]))
+            async with aclosing(await found.get()) as body:
+                await self._store.put_object(*found.target, body, request)
+
+    async def _copy_parts(self, found: SourceObject, request: PutObjectRequest, count: int) -> None:
+        target, info, store = found.target, found.info, self._store
+        default = store.containers.last_settings(target).encryption
+        key = await store.keys.for_write(target.account, request.encryption, default)
+        request = replace(request, encryption=None if key is None else key.envelope.encryption)
+        upload = await self._uploads.find(*target, await self._uploads.create(*target, info.content_type, {}))
+        if upload is None:
+            raise SourceUnavailable("a client has aborted the upload")
+        try:
+            parts = [await self._copy_part(found, upload, number, request) for number in range(1, count + 1)]
+            verified = found.encryption is not None or etag_of_parts([part.etag for part in parts]) == info.etag
+            if not verified or sum(part.size_bytes for part in parts) != info.size_bytes:
+                raise BadDigest("the parts do not add up to the object's ETag and size")
+            upload = await self._uploads.claim(upload)  # from here on no client can abort it
+            await store.put_manifest(*target, Manifest(tuple(parts), owned=True), info.etag, info.size_bytes, request)
+        except (StoreError, S3Error):
+            with suppress(StoreError, S3Error):
+                await (self._uploads.finish(upload) if upload.claimed else self._uploads.abort(upload))
+            raise
+        with suppress(StoreError):
+            await self._uploads.end(upload)
+
+    async def _copy_part(self, found: SourceObject, upload: Upload, number: int, whole: PutObjectRequest) -> Segment:
+        name = ObjectName(upload.account, parts_container(upload.bucket), self._uploads.new_part_name(upload, number))
+        async with aclosing(await found.get(part=number)) as body:
+            if number > 1 and body.length == found.info.size_bytes:
+                raise SourceUnavailable("the old server ignores part numbers")
+            part = await self._store.put_object(*name, body, PutObjectRequest(encryption=whole.encryption))
+        if not await self._uploads.settle_part(upload, name.name):
+            raise SourceUnavailable("a client has aborted the upload")
+        return Segment(*name, part.size_bytes, part.etag)

@@ -1,0 +1,70 @@
+"""Where a bucket's old objects are, and how that is stored.
+
+Problem: a source makes every proxy connect to an address with keys of another server. No tenant may choose the address,
+and a stolen disk must not give away the keys.
+
+Idea: the whole record is encrypted (AES-GCM) under a key derived from the cluster key, and bound to its container. Only an
+operator can make one, and a copy is useless in another container.
+"""
+
+from __future__ import annotations
+
+import base64
+import hmac
+import json
+from dataclasses import asdict, dataclass, field
+from typing import Final
+
+from cryptography.exceptions import InvalidTag
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from proxy.store.model import SourceUnavailable
+from proxy.store.names import container_key
+
+NONCE_BYTES: Final = 12
+CA_BYTES_MAX: Final = 8192
+"""The record is read with the container's other settings, every few seconds."""
+
+
+@dataclass(frozen=True, slots=True)
+class SourceBucket:
+    """A bucket on an old S3 server."""
+
+    url: str
+    bucket: str
+    access_key: str
+    secret_key: str = field(repr=False)
+    session_token: str = field(default="", repr=False)
+    region: str = "us-east-1"
+    host_style: bool = False
+    """The bucket's name goes into the host name, not the path."""
+    ca: str = ""
+    """Certificates (PEM) to verify the server with, instead of the system's."""
+    keep_locks: bool = True
+    keep_encryption: bool = True
+    """Whether copies get the locks, and the kind of encryption, that objects have there."""
+
+
+def seal(source: SourceBucket, cluster_key: bytes, account: str, container: bytes, nonce: bytes) -> str:
+    """The record as a container's metadata holds it. `nonce` is NONCE_BYTES random bytes."""
+    sealed = _cipher(cluster_key).encrypt(nonce, json.dumps(asdict(source)).encode(), container_key(account, container))
+    return base64.b64encode(nonce + sealed).decode()
+
+
+def unseal(text: str, cluster_key: bytes, account: str, container: bytes) -> SourceBucket:
+    """The reverse. Raises SourceUnavailable."""
+    try:
+        data = base64.b64decode(text)
+        clear = _cipher(cluster_key).decrypt(data[:NONCE_BYTES], data[NONCE_BYTES:], container_key(account, container))
+    except (InvalidTag, ValueError) as error:
+        raise SourceUnavailable("the keys of the old server cannot be decrypted; run the import again") from error
+    return SourceBucket(**json.loads(clear))
+
+
+def key_name(key_id: str) -> str:
+    """What a KMS key of the old server must be called here: the end of MinIO's `arn:aws:kms:NAME` or AWS's `…:key/ID`."""
+    return key_id.rpartition(":")[2].rpartition("/")[2]
+
+
+def _cipher(cluster_key: bytes) -> AESGCM:
+    return AESGCM(hmac.digest(cluster_key, b"ringstead source 1", "sha256"))
