@@ -7,6 +7,8 @@ that is overwritten at the source while it is being copied is older there than i
 Idea: a merge of three. `Copied` remembers what was copied, as the source and as Ringstead named it. What still has these
 names is unchanged, on that side. No clock is involved.
 
+Versions are simpler: they never change, and each has an id in Ringstead that follows from the source's listing.
+
 Invariants:
 - Nothing that a client wrote to or deleted from Ringstead is replaced, brought back or deleted, unless `overwrite` says so.
 - Without any memory (the file was lost) the same holds; equal objects are recognized by etag and size.
@@ -14,10 +16,13 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from enum import Enum
+from typing import TypeVar
 
+from proxy.migration.history import SourceRow, stamped
+from proxy.store.version_names import NULL, parse_id
 from ringstead.errors import RingsteadError
 
 
@@ -54,6 +59,69 @@ class Verdict(Enum):
     CONFLICT = "differs from the source, and the import did not write it"
     GONE = "deleted at the source"
     OTHER = "only in Ringstead"
+
+
+@dataclass(frozen=True, slots=True)
+class CopiedVersion:
+    """A version that is, or was, in Ringstead."""
+
+    identity: str
+    """At the source (`SourceRow.identity`)."""
+    version_id: str
+    etag: str
+    locks: str = ""
+    """The source's, when they were last verified (`Locks.note`)."""
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """What to do with one object or version."""
+
+    verdict: Verdict
+    source: Listed | None
+    here: Listed | None
+    version: SourceRow | None = None
+    """The source's version; None without versions."""
+    here_id: str = ""
+    """The id of the version in Ringstead."""
+    note: Copied | CopiedVersion | None = None
+
+
+Row = TypeVar("Row", Listed, SourceRow)
+
+
+def decide_versions(
+    source: Sequence[SourceRow], here: Sequence[SourceRow], notes: Sequence[CopiedVersion], overwrite: bool = False
+) -> list[Step]:
+    """What to do with the versions of one key: first the source's, newest first, then those that only Ringstead has."""
+    noted = {note.identity: note for note in notes}
+    stored = {row.version_id: row for row in here}
+    steps = []
+    for row in stamped(source, {note.identity: parse_id(note.version_id) for note in notes}):
+        note, copy = noted.pop(row.identity, None), stored.pop(row.new_id, None)
+        if copy is None and NULL in stored and stored[NULL].etag == row.etag:
+            copy = stored.pop(NULL)  # copied before the bucket had versions
+        if copy is None:
+            steps.append(
+                Step(
+                    Verdict.KEPT if note and not overwrite else Verdict.COPY, _listed(row), None, row, row.new_id, note
+                )
+            )
+            continue
+        equal = (copy.delete_marker, copy.size_bytes) == (row.delete_marker, row.size_bytes)
+        equal = equal and (note is None or copy.etag in (row.etag, note.etag))  # an etag that is no MD5 changes
+        steps.append(
+            Step(Verdict.SAME if equal else Verdict.CONFLICT, _listed(row), _listed(copy), row, copy.version_id, note)
+        )
+    gone = {note.version_id for note in noted.values()}
+    return steps + [
+        Step(Verdict.GONE if name in gone else Verdict.OTHER, None, _listed(copy), None, name)
+        for name, copy in stored.items()
+    ]
+
+
+def _listed(row: SourceRow) -> Listed:
+    return Listed(row.key, row.etag, row.size_bytes, row.modified_us // 1_000_000)
 
 
 def decide(source: Listed | None, here: Listed | None, copied: Copied | None, overwrite: bool = False) -> Verdict:
@@ -102,11 +170,11 @@ def joined(
                 heads[index] = next(streams[index], None)
 
 
-def in_order(rows: Iterable[Listed], server: str) -> Iterator[Listed]:
+def in_order(rows: Iterable[Row], server: str) -> Iterator[Row]:
     """The rows, as long as their keys ascend. Raises RingsteadError: comparing needs sorted listings."""
     before = ""
     for row in rows:
-        if row.key <= before and before:
+        if row.key < before or (row.key == before and isinstance(row, Listed)):
             raise RingsteadError(f"{server} does not list its objects in the order of their names: {row.key!r} is late")
         before = row.key
         yield row

@@ -25,9 +25,11 @@ import shlex
 import threading
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Final, Literal, TypeVar
 from urllib.parse import urlsplit
 
+from ring.text import NotText, text_of
 from ringstead.errors import RingsteadError, UsageError
 
 T = TypeVar("T")
@@ -35,6 +37,8 @@ Style = Literal["path", "host"]
 
 ACCESS_KEY_NAMES: Final = ("AWS_ACCESS_KEY_ID", "MINIO_ROOT_USER", "MINIO_ACCESS_KEY")
 SECRET_KEY_NAMES: Final = ("AWS_SECRET_ACCESS_KEY", "MINIO_ROOT_PASSWORD", "MINIO_SECRET_KEY")
+DOCUMENT: Final = "RingsteadDocument"
+"""Where an answer has its XML as it came."""
 CONNECT_TIMEOUT_S: Final = 15
 READ_TIMEOUT_S: Final = 120
 """A server that completes a large upload may be silent for long."""
@@ -88,6 +92,14 @@ class S3Failure(Exception):
 
 class Stopped(Exception):
     """The import is being interrupted."""
+
+
+def read_text(file: Path) -> str:
+    """A file that somebody may have saved with any editor. Raises UsageError."""
+    try:
+        return text_of(file.read_bytes())
+    except (NotText, OSError) as error:
+        raise UsageError(f"{file}: {error}") from error
 
 
 def read_exports(text: str) -> dict[str, str]:
@@ -177,6 +189,7 @@ class Endpoint:
     ) -> None:
         self.name = name
         self.url = url
+        self.keys = keys
         self.retries = retries
         self._client = _client(url, keys, region, style, ca, connections)
 
@@ -194,9 +207,9 @@ class Endpoint:
         except (BotoCoreError, ResponseParserError) as error:
             raise self.broken(error) from error
 
-    def ask(self, operation: str, **parameters: Any) -> Any:
+    def ask(self, operation: str, headers: Mapping[str, str] | None = None, **parameters: Any) -> Any:
         """Ask until there is an answer. Not for bodies that can be read only once. Raises S3Failure, Stopped."""
-        return self.retries.call(lambda: self.once(operation, **parameters))
+        return self.retries.call(lambda: self.once(operation, headers, **parameters))
 
     def broken(self, error: Exception) -> S3Failure:
         """The failure of a connection."""
@@ -253,7 +266,13 @@ def _client(url: str, keys: Keys, region: str, style: Style, ca: str | None, con
     client.meta.events.register_first("before-parameter-build.s3", _take_headers)
     client.meta.events.register("before-call.s3", _add_headers)
     client.meta.events.register_last("before-send.s3", _encode_headers)
+    client.meta.events.register("after-call.s3", _keep_document)
     return client
+
+
+def _keep_document(http_response: Any, parsed: dict[str, Any], model: Any, **_: Any) -> None:
+    if not model.has_streaming_output:
+        parsed[DOCUMENT] = http_response.content
 
 
 def _take_headers(params: dict[str, Any], context: dict[str, Any], **_: Any) -> None:

@@ -1,4 +1,4 @@
-"""`ringstead import s3`: options, keys, and what an operator reads."""
+"""`ringstead import`: options, keys, and what an operator reads."""
 
 from __future__ import annotations
 
@@ -8,21 +8,22 @@ import os
 import sys
 import threading
 import time
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
 
 from ringstead.commands.figures import parse_rate
-from ringstead.commands.options import data_option, json_option
+from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import count_text, duration_text, print_table, size_text
 from ringstead.errors import RingsteadError, UsageError
 
 if TYPE_CHECKING:
     from ringstead.commands.imports.endpoints import Endpoint, Keys
     from ringstead.commands.imports.s3 import Result
-    from ringstead.commands.imports.survey import BucketPlan
+    from ringstead.commands.imports.survey import BucketPlan, Choices
 
 ACCESS_KEY_VARIABLE: Final = "RINGSTEAD_SOURCE_ACCESS_KEY"
 SECRET_KEY_VARIABLE: Final = "RINGSTEAD_SOURCE_SECRET_KEY"
@@ -55,6 +56,7 @@ def import_() -> None:
     help="File with AWS_ENDPOINT_URL and keys of the Ringstead user who is to own the buckets.  [credentials.env in --data]",
 )
 @data_option
+@config_option
 @click.option("--bucket", "wanted", multiple=True, metavar="NAME", help="Bucket or pattern; repeatable.  [all]")
 @click.option(
     "--exclude", "excluded", multiple=True, metavar="NAME", help="Bucket or pattern to leave out; repeatable."
@@ -64,13 +66,26 @@ def import_() -> None:
 @click.option(
     "--inspect", is_flag=True, help="Ask for each object's headers first, to count those that cannot be read."
 )
-@click.option("--latest-only", is_flag=True, help="Go on without older versions and delete markers.")
-@click.option("--without-settings", is_flag=True, help="Go on without policies, locks and other settings of buckets.")
+@click.option("--latest-only", is_flag=True, help="Copy only the newest version of each object.")
+@click.option("--without-settings", is_flag=True, help="Copy no settings of buckets but their tags, and no locks.")
+@click.option(
+    "--skip-setting", multiple=True, metavar="NAME", help="A setting to leave out, such as lifecycle; repeatable."
+)
+@click.option(
+    "--read-through",
+    is_flag=True,
+    help="Serve missing objects from the old server, so that clients can switch at once.",
+)
+@click.option(
+    "--no-copy", is_flag=True, help="Stop when the buckets have their settings and, if asked for, read-through."
+)
 @click.option(
     "--skip-unreadable", is_flag=True, help="Go on without objects that the source does not give to these keys."
 )
 @click.option("--merge", is_flag=True, help="Copy into buckets that hold other objects; these stay as they are.")
-@click.option("--overwrite", is_flag=True, help="Replace objects that differ and were not written by the import.")
+@click.option(
+    "--overwrite", is_flag=True, help="Replace objects and settings that differ and were not written by the import."
+)
 @click.option("--tags", is_flag=True, help="Compare the tags of objects that are there already, two requests for each.")
 @click.option("--delete", is_flag=True, help="Delete copies whose source was deleted since.")
 @click.option("--parallel", type=click.IntRange(1, 256), default=16, show_default=True, help="Transfers at a time.")
@@ -108,9 +123,10 @@ def s3(source_url: str, data: Path, as_json: bool, **options: Any) -> int:
     from ringstead.commands.imports.workers import Workers
 
     limit = None if options["limit"] is None else parse_rate(options["limit"])
-    renamed = _renamed(options["rename"])
+    choices = _choices(options)
     stop = threading.Event()
     source, target = _endpoints(source_url, data, stop, options)
+    start_read_through = _read_through(source, target, data, options) if choices.read_through else None
     state = options["state"] or _state_file(source.url, target.url)
     memory = Memory(state, source.url, target.url)
     workers = Workers(options["parallel"], stop)
@@ -118,19 +134,24 @@ def s3(source_url: str, data: Path, as_json: bool, **options: Any) -> int:
     try:
         with cleaned_up(workers):
             names = [row["Name"] for row in source.ask("list_buckets")["Buckets"]]
-            pairs = choose_buckets(names, options["wanted"], options["excluded"], renamed)
+            pairs = choose_buckets(names, options["wanted"], options["excluded"], choices.renamed)
             check_bucket_names(pairs)
             target.ask("list_buckets")  # a HEAD of a bucket would not say that the keys are wrong
-            job = S3Import(source, target, memory, workers, options["overwrite"])
-            plans = list(job.plan(pairs, options["inspect"]))
+            job = S3Import(source, target, memory, workers, choices)
+            plans = list(job.plan(pairs))
             if not as_json:
                 _print_plans(plans)
-            if options["dry_run"]:
+            todo = [plan for plan in plans if not plan.finished]
+            if not options["dry_run"]:
+                _check_losses(plans, options, choices)
+                job.prepare(todo, choices.read_through or options["no_copy"])
+                if start_read_through is not None and todo:
+                    start_read_through(todo)
+            if options["dry_run"] or options["no_copy"]:
                 if as_json:
                     click.echo(json.dumps({"buckets": [_describe(plan) for plan in plans]}))
                 return 0
-            _check_losses(plans, options)
-            result = job.run(plans, limit, options["delete"], options["tags"])
+            result = job.run(todo, limit, options["delete"], options["tags"])
     except S3Failure as error:
         raise RingsteadError(str(error)) from error
     except KeyboardInterrupt:
@@ -145,17 +166,123 @@ def s3(source_url: str, data: Path, as_json: bool, **options: Any) -> int:
     return 0 if result.good(options["skip_unreadable"]) else 1
 
 
+@import_.command()
+@data_option
+@config_option
+@json_option
+def status(data: Path, config: Path | None, as_json: bool) -> None:
+    """List the buckets that read through to an old server, or did."""
+    from ringstead.commands.access import Target, run_command
+    from ringstead.commands.imports.read_through import open_migrations
+
+    settings = Target(data, config).settings()
+
+    async def run() -> list[tuple[str, str, str]]:
+        async with open_migrations(settings) as migrations:
+            return [
+                (bucket.container.decode(), bucket.account.removeprefix("AUTH_"), migrations.source_url(bucket))
+                for bucket in await migrations.buckets()
+            ]
+
+    rows, columns = run_command(run), ("bucket", "project", "source")
+    if as_json:
+        click.echo(json.dumps([dict(zip(columns, row, strict=True)) for row in rows]))
+    elif rows:
+        print_table(columns, [(name, project, url or "finished") for name, project, url in rows], left=columns)
+    else:
+        click.echo("no bucket reads through")
+
+
+@import_.command()
+@click.argument("buckets", nargs=-1, required=True)
+@click.option("--force", is_flag=True, help="Do not ask the old server; give up what only it has.")
+@data_option
+@config_option
+def finish(buckets: Sequence[str], force: bool, data: Path, config: Path | None) -> None:
+    """End read-through of BUCKETS for good, if nothing is missing, and forget the old server's keys."""
+    from proxy.store.model import SourceUnavailable
+    from ringstead.commands.access import Target, run_command
+    from ringstead.commands.imports.read_through import open_migrations
+
+    settings = Target(data, config).settings()
+
+    async def run() -> None:
+        async with open_migrations(settings) as migrations:
+            try:
+                await migrations.finish(buckets, force)
+            except SourceUnavailable as error:
+                raise RingsteadError(f"{error}; --force finishes without comparing") from error
+
+    run_command(run)
+    click.echo(f"finished: {', '.join(buckets)}")
+
+
+def _choices(options: dict[str, Any]) -> Choices:
+    """Raises UsageError."""
+    from ringstead.commands.imports.settings import SETTINGS
+    from ringstead.commands.imports.survey import Choices
+
+    skipped = {name.strip().lower() for names in options["skip_setting"] for name in names.split(",")}
+    if unknown := sorted(skipped - SETTINGS.keys()):
+        raise UsageError(f"--skip-setting {unknown[0]}: choose from {', '.join(SETTINGS)}")
+    if options["without_settings"]:
+        skipped |= SETTINGS.keys() - {"tags"}
+    flags = {name: options[name] for name in ("overwrite", "latest_only", "read_through", "inspect")}
+    return Choices(**flags, skipped=frozenset(skipped), renamed=_renamed(options["rename"]))
+
+
+def _read_through(
+    source: Endpoint, target: Endpoint, data: Path, options: dict[str, Any]
+) -> Callable[[Sequence[BucketPlan]], None]:
+    """What starts read-through. Raises RingsteadError now, before any bucket is made, if it cannot be started."""
+    from proxy.migration.sources import CA_BYTES_MAX, SourceBucket
+    from ringstead.commands.access import Target, run_command
+    from ringstead.commands.imports.endpoints import read_text
+    from ringstead.commands.imports.read_through import open_migrations
+
+    try:
+        settings = Target(data, options["config"]).settings()
+    except RingsteadError as error:
+        raise UsageError(f"--read-through needs the cluster's --data, or a proxy's --config: {error}") from error
+    ca = read_text(options["ca"]).encode("ascii", "ignore").decode() if options["ca"] else ""
+    if len(ca) > CA_BYTES_MAX:
+        raise UsageError(
+            f"with --read-through, --ca may have {CA_BYTES_MAX} bytes; keep only these servers' certificates"
+        )
+    server = SourceBucket(
+        url=source.url,
+        bucket="",
+        access_key=source.keys.access_key,
+        secret_key=source.keys.secret_key,
+        session_token=source.keys.session_token or "",
+        region=options["region"],
+        host_style=options["style"] == "host",
+        ca=ca,
+        keep_encryption="encryption" not in _choices(options).skipped,
+    )
+
+    async def run(plans: Sequence[BucketPlan] = ()) -> None:
+        async with open_migrations(settings) as migrations:
+            account = await migrations.check(target.keys.access_key)
+            if plans:
+                await migrations.start(account, server, plans)
+                click.echo("read-through is on: clients can switch now; `ringstead import finish` ends it", err=True)
+
+    run_command(run)
+    return lambda plans: run_command(lambda: run(plans))
+
+
 def _endpoints(
     source_url: str, data: Path, stop: threading.Event, options: dict[str, Any]
 ) -> tuple[Endpoint, Endpoint]:
     """The old server and Ringstead. Raises UsageError."""
-    from ringstead.commands.imports.endpoints import Endpoint, Retries, check_endpoint, keys_in, read_exports
+    from ringstead.commands.imports.endpoints import Endpoint, Retries, check_endpoint, keys_in, read_exports, read_text
 
     source_url = check_endpoint(source_url)
     file = options["target_file"] or data / "credentials.env"
     if not file.exists():
         raise UsageError(f"{file} does not exist; name a file with Ringstead's endpoint and keys with --to")
-    values = read_exports(file.read_text())
+    values = read_exports(read_text(file))
     keys = keys_in(values, str(file))
     if "AWS_ENDPOINT_URL" not in values:
         raise UsageError(f"{file} does not set AWS_ENDPOINT_URL, the address of Ringstead")
@@ -179,10 +306,10 @@ def _endpoints(
 
 def _source_keys(file: Path | None) -> Keys:
     """The keys of the old server: from the file, the environment, or whoever sits at the terminal."""
-    from ringstead.commands.imports.endpoints import Keys, keys_in, read_exports
+    from ringstead.commands.imports.endpoints import Keys, keys_in, read_exports, read_text
 
     if file is not None:
-        return keys_in(read_exports(file.read_text()), str(file))
+        return keys_in(read_exports(read_text(file)), str(file))
     access, secret = os.environ.get(ACCESS_KEY_VARIABLE), os.environ.get(SECRET_KEY_VARIABLE)
     if not (access and secret):
         if not sys.stdin.isatty():
@@ -225,6 +352,11 @@ def _print_plans(plans: Sequence[BucketPlan]) -> None:
         for plan in plans
     ]
     print_table(("bucket", "objects", "size", "to copy", "size"), rows, left=("bucket",))
+    for plan in plans:
+        if plan.finished:
+            click.echo(f"{plan.pair.target}: its migration was finished; nothing more is imported")
+        elif names := [name for name, value in plan.settings.items() if value]:
+            click.echo(f"{plan.pair.source}: with {', '.join(names)}")
     if any(plan.losses for plan in plans):
         click.echo("\nNothing is copied until the options in brackets accept this:")
     for plan in plans:
@@ -241,11 +373,11 @@ def _print_plans(plans: Sequence[BucketPlan]) -> None:
             click.echo(f"\n{text} {count_text(count, 'object')}")
 
 
-def _check_losses(plans: Sequence[BucketPlan], options: dict[str, Any]) -> None:
+def _check_losses(plans: Sequence[BucketPlan], options: dict[str, Any], choices: Choices) -> None:
     """Raises UsageError for what would be lost without an option that accepts it."""
-    missing = sorted(
-        {loss.option for plan in plans for loss in plan.losses if not options[loss.option[2:].replace("-", "_")]}
-    )
+    given = {f"--{name.replace('_', '-')}" for name, value in options.items() if value is True}
+    given |= {f"--skip-setting {name}" for name in choices.skipped}
+    missing = sorted({loss.option for plan in plans for loss in plan.losses} - given)
     if missing:
         raise UsageError(
             f"nothing was copied: not everything can be taken over; to go on without it, add {' '.join(missing)}"
@@ -270,9 +402,12 @@ def _print_result(result: Result, took_s: float, failed_file: Path) -> None:
     failed_file.unlink(missing_ok=True)
     if result.failed:
         for failure in result.failed[:_SHOWN]:
-            click.echo(f"{failure.bucket}/{failure.key}: {failure.reason}", err=True)
+            version = f" (version {failure.version})" if failure.version else ""
+            click.echo(f"{failure.bucket}/{failure.key}{version}: {failure.reason}", err=True)
         failed_file.write_text("".join(f"{json.dumps(vars(failure))}\n" for failure in result.failed))
-        click.echo(f"{count_text(len(result.failed), 'object')} not copied; {failed_file} lists them", err=True)
+        counts = Counter("object" if failure.key else "setting" for failure in result.failed)
+        what = " and ".join(count_text(count, noun) for noun, count in counts.items())
+        click.echo(f"{what} not copied; {failed_file} lists them", err=True)
 
 
 def _describe(plan: BucketPlan) -> dict[str, Any]:
@@ -284,6 +419,9 @@ def _describe(plan: BucketPlan) -> dict[str, Any]:
         "bytes": plan.size_bytes,
         "to_copy": plan.copy_objects,
         "to_copy_bytes": plan.copy_bytes,
+        "settings": [name for name, value in plan.settings.items() if value],
+        "read_through": plan.read_through and not plan.finished,
+        "finished": plan.finished,
         "not_taken_over": [{"what": loss.text, "option": loss.option} for loss in plan.losses],
     }
 

@@ -17,10 +17,11 @@ from __future__ import annotations
 import sqlite3
 import threading
 from collections.abc import Iterator
+from dataclasses import astuple
 from pathlib import Path
 from typing import Any, Final
 
-from ringstead.commands.imports.compare import Copied, Listed
+from ringstead.commands.imports.compare import Copied, CopiedVersion, Listed
 from ringstead.errors import ClusterBusy, RingsteadError, UsageError
 
 _FORMAT: Final = 1
@@ -31,6 +32,12 @@ CREATE TABLE IF NOT EXISTS buckets (name TEXT PRIMARY KEY, source TEXT) WITHOUT 
 CREATE TABLE IF NOT EXISTS objects (
     bucket TEXT, key TEXT, source_etag TEXT, source_modified_s INTEGER, etag TEXT, complete INTEGER,
     PRIMARY KEY (bucket, key)
+) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS versions (
+    bucket TEXT, key TEXT, identity TEXT, version_id TEXT, etag TEXT, locks TEXT, PRIMARY KEY (bucket, key, identity)
+) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS settings (
+    bucket TEXT, name TEXT, source TEXT, here TEXT, PRIMARY KEY (bucket, name)
 ) WITHOUT ROWID;
 """
 
@@ -71,7 +78,8 @@ class Memory:
     def begin_bucket(self, bucket: str, source: str, empty: bool) -> None:
         """From now on the import writes to this bucket. What it knew of one that was deleted since is forgotten."""
         if empty:
-            self._run("DELETE FROM objects WHERE bucket = ?", bucket)
+            for table in ("objects", "versions", "settings"):
+                self._run(f"DELETE FROM {table} WHERE bucket = ?", bucket)
         self._run("INSERT OR REPLACE INTO buckets VALUES (?, ?)", bucket, source)
 
     def objects(self, bucket: str) -> Iterator[Copied]:
@@ -108,6 +116,25 @@ class Memory:
     def forget(self, bucket: str, key: str) -> None:
         """The copy was deleted, like its source."""
         self._run("DELETE FROM objects WHERE bucket = ? AND key = ?", bucket, key)
+
+    def versions(self, bucket: str, key: str) -> list[CopiedVersion]:
+        """The notes on the versions of a key."""
+        statement = "SELECT identity, version_id, etag, locks FROM versions WHERE bucket = ? AND key = ?"
+        with self._lock:
+            return [CopiedVersion(*row) for row in self._database.execute(statement, (bucket, key))]
+
+    def note_version(self, bucket: str, key: str, note: CopiedVersion) -> None:
+        """This version is in Ringstead, or was deleted there."""
+        self._run("INSERT OR REPLACE INTO versions VALUES (?, ?, ?, ?, ?, ?)", bucket, key, *astuple(note))
+
+    def setting(self, bucket: str, name: str) -> tuple[str, str] | None:
+        """A setting at the source and in Ringstead, when it was last copied."""
+        row = self._one("SELECT source, here FROM settings WHERE bucket = ? AND name = ?", bucket, name)
+        return None if row is None else (row[0], row[1])
+
+    def note_setting(self, bucket: str, name: str, source: str, here: str) -> None:
+        """A setting was copied."""
+        self._run("INSERT OR REPLACE INTO settings VALUES (?, ?, ?, ?)", bucket, name, source, here)
 
     def _run(self, statement: str, *values: object) -> None:
         with self._lock:

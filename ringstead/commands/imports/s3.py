@@ -6,39 +6,51 @@ Idea: three passes over the listings of both servers. The first counts and says 
 third compares again, and what it finds is the result. Each is cheap beside the copying: a listing has a thousand names a
 request.
 
-Invariant: whatever was not copied is in the result, with the reason.
+Invariants:
+- Whatever was not copied is in the result, with the reason.
+- A key's versions are copied newest first, so an interrupted import never shows an old one as current.
+- Lifecycle rules and the policy come after the objects, since they could delete or refuse copies. With read-through clients
+  need them at once, and the rules wait by themselves.
 """
 
 from __future__ import annotations
 
 import threading
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
-from ringstead.commands.imports.compare import Listed, Verdict
+from ringstead.commands.imports.compare import Copied, CopiedVersion, Listed, Step, Verdict
 from ringstead.commands.imports.endpoints import Endpoint, S3Failure
+from ringstead.commands.imports.locks import follow, locks_of
 from ringstead.commands.imports.memory import Memory
-from ringstead.commands.imports.survey import BucketPlan, Survey
+from ringstead.commands.imports.settings import Value, copy_setting, current
+from ringstead.commands.imports.survey import SKIP_SETTING, BucketPlan, Choices, Survey
 from ringstead.commands.imports.transfer import Job, Pair, Transfer
 from ringstead.commands.imports.workers import Amount, Limit, Progress, Workers, show
+from ringstead.errors import RingsteadError
 
 CLEAN_UP_S: Final = 5.0
 """For so long an interrupted import aborts its uploads. What it leaves, Ringstead aborts later."""
+_PROGRESS_OBJECTS: Final = 100
+_FIRST: Final = ("object-lock", "encryption")
+"""Settings without which copies would be stored wrongly."""
 
 
 @dataclass(frozen=True)
 class Failed:
-    """An object that was not copied."""
+    """An object or version that was not copied; without a key, a setting."""
 
     bucket: str
     key: str
     reason: str
     unreadable: bool = False
     """The source does not give it to these keys."""
+    version: str = ""
+    """Its id at the source."""
 
 
 @dataclass
@@ -82,110 +94,203 @@ class _Report:
         with self._lock:
             self._result.deleted += 1
 
-    def failed(self, pair: Pair, key: str, reason: str, unreadable: bool = False) -> None:
+    def failed(self, job: Job, reason: str, unreadable: bool = False) -> None:
         """As Report."""
         with self._lock:
-            self._result.failed.append(Failed(pair.source, key, reason, unreadable))
+            version = job.version.version_id if job.version else ""
+            self._result.failed.append(Failed(job.pair.source, job.listed.key, reason, unreadable, version))
+
+    @contextmanager
+    def failures(self, job: Job) -> Iterator[None]:
+        """Report what fails for this object alone."""
+        try:
+            yield
+        except S3Failure as error:
+            if error.ends_all:
+                raise
+            if error.status not in (404, 412) and error.code != "ImportSuperseded":  # else somebody has just changed it
+                self.failed(job, str(error))
 
 
 class S3Import:
-    """Copies buckets from one server to another."""
+    """Copies buckets from one server to another: `plan`, `prepare`, `run`."""
 
-    def __init__(self, source: Endpoint, target: Endpoint, memory: Memory, workers: Workers, overwrite: bool) -> None:
+    def __init__(self, source: Endpoint, target: Endpoint, memory: Memory, workers: Workers, choices: Choices) -> None:
         self._source = source
         self._target = target
         self._memory = memory
         self._workers = workers
-        self._survey = Survey(source, target, memory, workers, overwrite)
+        self._choices = choices
+        self._survey = Survey(source, target, memory, workers, choices)
+        self._result = Result()
+        self._report = _Report(self._result)
 
-    def plan(self, pairs: Sequence[Pair], inspect: bool) -> Iterator[BucketPlan]:
+    def plan(self, pairs: Sequence[Pair]) -> Iterator[BucketPlan]:
         """What there is to do, bucket by bucket."""
         for pair in pairs:
             show(f"listing {pair.source}")
-            plan = self._survey.plan(pair, inspect)
+            plan = self._survey.plan(pair)
             show("")
             yield plan
 
+    def prepare(self, plans: Sequence[BucketPlan], all_settings: bool) -> None:
+        """Create the buckets, with the settings that have to come first, or all. Raises RingsteadError, S3Failure."""
+        show("creating buckets")
+        for plan in plans:
+            self._memory.begin_bucket(plan.pair.target, plan.pair.source, empty=not plan.exists)
+            if not plan.exists:
+                self._target.ask("create_bucket", Bucket=plan.pair.target)
+                self._survey.state(plan.pair)
+        for plan in plans:  # side by side: some settings take seconds to reach every proxy
+            self._workers.submit(partial(self._first_settings, plan))
+        self._workers.finish()
+        if all_settings:
+            self._other_settings(plans)
+        show("")
+        if failed := self._result.failed:
+            raise RingsteadError(f"no object was copied: {failed[0].bucket}: {failed[0].reason}")
+
     def run(self, plans: Sequence[BucketPlan], limit_bytes_per_s: float | None, delete: bool, tags: bool) -> Result:
         """Copy what differs, then compare. Raises S3Failure where one of the servers refuses everything."""
-        result = Result()
-        report = _Report(result)
         total = Amount(sum(plan.copy_objects for plan in plans), sum(plan.copy_bytes for plan in plans))
         with Progress(total) as progress:
             limit = Limit(limit_bytes_per_s, self._workers.stop)
             transfer = Transfer(
-                self._source, self._target, self._memory, report, limit, progress, self._workers.add_parts
+                self._source, self._target, self._memory, self._report, limit, progress, self._workers.add_parts
             )
             for plan in plans:
-                self._begin_bucket(plan)
-                for verdict, source, here in self._survey.rows(plan.pair):
-                    if verdict is Verdict.COPY and source is not None:
-                        self._workers.submit(partial(transfer.copy, Job(plan.pair, source, here)))
-                    elif verdict is Verdict.GONE and here is not None and delete:
-                        self._workers.submit(partial(self._delete, plan.pair, here, report))
-                    elif verdict is Verdict.SAME and source is not None and tags:
-                        self._workers.submit(partial(self._compare_tags, plan.pair, source.key, report))
+                for steps in self._survey.steps(plan):
+                    if jobs := deque(self._job(plan, step) for step in steps if step.verdict is Verdict.COPY):
+                        newest = jobs[0] if steps[0].verdict is Verdict.COPY else self._job(plan, steps[0])
+                        self._workers.submit(partial(self._copy_next, transfer, jobs, newest))
+                    for step in steps:
+                        if step.verdict is Verdict.GONE and delete:
+                            self._workers.submit(partial(self._delete, self._job(plan, step), step))
+                        elif step.verdict is Verdict.SAME and tags:
+                            self._workers.submit(partial(self._compare_tags, self._job(plan, step), step))
             self._workers.finish()
         for plan in plans:
-            show(f"comparing {plan.pair.source}")
-            self._compare(plan.pair, result)
+            self._compare(plan, transfer)
+        self._other_settings(plans)
         show("")
-        return result
+        return self._result
 
-    def _begin_bucket(self, plan: BucketPlan) -> None:
-        pair = plan.pair
-        if not plan.exists:
-            self._target.ask("create_bucket", Bucket=pair.target)
-        self._memory.begin_bucket(pair.target, pair.source, empty=not plan.exists)
-        tags = self._tags(self._source, pair.source)
-        if tags and not self._tags(self._target, pair.target):
-            self._target.ask("put_bucket_tagging", Bucket=pair.target, Tagging={"TagSet": tags})
+    # ---------------------------------------------------------------------------------------------------------- settings
 
-    @staticmethod
-    def _tags(endpoint: Endpoint, bucket: str) -> list[dict[str, str]]:
+    def _first_settings(self, plan: BucketPlan) -> None:
+        # Also where the source's is suspended: no history can be put below a null version that a client writes.
+        if plan.settings.get("versioning") and (
+            plan.read_through or not current(self._target, plan.pair.target, "versioning")
+        ):
+            self._copy_setting(plan, "versioning", {"Status": "Enabled"})
+        for name in _FIRST:
+            if name in plan.settings:
+                self._copy_setting(plan, name, plan.settings[name])
+
+    def _other_settings(self, plans: Sequence[BucketPlan]) -> None:
+        def copy(plan: BucketPlan) -> None:
+            for name, value in plan.settings.items():
+                if name not in (*_FIRST, "logging") and not (name == "versioning" and plan.read_through):
+                    self._copy_setting(plan, name, value)
+
+        for plan in plans:
+            self._workers.submit(partial(copy, plan))
+        self._workers.finish()
+        for plan in plans:  # last, since it needs the policy of the bucket that takes the logs
+            if "logging" in plan.settings:
+                self._copy_setting(plan, "logging", plan.settings["logging"])
+
+    def _copy_setting(self, plan: BucketPlan, name: str, value: Value) -> None:
         try:
-            tags: list[dict[str, str]] = endpoint.ask("get_bucket_tagging", Bucket=bucket)["TagSet"]
+            copy_setting(self._target, self._memory, plan.pair.target, name, value, self._choices.overwrite)
         except S3Failure as error:
-            if error.status not in (400, 403, 404, 405, 501) or error.ends_all:
+            if error.ends_all:
                 raise
-            return []
-        return tags
+            reason = f"{name}: {error}; {SKIP_SETTING} {name} goes on without it"
+            self._result.failed.append(Failed(plan.pair.source, "", reason))
 
-    def _compare_tags(self, pair: Pair, key: str, report: _Report) -> None:
+    # ----------------------------------------------------------------------------------------------------------- objects
+
+    def _job(self, plan: BucketPlan, step: Step) -> Job:
+        listed = step.source or step.here
+        assert listed is not None
+        encryption = "encryption" not in self._choices.skipped
+        return Job(plan.pair, listed, step.here, step.version, locks=plan.locked, encryption=encryption)
+
+    def _copy_next(self, transfer: Transfer, jobs: deque[Job], newest: Job) -> None:
+        """Copy an object, or the first of a key's missing versions and then the others."""
+        job = jobs.popleft()
+
+        def then(failed: bool) -> None:
+            if failed and job is newest:
+                for older in jobs:
+                    self._report.failed(older, "the newest version was not copied, and this one would take its place")
+            elif jobs:
+                self._workers.add_parts([partial(self._copy_next, transfer, jobs, newest)])
+            elif newest.delete_marker and job is not newest:
+                with self._report.failures(newest):  # a lifecycle rule may have removed it while nothing was below it
+                    transfer.put_marker(newest)
+
+        job.then = then
+        transfer.copy(job)
+
+    def _compare_tags(self, job: Job, step: Step) -> None:
         """Give a copy the tags that its source has now."""
-        try:
-            there = self._source.ask("get_object_tagging", Bucket=pair.source, Key=key)["TagSet"]
-            here = self._target.ask("get_object_tagging", Bucket=pair.target, Key=key)["TagSet"]
-            if {tag["Key"]: tag["Value"] for tag in there} != {tag["Key"]: tag["Value"] for tag in here}:
-                self._target.ask("put_object_tagging", Bucket=pair.target, Key=key, Tagging={"TagSet": there})
-        except S3Failure as error:
-            if error.ends_all:
-                raise
-            report.failed(pair, key, str(error))
-
-    def _delete(self, pair: Pair, here: Listed, report: _Report) -> None:
-        """Delete a copy whose source is gone, unless somebody has changed it."""
-        try:
-            self._target.ask("delete_object", Bucket=pair.target, Key=here.key, IfMatch=here.etag)
-        except S3Failure as error:
-            if error.ends_all:
-                raise
-            if error.status != 412:
-                report.failed(pair, here.key, str(error))
+        if job.delete_marker:
             return
-        self._memory.forget(pair.target, here.key)
-        report.deleted()
+        with self._report.failures(job):
+            there = self._source.ask("get_object_tagging", **job.at_source)["TagSet"]
+            here = self._target.ask("get_object_tagging", **_copy_of(job, step))["TagSet"]
+            if {tag["Key"]: tag["Value"] for tag in there} != {tag["Key"]: tag["Value"] for tag in here}:
+                self._target.ask("put_object_tagging", **_copy_of(job, step), Tagging={"TagSet": there})
 
-    def _compare(self, pair: Pair, result: Result) -> None:
-        """Compare both listings once more."""
-        failed = {failure.key for failure in result.failed if failure.bucket == pair.source}
-        for verdict, source, _ in self._survey.rows(pair):
-            if verdict is Verdict.COPY and source is not None:
-                result.newer += source.key not in failed
+    def _compare_locks(self, job: Job, step: Step) -> None:
+        """Verify a new copy's locks, and give an older one those that its source has now."""
+        assert step.version is not None
+        assert step.here is not None
+        noted = step.note.locks if isinstance(step.note, CopiedVersion) else ""
+        with self._report.failures(job):
+            there = locks_of(self._source.ask("head_object", **job.at_source))
+            if there.note != noted:
+                follow(self._target, _copy_of(job, step), there, noted)
+                note = CopiedVersion(step.version.identity, step.version.new_id, step.here.etag, there.note)
+                self._memory.note_version(job.pair.target, job.listed.key, note)
+
+    def _delete(self, job: Job, step: Step) -> None:
+        """Delete a copy whose source is gone, unless somebody has changed it."""
+        condition: dict[str, Any] = {} if step.here_id else {"IfMatch": job.listed.etag}
+        with self._report.failures(job):
+            self._target.ask("delete_object", **_copy_of(job, step), **condition)
+            self._memory.forget(job.pair.target, job.listed.key)
+            self._report.deleted()
+
+    def _compare(self, plan: BucketPlan, transfer: Transfer) -> None:
+        """Compare both listings once more, and the locks."""
+        result = self._result
+        failed = {failure.key for failure in result.failed if failure.bucket == plan.pair.source}
+        for count, step in enumerate(step for steps in self._survey.steps(plan) for step in steps):
+            if not count % _PROGRESS_OBJECTS:
+                show(f"comparing {plan.pair.source}: {count:,} of {plan.objects:,}")
+            if step.verdict is Verdict.COPY and step.source is not None:
+                result.newer += step.source.key not in failed
                 continue
-            result.compared[verdict] += 1
-            if verdict is Verdict.CONFLICT and source is not None and source.key not in failed:
-                result.failed.append(Failed(pair.source, source.key, f"{verdict.value}; --overwrite replaces it"))
+            result.compared[step.verdict] += 1
+            if step.source is None or step.here is None:
+                continue
+            job = self._job(plan, step)
+            if step.verdict is Verdict.CONFLICT and step.source.key not in failed:
+                self._report.failed(job, step.verdict.value + ("" if plan.versioned else "; --overwrite replaces it"))
+            elif step.verdict is Verdict.SAME:
+                if step.note is None or (isinstance(step.note, Copied) and not step.note.complete):
+                    transfer.note(job, step.source, step.here.etag)
+                if plan.locked and not job.delete_marker:
+                    self._workers.submit(partial(self._compare_locks, job, step))
+        self._workers.finish()
+
+
+def _copy_of(job: Job, step: Step) -> dict[str, Any]:
+    """The parameters that name the copy in Ringstead."""
+    return {"Bucket": job.pair.target, "Key": job.listed.key} | ({"VersionId": step.here_id} if step.here_id else {})
 
 
 @contextmanager

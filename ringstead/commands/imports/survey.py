@@ -1,37 +1,58 @@
 """What an import would do: what each bucket holds, how much of it is to be copied, and what Ringstead cannot take over.
 
-Problem: an operator who switches the old server off finds out later that older versions or locks are gone.
+Problem: an operator who switches the old server off finds out later that something is gone.
 
-Idea: look for everything that this version of Ringstead has no place for, count it by bucket, and name the option that
-accepts its loss. Without that option nothing is copied.
+Idea: look for everything that Ringstead has no place for, count it by bucket, and name the option that accepts its loss.
+Without that option nothing is copied.
 
-Most of it shows in the bucket's settings and in listings. Locks of single objects, and encryption with keys that only
-clients have, show in a HEAD of each object alone: that is done for buckets with object lock, and for others on request.
+Most of it shows in the bucket's settings and in listings. Encryption with keys that only clients have shows in a HEAD of
+each object alone, which is done on request.
 """
 
 from __future__ import annotations
 
+import heapq
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from functools import partial
+from itertools import groupby
 from typing import Any, Final
 
-from ringstead.commands.imports.compare import Copied, Listed, Verdict, decide, in_order, joined
-from ringstead.commands.imports.endpoints import Endpoint, S3Failure
+from proxy.migration.history import SourceRow, parse_page
+from proxy.s3.errors import S3Error
+from proxy.s3.request.imports import FINISHED, IMPORT, READ_THROUGH
+from proxy.s3.request.names import check_new_bucket
+from proxy.s3.xml import MalformedDocument
+from ringstead.commands.imports.compare import Listed, Step, Verdict, decide, decide_versions, in_order, joined
+from ringstead.commands.imports.endpoints import DOCUMENT, Endpoint, S3Failure
 from ringstead.commands.imports.memory import Memory
-from ringstead.commands.imports.transfer import Pair
+from ringstead.commands.imports.settings import Value, current, read_settings
+from ringstead.commands.imports.transfer import AS_IMPORT, Job, Pair
 from ringstead.commands.imports.workers import Workers
-from ringstead.commands.output import count_text, size_text
+from ringstead.commands.output import count_text
 from ringstead.errors import UsageError
 
 LATEST_ONLY: Final = "--latest-only"
-WITHOUT_SETTINGS: Final = "--without-settings"
+SKIP_SETTING: Final = "--skip-setting"
 SKIP_UNREADABLE: Final = "--skip-unreadable"
 MERGE: Final = "--merge"
 _ARCHIVED: Final = ("GLACIER", "DEEP_ARCHIVE")
+
+
+@dataclass(frozen=True)
+class Choices:
+    """What the operator's options say of every bucket."""
+
+    overwrite: bool = False
+    latest_only: bool = False
+    read_through: bool = False
+    inspect: bool = False
+    skipped: frozenset[str] = frozenset()
+    """Names of settings."""
+    renamed: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True)
@@ -44,69 +65,30 @@ class Loss:
 
 @dataclass
 class BucketPlan:
-    """What is to be done with a bucket."""
+    """What is to be done with a bucket. With versions, each version and delete marker counts as an object."""
 
     pair: Pair
     exists: bool
     """In Ringstead."""
+    read_through: bool = False
+    finished: bool = False
+    """It did read through; nothing may be imported any more."""
+    versioned: bool = False
+    """On both servers."""
+    settings: dict[str, Value] = field(default_factory=dict)
     objects: int = 0
     size_bytes: int = 0
     copy_objects: int = 0
     copy_bytes: int = 0
     verdicts: Counter[Verdict] = field(default_factory=Counter)
     losses: list[Loss] = field(default_factory=list)
+    deleted: list[tuple[str, str]] = field(default_factory=list)
+    """Key and version id of copies that were deleted in Ringstead before read-through starts."""
 
-
-def _rules(name: str) -> Callable[[Mapping[str, Any]], str | None]:
-    return lambda answer: f" ({count_text(len(answer[name]), 'rule')})" if answer.get(name) else None
-
-
-def _any(*names: str) -> Callable[[Mapping[str, Any]], str | None]:
-    return lambda answer: "" if any(answer.get(name) for name in names) else None
-
-
-def _grants(answer: Mapping[str, Any]) -> str | None:
-    """Grants to groups and other users. MinIO, which has no ACLs, answers with one grant to nobody."""
-    owner = answer.get("Owner", {}).get("ID")
-    grantees = [grant.get("Grantee", {}) for grant in answer.get("Grants", ())]
-    others = [grantee for grantee in grantees if grantee.get("URI") or grantee.get("ID", owner) not in (owner, "")]
-    return f" ({count_text(len(others), 'grant')} to others)" if others else None
-
-
-def _encryption(answer: Mapping[str, Any]) -> str | None:
-    rules = answer.get("ServerSideEncryptionConfiguration", {}).get("Rules", ())
-    kinds = {rule.get("ApplyServerSideEncryptionByDefault", {}).get("SSEAlgorithm", "") for rule in rules}
-    return f" ({', '.join(sorted(kinds))})" if kinds else None
-
-
-def _lock(answer: Mapping[str, Any]) -> str | None:
-    configuration = answer.get("ObjectLockConfiguration", {})
-    if configuration.get("ObjectLockEnabled") != "Enabled":
-        return None
-    default = configuration.get("Rule", {}).get("DefaultRetention", {})
-    if not default.get("Mode"):
-        return ""
-    span = count_text(default["Days"], "day") if default.get("Days") else count_text(default.get("Years", 0), "year")
-    return f" ({default['Mode'].lower()}, {span})"
-
-
-_SETTINGS: Final[tuple[tuple[str, str, Callable[[Mapping[str, Any]], str | None]], ...]] = (
-    ("object lock", "get_object_lock_configuration", _lock),
-    ("policy", "get_bucket_policy", _any("Policy")),
-    ("ACL", "get_bucket_acl", _grants),
-    ("lifecycle", "get_bucket_lifecycle_configuration", _rules("Rules")),
-    ("CORS", "get_bucket_cors", _rules("CORSRules")),
-    ("default encryption", "get_bucket_encryption", _encryption),
-    ("replication", "get_bucket_replication", _any("ReplicationConfiguration")),
-    (
-        "notifications",
-        "get_bucket_notification_configuration",
-        _any("TopicConfigurations", "QueueConfigurations", "LambdaFunctionConfigurations", "EventBridgeConfiguration"),
-    ),
-    ("website", "get_bucket_website", _any("IndexDocument", "RedirectAllRequestsTo")),
-    ("logging", "get_bucket_logging", _any("LoggingEnabled")),
-)
-"""Settings that Ringstead does not have: name, operation, and what an answer says of it (None: it is not set)."""
+    @property
+    def locked(self) -> bool:
+        """The locks of its versions are copied."""
+        return bool(self.settings.get("object-lock"))
 
 
 def choose_buckets(
@@ -131,9 +113,6 @@ def choose_buckets(
 
 def check_bucket_names(pairs: Sequence[Pair]) -> None:
     """Raises UsageError for names that Ringstead refuses."""
-    from proxy.s3.errors import S3Error
-    from proxy.s3.request.names import check_new_bucket
-
     refused = []
     for pair in pairs:
         try:
@@ -147,143 +126,167 @@ def check_bucket_names(pairs: Sequence[Pair]) -> None:
         )
 
 
-def listing(endpoint: Endpoint, bucket: str) -> Iterator[Listed]:
-    """All objects of a bucket, by name."""
-    return in_order((_listed(row) for row in _pages(endpoint, "list_objects_v2", bucket, "Contents")), endpoint.name)
-
-
-def _pages(endpoint: Endpoint, operation: str, bucket: str, *names: str) -> Iterator[Mapping[str, Any]]:
-    """The rows of all pages of a listing."""
+def _objects(endpoint: Endpoint, bucket: str, headers: Mapping[str, str] | None = None) -> Iterator[Listed]:
     position: dict[str, Any] = {}
     while True:
-        page = endpoint.ask(operation, Bucket=bucket, **position)
-        for name in names:
-            yield from page.get(name, ())
+        page = endpoint.ask("list_objects_v2", headers, Bucket=bucket, **position)
+        for row in page.get("Contents", ()):
+            yield Listed(row["Key"], row["ETag"].strip('"'), row["Size"], int(row["LastModified"].timestamp()))
         if not page.get("IsTruncated"):
             return
-        if operation == "list_objects_v2":
-            position = {"ContinuationToken": page["NextContinuationToken"]}
-        else:
-            position = {"KeyMarker": page["NextKeyMarker"], "VersionIdMarker": page.get("NextVersionIdMarker", "")}
+        position = {"ContinuationToken": page["NextContinuationToken"]}
 
 
-def _listed(row: Mapping[str, Any]) -> Listed:
-    return Listed(row["Key"], row["ETag"].strip('"'), row["Size"], int(row["LastModified"].timestamp()))
+def _versions(endpoint: Endpoint, bucket: str, headers: Mapping[str, str] | None = None) -> Iterator[SourceRow]:
+    position: dict[str, Any] = {}
+    while True:
+        answer = endpoint.ask("list_object_versions", headers, Bucket=bucket, **position)
+        try:
+            page = parse_page(answer[DOCUMENT], versions=True)
+        except MalformedDocument as error:
+            raise S3Failure(endpoint.name, "", f"its listing of versions is not S3's: {error}") from error
+        yield from page.rows
+        if not page.next_query:
+            return
+        position = {
+            name: answer[f"Next{name}"] for name in ("KeyMarker", "VersionIdMarker") if answer.get(f"Next{name}")
+        }
 
 
 class Survey:
     """Looks at buckets on both sides."""
 
-    def __init__(self, source: Endpoint, target: Endpoint, memory: Memory, workers: Workers, overwrite: bool) -> None:
+    def __init__(self, source: Endpoint, target: Endpoint, memory: Memory, workers: Workers, choices: Choices) -> None:
         self._source = source
         self._target = target
         self._memory = memory
         self._workers = workers
-        self._overwrite = overwrite
+        self._choices = choices
 
-    def rows(self, pair: Pair, exists: bool = True) -> Iterator[tuple[Verdict, Listed | None, Listed | None]]:
-        """Each key of a bucket: (what to do, the object at the source, the one in Ringstead)."""
-        here = listing(self._target, pair.target) if exists else ()
-        copied: Iterator[Copied] | tuple[()] = self._memory.objects(pair.target) if exists else ()
-        for source, found, note in joined(listing(self._source, pair.source), here, copied):
-            yield decide(source, found, note, self._overwrite), source, found
+    def steps(self, plan: BucketPlan, exists: bool = True) -> Iterator[list[Step]]:
+        """For each key of a bucket: what to do with its object, or with each of its versions."""
+        return self._version_steps(plan, exists) if plan.versioned else self._object_steps(plan, exists)
 
-    def plan(self, pair: Pair, inspect: bool) -> BucketPlan:
+    def _object_steps(self, plan: BucketPlan, exists: bool) -> Iterator[list[Step]]:
+        there = in_order(_objects(self._source, plan.pair.source), self._source.name)
+        here = _objects(self._target, plan.pair.target, AS_IMPORT) if exists else ()
+        for source, found, note in joined(there, here, self._memory.objects(plan.pair.target) if exists else ()):
+            verdict = decide(source, found, note, self._choices.overwrite)
+            if verdict is Verdict.CONFLICT and plan.read_through:
+                verdict = Verdict.KEPT  # clients are meant to write here
+            yield [Step(verdict, source, found, note=note)]
+
+    def _version_steps(self, plan: BucketPlan, exists: bool) -> Iterator[list[Step]]:
+        there = in_order(_versions(self._source, plan.pair.source), self._source.name)
+        here = _versions(self._target, plan.pair.target, AS_IMPORT) if exists else ()
+        both = heapq.merge(((row, 0) for row in there), ((row, 1) for row in here), key=lambda pair: pair[0].key)
+        for key, group in groupby(both, lambda pair: pair[0].key):
+            sides: tuple[list[SourceRow], list[SourceRow]] = ([], [])
+            for row, side in group:
+                sides[side].append(row)
+            notes = self._memory.versions(plan.pair.target, key) if exists else ()
+            first, *rest = decide_versions(*sides, notes, self._choices.overwrite)
+            if not self._choices.latest_only:
+                yield [first, *rest]
+            elif sides[1] or not (first.version and first.version.delete_marker):
+                yield [first, *(step for step in rest if step.verdict is not Verdict.COPY)]
+
+    def plan(self, pair: Pair) -> BucketPlan:
         """What would be done with a bucket. Raises S3Failure, UsageError."""
-        plan = BucketPlan(pair, self._exists(pair))
-        settings = self._settings(pair.source)
-        plan.losses += [Loss(name + text, WITHOUT_SETTINGS) for name, text in settings.items()]
-        plan.losses += self._versions(pair.source)
-        inspect = inspect or "object lock" in settings
-        heads = _Heads(self._source, pair.source)
-        strangers = False
-        for verdict, source, here in self.rows(pair, plan.exists):
-            strangers = strangers or (here is not None and verdict is not Verdict.SAME)
+        state = self.state(pair)
+        plan = BucketPlan(pair, bool(state), self._choices.read_through or state == READ_THROUGH, state == FINISHED)
+        if plan.finished:
+            return plan
+        if plan.read_through and (self._choices.overwrite or self._choices.latest_only):
+            raise UsageError(f"{pair.target}: --overwrite and --latest-only do not go together with read-through")
+        self._plan_settings(plan)
+        heads = _Heads(self._source)
+        strangers, probe = False, plan.locked
+        for step in (step for steps in self.steps(plan, plan.exists) for step in steps):
+            source = step.source
+            strangers = strangers or (step.here is not None and step.verdict is not Verdict.SAME)
+            plan.verdicts[step.verdict] += source is not None or step.here is not None
             if source is None:
-                plan.verdicts[verdict] += here is not None
                 continue
-            plan.verdicts[verdict] += 1
             plan.objects += 1
             plan.size_bytes += source.size_bytes
-            if verdict is Verdict.COPY:
-                plan.copy_objects += 1
-                plan.copy_bytes += source.size_bytes
-                if inspect:
-                    self._workers.submit(partial(heads.look, source.key))
+            if step.verdict is Verdict.KEPT and step.here is None and plan.read_through and state != READ_THROUGH:
+                plan.deleted.append((source.key, step.here_id))
+            if step.verdict is not Verdict.COPY:
+                continue
+            plan.copy_objects += 1
+            plan.copy_bytes += source.size_bytes
+            job = Job(pair, source, None, step.version)
+            if probe and not job.delete_marker:
+                plan.losses += self._hidden_locks(job)
+                probe = False
+            if self._choices.inspect and not job.delete_marker:
+                self._workers.submit(partial(heads.look, job))
         self._workers.finish()
         plan.losses += heads.losses()
         if strangers and self._memory.source_of(pair.target) != pair.source:
             plan.losses.append(Loss("Ringstead has a bucket of this name that holds other objects", MERGE))
         return plan
 
-    def _exists(self, pair: Pair) -> bool:
+    def state(self, pair: Pair) -> str:
+        """What Ringstead says of the bucket (proxy.s3.request.imports); empty if it has none. Raises UsageError."""
         try:
-            self._target.ask("head_bucket", Bucket=pair.target)
+            answer = self._target.ask("head_bucket", AS_IMPORT, Bucket=pair.target)
         except S3Failure as error:
             if error.status == 404:
-                return False
+                return ""
             if error.status == 403:
                 raise UsageError(
                     f"the bucket {pair.target} belongs to somebody else in Ringstead; choose another name with"
                     f" --rename {pair.source}=NAME"
                 ) from error
             raise
-        return True
+        state = answer["ResponseMetadata"]["HTTPHeaders"].get(IMPORT.decode())
+        if not state:
+            raise UsageError(f"{self._target.url} is no Ringstead of this version; upgrade its proxies first")
+        return str(state)
 
-    def _settings(self, bucket: str) -> dict[str, str]:
-        """The settings that a bucket has, with a word on each."""
-        found = {}
-        for name, operation, describe in _SETTINGS:
+    def _plan_settings(self, plan: BucketPlan) -> None:
+        pair, skipped = plan.pair, self._choices.skipped
+        found = read_settings(self._source, pair.source, self._choices.renamed)
+        plan.settings = {name: value for name, value in found.values.items() if name not in skipped}
+        plan.losses += [Loss(f"{name}: {why}", f"{SKIP_SETTING} {name}") for name, why in found.obstacles.items()]
+        keeps_versions = bool(
+            plan.settings.get("versioning") or (plan.exists and current(self._target, pair.target, "versioning"))
+        )
+        plan.versioned = found.versioned and keeps_versions
+        if plan.read_through and found.versioned != keeps_versions:
+            raise UsageError(f"{pair.target}: read-through needs versioning on both servers or on neither")
+        if found.versioned and not keeps_versions:
+            plan.losses.append(Loss("older versions, unless you enable versioning in Ringstead first", LATEST_ONLY))
+            if plan.locked:
+                plan.losses.append(Loss("object-lock: it needs versioning", f"{SKIP_SETTING} object-lock"))
+
+    def _hidden_locks(self, job: Job) -> list[Loss]:
+        """S3 leaves locks out of a GET, without an error, if the keys may not read them."""
+        for operation in ("get_object_retention", "get_object_legal_hold"):
             try:
-                text = describe(self._source.ask(operation, Bucket=bucket))
+                self._source.ask(operation, **job.at_source)
             except S3Failure as error:
-                if error.status == 403 and not error.ends_all:
-                    text = " (these keys may not read it)"
-                elif error.status in (400, 404, 405, 501):
-                    continue  # not set, or not known there
-                else:
+                if error.ends_all:
                     raise
-            if text is not None:
-                found[name] = text
-        return found
-
-    def _versions(self, bucket: str) -> list[Loss]:
-        """What a bucket with versions has beside the newest ones."""
-        try:
-            if not self._source.ask("get_bucket_versioning", Bucket=bucket).get("Status"):
-                return []
-        except S3Failure as error:
-            if error.status not in (400, 405, 501):
-                raise
-            return []
-        older, size_bytes, markers = 0, 0, 0
-        for row in _pages(self._source, "list_object_versions", bucket, "Versions", "DeleteMarkers"):
-            if "Size" not in row:
-                markers += 1
-            elif not row["IsLatest"]:
-                older += 1
-                size_bytes += row["Size"]
-        losses = [Loss("versioning", WITHOUT_SETTINGS)]
-        if older:
-            losses.append(Loss(f"{count_text(older, 'older version')} ({size_text(size_bytes)})", LATEST_ONLY))
-        if markers:
-            losses.append(Loss(count_text(markers, "delete marker"), LATEST_ONLY))
-        return losses
+                if error.status == 403:
+                    return [Loss("object-lock: these keys may not read locks", f"{SKIP_SETTING} object-lock")]
+        return []
 
 
 class _Heads:
     """Counts what only a HEAD of each object shows."""
 
-    def __init__(self, source: Endpoint, bucket: str) -> None:
+    def __init__(self, source: Endpoint) -> None:
         self._source = source
-        self._bucket = bucket
         self._lock = threading.Lock()
-        self._locked = self._encrypted = self._archived = self._forbidden = 0
+        self._encrypted = self._archived = self._forbidden = 0
 
-    def look(self, key: str) -> None:
+    def look(self, job: Job) -> None:
         """Count one object. Raises S3Failure where no object can be read."""
         try:
-            answer = self._source.ask("head_object", Bucket=self._bucket, Key=key)
+            answer = self._source.ask("head_object", **job.at_source)
         except S3Failure as error:
             if error.ends_all:
                 raise
@@ -292,7 +295,6 @@ class _Heads:
                 self._forbidden += error.status == 403
             return
         with self._lock:
-            self._locked += bool(answer.get("ObjectLockMode") or answer.get("ObjectLockLegalHoldStatus") == "ON")
             self._archived += answer.get("StorageClass") in _ARCHIVED and 'ongoing-request="false"' not in str(
                 answer.get("Restore")
             )
@@ -300,7 +302,6 @@ class _Heads:
     def losses(self) -> list[Loss]:
         """What was found."""
         found = (
-            (self._locked, "locked object", "", WITHOUT_SETTINGS),
             (self._encrypted, "object", " encrypted with a client's key", SKIP_UNREADABLE),
             (self._archived, "archived object", "", SKIP_UNREADABLE),
             (self._forbidden, "object", " that these keys may not read", SKIP_UNREADABLE),

@@ -30,12 +30,18 @@ from functools import partial
 from typing import Any, Final, Protocol
 from urllib.parse import urlencode
 
-from ringstead.commands.imports.compare import Listed
+from proxy.migration.history import SourceRow
+from proxy.migration.sources import key_name
+from proxy.s3.request.imports import IMPORT, OBJECT
+from proxy.store.imported import DELETED_BY_CLIENT
+from ringstead.commands.imports.compare import CopiedVersion, Listed
 from ringstead.commands.imports.endpoints import Endpoint, S3Failure, Stopped
+from ringstead.commands.imports.locks import locks_of
 from ringstead.commands.imports.memory import Memory
 from ringstead.commands.imports.workers import Limit, Progress, Task
 from ringstead.errors import RingsteadError
 
+AS_IMPORT: Final = {IMPORT.decode(): OBJECT.decode()}
 CHUNK_BYTES: Final = 256 * 1024
 WHOLE_BYTES_MAX: Final = 1024**2
 """Up to this size an object is read before it is sent: one request less to wait for, and it can be sent again."""
@@ -79,24 +85,48 @@ class Report(Protocol):
     def vanished(self, pair: Pair, key: str) -> None:
         """It was deleted at the source before it could be copied."""
 
-    def failed(self, pair: Pair, key: str, reason: str, unreadable: bool = False) -> None:
+    def failed(self, job: Job, reason: str, unreadable: bool = False) -> None:
         """It is not in Ringstead. Unreadable: the source does not give it to these keys."""
 
 
 @dataclass
 class Job:
-    """One object on its way."""
+    """One object or version on its way."""
 
     pair: Pair
     listed: Listed
     here: Listed | None
     """What the copy replaces."""
+    version: SourceRow | None = None
+    locks: bool = False
+    encryption: bool = False
+    """Whether the copy gets the source's locks, and its kind of encryption."""
+    then: Callable[[bool], None] = lambda failed: None
+    """Called when it has ended, with whether it failed."""
     trusted: str = ""
     """The digest with which the object arrived before, though it is not the etag."""
 
     @property
+    def delete_marker(self) -> bool:
+        """It has no bytes to copy."""
+        return self.version is not None and self.version.delete_marker
+
+    @property
+    def at_source(self) -> dict[str, Any]:
+        """The parameters that name it there."""
+        place = {"Bucket": self.pair.source, "Key": self.listed.key}
+        return place if self.version is None else {**place, "VersionId": self.version.version_id}
+
+    @property
+    def mark(self) -> Mapping[str, str]:
+        """The header that makes a write an import."""
+        return AS_IMPORT if self.version is None else {IMPORT.decode(): self.version.new_id}
+
+    @property
     def condition(self) -> dict[str, str]:
-        """The copy is stored only if nobody else has written the object since it was listed."""
+        """The copy is stored only if nobody else has written the object since it was listed. Versions replace nothing."""
+        if self.version is not None:
+            return {}
         return {"IfNoneMatch": "*"} if self.here is None else {"IfMatch": self.here.etag}
 
 
@@ -146,7 +176,10 @@ class Transfer:
         """Copy one object, or begin to; the report hears how it ended. Raises S3Failure where no other can be copied."""
         with _Reported(self, job):
             in_parts = "-" in job.listed.etag or job.listed.size_bytes > PUT_BYTES_MAX
-            if not (in_parts and job.listed.size_bytes and self._begin_upload(job)):
+            if job.delete_marker:
+                self.put_marker(job)
+                self._done(job, job.listed, "")
+            elif not (in_parts and job.listed.size_bytes and self._begin_upload(job)):
                 self._copy_whole(job)
 
     # ------------------------------------------------------------------------------------------------------ in one piece
@@ -167,7 +200,7 @@ class Transfer:
 
     def _copy_once(self, job: Job) -> tuple[Listed, str]:
         """The version copied, and its etag in Ringstead. Raises S3Failure, Damaged."""
-        answer = self._source.once("get_object", Bucket=job.pair.source, Key=job.listed.key, ChecksumMode="ENABLED")
+        answer = self._source.once("get_object", **job.at_source, ChecksumMode="ENABLED")
         with _Body(answer, self._limit, self._progress, self._source) as body:
             version = version_of(job.listed.key, answer)
             headers = {**self._kept(job, answer), **_checksums(answer)}
@@ -180,7 +213,7 @@ class Transfer:
                 expected = body.digest
             if expected:
                 headers["Content-MD5"] = base64.b64encode(bytes.fromhex(expected)).decode()
-            self._memory.begin(job.pair.target, version)
+            self._begin(job, version)
             try:
                 stored = self._target.once(
                     "put_object",
@@ -195,25 +228,32 @@ class Transfer:
                 body.raise_failure()
                 if error.code == "BadDigest" and body.complete and body.digest != expected:
                     raise Damaged(body.digest) from error
-                if error.status != 412 or not self._arrived(job, version, expected):
+                if error.status != 412 or not expected or not self._arrived(job, version, expected):
                     raise
                 stored = {"ETag": expected}
             body.sent = True
         return version, _etag(stored)
 
     def _arrived(self, job: Job, version: Listed, etag: str) -> bool:
-        """An earlier attempt was stored, although its answer was lost."""
+        """It is stored already: by an attempt whose answer was lost, or by a client's read."""
+        if job.version is not None:
+            return True  # its only condition is that its id is free
+        page = self._target.ask("list_objects_v2", AS_IMPORT, Bucket=job.pair.target, Prefix=version.key, MaxKeys=1)
+        return [(row["Key"], _etag(row)) for row in page.get("Contents", ())] == [(version.key, etag)]
+
+    def put_marker(self, job: Job) -> None:
+        """Store a delete marker, unless it is there. Raises S3Failure."""
         try:
-            found = self._target.ask("head_object", Bucket=job.pair.target, Key=version.key)
-        except S3Failure:
-            return False
-        return (_etag(found), found["ContentLength"]) == (etag, version.size_bytes)
+            self._target.ask("delete_object", job.mark, Bucket=job.pair.target, Key=job.listed.key)
+        except S3Failure as error:
+            if error.status != 412:
+                raise
 
     # ---------------------------------------------------------------------------------------------------------- in parts
 
     def _begin_upload(self, job: Job) -> bool:
         """Begin to copy the object in parts; False where the source does not tell them and one piece will do."""
-        asked = {"Bucket": job.pair.source, "Key": job.listed.key, "ChecksumMode": "ENABLED"}
+        asked = {**job.at_source, "ChecksumMode": "ENABLED"}
         whole = self._source.ask("head_object", **asked)
         version = version_of(job.listed.key, whole)
         try:
@@ -234,7 +274,7 @@ class Transfer:
         if algorithm:
             headers["x-amz-checksum-algorithm"] = algorithm.upper()
             headers["x-amz-checksum-type"] = whole.get("ChecksumType") or "COMPOSITE"
-        self._memory.begin(job.pair.target, version)
+        self._begin(job, version)
         made = self._target.retries.call(
             lambda: self._target.once("create_multipart_upload", headers, Bucket=job.pair.target, Key=version.key)
         )
@@ -259,8 +299,7 @@ class Transfer:
         job = upload.job
         answer = self._source.once(
             "get_object",
-            Bucket=job.pair.source,
-            Key=upload.version.key,
+            **job.at_source,
             IfMatch=upload.version.etag,
             ChecksumMode="ENABLED",
             **upload.requests[number - 1],
@@ -307,7 +346,7 @@ class Transfer:
         complete = partial(
             self._target.once,
             "complete_multipart_upload",
-            upload.checksum if upload.algorithm else {},
+            {**(upload.checksum if upload.algorithm else {}), **job.mark},
             Bucket=job.pair.target,
             Key=version.key,
             UploadId=upload.upload_id,
@@ -317,8 +356,10 @@ class Transfer:
         try:
             etag = _etag(self._target.retries.call(complete))
         except S3Failure as error:
-            if error.status not in (404, 412) or not self._arrived(job, version, digest):
+            lost = error.status == 404 and job.version is None  # the answer to a completion that succeeded
+            if not (lost or error.status == 412) or not self._arrived(job, version, digest):
                 raise
+            self.abort(upload)
             etag = digest
         upload.ended = True
         self._done(job, version, etag)
@@ -341,35 +382,56 @@ class Transfer:
     # ------------------------------------------------------------------------------------------------------------ shared
 
     def _kept(self, job: Job, answer: Mapping[str, Any]) -> dict[str, str]:
-        """The headers that an object keeps: its description, its metadata, its tags."""
-        headers = kept_headers(_raw(answer))
+        """The headers that an object keeps: its description, metadata, tags, locks and encryption."""
+        headers = {**kept_headers(_raw(answer)), **job.mark}
         if int(_raw(answer).get("x-amz-tagging-count", "0")):
-            found = self._source.ask("get_object_tagging", Bucket=job.pair.source, Key=job.listed.key)
+            found = self._source.ask("get_object_tagging", **job.at_source)
             headers["x-amz-tagging"] = urlencode([(tag["Key"], tag["Value"]) for tag in found["TagSet"]])
+        if job.locks:
+            headers |= locks_of(answer).headers
+        if job.encryption and (mode := answer.get("ServerSideEncryption")):
+            headers["x-amz-server-side-encryption"] = mode
+            if key_id := answer.get("SSEKMSKeyId"):
+                headers["x-amz-server-side-encryption-aws-kms-key-id"] = key_name(key_id)
         return headers
+
+    def _begin(self, job: Job, version: Listed) -> None:
+        if job.version is None:
+            self._memory.begin(job.pair.target, version)
+
+    def note(self, job: Job, version: Listed, etag: str) -> None:
+        """Remember that it got to Ringstead: if it is missing later, a client has deleted it."""
+        if job.version is None:
+            self._memory.complete(job.pair.target, version, etag)
+        else:
+            note = CopiedVersion(job.version.identity, job.version.new_id, etag)
+            self._memory.note_version(job.pair.target, version.key, note)
 
     def _done(self, job: Job, version: Listed, etag: str) -> None:
         self._refused_in_a_row = 0
-        self._memory.complete(job.pair.target, version, etag)
+        self.note(job, version, etag)
         self._progress.add(objects=1)
         self._report.copied(job.pair, version)
+        job.then(False)
 
     def ended(self, job: Job, failure: S3Failure) -> None:
         """An object was not copied. Raises RingsteadError where Ringstead takes none any more, because it is full, say."""
-        if failure.again and failure.server == self._target.name:
+        ours = failure.server == self._target.name
+        if failure.again and ours:
             self._refused_in_a_row += 1
             if self._refused_in_a_row >= REFUSED_MAX:
                 raise RingsteadError(f"stopped, since Ringstead takes no objects: {failure}")
         self._progress.add(objects=1)
-        if failure.code in ("NoSuchKey", "404"):  # HEAD has no code
+        failed = False
+        if failure.code in ("NoSuchKey", "NoSuchVersion", "404"):  # HEAD has no code
             self._report.vanished(job.pair, job.listed.key)
-        elif failure.status == 412:
-            self._report.failed(
-                job.pair, job.listed.key, "it was changed while it was copied; the next run compares it again"
-            )
-        else:
-            unreadable = failure.forbids and failure.server == self._source.name
-            self._report.failed(job.pair, job.listed.key, str(failure), unreadable)
+        elif ours and DELETED_BY_CLIENT in str(failure):
+            self.note(job, job.listed, job.listed.etag)
+        elif not (ours and failure.status == 412):  # else somebody was quicker, and the last comparison judges that
+            changed = "it was changed while it was copied; the next run compares it again"
+            self._report.failed(job, changed if failure.status == 412 else str(failure), failure.forbids and not ours)
+            failed = True
+        job.then(failed)
 
 
 class _Reported:

@@ -165,6 +165,24 @@ def test_objects_arrive_as_they_are(old: Old) -> None:
     assert tags == [{"Key": "a", "Value": "b c"}, {"Key": "d", "Value": "ä"}]
 
 
+def test_settings_that_minio_lacks_arrive(old: Old) -> None:
+    """CORS, a public ACL, ownership and the public access block are the same."""
+    client, bucket = old.client, old.bucket
+    rule = {"AllowedMethods": ["GET", "PUT"], "AllowedOrigins": ["https://app.example"], "MaxAgeSeconds": 60}
+    client.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": [rule]})
+    client.put_bucket_acl(Bucket=bucket, ACL="public-read")
+    client.put_bucket_ownership_controls(
+        Bucket=bucket, OwnershipControls={"Rules": [{"ObjectOwnership": "ObjectWriter"}]}
+    )
+    client.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration={"BlockPublicPolicy": True})
+    old.result()
+    for subject in ("bucket_cors", "bucket_acl", "bucket_ownership_controls", "public_access_block"):
+        there, here = (
+            getattr(client, f"get_{subject}")(Bucket=name) | {"ResponseMetadata": 0} for name in (bucket, old.new)
+        )
+        assert there == here
+
+
 def test_a_second_run_copies_what_changed(old: Old) -> None:
     """And neither replaces nor brings back what clients changed in Ringstead."""
     for key in ("changed", "deleted", "ours", "same"):
