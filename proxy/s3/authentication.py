@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping
 from proxy.access.authorization import LISTS, READS, WRITES
 from proxy.http.message import Request
 from proxy.identity.identity import Identity
-from proxy.identity.users import UnknownAccessKey, User
+from proxy.identity.users import BadCredentials, ExpiredSession, UnknownAccessKey, User
 from proxy.s3.access import ACTIONS
 from proxy.s3.body.checksums import HashPool
 from proxy.s3.body.payload import Payload, open_payload
@@ -25,6 +25,7 @@ from proxy.s3.settings import S3Settings
 from proxy.s3.signature import sigv2, sigv4
 from proxy.store.streams import EMPTY_BODY
 
+TOKEN = b"x-amz-security-token"
 _OPEN = frozenset(name for name, action in ACTIONS.items() if action in READS | LISTS | WRITES)
 """What a bucket's ACL or policy can let everybody do."""
 _BODILESS = frozenset(("GET", "HEAD", "DELETE"))
@@ -44,6 +45,18 @@ def claimed_access_key(request: Request) -> str | None:
     except S3Error:
         pass
     return None
+
+
+async def signer_of(identity: Identity, access_key: str, token: bytes | None) -> tuple[User, str]:
+    """Who has an access key, and its secret. A temporary key needs its session's token. Raises S3Error, Unavailable."""
+    try:
+        return await identity.by_access_key(access_key, token)
+    except UnknownAccessKey:
+        raise S3Error("InvalidAccessKeyId", fields=(("AWSAccessKeyId", access_key),)) from None
+    except ExpiredSession:
+        raise S3Error("ExpiredToken") from None
+    except BadCredentials:
+        raise S3Error("InvalidToken") from None
 
 
 class Authenticator:
@@ -69,7 +82,7 @@ class Authenticator:
         query = request.query
         if sigv4.has_claim(query, headers):
             claim = sigv4.parse_claim(query, headers)
-            user, secret = await self._user(claim.access_key)
+            user, secret = await signer_of(self._identity, claim.access_key, headers.get(TOKEN))
             sent = request.headers
             if headers is not sent:  # the query is signed as a whole, and some SDKs sign its headers as headers too
                 sent = sent | {name: headers[name] for name in claim.signed_headers if name in headers}
@@ -81,7 +94,7 @@ class Authenticator:
             payload = self._payload(request, headers, operation, claim.payload, signing, claim.access_key)
         elif sigv2.has_claim(query, headers):
             old_claim = sigv2.parse_claim(query, headers)
-            user, secret = await self._user(old_claim.access_key)
+            user, secret = await signer_of(self._identity, old_claim.access_key, headers.get(TOKEN))
             sigv2.verify(
                 old_claim,
                 secret,
@@ -103,12 +116,6 @@ class Authenticator:
         else:
             raise S3Error("AccessDenied")
         return Call(request, user, operation, bucket, key, parameters, payload, headers)
-
-    async def _user(self, access_key: str) -> tuple[User, str]:
-        try:
-            return await self._identity.by_access_key(access_key)
-        except UnknownAccessKey:
-            raise S3Error("InvalidAccessKeyId", fields=(("AWSAccessKeyId", access_key),)) from None
 
     def _payload(
         self,

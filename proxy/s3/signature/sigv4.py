@@ -129,14 +129,14 @@ class Verifier:
     def __init__(self, region: str | None = None, keys_kept_max: int = KEYS_KEPT_MAX) -> None:
         self._region = region
         self._keys_kept_max = keys_kept_max
-        self._keys: dict[tuple[str, str, str], bytes] = {}
+        self._keys: dict[tuple[str, str, str, str], bytes] = {}
 
-    def signing_key(self, secret: str, date: str, region: str) -> bytes:
+    def signing_key(self, secret: str, date: str, region: str, service: str = "s3") -> bytes:
         """Like the function, remembered."""
-        name = (secret, date, region)
+        name = (secret, date, region, service)
         key = self._keys.get(name)
         if key is None:
-            key = signing_key(secret, date, region)
+            key = signing_key(secret, date, region, service)
             if len(self._keys) >= self._keys_kept_max:
                 del self._keys[next(iter(self._keys))]  # the oldest
             self._keys[name] = key
@@ -165,7 +165,7 @@ class Verifier:
         check_signed_headers(claim, headers)
         canonical = canonical_request(claim, method, path, query, headers)
         to_sign = string_to_sign(claim, canonical)
-        key = self.signing_key(secret, claim.date, claim.region)
+        key = self.signing_key(secret, claim.date, claim.region, claim.service)
         if not _signs(key, to_sign, claim):
             # A proxy on the way may have changed the port in Host, on which nothing here hangs.
             for host in other_ports(headers):

@@ -60,11 +60,12 @@ class Claim:
     """What was signed for the body: one of `PAYLOAD_KINDS`, or the SHA-256 of it in hexadecimal digits."""
     expires_s: int | None
     """For a presigned request: valid for so long; None for a header's signature."""
+    service: str = "s3"
 
     @property
     def scope(self) -> str:
         """Date, region, service and terminator, as the string to sign has them."""
-        return f"{self.date}/{self.region}/s3/aws4_request"
+        return f"{self.date}/{self.region}/{self.service}/aws4_request"
 
 
 def has_claim(query: bytes, headers: Mapping[bytes, bytes]) -> bool:
@@ -72,16 +73,16 @@ def has_claim(query: bytes, headers: Mapping[bytes, bytes]) -> bool:
     return headers.get(b"authorization", b"").startswith(b"AWS4-") or b"X-Amz-Algorithm=" in query
 
 
-def parse_claim(query: bytes, headers: Mapping[bytes, bytes]) -> Claim:
+def parse_claim(query: bytes, headers: Mapping[bytes, bytes], service: str = "s3") -> Claim:
     """The claim of a request that has one. Raises `S3Error` where it is malformed."""
     authorization = headers.get(b"authorization")
     if b"X-Amz-Algorithm=" in query:
         if authorization is not None:
             raise only_one_mechanism(authorization)
-        return _claim_of_query(query, headers)
+        return _claim_of_query(query, headers, service)
     if authorization is None:
         raise S3Error("AccessDenied")
-    return _claim_of_header(authorization, headers)
+    return _claim_of_header(authorization, headers, service)
 
 
 def only_one_mechanism(authorization: bytes) -> S3Error:
@@ -104,17 +105,26 @@ def bad_query(message: str) -> S3Error:
     return S3Error("AuthorizationQueryParametersError", message)
 
 
-def _claim_of_header(authorization: bytes, headers: Mapping[bytes, bytes]) -> Claim:
+def _claim_of_header(authorization: bytes, headers: Mapping[bytes, bytes], service: str) -> Claim:
     fixed, separator, signature = authorization.rpartition(b"Signature=")
     if not separator or not _SIGNATURE.fullmatch(signature):
         # The rare order, or an error: all three parts as one would read them.
         fixed, signature = _reordered(authorization)
-    access_key, date, region, signed_headers = _parse_fixed(fixed)
+    access_key, date, region, signed_headers = _parse_fixed(fixed, service)
     amz_date, signed_s = _time_of_headers(headers)
     if not amz_date.startswith(date):
         raise malformed(f'Invalid credential date "{date}". This date is not the same as X-Amz-Date: "{amz_date[:8]}".')
     return Claim(
-        access_key, date, region, signed_headers, signature, amz_date, signed_s, _payload_of_headers(headers), None
+        access_key,
+        date,
+        region,
+        signed_headers,
+        signature,
+        amz_date,
+        signed_s,
+        _payload_of_headers(headers),
+        None,
+        service,
     )
 
 
@@ -137,7 +147,7 @@ def _reordered(authorization: bytes) -> tuple[bytes, bytes]:
 
 
 @lru_cache(REMEMBERED_MAX)
-def _parse_fixed(fixed: bytes) -> tuple[str, str, str, tuple[bytes, ...]]:
+def _parse_fixed(fixed: bytes, service: str) -> tuple[str, str, str, tuple[bytes, ...]]:
     """Access key, date, region and signed headers: what a client's header says again and again, before `Signature=`."""
     algorithm, _, rest = fixed.partition(b" ")
     if algorithm != ALGORITHM:
@@ -154,13 +164,13 @@ def _parse_fixed(fixed: bytes) -> tuple[str, str, str, tuple[bytes, ...]]:
     if len(parts) != 2:
         raise malformed("it must be Credential, SignedHeaders and Signature, and nothing else.")
     try:
-        access_key, date, region = _split_credential(parts[b"Credential"])
+        access_key, date, region = _split_credential(parts[b"Credential"], service)
     except ValueError as error:
         raise malformed(str(error)) from None
     return access_key, date, region, tuple(parts[b"SignedHeaders"].split(b";"))
 
 
-def _split_credential(credential: bytes) -> tuple[str, str, str]:
+def _split_credential(credential: bytes, expected: str) -> tuple[str, str, str]:
     """Access key, date and region. Raises ValueError that says what is wrong."""
     try:
         fields = credential.decode("ascii").split("/")
@@ -169,14 +179,14 @@ def _split_credential(credential: bytes) -> tuple[str, str, str]:
     if len(fields) < 5:
         raise ValueError('the Credential is mal-formed; expecting "<YOUR-AKID>/YYYYMMDD/REGION/SERVICE/aws4_request".')
     *key_parts, date, region, service, terminator = fields
-    if not key_parts[0] or not region:
+    if not key_parts[0]:
         raise ValueError("the Credential has an empty field.")
     if len(date) != 8 or not date.isdigit():
         raise ValueError(
             f'incorrect date format "{date}". This date in the credential must be in the format "yyyyMMdd".'
         )
-    if service != "s3":
-        raise ValueError(f'incorrect service "{service}". This endpoint belongs to "s3".')
+    if service != expected:
+        raise ValueError(f'incorrect service "{service}". This endpoint belongs to "{expected}".')
     if terminator != "aws4_request":
         raise ValueError(f'incorrect terminal "{terminator}". This endpoint uses "aws4_request".')
     return "/".join(key_parts), date, region
@@ -245,7 +255,7 @@ def _checked_payload(payload: str) -> str:
     )
 
 
-def _claim_of_query(query: bytes, headers: Mapping[bytes, bytes]) -> Claim:
+def _claim_of_query(query: bytes, headers: Mapping[bytes, bytes], service: str) -> Claim:
     values: dict[bytes, bytes] = {}
     for name, value in decoded_pairs(query):
         if name in values and name in QUERY_PARAMETERS:
@@ -261,7 +271,7 @@ def _claim_of_query(query: bytes, headers: Mapping[bytes, bytes]) -> Claim:
     if not _SIGNATURE.fullmatch(values[b"X-Amz-Signature"]):
         raise bad_query("X-Amz-Signature must be 64 lower-case hexadecimal digits")
     try:
-        access_key, date, region = _split_credential(values[b"X-Amz-Credential"])
+        access_key, date, region = _split_credential(values[b"X-Amz-Credential"], service)
     except ValueError as error:
         raise bad_query(f"Error parsing the X-Amz-Credential parameter; {error}") from None
     try:
@@ -278,7 +288,7 @@ def _claim_of_query(query: bytes, headers: Mapping[bytes, bytes]) -> Claim:
     return Claim(
         access_key, date, region, signed_headers, values[b"X-Amz-Signature"],
         amz_date, signed_s, UNSIGNED if payload is None else _checked_payload(payload.decode("latin-1")),
-        _parse_expires(values[b"X-Amz-Expires"]),
+        _parse_expires(values[b"X-Amz-Expires"]), service,
     )  # fmt: skip
 
 

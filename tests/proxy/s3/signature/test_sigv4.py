@@ -278,7 +278,6 @@ GOOD = (
         GOOD.replace(b"AK/20130524", b"AK/2013052"),
         GOOD.replace(b"AK/20130524", b"AK/20130525"),
         GOOD.replace(b"/us-east-1", b""),
-        GOOD.replace(b"us-east-1", b""),
         GOOD.replace(b"/s3/", b"/ec2/"),
         GOOD.replace(b"aws4_request", b"aws5_request"),
         GOOD.replace(b"SignedHeaders=host;x-amz-date", b"SignedHeaders="),
@@ -296,6 +295,11 @@ def test_malformed_headers_are_told(authorization: bytes) -> None:
         sigv4.parse_claim(b"", {**PUBLISHED_HEADERS, b"authorization": authorization})
     assert caught.value.code == "AuthorizationHeaderMalformed"
     assert len(caught.value.message) > 40
+
+
+def test_the_region_may_be_empty() -> None:
+    """Clients that are set up for Ceph's or MinIO's STS sign so."""
+    assert sigv4.parse_claim(b"", {**PUBLISHED_HEADERS, b"authorization": GOOD.replace(b"us-east-1", b"")}).region == ""
 
 
 def test_the_order_of_the_parts_is_free() -> None:
