@@ -150,7 +150,7 @@ class SwiftApp:
         call = Call(request, target, user, signed or owns(user, target.account), signed=scope)
         operation = operation_of(call)
         refuse_unsupported(call)
-        action = _action_of(operation, target)
+        action = _action_of(operation, target, user)
         settings = None
         if user is not None:
             settings = owned(service.store, user, target.account, target.container, action, target.name, call)
@@ -192,8 +192,10 @@ def operation_of(call: Call) -> Operation:
     return operation
 
 
-def _action_of(operation: Operation, target: Target) -> Action:
+def _action_of(operation: Operation, target: Target, user: User | None) -> Action:
     if operation is bulk_delete:  # the names are in its body, and asked about one by one
+        if user is not None and user.iam is not None and user.account == target.account:
+            return Action.DELETE_OBJECTS
         return Action.DELETE_OBJECT if target.name else Action.MANAGE_BUCKET
     return _ACTIONS[operation]
 

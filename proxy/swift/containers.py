@@ -59,7 +59,7 @@ async def get_account(service: Service, call: Call) -> Response:
         return await service.store.list_containers(call.account, query)
 
     listing = await _with_own_account(service, call, list_containers)
-    headers = _account_headers(listing.account)
+    headers = _account_headers(listing.account, owner=call.owner)
     return _listed(listing.items, media_type, "account", call.account, headers)
 
 
@@ -69,7 +69,7 @@ async def head_account(service: Service, call: Call) -> Response:
     async def head() -> AccountInfo:
         return await service.store.head_account(call.account)
 
-    headers = _account_headers(await _with_own_account(service, call, head))
+    headers = _account_headers(await _with_own_account(service, call, head), owner=call.owner)
     return Response(204, [(b"Content-Type", f"{chosen_format(call)}; charset=utf-8".encode()), *headers])
 
 
@@ -119,7 +119,7 @@ async def _with_own_account(service: Service, call: Call, ask: Callable[[], Awai
         return await ask()
 
 
-def _account_headers(info: AccountInfo) -> HeaderList:
+def _account_headers(info: AccountInfo, *, owner: bool) -> HeaderList:
     headers: HeaderList = [
         (b"X-Account-Container-Count", b"%d" % info.container_count),
         (b"X-Account-Object-Count", b"%d" % info.object_count),
@@ -128,7 +128,7 @@ def _account_headers(info: AccountInfo) -> HeaderList:
         (b"Accept-Ranges", b"bytes"),
     ]
     headers += account_quota_headers(info.metadata)
-    add_catalog_headers(headers, info.metadata, b"X-Account-Meta-", owner=True)
+    add_catalog_headers(headers, info.metadata, b"X-Account-Meta-", owner=owner)
     if info.consistency.degraded:
         headers.append(DEGRADED)
     return headers
@@ -168,6 +168,8 @@ async def put_container(service: Service, call: Call) -> Response:
             changes = swift_changes(info.metadata, changes)
             check_merged(info.metadata, changes, service.settings)
         except (NoSuchContainer, NoSuchAccount):
+            if not call.owner:
+                await _check_rights(service, call, changes)
             changes = {name: value for name, value in changes.items() if value}
     new = await service.store.create_container(call.account, call.container, changes)
     return Response(201, [HTML]) if new else Response(202, [HTML], page(202))
@@ -187,6 +189,8 @@ async def post_container(service: Service, call: Call) -> Response:
 
 async def _check_rights(service: Service, call: Call, changes: Metadata) -> None:
     """A container's metadata has what S3 sets by operations of their own, which a bucket policy may deny. Raises Refused."""
+    if not call.owner and any(name.startswith("meta:temp-url-key") for name in changes):
+        raise SwiftError(403, "only a project's owners set keys for temporary URLs: IAM policies don't apply to these")
     actions = [Action.MANAGE_BUCKET]
     if READ_ACL in changes or WRITE_ACL in changes:
         actions.append(Action.PUT_BUCKET_ACL)
