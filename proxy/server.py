@@ -5,6 +5,7 @@
     /metrics            what the workers of this machine have done (see metrics); for clients of some networks only
     /v1/…  /auth/…  /v1.0  /info     Swift
     a website's host    that website
+    a form posted to /  IAM and STS
     all else            S3
 
 A request that carries an S3 signature is S3's whatever its path, so a bucket may be called `v1` or `info`.
@@ -21,6 +22,7 @@ from collections.abc import Callable, Sequence
 from proxy.forwarding import UNIX, TrustedProxies, host_of, may_hide_client
 from proxy.http.message import Handler, Refusal, Request, Response
 from proxy.http.service import AccessLog
+from proxy.iam.app import is_iam_request
 from proxy.monitoring.health import minio_probes
 from proxy.monitoring.health.verdict import Verdict
 from proxy.monitoring.metrics import Metrics, dialect_of
@@ -55,9 +57,11 @@ class ProxyServer:
         proxies: TrustedProxies | None = None,
         websites: tuple[Callable[[Request], bytes], Handler] | None = None,
         cluster_health: Callable[[], Verdict | None] = lambda: None,
+        iam: Handler | None = None,
     ) -> None:
         self._swift = swift
         self._s3 = s3
+        self._iam = iam
         self._websites = websites
         """Which bucket's website a request is for, and who answers it then."""
         self._metrics = metrics
@@ -76,6 +80,8 @@ class ProxyServer:
         headers = request.headers
         if b"x-forwarded-for" in headers or b"x-forwarded-proto" in headers or b"x-forwarded-host" in headers:
             self._proxies.restore(request)
+        if request.path == b"/" and self._iam is not None and is_iam_request(request):
+            return await self._iam(request)
         authorization = headers.get(b"authorization")
         if authorization is not None and authorization.startswith(b"AWS"):
             return await self._s3(request)

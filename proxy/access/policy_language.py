@@ -213,6 +213,8 @@ def _actions(written: Mapping[str, Any], kind: Kind, allows: bool) -> Patterns:
     restricts = allows == (element == "NotAction")
     for pattern in patterns:
         lower = pattern.lower()
+        if not allows and element == "Action" and lower.startswith("kms:"):
+            raise MalformedPolicy(f"Denying {pattern[:64]} would have no effect here; deny the S3 actions instead")
         must_exist = kind is not Kind.IDENTITY or (restricts and lower.startswith("s3:"))
         if not _ACTION.fullmatch(lower) or (must_exist and not any(map(Patterns([lower]).match, _KNOWN_ACTIONS[kind]))):
             raise MalformedPolicy(f"Policy has invalid action: {pattern[:64]}")

@@ -54,6 +54,13 @@ def setting(
     return field(default=default, metadata=metadata)
 
 
+def check_issuers(urls: tuple[str, ...]) -> None:
+    """Raises ValueError for what is no issuer's URL."""
+    for url in urls:
+        if not re.fullmatch(r"https?://[\w.:\[\]-]+(/[^\s?#]*)?", url):
+            raise ValueError(f"{url!r} is no issuer; write it like https://login.example.com/realms/main")
+
+
 def check_public_url(url: str) -> None:
     """Raises ValueError for what is no scheme and host."""
     if url and not _PUBLIC_URL.fullmatch(url):
@@ -211,6 +218,15 @@ class ProxyConfig(ServiceConfig):
         THIS_MACHINE,
         "Addresses and networks that may send their own encryption keys (SSE-C) over plain HTTP; others must use HTTPS.",
         check=parse_networks,
+    )
+    oidc_issuers: tuple[str, ...] = setting(
+        (),
+        "URLs of the OpenID Connect issuers that projects may register. The proxy fetches signing keys from their hosts "
+        "and no others.",
+        check=check_issuers,
+    )
+    oidc_ca_file: Path | None = setting(
+        None, 'A PEM file with the authorities that sign the certificates of oidc_issuers. "": those of the system.'
     )
     connections_max: int = setting(
         8192,

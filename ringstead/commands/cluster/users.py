@@ -97,7 +97,8 @@ def list_(data: Path, config: Path | None, as_json: bool) -> None:
         click.echo(json.dumps([describe(user) for user in users]))
         return
     for user in users:
-        click.echo(f"{user.full_name}{'  (admin)' if user.admin else ''}  {' '.join(user.access_keys)}")
+        kind = "  (admin)" if user.admin else "  (IAM)" if user.iam else ""
+        click.echo(f"{user.full_name}{kind}  {' '.join(user.access_keys)}")
 
 
 @user.command()
@@ -155,6 +156,8 @@ def describe(user: User) -> dict[str, Any]:
         "display_name": user.display_name,
         "email": user.email,
         "admin": user.admin,
+        "iam": user.iam is not None,
+        "arn": user.names[-1],
         "account": user.account,
         "id": user.id,
         "access_keys": list(user.access_keys),
