@@ -79,6 +79,8 @@ class Action(Enum):
     PUT_BUCKET_WEBSITE = "PutBucketWebsite"
     GET_INVENTORY_CONFIGURATION = "GetInventoryConfiguration"
     PUT_INVENTORY_CONFIGURATION = "PutInventoryConfiguration"
+    GET_ENCRYPTION_CONFIGURATION = "GetEncryptionConfiguration"
+    PUT_ENCRYPTION_CONFIGURATION = "PutEncryptionConfiguration"
     GET_LIFECYCLE_CONFIGURATION = "GetLifecycleConfiguration"
     PUT_LIFECYCLE_CONFIGURATION = "PutLifecycleConfiguration"
 
@@ -159,11 +161,11 @@ OF_ACCOUNTS: Final = frozenset(
 WITHOUT_REQUESTS: Final = frozenset(
     (
         "GetAnalyticsConfiguration",
-        "GetEncryptionConfiguration", "GetIntelligentTieringConfiguration",
+        "GetIntelligentTieringConfiguration",
         "GetMetricsConfiguration", "GetObjectTorrent",
         "GetObjectVersionForReplication", "GetObjectVersionTorrent", "GetReplicationConfiguration",
         "ObjectOwnerOverrideToBucketOwner", "PutAnalyticsConfiguration",
-        "PutEncryptionConfiguration", "PutIntelligentTieringConfiguration",
+        "PutIntelligentTieringConfiguration",
         "PutMetricsConfiguration",
         "PutReplicationConfiguration", "ReplicateDelete",
         "ReplicateObject", "ReplicateTags", "RestoreObject",

@@ -49,6 +49,7 @@ from proxy.s3.objects.importing import admit_import
 from proxy.s3.objects.multipart import Multipart
 from proxy.s3.objects.objects import Objects, check_version
 from proxy.s3.objects.post import Posting
+from proxy.s3.objects.upload_admission import UploadAdmission
 from proxy.s3.objects.upload_store import UploadStore
 from proxy.s3.request.encryption import ENCRYPTION_HEADERS, check_encryption
 from proxy.s3.request.headers import object_headers
@@ -98,6 +99,7 @@ class S3App:
         self._customer_key_networks = parse_networks(settings.customer_key_http_networks)
         self._posting = Posting(store, identity, registry, now_us, self._customer_key_networks)
         uploads = UploadStore(store, settings, now_us, random_bytes)
+        self._upload_admission = UploadAdmission(store, registry, uploads)
         buckets = Buckets(store, registry, uploads, settings)
         self._cors = BucketCors(store, registry, identity)
         objects = Objects(store, int(settings.lifecycle_day_s * 1_000_000))
@@ -203,7 +205,7 @@ class S3App:
             or _EXPECTED_OWNER in headers
             or (settings.policy and also_does(call))
         ):
-            await self._admit(call)
+            await self._upload_admission.admit(call, self._admit)
         else:
             call.settings = settings
         if IMPORT in headers:

@@ -126,6 +126,11 @@ def encryption_headers(envelope: Envelope | None, request: Mapping[bytes, bytes]
     return headers
 
 
+def headers_for_policies(envelope: Envelope) -> dict[bytes, bytes]:
+    """The headers that ask for this encryption, as far as a policy's conditions can see them."""
+    return dict(encryption_headers(envelope, {_CUSTOMER[0]: b"AES256"}))
+
+
 def _context(value: bytes) -> str:
     if not value:
         return ""

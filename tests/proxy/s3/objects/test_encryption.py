@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import itertools
+import json
 import random
 import zlib
 
@@ -171,6 +172,28 @@ async def test_the_default_of_a_bucket(world: S3World) -> None:
     await world.store.keys.set_enabled("k", False)
     assert (await ask(world, "GET /o")).code == "KMS.DisabledException"
     assert says(await ask(world, "HEAD /o"), KMS)
+
+
+async def test_a_policy_that_requires_encryption(world: S3World) -> None:
+    """Parts and completions pass if their upload is encrypted, also another project's, and the default can be protected."""
+    plain = (await ask(world, "POST /o?uploads")).text("UploadId")
+    puts = {"Principal": "*", "Action": "s3:PutObject", "Resource": "arn:aws:s3:::bucket/*"}
+    statements = [
+        {**puts, "Effect": "Allow"},
+        {**puts, "Effect": "Deny", "Condition": {"StringNotEquals": {f"s3:{SSE}": "AES256"}}},
+        {**puts, "Effect": "Deny", "Action": "s3:PutEncryptionConfiguration", "Resource": "arn:aws:s3:::bucket"},
+    ]
+    await ask(world, "PUT ?policy", {}, json.dumps({"Version": "2012-10-17", "Statement": statements}).encode())
+    for line in ("PUT /o", "POST /o?uploads", f"PUT /o?uploadId={plain}&partNumber=1", "DELETE ?encryption"):
+        assert (await ask(world, line)).code == "AccessDenied"
+    assert (await ask(world, f"PUT /o?uploadId={plain}&partNumber=1", S3)).code == "InvalidRequest"
+    assert (await ask(world, f"PUT /o?uploadId={'a' * 5000}&partNumber=1")).code == "AccessDenied"
+    for client in (world.main, world.other):
+        upload = f"uploadId={(await client('POST', '/bucket/o', b'', S3, 'uploads')).text('UploadId')}"
+        part = await client("PUT", "/bucket/o", b"data", {}, f"{upload}&partNumber=1")
+        assert says(part, S3)
+        for _ in range(2):
+            assert says(await client("POST", "/bucket/o", parts(part.headers["etag"]), {}, upload), S3)
 
 
 async def test_bad_requests_store_and_show_nothing(world: S3World) -> None:
