@@ -12,6 +12,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import json
+import signal
 import socket
 import struct
 import subprocess
@@ -115,11 +116,11 @@ class Agent:
 
 
 def main() -> None:
-    """Run for ever, or one round with `--once`."""
-    agent = Agent()
+    """Run until SIGTERM, or one round with `--once`."""
+    agent, stop = Agent(), threading.Event()
+    signal.signal(signal.SIGTERM, lambda *_: stop.set())
     agent.round()
-    while "--once" not in sys.argv:
-        threading.Event().wait(ROUND_S)
+    while "--once" not in sys.argv and not stop.wait(ROUND_S):
         agent.round()
 
 
