@@ -12,6 +12,7 @@ from sqlalchemy import Connection
 
 from scheduler.errors import Conflict
 from scheduler.hypervisor import Gone
+from scheduler.lifecycle.actions.networks import put_cards
 from scheduler.lifecycle.actions.servers import read_server
 from scheduler.lifecycle.actions.volumes import read_volume
 from scheduler.lifecycle.machine import Event
@@ -19,6 +20,7 @@ from scheduler.lifecycle.observed.adoption import adoption_of
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.observed.repair import claim_where_it_is
 from scheduler.lifecycle.tools import Job, Outcome
+from scheduler.networks.ports import ports_of
 from scheduler.records import store
 from scheduler.records.types import ServerRecord, VolumeRecord, VolumeState
 
@@ -57,9 +59,12 @@ async def adopt_volume(job: Job) -> Outcome:
 
 
 async def claim_adopted(job: Job) -> Outcome:
-    """What it takes, where it is."""
+    """What it takes, where it is; and a server's network cards."""
     try:
         await claim_where_it_is(job.tools, job.task.subject)
     except Conflict as error:
         return Outcome(Event.AGAIN if job.task.attempt < LOOKS_MAX else Event.NO_ROOM, str(error))
+    if await job.tools.database.transact(lambda c: ports_of(c, job.task.subject)):
+        # A restored VM has other MACs than the server's ports, so their locks and flows would not apply to it.
+        await put_cards(job.tools, job.task.subject, str(job.task.data["pool"]))
     return Outcome()

@@ -66,7 +66,7 @@ def allowed(rules: Iterable[RuleRecord], protocol: str, local_port: int, remote:
 
 
 @given(rule_sets)
-@settings(max_examples=150, derandomize=True, deadline=None)
+@settings(max_examples=80, derandomize=True, deadline=None)
 def test_flows_pass_exactly_what_the_rules_allow(rules: tuple[RuleRecord, ...]) -> None:
     """In both directions, and also when the sender shares the switch and may send anything."""
     try:

@@ -209,6 +209,20 @@ async def test_rules_return_after_moves_and_reboots(cloud: ServedCloud) -> None:
     await until(lambda: not any(cloud.sim.pool(0).flows.values()))
 
 
+async def test_a_restored_vm_gets_the_card_of_its_server(cloud: ServedCloud) -> None:
+    """Its own card has another MAC, which no flow would match."""
+    await filtered_web(cloud)
+    await cloud.do(servers.SwitchServer("web", "demo", PowerAction.CUT))
+    pool, vm, _ = find(cloud, "web")
+    disks = [vbd["VDI"] for vbd in pool.database.all("VBD", vm["VBDs"])]
+    for call in (("VM.clone", vm.ref, "web"), ("VM.destroy", vm.ref), *(("VDI.destroy", each) for each in disks)):
+        operator(cloud, pool, *call)
+    await cloud.controller.refresher.look(fresh=True)
+    await cloud.do(servers.AdoptServer("web", "demo", "web"))
+    await cloud.do(servers.SwitchServer("web", "demo", PowerAction.START))
+    assert open_ports(cloud) == {80}
+
+
 async def test_a_failing_plugin_is_not_hidden(cloud: ServedCloud) -> None:
     """The request and the status say so, and the server does not start unprotected."""
     await filtered_web(cloud)
