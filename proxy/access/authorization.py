@@ -35,9 +35,9 @@ from proxy.access.actions import LISTS, LOCKS, OF_ACCOUNTS, ON_OBJECTS, POLICY_U
 from proxy.access.bucket_policy import compiled
 from proxy.access.conditions import NO_FACTS, Context, RequestFacts
 from proxy.access.container_acl import may_read, may_write, owns, without_project
-from proxy.access.identity_policy import combined, direct_names, needs_tags, verdict_of
-from proxy.access.policy import BUCKET_ARN, Policy
-from proxy.access.variables import Value
+from proxy.access.identity_policy import direct_names, needs_tags, verdict_of
+from proxy.access.policy import BUCKET_ARN
+from proxy.access.shortcut import shortcut
 from proxy.identity.access_keys import KeyLimits
 from proxy.identity.directory_store import read_directory
 from proxy.identity.principals import with_current_policies
@@ -145,11 +145,11 @@ class Who(NamedTuple):
 
 
 class Asking(Protocol):
-    """A request that says who asks when it is asked for."""
+    """A request that collects its facts only when they are needed."""
 
     @property
-    def who(self) -> Who:
-        """Who asks."""
+    def facts(self) -> RequestFacts:
+        """What a policy's conditions look at."""
 
 
 class Resource(NamedTuple):
@@ -353,32 +353,18 @@ def owned(
     the bucket's must not deny, and those of an IAM user or role of the project must allow. All else is left to `authorize`.
     """
     settings = store.live_settings(account, container) if user.account == account and user.limits is None else None
-    iam = user.iam
-    if settings is None or (iam is None and not settings.policy):
-        return settings
-    policies: list[tuple[Policy, tuple[str, ...]]] = []
-    if iam is not None:
-        policies.append((combined(iam.policies), ()))
-        if iam.ceilings:
-            policies += [(combined(ceiling), ()) for ceiling in iam.ceilings]
-    if settings.policy and (policy := compiled(settings.policy)).denies:
-        policies.append((policy, user.names))
-    if not policies:
+    if settings is None or (user.iam is None and not settings.policy):
         return settings
     if action is None or call is None:
         return None
+    prepared = shortcut(user, action, settings.policy)
     arn = _arn_of(settings, action, key)
-    for policy, names in policies:
-        values: tuple[Value, ...] = ()
-        if policy.is_conditional:
-            if policy.is_tagged:
-                return None
-            values = policy.values(Context(action, user, call.who.facts, store.now_us() / 1_000_000, None, account))
-        denying, allowing = policy.parts(action, names, values)
-        if denying is not None and denying.applies(arn):
+    for test, wanted in prepared.tests:
+        if test(arn) is not wanted:
             return None
-        if not names and (allowing is None or not allowing.applies(arn)):
-            return None
+    if prepared.conditional:
+        context = Context(action, user, call.facts, store.now_us() / 1_000_000, None, account)
+        return settings if prepared.conditions_allow(context, arn) else None
     return settings
 
 

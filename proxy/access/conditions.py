@@ -260,7 +260,8 @@ class Key(NamedTuple):
     actions: frozenset[Action] | None = None
     """Those that have it; None: all."""
     is_variable: bool = False
-    """It can be a policy variable. Keys that a client chooses can't: each request would compile patterns of its own."""
+    """It depends only on the caller and the account, and so can be a policy variable. With a key that a client chooses, each
+    request would compile patterns of its own."""
 
     def value(self, context: Context) -> Value:
         """What this request has of it; None: nothing."""

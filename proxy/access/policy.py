@@ -13,7 +13,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Final
@@ -68,18 +68,17 @@ class Statement:
 class Part:
     """The statements that apply to one kind of request, as few comparisons with what it is about."""
 
-    __slots__ = ("_excepted", "_resources", "_statements")
+    __slots__ = ("_excepted", "_resources", "_statements", "applies")
 
     def __init__(self, statements: Sequence[Statement]) -> None:
         self._statements = statements
         self._resources = Patterns([arn for one in statements if not one.not_resource for arn in one.resources])
         self._excepted = [Patterns(one.resources) for one in statements if one.not_resource]
+        self.applies: Callable[[str], bool] = self._with_exceptions if self._excepted else self._resources.match
+        """Whether one of them is about the resource with this ARN."""
 
-    def applies(self, arn: str) -> bool:
-        """Whether one of them is about this resource."""
-        if self._resources.match(arn):
-            return True
-        return bool(self._excepted) and any(not resources.match(arn) for resources in self._excepted)
+    def _with_exceptions(self, arn: str) -> bool:
+        return self._resources.match(arn) or any(not resources.match(arn) for resources in self._excepted)
 
     def label(self, arn: str) -> str:
         """The first of them that is."""
@@ -92,6 +91,7 @@ class Policy:
     def __init__(self, statements: Sequence[Statement]) -> None:
         self.statements = statements
         self._keys = {name: key for statement in statements for name, key in statement.keys.items()}
+        self._readers = [key.read if key.actions is None else key.value for key in self._keys.values()]
         self._parts = lru_cache(_KINDS_MAX)(self._choose)
         self._part = lru_cache(_KINDS_MAX)(Part)
         self.is_public = any(
@@ -103,19 +103,17 @@ class Policy:
         """Whether it depends on the tags of objects."""
         self.is_conditional = bool(self._keys)
         """Whether `parts` needs `values`."""
-        self.denies = any(not one.allows for one in statements)
-        """Whether it can refuse a request at all, which may be its bucket's owner's."""
         self.principals = frozenset(name for one in statements for name in one.principals or ())
 
     def values(self, context: Context) -> tuple[Value, ...]:
         """What a request has of the condition keys that the policy asks for."""
-        return tuple([key.value(context) for key in self._keys.values()])
+        return tuple([read(context) for read in self._readers])
 
     def parts(
         self, action: Action | str, names: tuple[str, ...] = (), values: tuple[Value, ...] = ()
     ) -> tuple[Part | None, Part | None]:
         """What denies and what allows such a request, as far as the resource fits; None: nothing."""
-        if values and sum([len(value) for value in values if value]) > _KIND_CHARS_MAX:
+        if values and sum(map(len, filter(None, values))) > _KIND_CHARS_MAX:
             return self._choose(action, names, values)
         return self._parts(action, names, values)
 

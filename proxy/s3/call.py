@@ -69,9 +69,12 @@ class Call:
     @property
     def who(self) -> Who:
         """Who asks, for `proxy.access`."""
-        request, headers = self.request, self.headers
-        facts = RequestFacts(request.client, request.scheme == "https", headers, self.parameters)
-        return Who(None if self.user is ANONYMOUS else self.user, headers.get(b"referer"), None, facts)
+        return Who(None if self.user is ANONYMOUS else self.user, self.headers.get(b"referer"), None, self.facts)
+
+    @property
+    def facts(self) -> RequestFacts:
+        """What a policy's conditions look at."""
+        return RequestFacts(self.request.client, self.request.scheme == "https", self.headers, self.parameters)
 
     @property
     def content_md5(self) -> bytes | None:

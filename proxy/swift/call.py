@@ -75,11 +75,15 @@ class Call:
     @property
     def who(self) -> Who:
         """Who asks, for `proxy.access`."""
+        return Who(self.user, self.headers.get(b"referer"), self.signed, self.facts)
+
+    @property
+    def facts(self) -> RequestFacts:
+        """What a policy's conditions look at."""
         headers, request = self.headers, self.request
         # Swift gives S3's own headers no meaning, so none of them may satisfy a policy here.
         kept: dict[bytes, bytes] = {name: headers[name] for name in (b"referer", b"user-agent") if name in headers}
-        facts = RequestFacts(request.client, request.scheme == "https", kept, _as_in_s3(self.parameters))
-        return Who(self.user, headers.get(b"referer"), self.signed, facts)
+        return RequestFacts(request.client, request.scheme == "https", kept, _as_in_s3(self.parameters))
 
     def parameter(self, name: str) -> bytes:
         """A parameter as a name's bytes; b"" if it is not given. Raises SwiftError 400 for what is no UTF-8."""

@@ -241,9 +241,7 @@ def test_decisions_are_those_of_aws() -> None:
                 expected, step = model(case, action, key)
                 decision = may(who, Action(action), Resource(of, key.encode(), grants=grants))
                 assert decision.allowed == expected, (seed, action, key, step, decision, case)
-                if user and owned(
-                    cache, user, of.account, of.container, Action(action), key.encode(), SimpleNamespace(who=who)
-                ):
+                if user and owned(cache, user, of.account, of.container, Action(action), key.encode(), who):
                     assert expected, (seed, action, key, step, case)
                 steps[step] += 1
     assert len(steps) == 11, steps
