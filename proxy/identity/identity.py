@@ -42,8 +42,6 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
-from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from proxy.identity.access_keys import AccessKey, KeyLimits
 from proxy.identity.directory import Directory, IamUser
@@ -75,6 +73,7 @@ from proxy.identity.users import (
     without_key,
 )
 from proxy.store.cache import Cache, remember
+from proxy.store.sealing import Sealer, SecretUnreadable
 
 if TYPE_CHECKING:
     from proxy.store.store import ObjectStore
@@ -134,7 +133,7 @@ class Identity:
         self._token_life_s = token_life_s
         self._known_s = known_s
         self._token_key = _derive(cluster_key, b"tokens")
-        self._cipher = AESGCM(_derive(cluster_key, b"secret keys"))
+        self._secrets = Sealer(cluster_key, b"ringstead identity 1\x00secret keys", random_bytes)
         self._password_key = random_bytes(32)
         self._hashing = trio.CapacityLimiter(1)
         self._records: Cache[UserRecord] = Cache(monotonic, known_s)
@@ -463,13 +462,12 @@ class Identity:
         return await trio.to_thread.run_sync(_scrypt, clear, salt, limiter=self._hashing)
 
     def _encrypt(self, access_key: str, secret: str) -> bytes:
-        nonce = self._random_bytes(12)
-        return nonce + self._cipher.encrypt(nonce, secret.encode(), access_key.encode())
+        return self._secrets.seal(secret.encode(), access_key.encode())
 
     def _decrypt(self, access_key: str, encrypted: bytes) -> str:
         try:
-            return self._cipher.decrypt(encrypted[:12], encrypted[12:], access_key.encode()).decode()
-        except (InvalidTag, ValueError):
+            return self._secrets.open(encrypted, access_key.encode()).decode()
+        except SecretUnreadable:
             raise CorruptRecord(
                 f"the secret of access key {access_key} can't be decrypted with this cluster's key"
             ) from None

@@ -10,18 +10,16 @@ operator can make one, and a copy is useless in another container.
 from __future__ import annotations
 
 import base64
-import hmac
 import json
 from dataclasses import asdict, dataclass, field
 from typing import Final
 
-from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-
 from proxy.store.model import SourceUnavailable
 from proxy.store.names import container_key
+from proxy.store.sealing import NONCE_BYTES as NONCE_BYTES
+from proxy.store.sealing import Sealer, SecretUnreadable
 
-NONCE_BYTES: Final = 12
+_PURPOSE: Final = b"ringstead source 1"
 CA_BYTES_MAX: Final = 8192
 """The record is read with the container's other settings, every few seconds."""
 
@@ -47,16 +45,17 @@ class SourceBucket:
 
 def seal(source: SourceBucket, cluster_key: bytes, account: str, container: bytes, nonce: bytes) -> str:
     """The record as a container's metadata holds it. `nonce` is NONCE_BYTES random bytes."""
-    sealed = _cipher(cluster_key).encrypt(nonce, json.dumps(asdict(source)).encode(), container_key(account, container))
-    return base64.b64encode(nonce + sealed).decode()
+    sealer = Sealer(cluster_key, _PURPOSE, lambda _: nonce)
+    sealed = sealer.seal(json.dumps(asdict(source)).encode(), container_key(account, container))
+    return base64.b64encode(sealed).decode()
 
 
 def unseal(text: str, cluster_key: bytes, account: str, container: bytes) -> SourceBucket:
     """The reverse. Raises SourceUnavailable."""
     try:
         data = base64.b64decode(text)
-        clear = _cipher(cluster_key).decrypt(data[:NONCE_BYTES], data[NONCE_BYTES:], container_key(account, container))
-    except (InvalidTag, ValueError) as error:
+        clear = Sealer(cluster_key, _PURPOSE).open(data, container_key(account, container))
+    except (SecretUnreadable, ValueError) as error:
         raise SourceUnavailable("the keys of the old server cannot be decrypted; run the import again") from error
     return SourceBucket(**json.loads(clear))
 
@@ -64,7 +63,3 @@ def unseal(text: str, cluster_key: bytes, account: str, container: bytes) -> Sou
 def key_name(key_id: str) -> str:
     """What a KMS key of the old server must be called here: the end of MinIO's `arn:aws:kms:NAME` or AWS's `…:key/ID`."""
     return key_id.rpartition(":")[2].rpartition("/")[2]
-
-
-def _cipher(cluster_key: bytes) -> AESGCM:
-    return AESGCM(hmac.digest(cluster_key, b"ringstead source 1", "sha256"))

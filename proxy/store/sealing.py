@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from proxy.store.model import StoreError
 
-_NONCE_BYTES: Final = 12
+NONCE_BYTES: Final = 12
 
 
 class SecretUnreadable(StoreError):
@@ -32,12 +32,12 @@ class Sealer:
 
     def seal(self, secret: bytes, name: bytes) -> bytes:
         """The secret, encrypted for the record of that name."""
-        nonce = self._random_bytes(_NONCE_BYTES)
+        nonce = self._random_bytes(NONCE_BYTES)
         return nonce + self._cipher.encrypt(nonce, secret, name)
 
     def open(self, sealed: bytes, name: bytes) -> bytes:
         """The reverse. Raises SecretUnreadable."""
         try:
-            return self._cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], name)
+            return self._cipher.decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], name)
         except (InvalidTag, ValueError):
             raise SecretUnreadable("a stored secret can't be decrypted with this cluster's key") from None
