@@ -378,6 +378,9 @@ _KEYS: Final[Mapping[str, Key]] = {
     },
     **{name: _given(name) for name in ("sts:ExternalId", "sts:RoleSessionName")},
     **{name: _given(name, "ARN") for name in ("iam:PermissionsBoundary", "iam:PolicyARN")},
+    # Only AWS's services send these two, so no request has them.
+    "aws:SourceAccount": Key("text", lambda _: None),
+    "aws:SourceArn": Key("ARN", lambda _: None),
     "aws:Referer": Key("text", _header(b"referer")),
     "aws:SecureTransport": Key("truth", lambda context: "true" if context.facts.secure else "false"),
     "aws:SourceIp": Key("address", lambda context: host_of(context.facts.client) or None),

@@ -170,6 +170,12 @@ def _principals(written: Mapping[str, Any], kind: Kind) -> frozenset[str] | None
         raise MalformedPolicy("A statement must have either Principal or NotPrincipal")
     element = found[0]
     value = {"AWS": "*"} if written[element] == "*" else written[element]
+    if isinstance(value, dict) and set(value) == {"Service"} and kind is not Kind.TRUST:
+        allows = element == "Principal" and written.get("Effect") == "Allow"
+        if allows and set(_texts(value["Service"], element)) <= {"logging.s3.amazonaws.com", "s3.amazonaws.com"}:
+            return (
+                frozenset()
+            )  # AWS needs this for access logs and inventories. Here they need no policy: it names no user
     types = ("AWS", "Federated") if kind is Kind.TRUST else ("AWS",)
     if not isinstance(value, dict) or not value or not set(value) <= set(types):
         expected = " or ".join(f'{{"{name}": …}}' for name in types)

@@ -1,5 +1,6 @@
 """Access logs, from the request to the stored object."""
 
+import json
 import re
 import shlex
 
@@ -54,3 +55,17 @@ async def test_the_target_must_be_a_bucket_of_the_project(world):
     await world.main("DELETE", "/reports")
     await world.activity.logs.flush()
     assert world.activity.logs.dropped == 1
+
+
+async def test_the_policy_that_aws_needs_is_accepted_and_opens_nothing(world):
+    """Setups written for AWS allow its logging service; a denial, which would have no effect, is refused."""
+    statement = {
+        "Principal": {"Service": "logging.s3.amazonaws.com"},
+        "Action": "s3:PutObject",
+        "Resource": "arn:aws:s3:::reports/*",
+        "Condition": {"ArnLikeIfExists": {"aws:SourceArn": "arn:aws:s3:::bucket"}},
+    }
+    for effect, status in (("Deny", 400), ("Allow", 204)):
+        policy = json.dumps({"Version": "2012-10-17", "Statement": statement | {"Effect": effect}})
+        assert (await world.main("PUT", "/reports", policy.encode(), query="policy")).status == status
+    assert [(await world.other("PUT", "/reports/a", sign=sign)).status for sign in (True, False)] == [403, 403]
