@@ -83,6 +83,7 @@ class Action(Enum):
     PUT_ENCRYPTION_CONFIGURATION = "PutEncryptionConfiguration"
     GET_LIFECYCLE_CONFIGURATION = "GetLifecycleConfiguration"
     PUT_LIFECYCLE_CONFIGURATION = "PutLifecycleConfiguration"
+    GET_REPLICATION_CONFIGURATION = "GetReplicationConfiguration"
 
     MANAGE_BUCKET = "ManageBucket"
     """All else that concerns a bucket, and Swift's changes of a container's metadata. What others than its owner may be let
@@ -163,7 +164,7 @@ WITHOUT_REQUESTS: Final = frozenset(
         "GetAnalyticsConfiguration",
         "GetIntelligentTieringConfiguration",
         "GetMetricsConfiguration", "GetObjectTorrent",
-        "GetObjectVersionForReplication", "GetObjectVersionTorrent", "GetReplicationConfiguration",
+        "GetObjectVersionForReplication", "GetObjectVersionTorrent",
         "ObjectOwnerOverrideToBucketOwner", "PutAnalyticsConfiguration",
         "PutIntelligentTieringConfiguration",
         "PutMetricsConfiguration",

@@ -16,12 +16,14 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final
 
 from proxy.access.authorization import Action, Refused, Who, authorize
 from proxy.access.manifests import TooDeep, check_parts
 from proxy.identity.user_store import UserStore
 from proxy.identity.users import User
+from proxy.s3.acls import GRANT_HEADERS, X_ACL
 from proxy.s3.call import Call
 from proxy.s3.errors import S3Error
 from proxy.s3.grants import owner_of
@@ -63,6 +65,7 @@ ACTIONS: Final[Mapping[str, Action]] = {
     "GetBucketOwnershipControls": Action.GET_BUCKET_OWNERSHIP_CONTROLS,
     "GetBucketPolicy": Action.GET_BUCKET_POLICY,
     "GetBucketPolicyStatus": Action.GET_BUCKET_POLICY_STATUS,
+    "GetBucketReplication": Action.GET_REPLICATION_CONFIGURATION,
     "GetBucketRequestPayment": Action.GET_BUCKET_REQUEST_PAYMENT,
     "GetBucketTagging": Action.GET_BUCKET_TAGGING,
     "GetBucketVersioning": Action.GET_BUCKET_VERSIONING,
@@ -127,6 +130,7 @@ _BY_HEADER: Final = {
     HOLD: Action.PUT_OBJECT_LEGAL_HOLD,
 }
 """What a write does besides, by the header that asks for it."""
+_UPLOADS: Final = frozenset(operation for operation, action in ACTIONS.items() if action is Action.PUT_OBJECT)
 _SHOWS_NO_NAMES: Final = frozenset(("DeleteObjects", "GetBucketLocation", "GetBucketVersioning", "HeadBucket"))
 """Operations on a bucket that tell nothing of the keys in it, or ask about each key (DeleteObjects)."""
 
@@ -149,10 +153,28 @@ def also_does(call: Call) -> tuple[Action, ...]:
     if call.operation == "GetObjectAttributes":
         return (Action.GET_OBJECT if call.version is None else Action.GET_OBJECT_VERSION,)
     headers = call.headers
-    if ACTIONS.get(call.operation) is not Action.PUT_OBJECT:
+    if call.operation not in _UPLOADS:
         return ()
     also = [action for header, action in _BY_HEADER.items() if header in headers]
+    if call.user.iam is not None and shares_by_acl(headers):
+        also.append(Action.PUT_OBJECT_ACL)
     return tuple(also)
+
+
+def shares_by_acl(headers: Mapping[bytes, bytes]) -> bool:
+    """Whether a new object or bucket is opened to others. Clients such as rclone send the ACL `private` unasked."""
+    canned = headers.get(X_ACL, b"private")
+    return not canned.startswith((b"private", b"bucket-owner-")) or any(name in headers for name in GRANT_HEADERS)
+
+
+async def check_initial_settings(store: ObjectStore, call: Call) -> None:
+    """An IAM user or role needs the rights to the ACL and the object lock that CreateBucket asks for. Raises Refused."""
+    actions = [Action.PUT_BUCKET_ACL] if shares_by_acl(call.headers) else []
+    if call.headers.get(b"x-amz-bucket-object-lock-enabled", b"").lower() == b"true":
+        actions += [Action.PUT_BUCKET_OBJECT_LOCK_CONFIGURATION, Action.PUT_BUCKET_VERSIONING]
+    for action in actions:
+        with suppress(NoSuchContainer):
+            await authorize(store, call.who, action, call.account, call.bucket)
 
 
 async def may_bypass(store: ObjectStore, call: Call, key: bytes) -> bool:
@@ -193,6 +215,9 @@ class BucketAccess:
                     return await authorize(self._store, who, action, user.account, bucket, key, prefix, version)
                 except (NoSuchContainer, NoSuchAccount):
                     pass
+                except Refused as refused:
+                    if user.iam is None or not refused.missing:  # policies may allow more in another project
+                        raise
             owner = await self._registry.owner(bucket)
             if owner is None or (user is not None and owner == user.account):
                 raise _no_such_bucket(bucket)

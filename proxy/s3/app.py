@@ -23,7 +23,7 @@ from proxy.access.authorization import Action, Refused, authorize, owned
 from proxy.http.message import BodyTimeout, BodyTooLarge, HeaderList, MalformedBody, Request, Response, parse_query
 from proxy.identity.identity import Identity
 from proxy.networks import parse_networks
-from proxy.s3.access import BucketAccess, action_of, also_does, prefix_of
+from proxy.s3.access import BucketAccess, action_of, also_does, check_initial_settings, prefix_of
 from proxy.s3.authentication import Authenticator
 from proxy.s3.body.checksums import HashPool
 from proxy.s3.buckets.access_logging import AccessLogging
@@ -203,7 +203,7 @@ class S3App:
             settings is None
             or operation in _ABOUT_NAMES
             or _EXPECTED_OWNER in headers
-            or (settings.policy and also_does(call))
+            or ((settings.policy or call.user.iam) and also_does(call))
         ):
             await self._upload_admission.admit(call, self._admit)
         else:
@@ -221,6 +221,8 @@ class S3App:
             await self._store.ensure_account(call.account)
             try:
                 call.settings = await authorize(self._store, call.who, action, call.account, call.bucket)
+                if call.user.iam is not None and call.bucket:
+                    await check_initial_settings(self._store, call)
             except Refused as refused:
                 raise S3Error("AccessDenied") from refused
         else:
@@ -234,6 +236,6 @@ class S3App:
                 raise
             call.account = call.settings.account
             for another in also_does(call):
-                if call.settings.policy or another in LOCKS:
+                if call.settings.policy or call.user.iam or another in LOCKS:
                     await self._access.admit(call.who, another, call.bucket, call.key)
         await self._access.check_owner(call.headers.get(_EXPECTED_OWNER), call.user, call.account)

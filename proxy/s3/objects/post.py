@@ -22,10 +22,11 @@ from urllib.parse import urlencode, urlsplit, urlunsplit
 from proxy.access.authorization import Action, RequestFacts, Who
 from proxy.http.message import HeaderList, Request, Response
 from proxy.identity.identity import Identity
-from proxy.identity.users import UnknownAccessKey, User
+from proxy.identity.users import User
 from proxy.networks import Network
-from proxy.s3.access import BucketAccess
+from proxy.s3.access import BucketAccess, shares_by_acl
 from proxy.s3.acls import Acls
+from proxy.s3.authentication import signer_of
 from proxy.s3.body.checksums import S3_ALGORITHMS
 from proxy.s3.body.digests import DigestingBody
 from proxy.s3.body.form import FormReader, boundary_of
@@ -107,7 +108,9 @@ class Posting:
             facts=RequestFacts(request.client, request.scheme == "https", request.headers | headers),
         )
         settings = await self._access.admit(who, Action.PUT_OBJECT, bucket, key)
-        if settings.policy and TAGGING in metadata:
+        if user.iam and shares_by_acl(headers):
+            await self._access.admit(who, Action.PUT_OBJECT_ACL, bucket, key)
+        if (settings.policy or user.iam) and TAGGING in metadata:
             await self._access.admit(who, Action.PUT_OBJECT_TAGGING, bucket, key)
         if locks := lock_metadata(settings, headers):
             for action, name in ((Action.PUT_OBJECT_RETENTION, RETENTION), (Action.PUT_OBJECT_LEGAL_HOLD, LEGAL_HOLD)):
@@ -126,10 +129,7 @@ class Posting:
             _required(fields, "x-amz-credential").split("/")[0] if version_4 else _required(fields, "awsaccesskeyid")
         )
         signature = _required(fields, "x-amz-signature" if version_4 else "signature")
-        try:
-            user, secret = await self._identity.by_access_key(access_key)
-        except UnknownAccessKey:
-            raise S3Error("InvalidAccessKeyId", fields=(("AWSAccessKeyId", access_key),)) from None
+        user, secret = await signer_of(self._identity, access_key, fields.get("x-amz-security-token", "").encode())
         if version_4:
             expected = hmac.digest(_key_of_credential(fields, secret), encoded.encode(), "sha256").hex()
         else:
