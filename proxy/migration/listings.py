@@ -122,7 +122,7 @@ class MergedListings:
                 history = stamped([row for row in rows if isinstance(row, SourceRow)])
                 missing += len(_merged(stored, await self.undeleted(history) if doubts else history)) - len(stored)
             else:
-                missing += not stored and not doubts
+                missing += any(_outdated(stored[0], row) for row in rows) if stored else not doubts
             compared += 1
             progress(compared)
         return missing
@@ -216,6 +216,13 @@ def _merged(stored: Iterable[ListedVersion | ListedPrefix], history: Iterable[So
     return [
         replace(item, latest=not index) for index, item in enumerate(sorted(by_id.values(), key=_time, reverse=True))
     ]
+
+
+def _outdated(stored: ListedVersion | ListedPrefix, row: SourceRow | ListedPrefix) -> bool:
+    """Whether the source's object was overwritten after it was copied."""
+    if isinstance(stored, ListedPrefix) or isinstance(row, ListedPrefix):
+        return False
+    return stored.row.etag != row.etag and stored.row.timestamp < from_microseconds(row.modified_us)
 
 
 def _object(row: SourceRow) -> ListedObject:

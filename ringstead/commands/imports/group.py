@@ -227,7 +227,7 @@ def _choices(options: dict[str, Any]) -> Choices:
         raise UsageError(f"--skip-setting {unknown[0]}: choose from {', '.join(SETTINGS)}")
     if options["without_settings"]:
         skipped |= SETTINGS.keys() - {"tags"}
-    flags = {name: options[name] for name in ("overwrite", "latest_only", "read_through", "inspect")}
+    flags = {name: options[name] for name in ("overwrite", "latest_only", "read_through", "inspect", "tags")}
     return Choices(**flags, skipped=frozenset(skipped), renamed=_renamed(options["rename"]))
 
 

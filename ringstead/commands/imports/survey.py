@@ -50,6 +50,7 @@ class Choices:
     latest_only: bool = False
     read_through: bool = False
     inspect: bool = False
+    tags: bool = False
     skipped: frozenset[str] = frozenset()
     """Names of settings."""
     renamed: Mapping[str, str] = field(default_factory=dict)
@@ -197,8 +198,8 @@ class Survey:
         plan = BucketPlan(pair, bool(state), self._choices.read_through or state == READ_THROUGH, state == FINISHED)
         if plan.finished:
             return plan
-        if plan.read_through and (self._choices.overwrite or self._choices.latest_only):
-            raise UsageError(f"{pair.target}: --overwrite and --latest-only do not go together with read-through")
+        if plan.read_through and (self._choices.overwrite or self._choices.latest_only or self._choices.tags):
+            raise UsageError(f"{pair.target}: with read-through, leave out --overwrite, --tags and --latest-only")
         self._plan_settings(plan)
         heads = _Heads(self._source)
         strangers, probe = False, plan.locked

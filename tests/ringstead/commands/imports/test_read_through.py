@@ -142,9 +142,13 @@ def test_a_migration_from_start_to_finish(move: Move, cluster: TestCluster) -> N
 
     assert f"{move.line.url}/{move.bucket}" in call(cli, ("import", "status", "--data", str(cluster.data))).out
     assert "run the import again" in finish(move, cluster).error
-    assert move.run("--overwrite").code == 2
+    assert move.run("--overwrite").code == move.run("--tags").code == 2
     move.state.unlink()
     assert move.result("--merge")["changed_meanwhile"] == 0
+    model["untouched"] = b"a late write to the old server"
+    move.old.put_object(**move.at("untouched"), Body=model["untouched"])
+    assert "lacks 1 object" in finish(move, cluster).error
+    assert move.result()["copied"] == 1
     assert finish(move, cluster).code == 0
     move.state.unlink()
     assert "its migration was finished" in move.run().out

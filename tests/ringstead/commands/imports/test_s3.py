@@ -166,7 +166,7 @@ def test_objects_arrive_as_they_are(old: Old) -> None:
 
 
 def test_settings_that_minio_lacks_arrive(old: Old) -> None:
-    """CORS, a public ACL, ownership and the public access block are the same."""
+    """CORS, website, ACL, ownership and the public access block are the same; logs and reports follow the new name."""
     client, bucket = old.client, old.bucket
     rule = {"AllowedMethods": ["GET", "PUT"], "AllowedOrigins": ["https://app.example"], "MaxAgeSeconds": 60}
     client.put_bucket_cors(Bucket=bucket, CORSConfiguration={"CORSRules": [rule]})
@@ -175,8 +175,19 @@ def test_settings_that_minio_lacks_arrive(old: Old) -> None:
         Bucket=bucket, OwnershipControls={"Rules": [{"ObjectOwnership": "ObjectWriter"}]}
     )
     client.put_public_access_block(Bucket=bucket, PublicAccessBlockConfiguration={"BlockPublicPolicy": True})
+    client.put_bucket_website(Bucket=bucket, WebsiteConfiguration={"IndexDocument": {"Suffix": "index.html"}})
+    logging = {"TargetBucket": bucket, "TargetPrefix": "log/"}
+    client.put_bucket_logging(Bucket=bucket, BucketLoggingStatus={"LoggingEnabled": logging})
+    place = {"S3BucketDestination": {"Bucket": f"arn:aws:s3:::{bucket}", "Format": "CSV"}}
+    report = {"Id": "all", "IsEnabled": False, "IncludedObjectVersions": "All", "Schedule": {"Frequency": "Daily"}}
+    client.put_bucket_inventory_configuration(
+        Bucket=bucket, Id="all", InventoryConfiguration={**report, "Destination": place}
+    )
     old.result()
-    for subject in ("bucket_cors", "bucket_acl", "bucket_ownership_controls", "public_access_block"):
+    assert client.get_bucket_logging(Bucket=old.new)["LoggingEnabled"]["TargetBucket"] == old.new
+    copied = client.get_bucket_inventory_configuration(Bucket=old.new, Id="all")["InventoryConfiguration"]
+    assert copied["Destination"]["S3BucketDestination"]["Bucket"].endswith(old.new)
+    for subject in ("bucket_cors", "bucket_website", "bucket_acl", "bucket_ownership_controls", "public_access_block"):
         there, here = (
             getattr(client, f"get_{subject}")(Bucket=name) | {"ResponseMetadata": 0} for name in (bucket, old.new)
         )
