@@ -9,7 +9,7 @@ in a group must count as a change of the group as well as of the host.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from scheduler.errors import ClaimStateError, Conflict, QuotaExceeded
@@ -23,6 +23,7 @@ from scheduler.placement.claim import (
     ProjectUsage,
     Quota,
     Role,
+    Size,
     SrLimit,
     SrUsage,
 )
@@ -87,7 +88,7 @@ def check_batch(batch: Batch, view: View) -> Outcome:
 
 
 def check_growth(old: Claim, new: Claim, view: View) -> Outcome:
-    """What growing a disk of a held claim makes of the sums. Conflict or QuotaExceeded if it may not be."""
+    """What changing the size of a held claim makes of the sums. Conflict or QuotaExceeded if it may not be."""
     outcome = change((old,), (new,), view)
     for usage in outcome.srs.values():
         before = view.sr(usage.limit.sr_id)
@@ -95,6 +96,13 @@ def check_growth(old: Claim, new: Claim, view: View) -> Outcome:
             _check_sr(usage)
     quota, held = view.quota(new.project)
     _check_quota(new.project, quota, held, outcome.projects[new.project])
+    if old.host is not None and new.host is not None:
+        after = outcome.hosts[new.host.host_id]
+        # A host that is over one limit still lets a server keep, or give back, what it has of that.
+        memory_mib = after.memory_mib if new.host.memory_mib > old.host.memory_mib else 0
+        vcpus = after.vcpus if new.host.vcpus > old.host.vcpus else 0
+        if memory_mib or vcpus:
+            _check_host(replace(after, memory_mib=memory_mib, vcpus=vcpus), new)
     return outcome
 
 
@@ -116,6 +124,14 @@ def grown(claim: Claim, disk_id: str, size_bytes: int) -> Claim:
         for disk in claim.disks
     )
     return Claim(claim.owner, claim.project, claim.host, disks, claim.membership, claim.role)
+
+
+def resized(claim: Claim, size: Size) -> Claim:
+    """A server's claim at that size. ClaimStateError for a volume's."""
+    if claim.host is None:
+        raise ClaimStateError(f"{claim.owner} holds no host")
+    disks = tuple(replace(disk, size_bytes=size.disk_bytes.get(disk.disk_id, disk.size_bytes)) for disk in claim.disks)
+    return replace(claim, host=replace(claim.host, memory_mib=size.memory_mib, vcpus=size.vcpus), disks=disks)
 
 
 def moved(held: Claim, target: Claim) -> Claim:

@@ -6,7 +6,18 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Protocol
 
 from old_imports import names_of
-from scheduler.placement.claim import Batch, Change, Claim, HostLimit, HostUsage, ProjectUsage, Quota, SrLimit, SrUsage
+from scheduler.placement.claim import (
+    Batch,
+    Change,
+    Claim,
+    HostLimit,
+    HostUsage,
+    ProjectUsage,
+    Quota,
+    Size,
+    SrLimit,
+    SrUsage,
+)
 
 if TYPE_CHECKING:
     from sqlalchemy import Connection
@@ -52,6 +63,13 @@ class Claims(Protocol):
         """Make a held disk that large; repeatable, never smaller. `guard` as above.
 
         Conflict if its SR is full, QuotaExceeded, ClaimStateError if the owner holds no such disk.
+        """
+        ...
+
+    def resize(self, owner: str, size: Size, *, guard: Guard | None = None) -> Change:
+        """Make what a server holds larger or smaller, in place; repeatable. Only what grows is checked.
+
+        QuotaExceeded, Conflict if its host or an SR has no room, ClaimStateError if it holds no host or is moving.
         """
         ...
 

@@ -33,7 +33,7 @@ from typing import TypeVar
 from sqlalchemy import Connection, Engine, bindparam, delete, insert, select, update
 from sqlalchemy.exc import DBAPIError, IntegrityError
 
-from scheduler.claims.check import change, check_batch, check_growth, grown, moved
+from scheduler.claims.check import change, check_batch, check_growth, grown, moved, resized
 from scheduler.claims.claim import Guard
 from scheduler.claims.rows import SELECT_CLAIMS, USAGE_FIELDS, Picture, asked_digest, claims_of, host_of, parts, sr_of
 from scheduler.claims.tables import CLAIMS, HOSTS, KEYS, PROJECTS, SRS
@@ -50,6 +50,7 @@ from scheduler.placement.claim import (
     ProjectUsage,
     Quota,
     Role,
+    Size,
     SrLimit,
     SrUsage,
 )
@@ -151,13 +152,20 @@ class SqlClaims:
 
     def grow(self, owner: str, disk_id: str, size_bytes: int, *, guard: Guard | None = None) -> Change:
         """Make a held disk that large. See `Claims.grow`."""
+        return self._alter(owner, lambda claim: grown(claim, disk_id, size_bytes), guard)
+
+    def resize(self, owner: str, size: Size, *, guard: Guard | None = None) -> Change:
+        """Give a server's claim another size. See `Claims.resize`."""
+        return self._alter(owner, lambda claim: resized(claim, size), guard)
+
+    def _alter(self, owner: str, alter: Callable[[Claim], Claim], guard: Guard | None) -> Change:
 
         def work(connection: Connection) -> Change:
             picture = self._picture(connection, (owner,))
             claims = picture.of(owner)
             if len(claims) != 1:
                 raise ClaimStateError(f"{owner} " + ("is moving; wait for the move" if claims else "holds nothing"))
-            new = grown(claims[0], disk_id, size_bytes)
+            new = alter(claims[0])
             outcome = check_growth(claims[0], new, picture)
             key = picture.keys[owner, Role.HELD]
             return write(connection, picture, outcome, claims, (new,), (key,))

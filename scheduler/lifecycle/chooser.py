@@ -28,6 +28,7 @@ from scheduler.placement.claim import (
     ProjectUsage,
     Quota,
     Role,
+    Size,
     SrLimit,
     SrUsage,
 )
@@ -207,6 +208,10 @@ class TrackedClaims:
     def grow(self, owner: str, disk_id: str, size_bytes: int, *, guard: Guard | None = None) -> Change:
         """As `Claims`."""
         return self._tell(self._claims.grow(owner, disk_id, size_bytes, guard=guard))
+
+    def resize(self, owner: str, size: Size, *, guard: Guard | None = None) -> Change:
+        """As `Claims`."""
+        return self._tell(self._claims.resize(owner, size, guard=guard))
 
     def made(self, key: str) -> Change | None:
         """As `Claims`."""

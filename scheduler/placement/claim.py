@@ -211,3 +211,12 @@ class ProjectUsage:
     memory_mib: int = 0
     volumes: int = 0
     disk_bytes: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Size:
+    """What a server is to hold where it is. `disk_bytes` is by disk id; disks that it does not name stay as they are."""
+
+    memory_mib: int
+    vcpus: int
+    disk_bytes: Mapping[str, int]

@@ -9,7 +9,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable, Iterable, Iterator
 
-from scheduler.claims.check import Outcome, change, check_batch, check_growth, grown, moved
+from scheduler.claims.check import Outcome, change, check_batch, check_growth, grown, moved, resized
 from scheduler.claims.claim import Guard
 from scheduler.errors import ClaimStateError, KeyReused, KeySpent
 from scheduler.placement.claim import (
@@ -21,6 +21,7 @@ from scheduler.placement.claim import (
     ProjectUsage,
     Quota,
     Role,
+    Size,
     SrLimit,
     SrUsage,
 )
@@ -139,13 +140,20 @@ class MemoryClaims:
 
     def grow(self, owner: str, disk_id: str, size_bytes: int, *, guard: Guard | None = None) -> Change:
         """Make a held disk that large. See `Claims.grow`."""
+        return self._alter(owner, lambda claim: grown(claim, disk_id, size_bytes), guard)
+
+    def resize(self, owner: str, size: Size, *, guard: Guard | None = None) -> Change:
+        """Give a server's claim another size. See `Claims.resize`."""
+        return self._alter(owner, lambda claim: resized(claim, size), guard)
+
+    def _alter(self, owner: str, alter: Callable[[Claim], Claim], guard: Guard | None) -> Change:
         if guard is not None:
             guard(None)
         with self._lock:
             claims = self._claims.get(owner, ())
             if len(claims) != 1:
                 raise ClaimStateError(f"{owner} " + ("is moving; wait for the move" if claims else "holds nothing"))
-            new = grown(claims[0], disk_id, size_bytes)
+            new = alter(claims[0])
             outcome = check_growth(claims[0], new, self)
             self._claims[owner] = (new,)
             return self._write(outcome, claims=(new,), gone=claims)
