@@ -44,3 +44,11 @@ def certificate_list(call: Call) -> list[str]:
 def ha_failover_plan_exists(call: Call, count: int) -> bool:
     """High availability is not served."""
     raise Failure("HA_NOT_ENABLED")
+
+
+@message(
+    "pool.get_guest_secureboot_readiness(self: pool ref) -> enum pool_guest_secureboot_readiness", asynchronous=False
+)
+def get_guest_secureboot_readiness(call: Call, pool: Row) -> str:
+    """Ready, unless the pool's `other_config` has `sim:no-uefi-certificates`."""
+    return "not_ready" if "sim:no-uefi-certificates" in pool["other_config"] else "ready"

@@ -29,11 +29,19 @@ def check_cores(vm: Row) -> None:
         raise Failure("VCPU_MAX_NOT_CORES_PER_SOCKET_MULTIPLE", str(vm["VCPUs_max"]), cores)
 
 
+def check_firmware(vm: Row) -> None:
+    """Raises Failure if the device model contradicts the firmware (`vm_platform.ml`, `sanity_check`)."""
+    model, firmware = vm["platform"].get("device-model"), vm["HVM_boot_params"].get("firmware", "bios")
+    if (model, firmware) in (("qemu-trad", "uefi"), ("qemu-upstream-uefi", "bios")):
+        raise Failure("INVALID_VALUE", "platform:device-model", f"{firmware} does not work with {model}")
+
+
 @message("VM.start(vm: VM ref, start_paused: bool, force: bool) -> void")
 def start(call: Call, vm: Row, start_paused: bool, force: bool) -> Steps:
     """Start a VM on a host of the pool's choice."""
     with call.doing(vm, "start"):
         check_cores(vm)
+        check_firmware(vm)
         yield from boot_on(call, vm, memory.choose_host(call.pool, vm), "vm_start", paused=start_paused)
 
 
@@ -42,6 +50,7 @@ def start_on(call: Call, vm: Row, host: Row, start_paused: bool, force: bool) ->
     """Start a VM on a given host."""
     with call.doing(vm, "start_on"):
         check_cores(vm)
+        check_firmware(vm)
         memory.assert_can_boot_here(call.pool, vm, host, memory=False)
         yield from boot_on(call, vm, host, "vm_start", paused=start_paused)
 

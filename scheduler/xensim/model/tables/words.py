@@ -75,6 +75,7 @@ update_allowed_operations make_into_template import export metadata_export rever
 create_vtpm sysprep
 """,
     "vm_power_state": "Halted Paused Running Suspended",
+    "pool_guest_secureboot_readiness": "ready ready_no_dbx not_ready",
     "vm_secureboot_certificates_state": "ok update_available update_on_boot",
 }
 ENUMS: Final = {name: tuple(words.split()) for name, words in _WORDS.items()}
