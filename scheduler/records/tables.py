@@ -52,6 +52,8 @@ IMAGES = Table(
     Column("checksum", String(64), nullable=False),
     Column("created_s", Float, nullable=False),
     Column("fault", Text, nullable=False),
+    Column("firmware", String(16), nullable=False, server_default=""),
+    Column("template", JSON, nullable=False, server_default="{}"),
 )
 POOLS = Table(
     "pools",
@@ -132,6 +134,9 @@ SERVERS = Table(
     Column("start_order", Integer, nullable=False, server_default="0"),
     Column("tags", JSON, nullable=False, server_default="[]"),
     Column("metadata", JSON, nullable=False, server_default="{}"),
+    Column("firmware", String(16), nullable=False, server_default=""),
+    Column("iso", _NAME, nullable=False, server_default=""),
+    Column("rescue_image", _NAME, nullable=False, server_default=""),
     UniqueConstraint("project", "name"),
 )
 SNAPSHOTS = Table(

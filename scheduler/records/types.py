@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from enum import Enum
+from enum import Enum, StrEnum
 from typing import Any
 
 
@@ -39,6 +39,16 @@ class Restart(Enum):
     """It ran when its host lost power or was rebooted."""
     ALWAYS = "always"
     """Also when its guest shut itself down, or another tool did; not when it was stopped here."""
+
+
+class Firmware(StrEnum):
+    """How a server boots."""
+
+    DEFAULT = ""
+    """As its image or template says; else BIOS."""
+    BIOS = "bios"
+    UEFI = "uefi"
+    SECURE_BOOT = "uefi-secure"
 
 
 class VolumeState(Enum):
@@ -99,6 +109,14 @@ class ImageRecord:
     """MD5 of the object, in hex: its ETag."""
     created_s: float
     fault: str = ""
+    firmware: Firmware = Firmware.DEFAULT
+    template: Mapping[str, Any] = field(default_factory=dict)
+    """Of an exported VM: a `scheduler.records.templates.Template`."""
+
+    @property
+    def is_iso(self) -> bool:
+        """Whether servers get it as a CD, beside an empty disk."""
+        return self.format == "iso"
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,6 +208,11 @@ class ServerRecord:
     """Servers of a lower number are started first when several return."""
     tags: tuple[str, ...] = ()
     metadata: Mapping[str, str] = field(default_factory=dict)
+    firmware: Firmware = Firmware.DEFAULT
+    iso: str = ""
+    """Name of the image in its CD drive."""
+    rescue_image: str = ""
+    """Name of the image that it boots from while it is in rescue."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,0 +1,1 @@
+"""Image files: recognised by their content, checked, and converted to what pools import."""

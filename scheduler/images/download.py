@@ -1,0 +1,93 @@
+"""Images from a URL, and the checksums that their publishers give.
+
+The command downloads, not the controller: a URL reaches only what its user can reach anyway. Proxy variables apply.
+
+Invariant: no message holds a URL's password or query, which may be a signature.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import http.client
+import re
+import shutil
+import urllib.error
+import urllib.request
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from scheduler.errors import RequestError
+from scheduler.images.formats import BadImage, truncated
+from scheduler.lifecycle.operations import DISK_BYTES_MAX
+
+STALL_S: Final = 60.0
+_PIECE_BYTES: Final = 1 << 20
+_BY_LENGTH: Final = {32: "md5", 40: "sha1", 64: "sha256", 96: "sha384", 128: "sha512"}
+
+
+@dataclass(frozen=True, slots=True)
+class Checksum:
+    """`digest` is in lower-case hex."""
+
+    algorithm: str
+    digest: str
+
+    @classmethod
+    def parse(cls, text: str) -> Checksum:
+        """From `sha256:HEX`, bare hex, or a line of `sha256sum`. RequestError."""
+        found = re.fullmatch(r"(?:([a-z0-9-]+)[:=]\s*)?([0-9a-f]+)(?:\s.*)?", text.strip().lower())
+        algorithm = _BY_LENGTH.get(len(found[2])) if found else None
+        if found is None or algorithm is None or (found[1] or algorithm).replace("-", "") != algorithm:
+            raise RequestError("the checksum is malformed: write sha256: and 64 hex digits, or sha512: and 128")
+        return cls(algorithm, found[2])
+
+    def verify(self, path: Path, progress: Callable[[float], None]) -> None:
+        """BadImage if the file has another one."""
+        digest, size_bytes = hashlib.new(self.algorithm), path.stat().st_size
+        with path.open("rb") as file:
+            while piece := file.read(_PIECE_BYTES):
+                digest.update(piece)
+                progress(file.tell() / size_bytes)
+        if digest.hexdigest() != self.digest:
+            raise BadImage(
+                f"its {self.algorithm} checksum is {digest.hexdigest()}, not the one given: it is damaged or another version"
+            )
+
+
+def is_url(text: str) -> bool:
+    """Whether `download` takes it."""
+    return text.lower().startswith(("http://", "https://"))
+
+
+def public_part(url: str) -> str:
+    """For messages."""
+    return re.sub(r"//[^/]*@", "//", url, count=1).partition("?")[0]
+
+
+def download(url: str, target: Path, progress: Callable[[float], None]) -> None:
+    """Write what a URL serves to a file, following redirects. BadImage, OSError."""
+    if not is_url(url) or re.match(r"[^/]*//[^/]*@", url):
+        raise BadImage("only http and https URLs without a user and password are downloaded")
+    room_bytes = min(DISK_BYTES_MAX, shutil.disk_usage(target.parent).free)
+    try:
+        request = urllib.request.Request(url.strip().replace(" ", "%20"), headers={"User-Agent": "ringstead"})
+        with urllib.request.urlopen(request, timeout=STALL_S) as answer, target.open("wb") as file:
+            promised = int(answer.headers.get("Content-Length", 0))
+            while max(promised, file.tell()) <= room_bytes and (piece := answer.read(_PIECE_BYTES)):
+                file.write(piece)
+                progress(file.tell() / promised if promised else 0.0)
+    except urllib.error.HTTPError as error:
+        raise BadImage(f"the server answers with status {error.code}; check the URL") from None
+    except urllib.error.URLError as error:
+        raise BadImage(f"it cannot be downloaded: {error.reason}") from None
+    except (ValueError, http.client.InvalidURL):
+        raise BadImage("the URL is malformed; percent-encode its special characters") from None
+    except (http.client.HTTPException, TimeoutError, ConnectionError) as error:
+        raise BadImage(f"the download broke off ({type(error).__name__}); try again") from None
+    size_bytes = target.stat().st_size
+    if max(promised, size_bytes) > room_bytes:
+        raise BadImage(f"it is larger than the {room_bytes:,} bytes that there is room for; set TMPDIR")
+    if size_bytes < promised:
+        raise truncated(size_bytes, promised)

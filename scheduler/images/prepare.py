@@ -1,0 +1,161 @@
+"""From a file as it was downloaded or exported to files that pools import: raw disks, dynamic VHDs and ISOs.
+
+Everything is checked and converted once, before it is stored, so that a bad file is refused while its owner is looking, and
+controllers need no converter. The functions block, and write only into the folder that they are given.
+"""
+
+from __future__ import annotations
+
+import bz2
+import gzip
+import lzma
+import sys
+import zlib
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from functools import partial
+from io import BufferedIOBase
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from scheduler.images import formats, qemu
+from scheduler.images.formats import HEAD_BYTES, SECTOR_BYTES, BadImage
+from scheduler.images.vhd import read_vhd
+from scheduler.images.xva import unpack_xva
+from scheduler.lifecycle.operations import DISK_BYTES_MAX, check_disk_bytes
+from scheduler.records.templates import Template
+from scheduler.records.types import Firmware
+
+if sys.version_info >= (3, 14):
+    from compression import zstd
+else:
+    from backports import zstd
+
+Progress = Callable[[str, float], None]
+"""Told which step is at work, and how much of it is done, 0..1."""
+
+_ZEROS: Final = bytes(1 << 20)
+_DECOMPRESSORS: Final[Mapping[str, Callable[[BinaryIO], BufferedIOBase]]] = {
+    "gzip": gzip.open,
+    "bzip2": bz2.open,
+    "xz": lzma.open,
+    "zstd": zstd.open,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class DiskFile:
+    """A file to be stored, and the size of the disk in it."""
+
+    path: Path
+    disk_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class Prepared:
+    """An image that can be stored. `format` is that of its files; only a template has several. `notes` are for people."""
+
+    format: str
+    disks: tuple[DiskFile, ...]
+    firmware: Firmware = Firmware.DEFAULT
+    template: Template | None = None
+    notes: tuple[str, ...] = ()
+
+
+def prepare(path: Path, folder: Path, expected: str = "auto", progress: Progress = lambda *_: None) -> Prepared:
+    """Check and convert a file. `expected` is its format after decompression; `raw` skips the checks of what is on the disk.
+
+    RequestError, OSError.
+    """
+    found, head = _identify(path)
+    compressed = found in _DECOMPRESSORS
+    if compressed:
+        path = _decompress(path, found, folder / "decompressed", partial(progress, "decompressing"))
+        found, head = _identify(path)
+    if found in _DECOMPRESSORS:
+        raise BadImage("it is compressed twice; decompress it first")
+    size_bytes = path.stat().st_size
+    as_it_is = DiskFile(path, -(-size_bytes // SECTOR_BYTES) * SECTOR_BYTES)
+    if expected == "raw" and found in ("raw", "iso", "vhd") and not head.startswith(formats.VHD_COOKIE):
+        return Prepared("raw", (as_it_is,))
+    if expected not in ("auto", found):
+        raise BadImage(f"it is no {expected.upper()} image: by its content it is {found}; leave out the format")
+    target, converting = folder / "converted.vhd", partial(progress, "converting")
+    match found:
+        case "iso":
+            formats.check_iso(head, size_bytes)
+            return Prepared("iso", (DiskFile(path, max(as_it_is.disk_bytes, 1 << 20)),))
+        case "xva":
+            return _template(path, folder, progress)
+        case "raw":
+            raw = _raw(as_it_is, head)
+            if not (compressed and qemu.is_installed()):
+                return raw
+            qemu.convert_raw(path, as_it_is.disk_bytes, target, converting)  # so that its zeros are not stored
+            return replace(_dynamic_vhd(target), notes=raw.notes)
+        case "vhd":
+            vhd = read_vhd(path)
+            if not vhd.fixed:
+                return _dynamic_vhd(path)
+            qemu.convert_raw(path, vhd.disk_bytes, target, converting)
+        case _:
+            qemu.convert(path, found, target, converting)
+    return _dynamic_vhd(target)
+
+
+def _identify(path: Path) -> tuple[str, bytes]:
+    with path.open("rb") as file:
+        head = file.read(HEAD_BYTES)
+        if not head:
+            raise BadImage("it is empty")
+        file.seek(max(0, path.stat().st_size - SECTOR_BYTES))
+        return formats.format_of(head, file.read(SECTOR_BYTES)), head
+
+
+def _raw(disk: DiskFile, head: bytes) -> Prepared:
+    known = formats.check_raw(head, disk.disk_bytes)
+    check_disk_bytes(disk.disk_bytes)
+    notes = () if known else ("it has no partition table and no known file system, so no server will boot from it",)
+    return Prepared("raw", (disk,), _firmware(head), notes=notes)
+
+
+def _dynamic_vhd(path: Path) -> Prepared:
+    vhd = read_vhd(path)
+    return Prepared("vhd", (DiskFile(path, check_disk_bytes(vhd.disk_bytes)),), _firmware(vhd.head))
+
+
+def _firmware(head: bytes) -> Firmware:
+    return Firmware.UEFI if formats.needs_uefi(head) else Firmware.DEFAULT
+
+
+def _template(path: Path, folder: Path, progress: Progress) -> Prepared:
+    vm = unpack_xva(path, folder, partial(progress, "unpacking"))
+    disks = [DiskFile(raw.with_suffix(".vhd"), raw.stat().st_size) for raw in vm.disks]
+    for number, (raw, disk) in enumerate(zip(vm.disks, disks, strict=True), 1):
+        qemu.convert_raw(raw, disk.disk_bytes, disk.path, partial(progress, f"converting disk {number}"))
+        raw.unlink()
+    notes = ("the VM's TPM is not imported; servers made from it have none",) if vm.has_tpm else ()
+    return Prepared("vhd", tuple(disks), vm.firmware, vm.template, notes)
+
+
+def _decompress(path: Path, compression: str, target: Path, progress: Callable[[float], None]) -> Path:
+    """Into a sparse file."""
+    size_bytes = path.stat().st_size
+    with path.open("rb") as file, _DECOMPRESSORS[compression](file) as source, target.open("wb") as plain:
+        while piece := _next_piece(source, compression):
+            if piece == _ZEROS:
+                plain.seek(len(piece), 1)
+            else:
+                plain.write(piece)
+            if plain.tell() > DISK_BYTES_MAX:
+                raise BadImage(f"it decompresses to more than {DISK_BYTES_MAX >> 30} GiB")
+            progress(file.tell() / size_bytes)
+        plain.truncate()
+    return target
+
+
+def _next_piece(source: BufferedIOBase, compression: str) -> bytes:
+    try:
+        return source.read(len(_ZEROS))
+    except (EOFError, OSError, zlib.error, lzma.LZMAError, zstd.ZstdError) as error:
+        raise BadImage(f"it is truncated or damaged ({compression}: {error}); copy it again") from None

@@ -1,0 +1,1 @@
+"""Tests of scheduler.images, and of images in pools."""
