@@ -34,6 +34,8 @@ from typing import Literal, Protocol, TypeAlias
 
 import trio
 
+from scheduler.records.types import Firmware
+
 ImageFormat: TypeAlias = Literal["raw", "vhd"]
 Progress: TypeAlias = Callable[[float], None]
 """Told how much of a long piece of work is done, 0..1, now and then."""
@@ -274,6 +276,7 @@ class DiskSpec:
     sr           uuid of where it goes
     image        its content; None and no `copy_of`: zeros
     copy_of      the disk id that it is a copy of, in the same pool
+    image_id     names `image` for good, so that a driver may keep a copy on the SR and clone that
     """
 
     disk_id: str
@@ -282,6 +285,16 @@ class DiskSpec:
     sr: str
     image: ImageSource | None = None
     copy_of: str = ""
+    image_id: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Hardware:
+    """Where a VM differs from its template or from a plain guest: firmware, keys of `platform`, and its UEFI variables."""
+
+    firmware: Firmware = Firmware.DEFAULT
+    platform: Mapping[str, str] = field(default_factory=dict, hash=False)
+    nvram: Mapping[str, str] | None = field(default=None, repr=False, hash=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -301,6 +314,7 @@ class ServerSpec:
                  empty with an image: a plain HVM guest
     root         its first disk, which is its own. Without image: the template's disk, copied to `root.sr`
     disks        further disks of its own, made beside it
+    cd           a disk of its own for its CD drive, which it boots from while its root disk is empty
     """
 
     server_id: str
@@ -312,6 +326,8 @@ class ServerSpec:
     template: str = ""
     disks: tuple[DiskSpec, ...] = ()
     nics: tuple[NicSpec, ...] = ()
+    cd: DiskSpec | None = None
+    hardware: Hardware = field(default_factory=Hardware)
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 
 from sqlalchemy import Connection
 
+from scheduler.disk_ids import Companion
 from scheduler.errors import RequestError
 from scheduler.first_boot.drive import DRIVE_BYTES, config_drive
 from scheduler.first_boot.guest import Guest, GuestInterface, check_hostname, hostname_for
@@ -44,9 +45,13 @@ def first_boot_of(connection: Connection, server: ServerRecord) -> FirstBootReco
 
 
 def record_first_boot(connection: Connection, server: ServerRecord, wanted: FirstBoot) -> None:
-    """Check and store it. What `wanted` leaves out stays as it was. RequestError, NoSuchRecord."""
-    if wanted == FirstBoot():
-        return
+    """Check and store it for a new server. RequestError, NoSuchRecord."""
+    if wanted != FirstBoot():
+        store.add(connection, first_boot_with(connection, server, wanted))
+
+
+def first_boot_with(connection: Connection, server: ServerRecord, wanted: FirstBoot) -> FirstBootRecord:
+    """The server's record, changed where `wanted` says something. RequestError, NoSuchRecord."""
     record = first_boot_of(connection, server)
     if wanted.hostname:
         record = replace(record, hostname=check_hostname(wanted.hostname))
@@ -57,8 +62,7 @@ def record_first_boot(connection: Connection, server: ServerRecord, wanted: Firs
         pairs.sort(key=lambda pair: pair.name)
         lines = _distinct_keys([*(pair.public_key for pair in pairs), *wanted.public_keys])
         record = replace(record, key_pairs=tuple(pair.name for pair in pairs), public_keys=lines)
-    forget_first_boot(connection, server.id)
-    store.add(connection, record)
+    return record
 
 
 def _distinct_keys(texts: Sequence[str]) -> tuple[str, ...]:
@@ -71,14 +75,38 @@ def _distinct_keys(texts: Sequence[str]) -> tuple[str, ...]:
 def forget_first_boot(connection: Connection, server_id: str) -> None:
     """With the server's record."""
     store.remove(connection, FirstBootRecord, server_id)
+    forget_pending(connection, server_id)
 
 
-def guest_of(connection: Connection, server: ServerRecord, interfaces: Sequence[GuestInterface]) -> Guest | None:
+def record_pending(connection: Connection, record: FirstBootRecord) -> None:
+    """Store what a rebuilt or rescue system will be told, beside what the server has."""
+    forget_pending(connection, record.id)
+    store.add(connection, replace(record, id=_pending_id(record.id)))
+
+
+def commit_pending(connection: Connection, server_id: str) -> None:
+    """The pending record becomes the server's."""
+    store.remove(connection, FirstBootRecord, server_id)
+    store.change(connection, FirstBootRecord, _pending_id(server_id), id=server_id)
+
+
+def forget_pending(connection: Connection, server_id: str) -> None:
+    """The server keeps what it has."""
+    store.remove(connection, FirstBootRecord, _pending_id(server_id))
+
+
+def _pending_id(server_id: str) -> str:
+    return f"{server_id}-pending"
+
+
+def guest_of(
+    connection: Connection, server: ServerRecord, interfaces: Sequence[GuestInterface], *, pending: bool = False
+) -> Guest | None:
     """What the server's guest is told; None if it needs no config drive."""
-    needs_network = len(interfaces) > 1 or any(card.addresses for card in interfaces)
-    if not needs_network and store.find(connection, FirstBootRecord, server.id) is None:
+    record = store.find(connection, FirstBootRecord, _pending_id(server.id) if pending else server.id)
+    if record is None and len(interfaces) < 2 and not any(card.addresses for card in interfaces):
         return None
-    record = first_boot_of(connection, server)
+    record = record or first_boot_of(connection, server)
     return Guest(
         record.instance_id, record.hostname, record.public_keys, record.user_data, tuple(interfaces), server.metadata
     )
@@ -86,4 +114,10 @@ def guest_of(connection: Connection, server: ServerRecord, interfaces: Sequence[
 
 def drive_spec(server: ServerRecord, guest: Guest, sr_id: str) -> DiskSpec:
     """The config drive as a disk of the server's own."""
-    return DiskSpec(f"{server.disk_id}-config", f"{server.name} config drive", DRIVE_BYTES, sr_id, config_drive(guest))
+    return DiskSpec(
+        Companion.CONFIG_DRIVE.of(server.disk_id),
+        f"{server.name} config drive",
+        DRIVE_BYTES,
+        sr_id,
+        config_drive(guest),
+    )

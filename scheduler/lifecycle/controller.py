@@ -32,6 +32,7 @@ from scheduler.lifecycle.chooser import RingChooser
 from scheduler.lifecycle.executor import Executor, ExecutorSettings
 from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.networking import keeper
+from scheduler.lifecycle.observed.image_copies import keep_sweeping
 from scheduler.lifecycle.observed.refresh import Refresher
 from scheduler.lifecycle.observed.watch import Watcher
 from scheduler.lifecycle.operations import TransactionContext
@@ -110,6 +111,7 @@ class Controller:
             await nursery.start(self.executor.run)
             nursery.start_soon(self._keep_looking)
             nursery.start_soon(self._keep_house)
+            nursery.start_soon(keep_sweeping, self.tools)
             if self.tools.backups is not None:
                 nursery.start_soon(run_planner, self.tools)
 

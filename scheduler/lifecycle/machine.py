@@ -128,6 +128,11 @@ def _taking_over(action: str, verb: str) -> Machine:
     return Machine("adopt", stages, verb=verb)
 
 
+def _step(action: str, then: str, otherwise: str, attempts_max: int | None = 6) -> Stage:
+    """A stage with one way on after success, and one after any failure."""
+    return Stage(action, {Event.OK: Go(then)}, Go(otherwise), attempts_max, Event.IMPOSSIBLE)
+
+
 _CLAIM_FAILS: Final = Go(FAILED)
 
 MACHINES: Final[Mapping[str, Machine]] = {
@@ -193,6 +198,64 @@ MACHINES: Final[Mapping[str, Machine]] = {
         MOVE_ROUNDS_MAX,
         "evacuate server",
     ),
+    "resize": Machine(
+        "claim",
+        {
+            "claim": Stage(
+                "claim_size", {Event.OK: Go("stop"), Event.NEXT: Go("target")}, Go(FAILED), 8, Event.NO_ROOM
+            ),
+            "target": _step("claim_target", "move", FAILED, 8),
+            "move": _step("move_server", "settle", "back", 20),
+            "settle": _undoing("settle_move", Go("claim")),
+            "back": Stage("abort_move", {Event.OK: Go(FAILED), Event.ARRIVED: Go("settle")}, Go("itself"), None),
+            "stop": _step("stop_for_resize", "resize", "release", 2),
+            "resize": _step("resize_server", "trim", "undo", None),
+            "trim": _undoing("trim_claim", Go("start")),
+            "start": _step("start_if_it_ran", DONE, FAILED),
+            "undo": _undoing("restore_size", Go("release")),
+            "release": _undoing("trim_claim", Go("restart")),
+            "restart": _step("start_if_it_ran", FAILED, FAILED),
+        },
+        verb="resize server",
+    ),
+    "rebuild": Machine(
+        "eject",
+        {
+            "eject": _step("eject_iso", "prepare", FAILED),
+            "prepare": _step("prepare_root", "stop", "undo"),
+            "stop": _step("halt_server", "swap", "undo"),
+            "swap": _step("swap_root", "configure", "itself", None),
+            "configure": _step("configure_rebuilt", "start", FAILED, None),
+            "start": _step("start_if_it_ran", DONE, FAILED),
+            "undo": _undoing("discard_prepared", Go(FAILED)),
+        },
+        verb="rebuild server",
+    ),
+    "rescue": Machine(
+        "eject",
+        {
+            "eject": _step("eject_iso", "prepare", FAILED),
+            "prepare": _step("prepare_rescue", "stop", "undo"),
+            "stop": _step("halt_server", "enter", "undo"),
+            "enter": _step("enter_rescue", "start", "leave"),
+            "start": _step("start_again", DONE, FAILED),
+            "undo": _undoing("discard_prepared", Go(FAILED)),
+            "leave": _undoing("leave_rescue", Go("restart")),
+            "restart": _step("start_if_it_ran", FAILED, FAILED),
+        },
+        verb="rescue server",
+    ),
+    "unrescue": Machine(
+        "stop",
+        {
+            "stop": _step("halt_server", "leave", FAILED),
+            "leave": _undoing("leave_rescue", Go("start")),
+            "start": _step("start_if_it_ran", DONE, FAILED),
+        },
+        verb="end rescue of server",
+    ),
+    "rename": _simple("rename_server", "rename server"),
+    "eject": _simple("eject_iso", "eject ISO"),
     "adopt": _taking_over("adopt_server", "take over server"),
     "adopt-vm": Machine(
         "tag",

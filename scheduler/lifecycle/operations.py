@@ -23,6 +23,7 @@ from scheduler.errors import RequestError, SchedulerError
 from scheduler.first_boot.servers import FirstBoot, forget_first_boot, record_first_boot
 from scheduler.hypervisor import PowerAction
 from scheduler.lifecycle import tasks
+from scheduler.lifecycle.labels import Labels, labelled
 from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.pools import UUID
 from scheduler.lifecycle.requests import parse_zone
@@ -30,7 +31,9 @@ from scheduler.networks import ports
 from scheduler.placement.request import LOCAL, SHARED, Policy
 from scheduler.placement.resources import Zone, zone_name
 from scheduler.records import store, tables
+from scheduler.records.templates import data_images
 from scheduler.records.types import (
+    Firmware,
     FlavorRecord,
     GroupRecord,
     ImageRecord,
@@ -164,6 +167,8 @@ class NewServer:
     id: str = ""
     """The id that it is to have, by which a request that is repeated is known again; empty for a new one."""
     first_boot: FirstBoot = field(default_factory=FirstBoot)
+    firmware: Firmware = Firmware.DEFAULT
+    labels: Labels = field(default_factory=Labels)
     cards: Sequence[ports.NewCard] = ()
     """Cards on managed networks, after the one on `network`. Alone, `network` may also name a pool's own network."""
     security_groups: Sequence[str] = ()
@@ -175,15 +180,15 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
     check_name("server", wanted.name)
     check_name("project", wanted.project)
     flavor = store.named(connection, FlavorRecord, wanted.flavor)
-    image = _image(connection, wanted.image) if wanted.image else None
+    image = ready_image(connection, wanted.image) if wanted.image else None
     if (image is None) == (not wanted.template):
         raise RequestError("a server is made from an image or from a template: name one of the two")
-    disk_bytes = wanted.disk_bytes or max(flavor.disk_bytes, image.disk_bytes if image is not None else 0)
-    if image is not None and disk_bytes < image.disk_bytes:
+    disk_bytes = wanted.disk_bytes or max(flavor.disk_bytes, image.disk_bytes if image and not image.is_iso else 0)
+    if image is not None and not image.is_iso and disk_bytes < image.disk_bytes:
         raise RequestError(f"image {image.name} holds a disk of {image.disk_bytes} bytes; {disk_bytes} are too few")
     check_disk_bytes(disk_bytes)
     group, index = _group(desk, wanted)
-    others = {
+    others: dict[str, Any] = {
         "same_host_as": [
             store.named(connection, ServerRecord, name, wanted.project).id for name in wanted.same_host_as
         ],
@@ -194,10 +199,11 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
         "forbidden_traits": sorted({*flavor.forbidden_traits, *wanted.forbidden_traits}),
         "required_tags": list(flavor.required_tags),
         "storage": check_storage(wanted.storage),
+        "data_disk_bytes": [each.disk_bytes for each in data_images(image)] if image else [],
     }
     if both := {*others["required_traits"]} & {*others["forbidden_traits"]}:
         raise RequestError(f"trait {min(both)} is both required and forbidden")
-    return ServerRecord(
+    server = ServerRecord(
         wanted.id or desk.new_id(),
         wanted.name,
         wanted.project,
@@ -215,7 +221,10 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
         member_index=index,
         network="" if ports.wanted_cards(connection, wanted.project, wanted.network, wanted.cards) else wanted.network,
         options={key: value for key, value in others.items() if value},
+        firmware=wanted.firmware or (image.firmware if image else Firmware.DEFAULT),
+        iso=image.name if image and image.is_iso else "",
     )
+    return labelled(server, wanted.labels)
 
 
 def create_server(desk: TransactionContext, wanted: NewServer) -> tuple[ServerRecord, TaskRecord]:
@@ -273,8 +282,9 @@ def withdraw(desk: TransactionContext, task: TaskRecord) -> None:
         store.remove(desk.connection, VolumeRecord, volume.id)
 
 
-def _image(connection: Connection, name: str) -> ImageRecord:
-    image = store.named(connection, ImageRecord, name)
+def ready_image(connection: Connection, name: str, *, lock: bool = False) -> ImageRecord:
+    """The image of that name, if it can be used. NoSuchRecord, WrongStateForThis."""
+    image = store.named(connection, ImageRecord, name, lock=lock)
     if image.state is not ImageState.READY:
         raise WrongStateForThis(f"image {image.name} is {image.state.value}{f': {image.fault}' if image.fault else ''}")
     return image
@@ -312,10 +322,14 @@ _MAY: Final = {
 _SETTLED: Final = frozenset({ServerState.ACTIVE, ServerState.STOPPED, ServerState.PAUSED, ServerState.SUSPENDED})
 
 
-def idle_server(desk: TransactionContext, name: str, project: str, states: Sequence[ServerState] = ()) -> ServerRecord:
+def idle_server(
+    desk: TransactionContext, name: str, project: str, states: Sequence[ServerState] = (), *, rescued_too: bool = False
+) -> ServerRecord:
     """The server of that name, if nobody works on it and it is in one of these states. Busy, WrongStateForThis."""
     server = store.named(desk.connection, ServerRecord, name, project, lock=True)
     desk.not_busy("server", server.name, server.id)
+    if server.rescue_image and not rescued_too:
+        raise WrongStateForThis(f"server {server.name} is in rescue; end that first with `ringstead server unrescue`")
     if server.state not in (states or _SETTLED):
         may = " or ".join(sorted(state.value for state in states or _SETTLED))
         fault = f" ({server.fault})" if server.fault else ""
@@ -325,7 +339,7 @@ def idle_server(desk: TransactionContext, name: str, project: str, states: Seque
 
 def power(desk: TransactionContext, name: str, project: str, action: PowerAction) -> tuple[ServerRecord, TaskRecord]:
     """Start, stop, reboot, pause, suspend, resume."""
-    server = idle_server(desk, name, project, sorted(_MAY[action], key=lambda state: state.value))
+    server = idle_server(desk, name, project, sorted(_MAY[action], key=lambda state: state.value), rescued_too=True)
     if action is PowerAction.RESUME and server.state is ServerState.PAUSED:
         action = PowerAction.UNPAUSE
     return server, desk.submit("power", server.id, server.project, action=action.name)
@@ -510,7 +524,16 @@ def capture_image(
     server = idle_server(desk, name, project)
     check_name("image", image_name)
     image = ImageRecord(
-        desk.new_id(), image_name, ImageState.SAVING, image_format, 0, server.disk_bytes, object_name, "", desk.now_s
+        desk.new_id(),
+        image_name,
+        ImageState.SAVING,
+        image_format,
+        0,
+        server.disk_bytes,
+        object_name,
+        "",
+        desk.now_s,
+        firmware=server.firmware,
     )
     store.add(desk.connection, image)
     task = desk.submit(

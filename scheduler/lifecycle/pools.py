@@ -23,6 +23,7 @@ from typing import Final
 
 from ring.topology import Device
 from scheduler.capabilities import is_temporary
+from scheduler.disk_ids import cached_image, is_companion
 from scheduler.errors import RequestError
 from scheduler.hypervisor import (
     DiskFacts,
@@ -283,13 +284,19 @@ def hosts_of(link: PoolLink, records: Mapping[str, HostRecord], vcpu_ratio: floa
 
 def srs_of(link: PoolLink, records: Mapping[str, SrRecord], thin_ratio: float = THIN_RATIO) -> list[Sr]:
     """The pool's SRs for placement. Disks that are not ours are foreign; so are snapshots, which no claim covers. A snapshot
-    counts with what it takes and not with its size: backups leave several on every disk."""
+    counts with what it takes and not with its size: backups leave several on every disk. Cached images count like snapshots,
+    config drives and CDs with their size."""
     if link.inventory is None:
         return []
     foreign: dict[str, int] = {}
+    images: dict[str, set[str]] = {}
     for disk in link.inventory.disks:
-        if not disk.disk_id or is_temporary(disk.disk_id) or disk.snapshot_of:
-            taken = min(disk.used_bytes, disk.size_bytes) if disk.frozen else disk.size_bytes
+        image_id = cached_image(disk.disk_id)
+        if image_id and not disk.unfinished:
+            images.setdefault(disk.sr, set()).add(image_id)
+        unclaimed = image_id or is_companion(disk.disk_id) or is_temporary(disk.disk_id)
+        if not disk.disk_id or disk.snapshot_of or unclaimed:
+            taken = min(disk.used_bytes, disk.size_bytes) if disk.frozen or image_id else disk.size_bytes
             foreign[disk.sr] = foreign.get(disk.sr, 0) + taken
     found = []
     for facts in link.inventory.srs:
@@ -310,6 +317,7 @@ def srs_of(link: PoolLink, records: Mapping[str, SrRecord], thin_ratio: float = 
                 thin=facts.type in THIN_SR_TYPES,
                 over_subscription=thin_ratio,
                 shared=facts.shared,
+                image_ids=frozenset(images.get(facts.uuid, ())),
                 volume_types=facts.tags,
                 enabled=record.enabled and bool(facts.hosts) and not link.problem,
             )

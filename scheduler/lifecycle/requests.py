@@ -9,6 +9,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+from scheduler.disk_ids import data_disk_id
 from scheduler.errors import RequestError
 from scheduler.placement.claim import Claim
 from scheduler.placement.request import Disk, Flavor, Membership, Nearness, Policy, ServerRequest, VolumeRequest
@@ -48,11 +49,18 @@ def request_of(
     """A server that is to be built; on one of `hosts` where any are named."""
     storage = str(server.options.get("storage", ""))
     own = Disk(server.disk_id, server.disk_bytes, image_id=server.image_id or None, storage=storage)
+    sizes = enumerate(server.options.get("data_disk_bytes", ()), 1)
+    further = [Disk(data_disk_id(server.disk_id, number), size, storage=storage) for number, size in sizes]
     there = [
         Disk(volume.id, volume.size_bytes, near=Nearness.HOST, volume=True, sr_id=volume.sr_id) for volume in volumes
     ]
     return _request(
-        server, (own, *there), group, excluded=frozenset(excluded), hosts=frozenset(hosts), zone=parse_zone(server.zone)
+        server,
+        (own, *further, *there),
+        group,
+        excluded=frozenset(excluded),
+        hosts=frozenset(hosts),
+        zone=parse_zone(server.zone),
     )
 
 

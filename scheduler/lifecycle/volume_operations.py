@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import asdict
 from typing import Final
 
 from scheduler.errors import RequestError
@@ -18,7 +19,9 @@ from scheduler.lifecycle.operations import (
 )
 from scheduler.placement.request import MEMORY_MIB_MAX, VCPUS_MAX
 from scheduler.records import store
+from scheduler.records.templates import Template
 from scheduler.records.types import (
+    Firmware,
     FlavorRecord,
     ImageRecord,
     ImageState,
@@ -28,6 +31,7 @@ from scheduler.records.types import (
     SnapshotRecord,
     SrRecord,
     TaskRecord,
+    TaskState,
     VolumeRecord,
     VolumeState,
 )
@@ -242,11 +246,13 @@ def register_image(
     disk_bytes: int,
     object_name: str,
     checksum: str,
+    firmware: Firmware = Firmware.DEFAULT,
+    template: Template | None = None,
 ) -> ImageRecord:
     """An image whose object is in the store already. RequestError, NameTaken."""
     check_name("image", name)
-    if image_format not in ("raw", "vhd"):
-        raise RequestError(f"image format {image_format!r} is neither raw nor vhd")
+    if image_format not in ("raw", "vhd", "iso"):
+        raise RequestError(f"image format {image_format!r} is neither raw nor vhd nor iso")
     check_disk_bytes(disk_bytes)
     image = ImageRecord(
         desk.new_id(),
@@ -258,6 +264,8 @@ def register_image(
         object_name,
         checksum,
         desk.now_s,
+        firmware=firmware,
+        template={} if template is None else asdict(template),
     )
     store.add(desk.connection, image)
     return image
@@ -268,6 +276,8 @@ def remove_image(desk: TransactionContext, name: str) -> ImageRecord:
     image = store.named(desk.connection, ImageRecord, name, lock=True)
     building = store.count_of(desk.connection, ServerRecord, image_id=image.id, state=ServerState.BUILDING)
     building += store.count_of(desk.connection, VolumeRecord, image_id=image.id, state=VolumeState.CREATING)
+    open_tasks = store.all_of(desk.connection, TaskRecord, state=TaskState.OPEN)
+    building += sum(task.kind in ("rebuild", "rescue") and task.data["image"] == image.id for task in open_tasks)
     if building or image.state is ImageState.SAVING:
         raise InUse(f"image {image.name} is being used; wait until that is done")
     store.remove(desk.connection, ImageRecord, image.id)

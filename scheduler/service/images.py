@@ -8,7 +8,8 @@ from typing import ClassVar
 from scheduler.lifecycle import operations, volume_operations
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.records import store
-from scheduler.records.types import FlavorRecord, ImageRecord
+from scheduler.records.templates import Template, data_images
+from scheduler.records.types import Firmware, FlavorRecord, ImageRecord
 from scheduler.service.service import Context, InProject, Request
 
 
@@ -75,11 +76,21 @@ class RegisterImage(Request[ImageRecord]):
     disk_bytes: int
     object_name: str
     checksum: str
+    firmware: Firmware = Firmware.DEFAULT
+    template: Template | None = None
 
     async def perform(self, context: Context) -> ImageRecord:
         return await context.controller.request(
             lambda transaction: volume_operations.register_image(
-                transaction, self.name, self.format, self.size_bytes, self.disk_bytes, self.object_name, self.checksum
+                transaction,
+                self.name,
+                self.format,
+                self.size_bytes,
+                self.disk_bytes,
+                self.object_name,
+                self.checksum,
+                self.firmware,
+                self.template,
             )
         )
 
@@ -94,6 +105,30 @@ class ListImages(Request[tuple[ImageRecord, ...]]):
         return context.visible("image", await context.controller.read(lambda c: store.all_of(c, ImageRecord)))
 
 
+@dataclass(frozen=True, slots=True)
+class ImageDetails:
+    """An image, and (pool, SR) by name of each of its cached copies that the caller may see."""
+
+    record: ImageRecord
+    cached_on: tuple[tuple[str, str], ...]
+
+
+@dataclass(frozen=True)
+class ShowImage(Request[ImageDetails]):
+    """One."""
+
+    action: ClassVar[str] = "image.show"
+    name: str
+
+    async def perform(self, context: Context) -> ImageDetails:
+        image = await context.controller.read(lambda c: store.named(c, ImageRecord, self.name))
+        links, srs = context.controller.tools.pools.links, context.controller.chooser.srs()
+        places = [
+            (links[sr.pool_id].record.name, sr.name) for sr in srs if image.id in sr.image_ids and sr.pool_id in links
+        ]
+        return ImageDetails(image, tuple(sorted(place for place in places if context.sees("pool", place[0]))))
+
+
 @dataclass(frozen=True)
 class DeleteImage(Request[ImageRecord]):
     """With its object. The record goes first: an object without a record takes room, a record without one breaks builds."""
@@ -105,7 +140,8 @@ class DeleteImage(Request[ImageRecord]):
         image = await context.controller.request(
             lambda transaction: volume_operations.remove_image(transaction, self.name)
         )
-        await context.images.delete(image.object_name)
+        for each in (image, *data_images(image)):
+            await context.images.delete(each.object_name)
         return image
 
 

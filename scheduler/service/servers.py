@@ -7,7 +7,7 @@ needs a place, the answer waits until it has one: that there is no room, or no q
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import ClassVar
 
 from sqlalchemy import Connection
@@ -15,6 +15,7 @@ from sqlalchemy import Connection
 from scheduler.errors import RequestError
 from scheduler.hypervisor import PowerAction, VmFacts
 from scheduler.lifecycle import operations, tasks
+from scheduler.lifecycle.labels import Labels, labelled
 from scheduler.lifecycle.networking import hosts as network_hosts
 from scheduler.lifecycle.networking.status import ServerStatus, guests_of, status_of
 from scheduler.lifecycle.operations import NewServer, TransactionContext, known_zone
@@ -121,7 +122,11 @@ class ServerWork:
     deletes: str = ""
 
 
-async def _begin(context: Context, work: Callable[[TransactionContext], tuple[ServerRecord, TaskRecord]]) -> ServerWork:
+async def begin_work(
+    context: Context, work: Callable[[TransactionContext], tuple[ServerRecord, TaskRecord]]
+) -> ServerWork:
+    """Carry out a request that gives a server a task."""
+
     def carry_out(transaction: TransactionContext) -> ServerWork:
         server, task = work(transaction)
         current = store.find(transaction.connection, ServerRecord, server.id) or server
@@ -145,7 +150,7 @@ class CreateServer(Request[ServerWork]):
         return Resource("server", self.wanted.name, self.wanted.project)
 
     async def perform(self, context: Context) -> ServerWork:
-        wanted = _checked(self.wanted)
+        wanted = await _checked(context, self.wanted)
         await _offering(context, wanted)
 
         def create(transaction: TransactionContext) -> tuple[ServerRecord, TaskRecord]:
@@ -156,7 +161,7 @@ class CreateServer(Request[ServerWork]):
                     return known, begun
             return operations.create_server(transaction, wanted)
 
-        answer = await _begin(context, create)
+        answer = await begin_work(context, create)
         await await_claim(context.controller, answer.task_id, f"server {wanted.name} is not created")
         return answer
 
@@ -169,10 +174,15 @@ async def _offering(context: Context, wanted: NewServer) -> frozenset[str]:
     return network_hosts.offering(pools, wanted.template, "" if networks else wanted.network, wanted.zone, unfit)
 
 
-def _checked(wanted: NewServer) -> NewServer:
+async def _checked(context: Context, wanted: NewServer) -> NewServer:
+    """An imported template is an image, and comes before a pool's template of its name."""
     if not wanted.flavor:
         raise RequestError("a server needs a flavor")
     operations.check_id(wanted.id)
+    if wanted.template and not wanted.image:
+        for image in await context.controller.read(lambda c: store.all_of(c, ImageRecord)):
+            if image.template and wanted.template in (image.name, image.id):
+                return replace(wanted, image=image.id, template="")
     return wanted
 
 
@@ -198,7 +208,7 @@ class ExplainPlacement(Request[PlacementReport]):
 
     async def perform(self, context: Context) -> PlacementReport:
         context.require("host", "")  # the answer names them all
-        wanted = _checked(self.wanted)
+        wanted = await _checked(context, self.wanted)
         controller = context.controller
         offering = await _offering(context, wanted)
 
@@ -232,7 +242,7 @@ class AdoptServer(InProject[ServerWork]):
         root = next((sizes.get(disk.disk, 0) for disk in vm.disks), 0)
         may_be = vm.copy_of if vm.unnamed else ""
         found = operations.Found(pool_id, vm.uuid, vm.memory_bytes, vm.vcpu_count, root, may_be)
-        answer = await _begin(context, lambda d: operations.adopt_server(d, self.name, self.project, found))
+        answer = await begin_work(context, lambda d: operations.adopt_server(d, self.name, self.project, found))
         deletes = await await_adoption(context.controller, answer.task_id, f"VM {vm.uuid}")
         return ServerWork(answer.server, answer.task_id, vm.uuid if deletes else "")
 
@@ -242,12 +252,13 @@ class AdoptServer(InProject[ServerWork]):
 
 @dataclass(frozen=True)
 class ListServers(Request[tuple[ServerDetails, ...]]):
-    """All, or those of a project, in a zone or in a state."""
+    """All, or those of a project, in a zone, in a state, or with all of some tags."""
 
     action: ClassVar[str] = "server.list"
     project: str = ""
     zone: str = ""
     state: str = ""
+    tags: tuple[str, ...] = ()
 
     async def perform(self, context: Context) -> tuple[ServerDetails, ...]:
         guests = guests_of(context.controller.tools.pools)
@@ -255,7 +266,7 @@ class ListServers(Request[tuple[ServerDetails, ...]]):
         def read(connection: Connection) -> tuple[ServerDetails, ...]:
             zone = known_zone(connection, self.zone)
             records = store.all_of(connection, ServerRecord, **({"project": self.project} if self.project else {}))
-            shown = context.visible("server", records)
+            shown = context.visible("server", [each for each in records if {*self.tags} <= {*each.tags}])
             found = _observed(context, connection, shown, guests)
             return tuple(
                 each for each in found if zone in ("", each.zone) and self.state in ("", each.record.state.value)
@@ -307,20 +318,23 @@ class DeleteServer(InProject[ServerWork]):
     action: ClassVar[str] = "server.delete"
 
     async def perform(self, context: Context) -> ServerWork:
-        return await _begin(context, lambda d: operations.delete_server(d, self.name, self.project))
+        return await begin_work(context, lambda d: operations.delete_server(d, self.name, self.project))
 
 
 @dataclass(frozen=True)
 class SetServer(InProject[ServerDetails]):
-    """Whether it returns by itself, and in which order; what is empty or None stays."""
+    """Its tags and metadata, whether it returns by itself, and in which order; what is empty or None stays."""
 
     action: ClassVar[str] = "server.set"
     restart: str = ""
     start_order: int | None = None
+    labels: Labels = field(default_factory=Labels)
 
     async def perform(self, context: Context) -> ServerDetails:
         def work(transaction: TransactionContext) -> ServerDetails:
             server = operations.set_server(transaction, self.name, self.project, self.restart, self.start_order)
+            server = labelled(server, self.labels)
+            store.change(transaction.connection, ServerRecord, server.id, tags=server.tags, metadata=server.metadata)
             return server_details(transaction.connection, server)
 
         return await context.controller.request(work)
@@ -334,7 +348,7 @@ class SwitchServer(InProject[ServerWork]):
     power: PowerAction
 
     async def perform(self, context: Context) -> ServerWork:
-        return await _begin(context, lambda d: operations.power(d, self.name, self.project, self.power))
+        return await begin_work(context, lambda d: operations.power(d, self.name, self.project, self.power))
 
 
 @dataclass(frozen=True)
@@ -353,7 +367,7 @@ class MigrateServer(InProject[ServerWork]):
             hosts = [store.named(transaction.connection, HostRecord, self.host).id] if self.host else []
             return operations.migrate_server(transaction, self.name, self.project, hosts, self.zone)
 
-        answer = await _begin(context, work)
+        answer = await begin_work(context, work)
         name = answer.server.record.name
         await await_claim(context.controller, answer.task_id, f"server {name} stays where it is")
         return answer
@@ -367,7 +381,7 @@ class SnapshotServer(InProject[ServerWork]):
     snapshot: str
 
     async def perform(self, context: Context) -> ServerWork:
-        return await _begin(
+        return await begin_work(
             context, lambda d: operations.snapshot_server(d, self.name, self.project, self.snapshot)[:2]
         )
 
@@ -380,7 +394,9 @@ class DeleteServerSnapshot(InProject[ServerWork]):
     snapshot: str
 
     async def perform(self, context: Context) -> ServerWork:
-        return await _begin(context, lambda d: operations.delete_snapshot(d, self.name, self.project, self.snapshot))
+        return await begin_work(
+            context, lambda d: operations.delete_snapshot(d, self.name, self.project, self.snapshot)
+        )
 
 
 @dataclass(frozen=True)
@@ -391,7 +407,7 @@ class RevertServer(InProject[ServerWork]):
     snapshot: str
 
     async def perform(self, context: Context) -> ServerWork:
-        return await _begin(context, lambda d: operations.revert_server(d, self.name, self.project, self.snapshot))
+        return await begin_work(context, lambda d: operations.revert_server(d, self.name, self.project, self.snapshot))
 
 
 # ---------------------------------------------------------------------------------------------------------------- groups

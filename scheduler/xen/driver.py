@@ -18,6 +18,7 @@ from contextlib import AbstractAsyncContextManager
 import trio
 
 from scheduler.capabilities import BackupVerbs, ConsoleVerbs, DisownVerbs
+from scheduler.changes import ChangeVerbs
 from scheduler.hypervisor import (
     Adoption,
     AttachedDisk,
@@ -48,6 +49,7 @@ from scheduler.xen.verbs.arrivals import Arrivals
 from scheduler.xen.verbs.attachments import Attachments
 from scheduler.xen.verbs.backups import Backups
 from scheduler.xen.verbs.building import Building
+from scheduler.xen.verbs.changes import Changes
 from scheduler.xen.verbs.consoles import Consoles
 from scheduler.xen.verbs.disks import Disks
 from scheduler.xen.verbs.disowning import Disowning
@@ -86,6 +88,7 @@ class XenPool:
         self.disowning: DisownVerbs = Disowning(context)
         self.backups: BackupVerbs = Backups(context, disks, self._volumes)
         self.consoles: ConsoleVerbs = Consoles(context, self._servers)
+        self.changes: ChangeVerbs = Changes(context, disks, self._attachments, transfers)
         self._free: dict[str, int] = {}
         self._free_at = -math.inf
         self._free_of = -1

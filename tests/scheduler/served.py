@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 import uuid
 from collections.abc import AsyncIterator
@@ -15,7 +16,8 @@ import trio
 from scheduler.claims.sql import SqlClaims
 from scheduler.database import Database
 from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
-from scheduler.lifecycle.controller import Controller
+from scheduler.lifecycle.controller import Controller, ControllerSettings
+from scheduler.lifecycle.executor import ExecutorSettings
 from scheduler.lifecycle.observed.repair import compare
 from scheduler.lifecycle.operations import NewServer
 from scheduler.lifecycle.pools import Pools
@@ -49,7 +51,7 @@ class ServedCloud:
 
     async def attempt(self, request: Request[Any]) -> TaskRecord:
         """The request's task, once it has ended."""
-        return await self.controller.await_task((await self.ask(request)).task_id, 120.0)
+        return await self.controller.await_task((await self.ask(request)).task_id, math.inf)
 
     async def do(self, request: Request[Any]) -> TaskRecord:
         """The same, and it has succeeded."""
@@ -80,6 +82,12 @@ class ServedCloud:
         found = [*self.sim.rows(class_name, 0), *self.sim.rows(class_name, 1)]
         return [row for row in found if row["name_label"] == name and not row["is_a_snapshot"]]
 
+    def devices(self, name: str) -> dict[str, str]:
+        """The names of the disks and CDs in a VM of the first pool, by position."""
+        (vm,), database = self.rows("VM", name), self.sim.pool().database
+        vbds = [vbd for vbd in database.all("VBD", vm["VBDs"]) if not vbd["empty"]]
+        return {vbd["userdevice"]: database.get("VDI", vbd["VDI"])["name_label"] for vbd in vbds}
+
     def disk(self, name: str) -> bytes:
         """What the pool's only disk of that name holds."""
         (vdi,) = self.rows("VDI", name)
@@ -103,7 +111,10 @@ async def served_cloud(folder: Path) -> AsyncIterator[ServedCloud]:
         ids = (str(uuid.uuid5(uuid.NAMESPACE_OID, str(number))) for number in range(1 << 30))
         database, tracked = Database(engine, in_threads=False), TrackedClaims(claims, chooser.apply)
         tools = Tools(database, tracked, Pools(connect), chooser, shelf, time.time, lambda: next(ids))
-        controller = Controller("one", tools, chooser, connect)
+        # The simulator shares this thread, and copying a large disk would outlast a normal lease.
+        controller = Controller(
+            "one", tools, chooser, connect, ControllerSettings(executor=ExecutorSettings(lease_s=600))
+        )
         await nursery.start(controller.run)
         await controller.refresher.look()
         service = CloudService(controller, shelf, PoolSecrets(bytes(32)), connect, lambda *question: True)

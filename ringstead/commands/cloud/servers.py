@@ -11,6 +11,7 @@ import click
 
 from ringstead.commands.cloud.adoption import adopt, disown
 from ringstead.commands.cloud.cards import network_option, nic, security_group_option, status_pairs, with_cards
+from ringstead.commands.cloud.changes import CHANGE_COMMANDS, firmware_option, label_options
 from ringstead.commands.cloud.client import (
     SIZE,
     Controller,
@@ -37,7 +38,7 @@ from scheduler.records.types import Restart
 _SPEC_OPTIONS = (
     click.option("--flavor", required=True, metavar="NAME", help="Its size; `ringstead flavor list`."),
     click.option("--image", metavar="NAME", help="What it starts from; `ringstead image list`."),
-    click.option("--template", metavar="NAME", help="A template of the pool, instead of an image."),
+    click.option("--template", metavar="NAME", help="An imported template or one of the pool, instead of an image."),
     click.option("--zone", metavar="ZONE", help="Availability zone, z2.  [any]"),
     click.option("--group", metavar="NAME", help="Server group."),
     click.option("--disk", "disk_bytes", type=SIZE, metavar="SIZE", help="Its disk.  [the flavor's]"),
@@ -69,6 +70,10 @@ def server() -> None:
     """Virtual machines."""
 
 
+for _command in CHANGE_COMMANDS:
+    server.add_command(_command)
+
+
 server.add_command(adopt)
 server.add_command(disown)
 server.add_command(console)
@@ -80,6 +85,8 @@ server.add_command(nic)
 @spec_options
 @security_group_option
 @first_boot_options
+@firmware_option
+@label_options
 @project_option
 @click.option("--stopped", is_flag=True, help="Do not start it.")
 @wait_option
@@ -97,6 +104,7 @@ def create(name: str, data: Path, config: Path | None, as_json: bool, wait: bool
 @project_option
 @click.option("--zone", metavar="ZONE", help="Only those in this zone, z2 or r1z2.")
 @click.option("--state", metavar="STATE", help="Only those in this state.")
+@click.option("--tag", "tags", multiple=True, metavar="TAG", help="Only those with this tag; may be repeated.")
 @cloud_command
 def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
     """List servers."""
@@ -106,7 +114,7 @@ def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
             "PROJECT": "project",
-            "STATE": state_text,
+            "STATE": lambda each: state_text(each) + (", in rescue" if each.get("rescue_image") else ""),
             "ZONE": "zone",
             "HOST": _host_text,
             "VCPUS": "vcpus",
@@ -153,6 +161,11 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
             ("disk", size_text(found["disk_bytes"])),
             ("image", found["image"]),
             ("template", found["template"]),
+            ("firmware", found.get("firmware")),
+            ("ISO", found.get("iso")),
+            ("in rescue", found.get("rescue_image")),
+            ("tags", ", ".join(found.get("tags", ()))),
+            *(("metadata", f"{key}={value}") for key, value in found.get("metadata", {}).items()),
             ("host name", found.get("hostname")),
             ("key pairs", ", ".join(found.get("key_pairs", ()))),
             ("group", found["group"]),
@@ -217,12 +230,15 @@ _power_command("resume", "RESUME", "Let a paused or suspended server run on.")
     help="Start it again by itself after its host lost power, or also after its guest shut down.",
 )
 @click.option("--start-order", type=int, metavar="N", help="Of several that return, lower numbers start first.")
+@label_options
+@click.option("--remove-tag", "remove_tags", multiple=True, metavar="TAG", help="May be repeated.")
+@click.option("--remove-property", "remove_keys", multiple=True, metavar="KEY", help="May be repeated.")
 @project_option
 @cloud_command
 def set_(name: str, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
-    """Say whether and when a server returns by itself."""
-    if wanted["restart"] is None and wanted["start_order"] is None:
-        raise UsageError("give --restart or --start-order")
+    """Set a server's tags and metadata, and whether and when it returns by itself."""
+    if all(value in (None, (), {}) for option, value in wanted.items() if option != "project"):
+        raise UsageError("give --restart or --start-order, or a tag or property to set or remove")
     answer = Controller(data, config).ask("server.set", name=name, **wanted)
     say(answer, f"server {name} is set", as_json=as_json)
 

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import json
-import sys
 import uuid
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
 import click
 
 from ringstead.commands.cloud import storage
+from ringstead.commands.cloud.changes import firmware_option
 from ringstead.commands.cloud.client import (
     SIZE,
     Controller,
@@ -28,7 +27,7 @@ from ringstead.commands.cloud.client import (
     wait_option,
 )
 from ringstead.commands.cloud.when import when_text
-from ringstead.errors import RingsteadError, UsageError
+from ringstead.errors import UsageError
 
 
 @click.group()
@@ -204,22 +203,24 @@ def image() -> None:
 
 @image.command(name="create")
 @click.argument("name")
-@click.argument("file", required=False, type=click.Path(path_type=Path, exists=True, dir_okay=False))
+@click.argument("file", required=False, type=click.Path(readable=False))
 @click.option("--server", metavar="NAME", help="From this server's disk, instead of a FILE.")
 @click.option(
     "--format",
     "image_format",
-    type=click.Choice(["auto", "raw", "vhd"]),
+    type=click.Choice(["auto", "raw", "vhd", "qcow2", "vmdk", "vhdx", "iso", "xva"], case_sensitive=False),
     default="auto",
     show_default=True,
-    help="Of FILE.",
+    help="Of FILE; `raw` skips the checks of what is on the disk.",
 )
+@click.option("--checksum", metavar="sha256:HEX", help="Of FILE as it is published; required with a URL.")
+@firmware_option
 @project_option
 @wait_option
 @cloud_command
 def image_create(
     name: str,
-    file: Path | None,
+    file: str | None,
     server: str | None,
     image_format: str,
     project: str | None,
@@ -227,82 +228,53 @@ def image_create(
     config: Path | None,
     as_json: bool,
     wait: bool,
+    checksum: str | None = None,
+    firmware: str | None = None,
 ) -> None:
-    """Upload FILE (raw or VHD) into the object store as an image, or save a server's disk as one."""
+    """Import FILE as an image, or save a server's disk as one.
+
+    FILE is a path or URL of a disk, an ISO or an exported VM (XVA), and may be compressed.
+    """
     if (file is None) == (server is None):
         raise UsageError("give a FILE, or --server")
     controller = Controller(data, config)
     if server is not None:
+        if checksum or firmware or image_format not in ("auto", "raw", "vhd"):
+            raise UsageError("a server's disk is saved as raw or vhd, without --checksum and --firmware")
         wanted = "vhd" if image_format == "auto" else image_format
         answer = controller.ask("image.capture", name=name, server=server, project=project, format=wanted)
-        finish(controller, answer, "image", wait=wait, as_json=as_json, again=lambda: _image(controller, name))
+        finish(controller, answer, "image", wait=wait, as_json=as_json)
         return
+    from ringstead.commands.cloud.image_upload import Upload, upload
+
     assert file is not None
-    known = [each["name"] for each in controller.ask("image.list")["images"]]
-    if name in known:
-        raise RingsteadError(f"there is an image {name!r} already")
-    answer = _upload(controller, name, file, image_format, data, as_json)
+    answer = upload(Upload(name, file, image_format, checksum, firmware or ""), data, config, quiet=as_json)
     finish(controller, answer, "image", wait=True, as_json=as_json)
 
 
-def _image(controller: Controller, name: str) -> dict[str, Any]:
-    images = controller.ask("image.list")["images"]
-    return {"image": next((each for each in images if each["name"] == name), None)}
+@image.command(name="show")
+@click.argument("name")
+@cloud_command
+def image_show(name: str, data: Path, config: Path | None, as_json: bool) -> None:
+    """Show an image, and the storage that has a copy to clone from."""
+    found = Controller(data, config).ask("image.show", name=name)["image"]
+    if as_json:
+        click.echo(json.dumps(found))
+        return
+    show_pairs(
+        [
+            *((field, found[field]) for field in ("id", "name", "state", "fault", "firmware")),
+            ("format", _format_text(found)),
+            ("size", size_text(found["size_bytes"])),
+            ("disks", ", ".join(size_text(each) for each in (found["disk_bytes"], *found["data_disk_bytes"]))),
+            *(("cached on", f"{each['pool']}: {each['sr']}") for each in found["cached_on"]),
+            ("created", when_text(found["created_s"])),
+        ]
+    )
 
 
-def _upload(
-    controller: Controller, name: str, file: Path, image_format: str, data: Path, quiet: bool
-) -> dict[str, Any]:
-    """The bytes into the store, then the record. A record that is refused takes its object with it."""
-    from proxy.store.store import ObjectStore
-    from ringstead.commands.access import Target, open_cluster, run_command
-    from ringstead.services.controller.images import StoreImages, inspect_file
-
-    try:
-        found, size_bytes, disk_bytes = inspect_file(file, image_format)
-    except (OSError, ValueError) as error:
-        raise RingsteadError(f"{file}: {getattr(error, 'strerror', None) or error}") from error
-    if not size_bytes:
-        raise RingsteadError(f"{file} is empty")
-    object_name = f"image-{uuid.uuid4()}"
-    settings = Target(data).settings()
-
-    async def store() -> tuple[int, str]:
-        async with open_cluster(settings) as cluster:
-            return await StoreImages(ObjectStore(cluster)).save(object_name, _pieces(file, size_bytes, quiet))
-
-    stored_bytes, checksum = run_command(store)
-    try:
-        return controller.ask(
-            "image.register",
-            name=name,
-            format=found,
-            size_bytes=stored_bytes,
-            disk_bytes=disk_bytes,
-            object=object_name,
-            checksum=checksum,
-        )
-    except RingsteadError:
-
-        async def take_back() -> None:
-            async with open_cluster(settings) as cluster:
-                await StoreImages(ObjectStore(cluster)).delete(object_name)
-
-        run_command(take_back)
-        raise
-
-
-async def _pieces(file: Path, size_bytes: int, quiet: bool) -> AsyncIterator[bytes]:
-    """The file's bytes, with a bar on a terminal."""
-    import trio
-
-    from ringstead.services.controller.images import PIECE_BYTES
-
-    with click.progressbar(length=size_bytes, label=file.name, file=sys.stderr, hidden=quiet) as bar:
-        async with await trio.open_file(file, "rb") as source:
-            while piece := await source.read(PIECE_BYTES):
-                yield piece
-                bar.update(len(piece))
+def _format_text(image: dict[str, Any]) -> str:
+    return "template" if image.get("template") else str(image["format"])
 
 
 @image.command(name="list")
@@ -315,7 +287,7 @@ def image_list(data: Path, config: Path | None, as_json: bool) -> None:
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
             "STATE": "state",
-            "FORMAT": "format",
+            "FORMAT": _format_text,
             "SIZE": lambda each: size_text(each["size_bytes"]),
             "DISK": lambda each: size_text(each["disk_bytes"]),
             "CREATED": lambda each: when_text(each["created_s"]),

@@ -11,9 +11,10 @@ from typing import Any
 
 from ringstead.processes.control import Answer
 from scheduler.lifecycle.machine import MACHINES, REFUSALS
-from scheduler.records.types import SnapshotRecord, TaskRecord
+from scheduler.records.templates import data_images
+from scheduler.records.types import ImageRecord, SnapshotRecord, TaskRecord
 from scheduler.service.hosts import Drain, Levelling, SwitchedHost, ZoneDetails
-from scheduler.service.images import ImageWork
+from scheduler.service.images import ImageDetails, ImageWork
 from scheduler.service.pools import PoolDetails, Reconciled
 from scheduler.service.quotas import Statistics
 from scheduler.service.servers import GroupDetails, PlacementReport, ServerDetails, ServerWork
@@ -148,9 +149,22 @@ def placement(report: PlacementReport) -> Answer:
     }
 
 
+def image(record: ImageRecord) -> Answer:
+    """An image; of a template, only the sizes of its further disks."""
+    further = [each.disk_bytes for each in data_images(record)]
+    return {**plain(record), "template": bool(record.template), "data_disk_bytes": further}
+
+
+def shown_image(details: ImageDetails) -> Answer:
+    """An image, and where it is cached."""
+    return {
+        "image": {**image(details.record), "cached_on": [{"pool": pool, "sr": sr} for pool, sr in details.cached_on]}
+    }
+
+
 def image_work(work: ImageWork) -> Answer:
     """An image, and the task that saves it."""
-    return {"image": plain(work.image), "task": work.task_id}
+    return {"image": image(work.image), "task": work.task_id}
 
 
 # ---------------------------------------------------------------------------------------------------- pools, hosts, zones

@@ -27,8 +27,23 @@ from ringstead.services.controller.network_api import network_operations, new_ca
 from ringstead.services.controller.storage_api import storage_operations
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.hypervisor import PowerAction
+from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.operations import NewServer, check_disk_bytes
-from scheduler.service import adoption, consoles, hosts, images, key_pairs, pools, quotas, servers, tasks, volumes
+from scheduler.records.templates import Template
+from scheduler.records.types import Firmware
+from scheduler.service import (
+    adoption,
+    changes,
+    consoles,
+    hosts,
+    images,
+    key_pairs,
+    pools,
+    quotas,
+    servers,
+    tasks,
+    volumes,
+)
 from scheduler.service.errors import ErrorKind, explain
 from scheduler.service.service import Caller, CloudService, Request, Resource
 
@@ -55,6 +70,7 @@ def control_operations(cloud: CloudService) -> dict[str, Operation]:
 
     return {
         **_servers_and_groups(serve),
+        **_changes(serve),
         **_key_pairs(serve),
         **_volumes(serve),
         **storage_operations(serve),
@@ -100,14 +116,14 @@ def _servers_and_groups(serve: Serve) -> dict[str, Operation]:
             lambda m: servers.ExplainPlacement(new_server({**m, "name": m.get("name") or "what-if"})), answers.placement
         ),
         "server.list": serve(
-            lambda m: servers.ListServers(text(m, "project"), text(m, "zone"), text(m, "state")),
+            lambda m: servers.ListServers(text(m, "project"), text(m, "zone"), text(m, "state"), words(m, "tags")),
             lambda found: {"servers": [answers.server(each) for each in found]},
         ),
         "server.show": serve(lambda m: servers.ShowServer(m["name"], text(m, "project")), answers.shown_server),
         "server.delete": serve(lambda m: servers.DeleteServer(m["name"], project(m)), answers.server_work),
         "server.adopt": serve(lambda m: servers.AdoptServer(m["name"], project(m), str(m["vm"])), answers.server_work),
         "server.set": serve(
-            lambda m: servers.SetServer(m["name"], project(m), text(m, "restart"), m.get("start_order")),
+            lambda m: servers.SetServer(m["name"], project(m), text(m, "restart"), m.get("start_order"), labels(m)),
             lambda found: {"server": answers.server(found)},
         ),
         "server.power": serve(
@@ -137,6 +153,18 @@ def _servers_and_groups(serve: Serve) -> dict[str, Operation]:
             lambda m: servers.DeleteGroup(m["name"], project(m)), lambda group: {"group": plain(group)}
         ),
     }
+
+
+def _changes(serve: Serve) -> dict[str, Operation]:
+    requests: dict[str, Callable[[Message], Request[servers.ServerWork]]] = {
+        "resize": lambda m: changes.ResizeServer(m["name"], project(m), text(m, "flavor"), disk_bytes(m, "disk_bytes")),
+        "rename": lambda m: changes.RenameServer(m["name"], project(m), text(m, "new_name")),
+        "rebuild": lambda m: changes.RebuildServer(m["name"], project(m), text(m, "image"), first_boot(m), firmware(m)),
+        "rescue": lambda m: changes.RescueServer(m["name"], project(m), text(m, "image"), first_boot(m)),
+        "unrescue": lambda m: changes.UnrescueServer(m["name"], project(m)),
+        "eject": lambda m: changes.EjectIso(m["name"], project(m)),
+    }
+    return {f"server.{verb}": serve(read, answers.server_work) for verb, read in requests.items()}
 
 
 def _key_pairs(serve: Serve) -> dict[str, Operation]:
@@ -219,12 +247,22 @@ def _images_and_flavors(serve: Serve) -> dict[str, Operation]:
         "flavor.delete": serve(lambda m: images.DeleteFlavor(m["name"]), lambda flavor: {"flavor": plain(flavor)}),
         "image.register": serve(
             lambda m: images.RegisterImage(
-                m["name"], m["format"], int(m["size_bytes"]), int(m["disk_bytes"]), m["object"], m["checksum"]
+                m["name"],
+                m["format"],
+                int(m["size_bytes"]),
+                int(m["disk_bytes"]),
+                m["object"],
+                m["checksum"],
+                firmware(m),
+                Template.from_json(m["template"]) if m.get("template") else None,
             ),
-            lambda image: {"image": plain(image)},
+            lambda image: {"image": answers.image(image)},
         ),
-        "image.list": serve(lambda m: images.ListImages(), lambda found: {"images": [plain(each) for each in found]}),
-        "image.delete": serve(lambda m: images.DeleteImage(m["name"]), lambda image: {"image": plain(image)}),
+        "image.list": serve(
+            lambda m: images.ListImages(), lambda found: {"images": [answers.image(each) for each in found]}
+        ),
+        "image.show": serve(lambda m: images.ShowImage(m["name"]), answers.shown_image),
+        "image.delete": serve(lambda m: images.DeleteImage(m["name"]), lambda image: {"image": answers.image(image)}),
         "image.capture": serve(
             lambda m: images.CaptureImage(m["name"], project(m), m["server"], m["format"]), answers.image_work
         ),
@@ -324,7 +362,20 @@ def new_server(message: Message) -> NewServer:
         storage=text(message, "storage"),
         id=text(message, "id"),
         first_boot=first_boot(message),
+        firmware=firmware(message),
+        labels=labels(message),
     )
+
+
+def firmware(message: Message) -> Firmware:
+    """How a message wants servers to boot."""
+    return Firmware(text(message, "firmware"))
+
+
+def labels(message: Message) -> Labels:
+    """What a message changes of tags and metadata."""
+    metadata = message.get("metadata") or {}
+    return Labels(words(message, "tags"), metadata, words(message, "remove_tags"), words(message, "remove_keys"))
 
 
 def first_boot(message: Message) -> FirstBoot:

@@ -164,7 +164,7 @@ class _Pieces:
 
 def inspect_file(path: Path, image_format: str) -> tuple[ImageFormat, int, int]:
     """Format, size of the file, and size of the disk in it. `auto` looks for a VHD's footer. OSError, ValueError, also for
-    a file whose head is another format's."""
+    a file whose head is another format's. Kept for scripts; commands use `scheduler.images.prepare`."""
     size_bytes = path.stat().st_size
     with path.open("rb") as file:
         head = file.read(VHD_FOOTER_BYTES)

@@ -16,6 +16,8 @@ from typing import Final
 
 from sqlalchemy import Connection
 
+from scheduler.changes import change_verbs
+from scheduler.disk_ids import Companion
 from scheduler.hypervisor import (
     Gone,
     HypervisorError,
@@ -139,8 +141,16 @@ async def move_server(job: Job) -> Outcome:
     if pool_id != data["pool"]:
         networks = job.tools.pools.networks_between(pool_id, str(data["pool"]))
     migration = Migration(str(data["host"]), moving, networks, ticket)
-    notices = await job.tools.pools.hypervisor(pool_id).migrate(server.id, migration, job.progress)
+    notices = await _leave_iso(job, server, pool_id) if server.iso and ticket is not None else ()
+    notices += await job.tools.pools.hypervisor(pool_id).migrate(server.id, migration, job.progress)
     return Outcome(data={"power": vm.power.value, **({"notices": list(notices)} if notices else {})})
+
+
+async def _leave_iso(job: Job, server: ServerRecord, pool_id: str) -> tuple[str, ...]:
+    """A move with disks ejects CDs (`xapi_vm_migrate.ml`, `find_cds_to_eject`), and would leave their copies behind."""
+    await change_verbs(job.tools.pools.hypervisor(pool_id)).remove_disk(server.id, Companion.ISO.of(server.disk_id))
+    await job.tools.database.transact(lambda c: store.change(c, ServerRecord, server.id, iso=""))
+    return (f"ISO {server.iso} was ejected: a CD does not move to other storage",)
 
 
 async def locate(job: Job, server_id: str) -> tuple[str, PoolInventory, VmFacts] | None:

@@ -6,17 +6,18 @@ cut off at any point. Where a server is, its claim says; the record repeats it f
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any, Final
 
 import trio
 from sqlalchemy import Connection
 
+from scheduler.changes import can_change, change_verbs
 from scheduler.errors import RequestError
 from scheduler.first_boot.guest import GuestInterface
 from scheduler.first_boot.servers import drive_spec, forget_first_boot, guest_of
 from scheduler.hypervisor import (
     DiskFacts,
-    DiskSpec,
     Gone,
     Hypervisor,
     NextHost,
@@ -28,7 +29,7 @@ from scheduler.hypervisor import (
     VmFacts,
     WrongState,
 )
-from scheduler.lifecycle import tasks
+from scheduler.lifecycle import from_image, tasks
 from scheduler.lifecycle.actions.networks import put_cards, unfit_for
 from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.machine import Event
@@ -103,23 +104,17 @@ async def create_server(job: Job) -> Outcome:
     held, _ = await job.holds(server.id)
     if held is None or held.host is None:
         return Outcome(Event.NEXT, f"server {server.id} has no claim")
-    image = None
-    if server.image_id:
-        image = await job.tools.database.transact(lambda c: store.find(c, ImageRecord, server.image_id))
-        if image is None or image.state is not ImageState.READY:
-            raise Refused(f"image {server.image_id} is not there any more")
+    image = await from_image.read_image(job, server.image_id) if server.image_id else None
     pool_id = str(job.task.data["pool"])
     managed = (await job.tools.database.transact(read_layout)).ports.get(server.id, ())
     nics = _unmanaged_nics(job, server, pool_id, held.host.host_id, has_ports=bool(managed))
-    root = DiskSpec(
-        server.disk_id,
-        f"{server.name} root",
-        server.disk_bytes,
-        held.disks[0].sr_id,
-        await restored_image(job) if image is None else job.tools.images.source(image),
-    )
+    images, srs = job.tools.images, {share.disk_id: share.sr_id for share in held.disks}
+    root = from_image.root_disk(images, server, image, srs[server.disk_id])
+    if image is None:
+        root = replace(root, image=await restored_image(job))
     interfaces = [GuestInterface(nic.mac) for nic in nics] + [port.guest_interface() for port in managed]
     guest = await job.tools.database.transact(lambda c: guest_of(c, server, interfaces))
+    drive = () if guest is None else (drive_spec(server, guest, root.sr),)
     spec = ServerSpec(
         server.id,
         server.name,
@@ -128,7 +123,9 @@ async def create_server(job: Job) -> Outcome:
         server.vcpus,
         root,
         server.template,
-        disks=() if guest is None else (drive_spec(server, guest, root.sr),),
+        disks=(*from_image.data_disks(images, server, image, srs), *drive),
+        cd=from_image.cd(images, server, image, root.sr),
+        hardware=from_image.hardware(server.firmware, image),
         nics=nics,
     )
     hypervisor = job.tools.pools.hypervisor(pool_id)
@@ -327,12 +324,25 @@ async def revert_server(job: Job) -> Outcome:
     server, _, _ = await read_server(job)
     hypervisor = job.tools.pools.hypervisor(server.pool_id)
     await hypervisor.revert_server(server.id, job.task.data["snapshot"])
+    # The pool has brought back the snapshot's name and size, too.
+    await hypervisor.set_name(server.id, server.name)
+    await apply_size(job, server)
     await put_cards(job.tools, server.id, server.pool_id)  # the snapshot's addresses may be another server's by now
     held, _ = await job.holds(server.id)
     if not job.task.data.get("start") or held is None or held.host is None:
         return Outcome(changes=[_state(server.id, ServerState.STOPPED)])
     vm: VmFacts = await hypervisor.power(server.id, PowerAction.START, held.host.host_id)
     return Outcome(changes=[_state(server.id, STATES[vm.power])])
+
+
+async def apply_size(job: Job, server: ServerRecord) -> None:
+    """Give a halted server's VM the memory, vCPUs and root disk of this record."""
+    hypervisor = job.tools.pools.hypervisor(server.pool_id)
+    if can_change(hypervisor):
+        await change_verbs(hypervisor).resize(server.id, server.memory_mib * MIB, server.vcpus)
+    for disk in (await job.tools.pools.look(server.pool_id, fresh=True)).disks:
+        if disk.disk_id == server.disk_id and disk.size_bytes < server.disk_bytes:
+            await hypervisor.resize_disk(server.disk_id, server.disk_bytes)
 
 
 async def delete_snapshot(job: Job) -> Outcome:

@@ -65,6 +65,7 @@ async def create_volume(job: Job) -> Outcome:
         held.disks[0].sr_id,
         await restored_image(job) if image is None else job.tools.images.source(image),
         copy_of=str(job.task.data.get("copy_of", "")),
+        image_id=volume.image_id,
     )
     disk = await job.tools.pools.hypervisor(str(job.task.data["pool"])).create_disk(spec, job.progress)
 

@@ -16,6 +16,7 @@ from typing import Any, Final
 from sqlalchemy import Connection
 
 from scheduler.backups.manifest import Manifest
+from scheduler.disk_ids import Companion, is_companion
 from scheduler.errors import RequestError
 from scheduler.first_boot.guest import hostname_for
 from scheduler.first_boot.servers import first_boot_of
@@ -30,8 +31,9 @@ from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.networks import PortRecord
 from scheduler.records.types import PoolRecord, Restart, ServerRecord, ServerState, TaskRecord, TaskState
 
-_FIELDS: Final = ("memory_mib", "vcpus", "flavor", "start_order")
-_OTHER_SERVERS: Final = ("same_host_as", "different_host_from")
+_FIELDS: Final = ("memory_mib", "vcpus", "flavor", "firmware", "start_order")
+_NOT_RESTORED: Final = ("same_host_as", "different_host_from", "data_disk_bytes")
+"""Options that name other servers, or disks that a restore makes into volumes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,12 +73,12 @@ def vm_of(server: ServerRecord, inventory: PoolInventory) -> VmFacts:
 
 def config_drive_id(server: ServerRecord) -> str:
     """The disk id of its config drive."""
-    return f"{server.disk_id}-config"
+    return Companion.CONFIG_DRIVE.of(server.disk_id)
 
 
 def is_data_disk(server: ServerRecord, disk_id: str) -> bool:
-    """Whether a disk in its VM is backed up beside the root disk. A config drive is not: it is made from records."""
-    return disk_id not in ("", server.disk_id, config_drive_id(server))
+    """Whether a disk in its VM is backed up beside the root disk. A config drive or a rescue system is not."""
+    return disk_id not in ("", server.disk_id) and not is_companion(disk_id)
 
 
 def describe(connection: Connection, server: ServerRecord, inventory: PoolInventory) -> dict[str, Any]:
@@ -93,7 +95,7 @@ def describe(connection: Connection, server: ServerRecord, inventory: PoolInvent
     has_drive = any(each.disk_id == config_drive_id(server) for each in vm.disks)
     return {
         "fields": {name: getattr(server, name) for name in _FIELDS},
-        "options": {key: value for key, value in server.options.items() if key not in _OTHER_SERVERS},
+        "options": {key: value for key, value in server.options.items() if key not in _NOT_RESTORED},
         "restart": server.restart.value,
         "cards": [asdict(card) for card in cards.values()],
         "first_boot": {**asdict(first_boot), "user_data": first_boot.user_data.hex()} if has_drive else None,

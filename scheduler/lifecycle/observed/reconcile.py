@@ -25,6 +25,7 @@ from dataclasses import dataclass
 from enum import Enum
 
 from scheduler.capabilities import is_temporary
+from scheduler.disk_ids import Companion, cached_image
 from scheduler.hypervisor import DiskFacts, PoolInventory, PowerState, VmFacts
 from scheduler.lifecycle.observed.adoption import Ambiguous
 from scheduler.lifecycle.observed.changes import STATES
@@ -358,10 +359,17 @@ def _srs(claim: Claim | None) -> str:
 
 def _disks(picture: Picture) -> Iterable[Difference]:
     known = {server.disk_id for server in picture.servers.values()} | set(picture.volumes) | picture.snapshots
+    known |= {Companion.ISO.of(server.disk_id) for server in picture.servers.values() if server.iso}
     for pool_id, inventory in picture.pools.items():
         in_vms = {attached.disk for vm in inventory.vms for attached in vm.disks}
         for disk in inventory.disks:
-            if not disk.disk_id or disk.uuid in in_vms or is_temporary(disk.disk_id) or _is_busy(picture, disk):
+            if (
+                not disk.disk_id
+                or cached_image(disk.disk_id)
+                or disk.uuid in in_vms
+                or is_temporary(disk.disk_id)
+                or _is_busy(picture, disk)
+            ):
                 continue
             if disk.disk_id not in known and not disk.unfinished and {disk.disk_id, disk.server_id} & picture.deleted:
                 text = (

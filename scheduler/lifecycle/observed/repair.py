@@ -269,8 +269,10 @@ async def _claim_of(tools: Tools, picture: Picture, subject: str, held: Claim | 
     member = None if group is None else Membership(group.id, Policy(group.policy), server.member_index)
     root = lies.get(server.disk_id)
     disks = () if root is None else (DiskShare(server.disk_id, root.sr, server.disk_bytes),)
+    further = [each for each in (held.disks if held else ()) if each.disk_id != server.disk_id and each.disk_id in lies]
+    moved = [replace(each, sr_id=lies[each.disk_id].sr) for each in further]
     share = HostShare(host, memory_claim_mib(server.memory_mib, server.vcpus), server.vcpus)
-    return Claim(server.id, server.project, share, disks, member)
+    return Claim(server.id, server.project, share, (*disks, *moved), member)
 
 
 async def _note_place(tools: Tools, picture: Picture, claim: Claim) -> None:

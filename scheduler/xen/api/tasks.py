@@ -95,6 +95,10 @@ class Tasks:
                 with trio.CancelScope(deadline=trio.current_time() + 5, shield=True):
                     await self.clear(task)
 
+    async def result(self, task: str, method: str) -> str:
+        """Wait for a task that was begun elsewhere. It is neither cancelled nor cleared."""
+        return await self._watch(task, method, nothing)
+
     async def _cancelled(self, task: str, method: str, timeout_s: float) -> str:
         await self._cancel(task)
         with trio.move_on_after(CANCEL_S_MAX):

@@ -205,6 +205,8 @@ def _disks(seen: Owned, picture: Picture, cluster: str) -> None:
 
 def _vbds(seen: Owned, cluster: str) -> None:
     for ref, vbd in seen.table("VBD").items():
+        if vbd.get("type") == "CD":
+            continue  # anybody may put another disc into a drive, so a label on it would prove nothing
         vdi, vm = seen.record("VDI", str(vbd.get("VDI"))), seen.record("VM", str(vbd.get("VM")))
         disk_id = tags.disk_of(vdi, cluster) if vdi is not None else ""
         if vdi is None or vm is None or not disk_id or tags.is_snapshot(vm) or tags.is_untagged(vm, cluster):

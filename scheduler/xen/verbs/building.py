@@ -29,6 +29,7 @@ from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.attachments import Attachments
 from scheduler.xen.verbs.disks import Disks
 from scheduler.xen.verbs.guests import vm_record
+from scheduler.xen.verbs.hardware import check_hardware, insert_cd, set_hardware
 from scheduler.xen.verbs.servers import Servers
 from scheduler.xen.verbs.undo import undoing
 
@@ -46,6 +47,23 @@ def socket_cores(wanted: str, vcpu_count: int) -> str:
     if not wanted.isdecimal() or int(wanted) < 1:
         return wanted
     return str(next((cores for cores in range(int(wanted), vcpu_count) if vcpu_count % cores == 0), vcpu_count))
+
+
+async def fit_sockets(context: Context, vm: str, vcpu_count: int) -> None:
+    """Make a VM's cores per socket suit that many vCPUs."""
+    platform = mapping({"now": await context.call("VM.get_platform", vm)}, "now")
+    if (fitting := socket_cores(platform.get(CORES, ""), vcpu_count)) != platform.get(CORES, ""):
+        await context.call("VM.set_platform", vm, {**platform, CORES: fitting})
+
+
+async def set_size(context: Context, vm: str, memory_bytes: int, vcpu_count: int) -> None:
+    """Set a halted VM's memory and vCPUs."""
+    await context.task("VM.set_memory_limits", vm, memory_bytes, memory_bytes, memory_bytes, memory_bytes)
+    # vCPUs at startup may never exceed the maximum, on the way there either.
+    await context.call("VM.set_VCPUs_at_startup", vm, 1)
+    await fit_sockets(context, vm, vcpu_count)
+    await context.call("VM.set_VCPUs_max", vm, vcpu_count)
+    await context.call("VM.set_VCPUs_at_startup", vm, vcpu_count)
 
 
 class Building:
@@ -74,6 +92,7 @@ class Building:
         for nic in spec.nics:
             context.network(picture, nic.network)
         template = self._template(picture, spec.template) if spec.template else None
+        await check_hardware(context, spec.hardware)
         disks: list[str] = []
         async with undoing() as undo:
             undo.push(f"disks of server {spec.server_id}", lambda: self._disks.destroy_unfinished(disks))
@@ -87,6 +106,11 @@ class Building:
             await self._shape(made, spec, host_ref)
             await self._interfaces(made, spec, picture)
             await self._fill(made, spec, srs, disks, progress)
+            if spec.cd is not None:
+                sr = context.sr_at(picture, spec.cd.sr, host_ref)
+                await insert_cd(
+                    context, made, await self._disks.make(spec.cd, sr, spec.server_id, progress, made=disks)
+                )
             await self._finish(spec)
             undo.forget()
         progress(1.0)
@@ -182,17 +206,10 @@ class Building:
             await self._disks.destroy([vdi])
 
     async def _shape(self, vm: str, spec: ServerSpec, host_ref: str) -> None:
-        call, memory = self._context.call, spec.memory_bytes
-        await call("VM.set_name_label", vm, spec.name)
-        await call("VM.set_affinity", vm, host_ref)
-        await self._context.task("VM.set_memory_limits", vm, memory, memory, memory, memory)
-        platform = mapping({"now": await call("VM.get_platform", vm)}, "now")
-        if (fitting := socket_cores(platform.get(CORES, ""), spec.vcpu_count)) != platform.get(CORES, ""):
-            await call("VM.set_platform", vm, {**platform, CORES: fitting})
-        # vCPUs at startup may never exceed the maximum, on the way there either.
-        await call("VM.set_VCPUs_at_startup", vm, 1)
-        await call("VM.set_VCPUs_max", vm, spec.vcpu_count)
-        await call("VM.set_VCPUs_at_startup", vm, spec.vcpu_count)
+        await self._context.call("VM.set_name_label", vm, spec.name)
+        await self._context.call("VM.set_affinity", vm, host_ref)
+        await set_hardware(self._context, vm, spec.hardware)
+        await set_size(self._context, vm, spec.memory_bytes, spec.vcpu_count)
 
     async def _interfaces(self, vm: str, spec: ServerSpec, picture: Picture) -> None:
         for vif in await self._context.call("VM.get_VIFs", vm):

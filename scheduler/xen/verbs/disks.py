@@ -20,6 +20,7 @@ from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import NULL, number, refs, text
 from scheduler.xen.pool.picture import Picture
 from scheduler.xen.pool.tags import Record
+from scheduler.xen.verbs.image_cache import ImageCache
 from scheduler.xen.verbs.images import HEAD_BYTES, disk_bytes
 from scheduler.xen.verbs.transfer import Transfers
 
@@ -30,6 +31,7 @@ class Disks:
     def __init__(self, context: Context, transfers: Transfers) -> None:
         self._context = context
         self._transfers = transfers
+        self._cache = ImageCache(context, self.make, self.destroy)
 
     async def check(self, picture: Picture, spec: DiskSpec) -> None:
         """Raises what can be known to be wrong before anything is made: Refused for the image, Gone for `copy_of`."""
@@ -60,6 +62,19 @@ class Disks:
 
         With `keep_mark` it stays marked unfinished.
         """
+        ref = await self._cache.clone(spec, sr, server_id, progress) if spec.image_id else ""
+        if not ref:
+            ref = await self._create_and_fill(spec, sr, server_id, progress, made)
+        elif made is not None:
+            made.append(ref)
+        if not keep_mark:
+            await self.unmark(ref)
+        progress(1.0)
+        return ref
+
+    async def _create_and_fill(
+        self, spec: DiskSpec, sr: str, server_id: str, progress: Progress, made: list[str] | None
+    ) -> str:
         size = spec.size_bytes
         if spec.image is not None:
             size = max(size, disk_bytes(await head_of(spec.image), spec.image.size_bytes, spec.image.format))
@@ -78,9 +93,6 @@ class Disks:
             await self._transfers.put(ref, spec.image, progress)
         elif source:
             await self._context.task("VDI.copy", source, NULL, NULL, ref, progress=progress)
-        if not keep_mark:
-            await self.unmark(ref)
-        progress(1.0)
         return ref
 
     async def unmark(self, ref: str) -> None:

@@ -9,6 +9,7 @@ server that looks whole.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
@@ -210,8 +211,13 @@ class Servers:
             await self._to(ref, "VM.start", "Paused", True, False)
 
     async def set_name(self, server_id: str, name: str) -> None:
-        """See `Hypervisor.set_name`."""
-        ref, _ = self._context.vm(await self._context.now(), server_id)
+        """See `Hypervisor.set_name`. Its own disks that were named after it follow."""
+        picture = await self._context.now()
+        ref, vm = self._context.vm(picture, server_id)
+        named = re.compile(re.escape(text(vm, "name_label")) + r" (root|config drive|CD|rescue|disk \d+)")
+        for vdi in self._disks.owned_by(picture, server_id):
+            if found := named.fullmatch(text(picture.record("VDI", vdi), "name_label")):
+                await self._context.call("VDI.set_name_label", vdi, f"{name} {found[1]}")
         await self._repeatable(lambda: self._context.call("VM.set_name_label", ref, name))
 
     async def _repeatable(self, act: Callable[[], Awaitable[object]]) -> None:

@@ -1,0 +1,185 @@
+"""Actions that rebuild, rescue and rename a server, and eject its ISO.
+
+Problem: an image may fail to upload, and a server whose disk was deleted first is lost.
+
+Idea: the new disk is made beside the root disk while the server still runs. Until that has succeeded a failure only removes
+it. After that a rebuild goes forward, however often it is interrupted.
+
+What the new system is told waits in a pending record (`scheduler.first_boot.servers`): user data stays out of the task, and
+a failed rebuild changes no keys.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+import trio
+
+from scheduler.changes import ChangeVerbs, change_verbs
+from scheduler.disk_ids import Companion
+from scheduler.first_boot import servers as first_boot
+from scheduler.first_boot.guest import Guest
+from scheduler.hypervisor import Gone, Hypervisor, HypervisorError, PowerAction
+from scheduler.lifecycle import from_image
+from scheduler.lifecycle.actions.servers import read_server, start_again
+from scheduler.lifecycle.tools import Change, Job, Outcome
+from scheduler.networks.layout import read_layout
+from scheduler.records import store
+from scheduler.records.types import Firmware, ServerRecord, ServerState
+
+SHUTDOWN_S_MAX: Final = 60.0
+"""A guest that needs a rescue or a rebuild may not react; then its power is cut."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Subject:
+    """The server that a job is about, and the way to its pool."""
+
+    job: Job
+    server: ServerRecord
+    hypervisor: Hypervisor
+
+    @classmethod
+    async def of(cls, job: Job) -> _Subject:
+        server, _, _ = await read_server(job)
+        return cls(job, server, job.tools.pools.hypervisor(server.pool_id))
+
+    @property
+    def verbs(self) -> ChangeVerbs:
+        return change_verbs(self.hypervisor)
+
+    def disk(self, companion: Companion) -> str:
+        return companion.of(self.server.disk_id)
+
+    def change(self, **fields: Any) -> Change:
+        return lambda connection: store.change(connection, ServerRecord, self.server.id, **fields)
+
+    async def sr(self) -> str:
+        """Where its root disk is."""
+        for disk in (await self.job.tools.pools.look(self.server.pool_id, fresh=True)).disks:
+            if disk.disk_id == self.server.disk_id:
+                return disk.sr
+        raise Gone(f"server {self.server.name} has no root disk; `ringstead reconcile` says why")
+
+    async def guest(self, *, pending: bool = False) -> Guest | None:
+        """With the network cards that it has now."""
+        transact = self.job.tools.database.transact
+        cards = [port.guest_interface() for port in (await transact(read_layout)).ports.get(self.server.id, ())]
+        return await transact(lambda c: first_boot.guest_of(c, self.server, cards, pending=pending))
+
+    async def write_drive(self, guest: Guest | None) -> None:
+        if guest is None:
+            await self.remove(Companion.CONFIG_DRIVE)
+        else:
+            await self.verbs.write_disk(self.server.id, first_boot.drive_spec(self.server, guest, await self.sr()))
+
+    async def remove(self, *companions: Companion) -> None:
+        for companion in companions:
+            await self.verbs.remove_disk(self.server.id, self.disk(companion))
+
+
+async def rename_server(job: Job) -> Outcome:
+    """Give the VM the name that is recorded."""
+    subject = await _Subject.of(job)
+    await subject.hypervisor.set_name(subject.server.id, subject.server.name)
+    return Outcome()
+
+
+async def eject_iso(job: Job) -> Outcome:
+    """Empty its drive, and delete its copy of the ISO."""
+    subject = await _Subject.of(job)
+    await subject.remove(Companion.ISO)
+    return Outcome(changes=[subject.change(iso="")])
+
+
+async def halt_server(job: Job) -> Outcome:
+    """Cleanly if the guest obeys in time."""
+    subject = await _Subject.of(job)
+    with trio.move_on_after(SHUTDOWN_S_MAX), contextlib.suppress(HypervisorError):
+        await subject.hypervisor.power(subject.server.id, PowerAction.SHUT_DOWN)
+    await subject.hypervisor.power(subject.server.id, PowerAction.CUT)
+    return Outcome(changes=[subject.change(state=ServerState.STOPPED)])
+
+
+async def start_if_it_ran(job: Job) -> Outcome:
+    """After a change, or after its rollback."""
+    return await start_again(job) if job.task.data["start"] else Outcome()
+
+
+async def discard_prepared(job: Job) -> Outcome:
+    """Remove what was made for a rebuild or rescue that does not take place."""
+    subject = await _Subject.of(job)
+    await subject.remove(Companion.NEXT_ROOT, Companion.RESCUE, Companion.ISO)
+    return Outcome(changes=[lambda connection: first_boot.forget_pending(connection, subject.server.id)])
+
+
+# ------------------------------------------------------------------------------------------------------------ rebuilding
+
+
+async def prepare_root(job: Job) -> Outcome:
+    """Make the next root disk, and the CD if the image is an ISO."""
+    subject, image = await _Subject.of(job), await from_image.read_image(job, job.task.data["image"])
+    server, sr = subject.server, await subject.sr()
+    await subject.verbs.check_hardware(from_image.hardware(Firmware(job.task.data["firmware"]), image))
+    root = from_image.root_disk(job.tools.images, server, image, sr)
+    await subject.verbs.make_disk(server.id, replace(root, disk_id=subject.disk(Companion.NEXT_ROOT)), job.progress)
+    if cd := from_image.cd(job.tools.images, server, image, sr):
+        await subject.verbs.make_disk(server.id, cd, job.progress)
+    return Outcome()
+
+
+async def swap_root(job: Job) -> Outcome:
+    """The next root disk takes the old one's place."""
+    subject, image = await _Subject.of(job), await from_image.read_image(job, job.task.data["image"])
+    server = subject.server
+    await subject.verbs.replace_disk(server.id, server.disk_id, subject.disk(Companion.NEXT_ROOT))
+    await subject.verbs.boot_from(server.id, server.disk_id)
+    return Outcome(changes=[subject.change(image_id=image.id, template="", iso=image.name if image.is_iso else "")])
+
+
+async def configure_rebuilt(job: Job) -> Outcome:
+    """Firmware, CD and config drive for the new system."""
+    subject, image = await _Subject.of(job), await from_image.read_image(job, job.task.data["image"])
+    server, firmware = subject.server, Firmware(job.task.data["firmware"])
+    await subject.verbs.set_hardware(server.id, from_image.hardware(firmware, image))
+    if image.is_iso:
+        await subject.verbs.boot_from(server.id, server.disk_id, cd=subject.disk(Companion.ISO))
+    has_drive = job.task.data["drive"] or await subject.guest() is not None
+    await subject.write_drive(await subject.guest(pending=True) if has_drive else None)
+    settle = first_boot.commit_pending if has_drive else first_boot.forget_pending
+    return Outcome(changes=[subject.change(firmware=firmware), lambda connection: settle(connection, server.id)])
+
+
+# -------------------------------------------------------------------------------------------------------------- rescuing
+
+
+async def prepare_rescue(job: Job) -> Outcome:
+    """Make the disk or CD that it boots from."""
+    subject, image = await _Subject.of(job), await from_image.read_image(job, job.task.data["image"])
+    server, sr, images = subject.server, await subject.sr(), job.tools.images
+    disk = from_image.disk_from(images, image, subject.disk(Companion.RESCUE), f"{server.name} rescue", sr)
+    await subject.verbs.make_disk(server.id, from_image.cd(images, server, image, sr) or disk, job.progress)
+    return Outcome()
+
+
+async def enter_rescue(job: Job) -> Outcome:
+    """It boots the rescue system from now on."""
+    subject, image = await _Subject.of(job), await from_image.read_image(job, job.task.data["image"])
+    server = subject.server
+    if image.is_iso:
+        await subject.verbs.boot_from(server.id, server.disk_id, cd=subject.disk(Companion.ISO), cd_first=True)
+    else:
+        await subject.verbs.boot_from(server.id, subject.disk(Companion.RESCUE))
+    await subject.write_drive(await subject.guest(pending=True))
+    return Outcome(changes=[subject.change(rescue_image=image.name, iso=image.name if image.is_iso else "")])
+
+
+async def leave_rescue(job: Job) -> Outcome:
+    """It is as it was before the rescue, however far that had come."""
+    subject = await _Subject.of(job)
+    discarded = await discard_prepared(job)
+    await subject.verbs.boot_from(subject.server.id, subject.server.disk_id)
+    await subject.write_drive(await subject.guest())
+    return Outcome(changes=[*discarded.changes, subject.change(rescue_image="", iso="")])

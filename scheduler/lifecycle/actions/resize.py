@@ -1,0 +1,115 @@
+"""Actions that give a server another size.
+
+Problem: until a resize is over the server may end up with either size, and its host may have no room for the new one.
+
+Idea: the larger of both is claimed before the server is touched, and the claim is cut to the real size at the end. If the
+host cannot take it, the server first moves, as it is and running, to a host of its zone that can.
+
+The disk grows last, because that alone cannot be undone.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from dataclasses import replace
+
+from scheduler.changes import change_verbs
+from scheduler.errors import Conflict
+from scheduler.hypervisor import Gone, HostFacts, PowerAction, Refused
+from scheduler.lifecycle.actions.servers import apply_size, read_server
+from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.pools import MIB
+from scheduler.lifecycle.requests import memory_claim_mib, move_request_of
+from scheduler.lifecycle.tools import CAPACITY, LACKS, Job, Outcome
+from scheduler.placement import reasons
+from scheduler.placement.claim import Size
+from scheduler.records import store
+from scheduler.records.types import ServerRecord, ServerState
+
+
+async def _before_and_after(job: Job) -> tuple[ServerRecord, ServerRecord]:
+    server, _, _ = await read_server(job)
+    return server, replace(server, **job.task.data["wanted"])
+
+
+def _size(*servers: ServerRecord) -> Size:
+    """What holds each of them."""
+    return Size(
+        max(memory_claim_mib(each.memory_mib, each.vcpus) for each in servers),
+        max(each.vcpus for each in servers),
+        {servers[0].disk_id: max(each.disk_bytes for each in servers)},
+    )
+
+
+async def _claim(job: Job, size: Size) -> None:
+    await job.tools.database.block(lambda: job.tools.claims.resize(job.task.subject, size, guard=job.fenced))
+
+
+async def claim_size(job: Job) -> Outcome:
+    """On its host; NEXT if it has to move first."""
+    server, wanted = await _before_and_after(job)
+    change_verbs(job.tools.pools.hypervisor(server.pool_id))
+    host = job.tools.pools.host(server.host_id)
+    if wanted.flavor != server.flavor and not _suits(host, wanted):
+        return await _elsewhere(job, wanted, f"host {host.name} lacks processors or traits for flavor {wanted.flavor}")
+    try:
+        await _claim(job, _size(server, wanted))
+    except Conflict as error:
+        if error.kind == reasons.CONTENDED:
+            raise
+        if error.resource == host.uuid:
+            return await _elsewhere(job, wanted, str(error).replace(host.uuid, host.name))
+        return Outcome(Event.NO_ROOM, str(error), {LACKS: CAPACITY})
+    return Outcome()
+
+
+def _suits(host: HostFacts, server: ServerRecord) -> bool:
+    required = {*server.options.get("required_traits", ()), *server.options.get("required_tags", ())}
+    forbidden = server.options.get("forbidden_traits", ())
+    return server.vcpus <= host.vcpu_count and required <= host.tags and host.tags.isdisjoint(forbidden)
+
+
+async def _elsewhere(job: Job, wanted: ServerRecord, why: str) -> Outcome:
+    """The hosts that could take it at its new size, for `move.claim_target`. It moves once at most."""
+    _, volumes, group = await read_server(job)
+    held, _ = await job.holds(wanted.id)
+    if held is None:
+        raise Refused(f"server {wanted.name} has no claim; `ringstead reconcile` says why")
+    lying = {volume.id: (volume, volume.sr_id) for volume in volumes}
+    request = move_request_of(wanted, held, lying, group, to_zone=job.tools.pools.zone_of_host(wanted.host_id))
+    found = (await job.tools.database.block(lambda: job.tools.chooser.explain(request))).placement
+    if found is None or "to_hosts" in job.task.data:
+        return Outcome(Event.NO_ROOM, f"{why}, and no other host of its zone can take it", {LACKS: CAPACITY})
+    return Outcome(Event.NEXT, why, {"to_hosts": [each.host_id for each in (found.chosen, *found.alternates)]})
+
+
+async def stop_for_resize(job: Job) -> Outcome:
+    """Ask the guest to shut down, unless it has its size already."""
+    server, wanted = await _before_and_after(job)
+    if _size(server) == _size(wanted):
+        return Outcome()
+    await job.tools.pools.hypervisor(server.pool_id).power(server.id, PowerAction.SHUT_DOWN)
+    return Outcome(changes=[lambda c: store.change(c, ServerRecord, server.id, state=ServerState.STOPPED)])
+
+
+async def resize_server(job: Job) -> Outcome:
+    """Give the VM its new size, and record it."""
+    server, wanted = await _before_and_after(job)
+    await apply_size(job, wanted)
+    return Outcome(changes=[lambda c: store.change(c, ServerRecord, server.id, **job.task.data["wanted"])])
+
+
+async def restore_size(job: Job) -> Outcome:
+    """Give the VM the memory and vCPUs that it had."""
+    server, _, _ = await read_server(job)
+    with contextlib.suppress(Gone):
+        verbs = change_verbs(job.tools.pools.hypervisor(server.pool_id))
+        await verbs.resize(server.id, server.memory_mib * MIB, server.vcpus)
+    return Outcome()
+
+
+async def trim_claim(job: Job) -> Outcome:
+    """Claim no more than the recorded size."""
+    server, _, _ = await read_server(job)
+    await _claim(job, _size(server))
+    return Outcome()

@@ -1,0 +1,139 @@
+"""Requests that change a server: each is validated and made a task in one transaction, as in `operations`.
+
+A server's record changes when its task has succeeded. Only a new name is recorded at once, so that nobody else takes it.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any, Final
+
+from sqlalchemy.exc import IntegrityError
+
+from scheduler.errors import RequestError
+from scheduler.first_boot.servers import FirstBoot, first_boot_with, record_pending
+from scheduler.lifecycle.operations import (
+    InUse,
+    TransactionContext,
+    WrongStateForThis,
+    check_disk_bytes,
+    check_name,
+    idle_server,
+    ready_image,
+)
+from scheduler.records import store
+from scheduler.records.templates import data_images
+from scheduler.records.types import (
+    Firmware,
+    FlavorRecord,
+    ImageRecord,
+    ServerRecord,
+    ServerState,
+    SnapshotRecord,
+    TaskRecord,
+)
+
+Work = tuple[ServerRecord, TaskRecord]
+
+_ON_OR_OFF: Final = (ServerState.ACTIVE, ServerState.STOPPED)
+
+
+def resize_server(desk: TransactionContext, name: str, project: str, flavor_name: str, disk_bytes: int) -> Work:
+    """To a flavor, a root disk size, or both. Without a size, the disk grows to the flavor's if that is larger."""
+    server = idle_server(desk, name, project, _ON_OR_OFF)
+    if not flavor_name and not disk_bytes:
+        raise RequestError("a resize needs a flavor or a disk size")
+    wanted = _of_flavor(desk, server, flavor_name) if flavor_name else {}
+    if disk_bytes:
+        if check_disk_bytes(disk_bytes) < server.disk_bytes:
+            raise RequestError(f"the root disk of {server.name} has {server.disk_bytes >> 20:,} MiB and cannot shrink")
+        wanted["disk_bytes"] = disk_bytes
+    return server, _submit(desk, "resize", server, wanted=wanted)
+
+
+def _of_flavor(desk: TransactionContext, server: ServerRecord, name: str) -> dict[str, Any]:
+    """The fields of a server that a flavor sets. Traits that did not come from its old flavor stay."""
+    flavor = store.named(desk.connection, FlavorRecord, name)
+    old = next(iter(store.all_of(desk.connection, FlavorRecord, name=server.flavor)), None)
+    options = dict(server.options)
+    for key in ("required_traits", "forbidden_traits", "required_tags"):
+        options[key] = sorted({*options.get(key, ())} - {*getattr(old, key, ())} | {*getattr(flavor, key)})
+    if both := {*options["required_traits"]} & {*options["forbidden_traits"]}:
+        raise RequestError(f"trait {min(both)} would be both required and forbidden")
+    return {
+        "flavor": flavor.name,
+        "memory_mib": flavor.memory_mib,
+        "vcpus": flavor.vcpus,
+        "disk_bytes": max(server.disk_bytes, flavor.disk_bytes),
+        "options": {key: value for key, value in options.items() if value},
+    }
+
+
+def rename_server(desk: TransactionContext, name: str, project: str, new_name: str) -> Work:
+    """NameTaken."""
+    server = idle_server(desk, name, project, rescued_too=True)
+    try:
+        store.change(desk.connection, ServerRecord, server.id, name=check_name("server", new_name))
+    except IntegrityError:
+        raise store.NameTaken(f"there is a server {new_name!r} already") from None
+    return server, desk.submit("rename", server.id, server.project)
+
+
+def rebuild_server(
+    desk: TransactionContext, name: str, project: str, image_name: str, first_boot: FirstBoot, firmware: Firmware
+) -> Work:
+    """Give it a new root disk from an image; without a name, from the one that it was made from."""
+    server = idle_server(desk, name, project, _ON_OR_OFF)
+    image = _image_for(desk, server, image_name)
+    if not image.is_iso and image.disk_bytes > server.disk_bytes:
+        raise RequestError(
+            f"image {image.name} needs a root disk of {-(-image.disk_bytes >> 20):,} MiB; resize {server.name} first"
+        )
+    if data_images(image) and image.id != server.image_id:
+        raise RequestError(f"template {image.name} has several disks, and a rebuild replaces one; create a new server")
+    if store.count_of(desk.connection, SnapshotRecord, server_id=server.id):
+        raise InUse(f"server {server.name} has snapshots of the disk that a rebuild deletes; delete them first")
+    record = first_boot_with(desk.connection, server, first_boot)
+    record_pending(desk.connection, replace(record, instance_id=desk.new_id()))
+    # Secure boot is never switched off because an image merely needs UEFI.
+    suits = image.id == server.image_id or (server.firmware, image.firmware) == (Firmware.SECURE_BOOT, Firmware.UEFI)
+    chosen = firmware or (server.firmware if suits else image.firmware or server.firmware)
+    data = {"image": image.id, "firmware": chosen.value, "drive": first_boot != FirstBoot()}
+    return server, _submit(desk, "rebuild", server, **data)
+
+
+def rescue_server(desk: TransactionContext, name: str, project: str, image_name: str, first_boot: FirstBoot) -> Work:
+    """Boot it from an image, with its own disks attached. Its own user data does not run there: it might format them."""
+    server = idle_server(desk, name, project, _ON_OR_OFF)
+    image = _image_for(desk, server, image_name)
+    record = first_boot_with(desk.connection, server, first_boot)
+    user_data = record.user_data if first_boot.user_data else b""
+    record_pending(desk.connection, replace(record, instance_id=desk.new_id(), user_data=user_data))
+    return server, _submit(desk, "rescue", server, image=image.id)
+
+
+def unrescue_server(desk: TransactionContext, name: str, project: str) -> Work:
+    """Let it boot from its own disk again."""
+    server = idle_server(desk, name, project, _ON_OR_OFF, rescued_too=True)
+    if not server.rescue_image:
+        raise WrongStateForThis(f"server {server.name} is not in rescue")
+    return server, _submit(desk, "unrescue", server)
+
+
+def eject_iso(desk: TransactionContext, name: str, project: str) -> Work:
+    """Take out the ISO that it was installed from."""
+    server = idle_server(desk, name, project, _ON_OR_OFF)
+    if not server.iso:
+        raise WrongStateForThis(f"server {server.name} has no ISO in its drive")
+    return server, desk.submit("eject", server.id, server.project)
+
+
+def _image_for(desk: TransactionContext, server: ServerRecord, name: str) -> ImageRecord:
+    if not name and store.find(desk.connection, ImageRecord, server.image_id) is None:
+        raise RequestError(f"server {server.name} was not made from an image that still exists; name one")
+    return ready_image(desk.connection, name or server.image_id, lock=True)
+
+
+def _submit(desk: TransactionContext, kind: str, server: ServerRecord, **data: Any) -> TaskRecord:
+    """The task remembers whether the server ran."""
+    return desk.submit(kind, server.id, server.project, start=server.state is ServerState.ACTIVE, **data)

@@ -1,0 +1,48 @@
+"""Tags and metadata of servers. Pure. Both are text, and case matters."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from scheduler.errors import RequestError
+from scheduler.records.types import ServerRecord
+
+TAGS_MAX: Final = 50
+TAG_CHARACTERS_MAX: Final = 60
+KEYS_MAX: Final = 128
+TEXT_BYTES_MAX: Final = 255
+
+
+@dataclass(frozen=True, slots=True)
+class Labels:
+    """A change of tags and metadata. Removals come first; `clear_*` removes all. Removing what is absent is no error."""
+
+    tags: tuple[str, ...] = ()
+    metadata: Mapping[str, str] = field(default_factory=dict)
+    remove_tags: tuple[str, ...] = ()
+    remove_keys: tuple[str, ...] = ()
+    clear_tags: bool = False
+    clear_metadata: bool = False
+
+
+def labelled(server: ServerRecord, change: Labels) -> ServerRecord:
+    """The server after the change. RequestError."""
+    for tag in change.tags:
+        if not 0 < len(tag) <= TAG_CHARACTERS_MAX or not tag.isprintable() or tag != tag.strip() or {*tag} & {*",/"}:
+            raise RequestError(
+                f"tag {tag[:70]!r} must have 1 to {TAG_CHARACTERS_MAX} printable characters, no comma or slash, "
+                "and no space at either end"
+            )
+    for key, value in change.metadata.items():
+        if not key or not all(text.isprintable() and len(text.encode()) <= TEXT_BYTES_MAX for text in (key, value)):
+            raise RequestError(
+                f"metadata {key[:60]!r} needs a key; key and value are printable and have at most {TEXT_BYTES_MAX} bytes"
+            )
+    tags = {tag for tag in server.tags if not change.clear_tags and tag not in change.remove_tags} | {*change.tags}
+    before = {} if change.clear_metadata else server.metadata
+    metadata = {key: value for key, value in before.items() if key not in change.remove_keys} | {**change.metadata}
+    if len(tags) > TAGS_MAX or len(metadata) > KEYS_MAX:
+        raise RequestError(f"a server has at most {TAGS_MAX} tags and {KEYS_MAX} metadata keys")
+    return replace(server, tags=tuple(sorted(tags)), metadata=metadata)

@@ -1,0 +1,69 @@
+"""Removes cached copies of images that are no longer needed.
+
+Deleting an image does not wait for pools, some of which may be down. Instead each controller compares the pools' copies with
+the records now and then. Removing a copy too many costs one upload and no data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Final
+
+import structlog
+import trio
+from sqlalchemy import Connection
+from sqlalchemy.exc import SQLAlchemyError
+
+from scheduler.disk_ids import cached_image
+from scheduler.hypervisor import DiskFacts, HypervisorError
+from scheduler.lifecycle.operations import open_task_count
+from scheduler.lifecycle.tools import Tools
+from scheduler.records import store
+from scheduler.records.templates import data_images
+from scheduler.records.types import ImageRecord
+
+log = structlog.get_logger("scheduler.images")
+
+SWEEP_S: Final = 30.0
+
+
+def needless(disks: Iterable[DiskFacts], image_ids: Collection[str], *, idle: bool) -> set[str]:
+    """Uuids of the copies of deleted images; while no task is open, also of broken uploads and second copies on an SR."""
+    found, kept = set(), set()
+    for disk in sorted(disks, key=lambda disk: disk.uuid):
+        if image_id := cached_image(disk.disk_id):
+            if image_id not in image_ids or (idle and (disk.unfinished or (image_id, disk.sr) in kept)):
+                found.add(disk.uuid)
+            else:
+                kept.add((image_id, disk.sr))
+    return found
+
+
+async def keep_sweeping(tools: Tools) -> None:
+    """Until cancelled."""
+    while True:
+        await trio.sleep(SWEEP_S)
+        try:
+            await sweep(tools)
+        except SQLAlchemyError as error:
+            log.warning("cached images could not be compared with the records", reason=str(error))
+
+
+async def sweep(tools: Tools) -> None:
+    """Once, in every pool that answers. A copy goes if it is needless both before and after the records are read."""
+    for pool_id, link in list(tools.pools.links.items()):
+        before = () if link.inventory is None or link.problem else link.inventory.disks
+        if not any(cached_image(disk.disk_id) for disk in before):
+            continue
+        image_ids, idle = await tools.database.transact(_read)
+        for uuid in sorted(needless(before, image_ids, idle=idle)):
+            try:
+                if uuid in needless((await tools.pools.look(pool_id, fresh=True)).disks, image_ids, idle=idle):
+                    await link.hypervisor.remove_disk(uuid)
+            except HypervisorError as error:
+                log.warning("a cached image could not be removed", disk=uuid, reason=str(error))
+
+
+def _read(connection: Connection) -> tuple[set[str], bool]:
+    images = store.all_of(connection, ImageRecord)
+    return {each.id for image in images for each in (image, *data_images(image))}, not open_task_count(connection)

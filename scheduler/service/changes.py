@@ -1,0 +1,90 @@
+"""Changes of a server that need its pool: resize, rename, rebuild, rescue, eject. Tags and metadata are `SetServer`'s."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import ClassVar
+
+from scheduler.first_boot.servers import FirstBoot
+from scheduler.lifecycle import change_operations as changes
+from scheduler.records.types import Firmware
+from scheduler.service.servers import ServerWork, begin_work
+from scheduler.service.service import Context, InProject
+from scheduler.service.tasks import await_claim
+
+
+@dataclass(frozen=True)
+class ResizeServer(InProject[ServerWork]):
+    """Another flavor, a larger root disk, or both. A running server is shut down and started again."""
+
+    action: ClassVar[str] = "server.resize"
+    flavor: str = ""
+    disk_bytes: int = 0
+
+    async def perform(self, context: Context) -> ServerWork:
+        work = await begin_work(
+            context, lambda d: changes.resize_server(d, self.name, self.project, self.flavor, self.disk_bytes)
+        )
+        await await_claim(context.controller, work.task_id, f"server {work.server.record.name} keeps its size")
+        return work
+
+
+@dataclass(frozen=True)
+class RenameServer(InProject[ServerWork]):
+    """Here at once, and in its pool by the task. The guest keeps its host name."""
+
+    action: ClassVar[str] = "server.rename"
+    new_name: str
+
+    async def perform(self, context: Context) -> ServerWork:
+        return await begin_work(context, lambda d: changes.rename_server(d, self.name, self.project, self.new_name))
+
+
+@dataclass(frozen=True)
+class RebuildServer(InProject[ServerWork]):
+    """Replace its root disk by a new one. What the request leaves out stays, as do its id, addresses and volumes."""
+
+    action: ClassVar[str] = "server.rebuild"
+    image: str = ""
+    first_boot: FirstBoot = field(default_factory=FirstBoot)
+    firmware: Firmware = Firmware.DEFAULT
+
+    async def perform(self, context: Context) -> ServerWork:
+        return await begin_work(
+            context,
+            lambda d: changes.rebuild_server(d, self.name, self.project, self.image, self.first_boot, self.firmware),
+        )
+
+
+@dataclass(frozen=True)
+class RescueServer(InProject[ServerWork]):
+    """Boot it from an image or ISO, by default its own, with its disks attached. `first_boot` is for that system alone."""
+
+    action: ClassVar[str] = "server.rescue"
+    image: str = ""
+    first_boot: FirstBoot = field(default_factory=FirstBoot)
+
+    async def perform(self, context: Context) -> ServerWork:
+        return await begin_work(
+            context, lambda d: changes.rescue_server(d, self.name, self.project, self.image, self.first_boot)
+        )
+
+
+@dataclass(frozen=True)
+class UnrescueServer(InProject[ServerWork]):
+    """Delete the rescue system, and boot from the root disk again."""
+
+    action: ClassVar[str] = "server.unrescue"
+
+    async def perform(self, context: Context) -> ServerWork:
+        return await begin_work(context, lambda d: changes.unrescue_server(d, self.name, self.project))
+
+
+@dataclass(frozen=True)
+class EjectIso(InProject[ServerWork]):
+    """After an installation."""
+
+    action: ClassVar[str] = "server.eject"
+
+    async def perform(self, context: Context) -> ServerWork:
+        return await begin_work(context, lambda d: changes.eject_iso(d, self.name, self.project))

@@ -1,0 +1,134 @@
+"""`ChangeVerbs` over XenAPI. The VM itself stays, with its UUID, network cards and volumes.
+
+Each verb looks first and does what is missing, so a call without an answer is left to the caller, who repeats the verb.
+
+Invariant: only disks that are the server's own are ever deleted or overwritten.
+"""
+
+from __future__ import annotations
+
+import itertools
+
+from scheduler.hypervisor import DiskSpec, Hardware, Progress, Refused, WrongState
+from scheduler.xen.api.tasks import nothing
+from scheduler.xen.pool import tags
+from scheduler.xen.pool.context import Context
+from scheduler.xen.pool.facts import mapping, number, refs, text
+from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.tags import Record
+from scheduler.xen.verbs.attachments import Attachments, joins
+from scheduler.xen.verbs.building import fit_sockets, set_size
+from scheduler.xen.verbs.disks import Disks
+from scheduler.xen.verbs.hardware import check_hardware, insert_cd, set_hardware
+from scheduler.xen.verbs.transfer import Transfers
+
+
+class Changes:
+    """Changes of the servers of one pool."""
+
+    def __init__(self, context: Context, disks: Disks, attachments: Attachments, transfers: Transfers) -> None:
+        self._context = context
+        self._disks = disks
+        self._attachments = attachments
+        self._transfers = transfers
+
+    def _halted(self, picture: Picture, server_id: str) -> tuple[str, Record]:
+        ref, vm = self._context.vm(picture, server_id)
+        if text(vm, "power_state") != "Halted":
+            raise WrongState(f"pool {self._context.name}: the server was started meanwhile; shut it down")
+        return ref, vm
+
+    def _own_disk(self, picture: Picture, server_id: str, disk_id: str) -> tuple[str, Record] | None:
+        found = self._context.find_disk(picture, disk_id)
+        if found is not None and tags.owner_of(found[1], self._context.cluster) != server_id:
+            raise Refused(f"pool {self._context.name}: disk {disk_id} is not the server's own")
+        return found
+
+    async def resize(self, server_id: str, memory_bytes: int, vcpu_count: int) -> None:
+        """See `ChangeVerbs.resize`."""
+        picture = await self._context.now()
+        _, vm = self._context.vm(picture, server_id)
+        has = [number(vm, name) for name in ("memory_static_max", "VCPUs_max", "VCPUs_at_startup")]
+        if has != [memory_bytes, vcpu_count, vcpu_count]:
+            await set_size(self._context, self._halted(picture, server_id)[0], memory_bytes, vcpu_count)
+
+    async def check_hardware(self, hardware: Hardware) -> None:
+        """See `ChangeVerbs.check_hardware`."""
+        await check_hardware(self._context, hardware)
+
+    async def set_hardware(self, server_id: str, hardware: Hardware) -> None:
+        """See `ChangeVerbs.set_hardware`."""
+        ref, vm = self._halted(await self._context.now(), server_id)
+        await set_hardware(self._context, ref, hardware)
+        await fit_sockets(self._context, ref, number(vm, "VCPUs_max"))
+
+    async def make_disk(self, server_id: str, spec: DiskSpec, progress: Progress = nothing) -> None:
+        """See `ChangeVerbs.make_disk`."""
+        picture = await self._context.now()
+        found = self._own_disk(picture, server_id, spec.disk_id)
+        if found is not None:
+            if not tags.is_unfinished(found[1], self._context.cluster):
+                return
+            await self._disks.destroy([found[0]])
+        await self._disks.check(picture, spec)
+        await self._disks.make(spec, self._context.sr_at(picture, spec.sr, ""), server_id, progress)
+
+    async def write_disk(self, server_id: str, spec: DiskSpec) -> None:
+        """See `ChangeVerbs.write_disk`. In place, since the disk's snapshots move only together with it."""
+        assert spec.image is not None
+        picture = await self._context.now()
+        self._halted(picture, server_id)
+        found = self._own_disk(picture, server_id, spec.disk_id)
+        if found is None or tags.is_unfinished(found[1], self._context.cluster):
+            await self.make_disk(server_id, spec)
+        else:
+            await self._transfers.put(found[0], spec.image)
+        await self._attachments.attach(server_id, spec.disk_id)
+
+    async def remove_disk(self, server_id: str, disk_id: str) -> None:
+        """See `ChangeVerbs.remove_disk`. Snapshots share their VM's CD, so it is ejected from them too."""
+        context = self._context
+        picture = await context.now()
+        found = self._own_disk(picture, server_id, disk_id)
+        if found is None:
+            return
+        vbds = self._disks.attachments(picture, found[1])
+        if vbds:
+            ref, vm = context.vm(picture, server_id)
+            for holder in {text(vbd, "VM") for _, vbd in vbds} - {ref, *refs(vm, "snapshots")}:
+                name = text(picture.record("VM", holder), "name_label")
+                raise WrongState(f"pool {context.name}: disk {disk_id} is also in the VM {name!r}; take it out there")
+        await context.sign_moved(picture, found[0])
+        for vbd_ref, vbd in vbds:
+            await context.call("VBD.eject" if text(vbd, "type") == "CD" else "VBD.destroy", vbd_ref)
+        await self._disks.destroy([found[0]])
+
+    async def replace_disk(self, server_id: str, disk_id: str, by_disk_id: str) -> None:
+        """See `ChangeVerbs.replace_disk`. One write changes the id, so a repetition never deletes the new disk."""
+        context = self._context
+        picture = await context.now()
+        if context.find_disk(picture, by_disk_id) is None:
+            return
+        ref, vdi = context.disk(picture, by_disk_id)
+        await self.remove_disk(server_id, disk_id)
+        await context.call("VDI.set_other_config", ref, {**mapping(vdi, "other_config"), tags.DISK: disk_id})
+
+    async def boot_from(self, server_id: str, disk_id: str, *, cd: str = "", cd_first: bool = False) -> None:
+        """See `ChangeVerbs.boot_from`. Firmware boots the disk at position 0; `bootable` matters to PV guests."""
+        context = self._context
+        self._halted(await context.now(), server_id)
+        await self._attachments.attach(server_id, disk_id)
+        picture = await context.now()
+        ref, vm = context.vm(picture, server_id)
+        first = joins(picture, ref, context.disk(picture, disk_id)[0])[0][0]
+        others = {text(picture.record("VBD", vbd), "userdevice"): vbd for vbd in refs(vm, "VBDs") if vbd != first}
+        await context.call("VBD.set_userdevice", first, "0")
+        await context.call("VBD.set_bootable", first, True)
+        if "0" in others:
+            free = next(str(position) for position in itertools.count(1) if str(position) not in others)
+            await context.call("VBD.set_bootable", others["0"], False)
+            await context.call("VBD.set_userdevice", others["0"], free)
+        if cd:
+            await insert_cd(context, ref, context.disk(picture, cd)[0])
+        boot = {**mapping(vm, "HVM_boot_params"), "order": "dc" if cd_first else "cdn"}
+        await context.call("VM.set_HVM_boot_params", ref, boot)
