@@ -114,7 +114,7 @@ def test_the_operators_commands(cluster: TestCluster, s3: Any, bucket_name: str,
 
 
 @pytest.mark.parametrize("program", ["terraform", "tofu"])
-@pytest.mark.parametrize("mode", ["AES256", "aws:kms", None])
+@pytest.mark.parametrize("mode", ["AES256", "aws:kms", None], ids=["SSE-S3", "SSE-KMS", "SSE-C"])
 def test_terraform_state(
     cluster: TestCluster, s3: Any, bucket_name: str, tmp_path: Path, program: str, mode: str | None
 ) -> None:
