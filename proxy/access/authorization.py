@@ -38,6 +38,7 @@ from proxy.access.container_acl import may_read, may_write, owns, without_projec
 from proxy.access.identity_policy import direct_names, needs_tags, verdict_of
 from proxy.access.policy import BUCKET_ARN
 from proxy.access.shortcut import shortcut
+from proxy.http.message import Request
 from proxy.identity.access_keys import KeyLimits
 from proxy.identity.directory_store import read_directory
 from proxy.identity.principals import with_current_policies
@@ -146,6 +147,8 @@ class Who(NamedTuple):
 
 class Asking(Protocol):
     """A request that collects its facts only when they are needed."""
+
+    request: Request
 
     @property
     def facts(self) -> RequestFacts:
@@ -358,13 +361,16 @@ def owned(
     if action is None or call is None:
         return None
     prepared = shortcut(user, action, settings.policy)
+    tests = prepared.fixed
+    if tests is None:
+        connection = (call.request.client, call.request.scheme)
+        tests = prepared.by_connection.get(connection)
+        if tests is None:
+            tests = prepared.tests(connection, Context(action, user, call.facts, store.now_us() / 1e6, None, account))
     arn = _arn_of(settings, action, key)
-    for test, wanted in prepared.tests:
+    for test, wanted in tests:
         if test(arn) is not wanted:
             return None
-    if prepared.conditional:
-        context = Context(action, user, call.facts, store.now_us() / 1_000_000, None, account)
-        return settings if prepared.conditions_allow(context, arn) else None
     return settings
 
 

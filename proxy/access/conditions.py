@@ -262,6 +262,8 @@ class Key(NamedTuple):
     is_variable: bool = False
     """It depends only on the caller and the account, and so can be a policy variable. With a key that a client chooses, each
     request would compile patterns of its own."""
+    per_connection: bool = False
+    """It is the same for all of a caller's requests on one connection."""
 
     def value(self, context: Context) -> Value:
         """What this request has of it; None: nothing."""
@@ -309,7 +311,12 @@ def _requested_tag(tag: str) -> Callable[[Context], Value]:
 
 def _of_user(kind: str, read: Callable[[User], Value]) -> Key:
     """A key that describes the caller, and that requests without a signature lack."""
-    return Key(kind, lambda context: read(context.user) if context.user else None, is_variable=kind == "text")
+    return Key(
+        kind,
+        lambda context: read(context.user) if context.user else None,
+        is_variable=kind == "text",
+        per_connection=True,
+    )
 
 
 def _principal_arn(user: User) -> Value:
@@ -382,8 +389,10 @@ _KEYS: Final[Mapping[str, Key]] = {
     "aws:SourceAccount": Key("text", lambda _: None),
     "aws:SourceArn": Key("ARN", lambda _: None),
     "aws:Referer": Key("text", _header(b"referer")),
-    "aws:SecureTransport": Key("truth", lambda context: "true" if context.facts.secure else "false"),
-    "aws:SourceIp": Key("address", lambda context: host_of(context.facts.client) or None),
+    "aws:SecureTransport": Key(
+        "truth", lambda context: "true" if context.facts.secure else "false", per_connection=True
+    ),
+    "aws:SourceIp": Key("address", lambda context: host_of(context.facts.client) or None, per_connection=True),
     "aws:UserAgent": Key("text", _header(b"user-agent")),
     "aws:userid": _of_user("text", lambda user: user.unique_id),
     "aws:username": _of_user("text", lambda user: None if user.iam and user.iam.is_role else user.name),

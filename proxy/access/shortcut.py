@@ -2,8 +2,9 @@
 
 Problem: such requests are nearly all there are, and `may` costs a tenth of a small GET.
 
-Idea: most policies depend on nothing but the caller and the action. What they deny and allow is chosen once for as long as
-the caller is cached, and a request only compares its resource. Policies with conditions on the request are asked each time.
+Idea: most policies depend on nothing but the caller, the action and the connection (its address, and whether it is HTTPS).
+What they deny and allow is chosen once for these, and a request only compares its resource. With other conditions the
+statements are looked up for each request.
 
 Invariant: it only ever says yes where `may` would. Its no means "ask `may`".
 """
@@ -11,56 +12,69 @@ Invariant: it only ever says yes where `may` would. Its no means "ask `may`".
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import TypeAlias
 
 from proxy.access.actions import Action
 from proxy.access.bucket_policy import compiled
-from proxy.access.conditions import NO_FACTS, Context
+from proxy.access.conditions import EXISTING_TAG, NO_FACTS, Context
 from proxy.access.identity_policy import combined
 from proxy.access.policy import Policy
 from proxy.identity.users import User
 
+Tests: TypeAlias = list[tuple[Callable[[str], bool], bool]]
+"""Functions of a resource's ARN, and what each must give."""
 _PREPARED_MAX = 1024
+_CONNECTIONS_MAX = 256
 
 
 class Shortcut:
     """The bucket's policy must not deny a request; the caller's policies and each ceiling must also allow it."""
 
-    __slots__ = ("_user", "conditional", "tests")
+    __slots__ = ("_policies", "_repeats", "_user", "by_connection", "fixed")
 
     def __init__(self, user: User, action: Action, bucket_policy: str) -> None:
         self._user = user  # keeps its id from being used again
-        self.tests: list[tuple[Callable[[str], bool], bool]] = []
-        """Functions of a resource's ARN, and what each must give."""
-        self.conditional: list[tuple[Policy, tuple[str, ...]]] = []
-        """Policies that depend on the request; the bucket's with the caller's names."""
-        policies: list[tuple[Policy, tuple[str, ...]]] = []
+        self._policies: list[tuple[Policy, tuple[str, ...]]] = []
+        """The bucket's has the caller's names."""
         if user.iam is not None:
-            policies += [(combined(texts), ()) for texts in (user.iam.policies, *user.iam.ceilings)]
+            self._policies += [(combined(texts), ()) for texts in (user.iam.policies, *user.iam.ceilings)]
         if bucket_policy:
-            policies.append((compiled(bucket_policy), user.names))
-        context = Context(action, user, NO_FACTS, 0.0, None, user.account)
-        for policy, names in policies:
-            relevant = [one for one in policy.statements if one.covers(action) and not (names and one.allows)]
-            if all(key.is_variable for one in relevant for key in one.keys.values()):
-                denying, allowing = policy.parts(action, names, policy.values(context))
-                if denying is not None:
-                    self.tests.append((denying.applies, False))
-                if not names:
-                    self.tests.append((_never if allowing is None else allowing.applies, True))
-            elif policy.is_tagged:
-                self.tests.append((_never, True))
-            else:
-                self.conditional.append((policy, names))
+            self._policies.append((compiled(bucket_policy), user.names))
+        keys = {
+            name: key
+            for policy, names in self._policies
+            for one in policy.statements
+            if one.covers(action) and not (names and one.allows)
+            for name, key in one.keys.items()
+        }
+        self._repeats = all(key.is_variable or key.per_connection for key in keys.values())
+        self.by_connection: dict[tuple[str, str], Tests] = {}
+        """By client and scheme, where nothing else of a request counts."""
+        self.fixed: Tests | None = None
+        """Where nothing of a request counts."""
+        if any(name.lower().startswith(EXISTING_TAG) for name in keys):
+            self.fixed = [(_never, True)]
+        elif all(key.is_variable for key in keys.values()):
+            self.fixed = self._choose(Context(action, user, NO_FACTS, 0.0, None, user.account))
 
-    def conditions_allow(self, context: Context, arn: str) -> bool:
-        """Whether the policies in `conditional` let a request pass."""
-        for policy, names in self.conditional:
+    def tests(self, connection: tuple[str, str], context: Context) -> Tests:
+        """Those for one request, kept for its connection if they hold for the next one."""
+        tests = self._choose(context)
+        if self._repeats:
+            if len(self.by_connection) >= _CONNECTIONS_MAX:
+                self.by_connection.clear()
+            self.by_connection[connection] = tests
+        return tests
+
+    def _choose(self, context: Context) -> Tests:
+        tests: Tests = []
+        for policy, names in self._policies:
             denying, allowing = policy.parts(context.action, names, policy.values(context))
-            if denying is not None and denying.applies(arn):
-                return False
-            if not names and (allowing is None or not allowing.applies(arn)):
-                return False
-        return True
+            if denying is not None:
+                tests.append((denying.applies, False))
+            if not names:
+                tests.append((_never if allowing is None else allowing.applies, True))
+        return tests
 
 
 _prepared: dict[tuple[int, Action, str], Shortcut] = {}

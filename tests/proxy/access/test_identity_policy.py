@@ -23,7 +23,7 @@ from proxy.store.grants import EVERYBODY, USERS, Grant
 from proxy.store.settings import ContainerSettings
 from tests.proxy.access.test_bucket_policy import like, model_condition
 
-CASES = int(os.environ.get("RINGSTEAD_POLICY_CASES", "1500"))
+CASES = int(os.environ.get("RINGSTEAD_POLICY_CASES", "1000"))
 ACTIONS = ("GetObject", "PutObject", "DeleteObject", "ListBucket", "PutBucketPolicy", "CreateBucket")
 
 
@@ -34,7 +34,6 @@ class Case:
     kind: str
     project: str
     team: str | None
-    address: str
     inline: list[dict]
     attached: list[dict]
     boundary: list[dict]
@@ -43,6 +42,7 @@ class Case:
     restricts_public: bool
     grantee: str | None
     """Has full control of the bucket and its objects by ACL."""
+    address: str = ""
 
 
 # ------------------------------------------------------------------------------------------------------------- the model
@@ -179,7 +179,6 @@ def generate(chance: random.Random) -> Case:
         kind=kind,
         project="" if kind == "anonymous" else chance.choice(["main", "art"]),
         team=chance.choice([None, "red", "blue"]) if is_iam else None,
-        address=chance.choice(["10.0.0.1", "192.0.2.1"]),
         inline=statements([0, 1, 2] if is_iam else [0]),
         attached=statements([0, 1, 2] if is_iam else [0]),
         boundary=statements([0, 0, 2] if is_iam else [0]),
@@ -236,12 +235,13 @@ def test_decisions_are_those_of_aws() -> None:
         )
         cache = SimpleNamespace(live_settings=lambda *_, of=of: of, now_us=lambda: 0)
         for action in ACTIONS:
-            for key in ("ann/1", "red/1"):
+            for key, case.address in (("ann/1", "10.0.0.1"), ("red/1", "10.0.0.1"), ("ann/1", "192.0.2.1")):
                 who = Who(user, facts=RequestFacts(case.address, parameters={"prefix": key}))
                 expected, step = model(case, action, key)
                 decision = may(who, Action(action), Resource(of, key.encode(), grants=grants))
                 assert decision.allowed == expected, (seed, action, key, step, decision, case)
-                if user and owned(cache, user, of.account, of.container, Action(action), key.encode(), who):
+                call = SimpleNamespace(facts=who.facts, request=SimpleNamespace(client=case.address, scheme="http"))
+                if user and owned(cache, user, of.account, of.container, Action(action), key.encode(), call):
                     assert expected, (seed, action, key, step, case)
                 steps[step] += 1
     assert len(steps) == 11, steps
