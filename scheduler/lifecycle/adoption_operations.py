@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from scheduler.first_boot.drive import DRIVE_BYTES
-from scheduler.hypervisor import PoolInventory, VmFacts
+from scheduler.hypervisor import DiskFacts, PoolInventory, VmFacts
 from scheduler.lifecycle.backups.description import config_drive_id
 from scheduler.lifecycle.operations import NAME_CHARACTERS_MAX, InUse, TransactionContext, check_name, idle_server
 from scheduler.networks.addresses import parse_address
@@ -47,20 +47,27 @@ def adopt_vm(
     addresses: Sequence[str] = (),
     groups: Sequence[str] = (),
 ) -> tuple[ServerRecord, TaskRecord]:
-    """Without a name the server has the VM's. InUse, NameTaken, RequestError."""
+    """Without a name the server has the VM's. One of ours whose record was lost keeps its ids. InUse, NameTaken."""
     connection, disks = desk.connection, {disk.uuid: disk for disk in inventory.disks}
     for known in store.all_of(connection, ServerRecord, vm_uuid=vm.uuid):
         raise InUse(f"VM {vm.name!r} is server {known.name} already")
     inside = [(each, disks[each.disk]) for each in vm.disks if each.disk in disks]
+    for _, disk in inside:
+        for volume in store.all_of(connection, VolumeRecord, id=disk.disk_id):
+            raise InUse(f"VM {vm.name!r} holds the volume {volume.name}; take it out first")
+
+    def id_of(disk: DiskFacts) -> str:
+        return disk.disk_id if disk.disk_id and vm.server_id and disk.server_id in ("", vm.server_id) else desk.new_id()
+
     server = ServerRecord(
-        desk.new_id(),
+        vm.server_id or desk.new_id(),
         check_name("server", name or vm.name.replace("/", "-")[:NAME_CHARACTERS_MAX].strip("- ")),
         check_name("project", project),
         ServerState.BUILDING,
         max(1, vm.memory_bytes >> 20),
         max(1, vm.vcpu_count),
         inside[0][1].size_bytes if inside else 0,
-        desk.new_id(),
+        id_of(inside[0][1]) if inside else desk.new_id(),
         "",
         desk.now_s,
         pool_id=pool_id,
@@ -77,7 +84,7 @@ def adopt_vm(
         store.add(
             connection,
             VolumeRecord(
-                desk.new_id(),
+                id_of(disk),
                 called,
                 project,
                 VolumeState.IN_USE,

@@ -30,8 +30,9 @@ def adopt(
     `ringstead reconcile` lists what is in the pools.
     """
     controller = Controller(data, config)
-    pools = controller.ask("pool.list")["pools"]
-    if any(more.values()) or any(where in (pool["name"], pool["id"]) for pool in pools):
+    pools, servers = controller.ask("pool.list")["pools"], controller.ask("server.list", project=project)["servers"]
+    is_pool = any(where in (pool["name"], pool["id"]) for pool in pools)
+    if any(more.values()) or (is_pool and all(server["name"] != where for server in servers)):
         answer = controller.ask("server.adopt-vm", pool=where, vm=vm, project=project, **more)
         wait = True  # it is quick, and its notices matter
     else:

@@ -72,7 +72,8 @@ def _check(schedule: ScheduleRecord) -> None:
             f"a backup schedule needs at least one server, volume or tag, and takes {SOURCES_MAX} at most"
         )
     for tag in schedule.tags:
-        raise RequestError(f"tag {tag[:60]!r}: schedules by tag are not supported; name the servers")
+        if "," in check_name("tag", tag):
+            raise RequestError(f"no server can have the tag {tag!r}, since it holds a comma; name each tag by itself")
     for interval_s in (schedule.every_s, schedule.test_every_s or INTERVAL_S_MIN):
         if not INTERVAL_S_MIN <= interval_s <= INTERVAL_S_MAX:
             raise RequestError(
@@ -91,6 +92,6 @@ def sources_of(connection: Connection, schedule: ScheduleRecord) -> list[Source]
     servers = store.all_of(connection, ServerRecord, project=schedule.project)
     volumes = store.all_of(connection, VolumeRecord, project=schedule.project)
     return [
-        *(each for each in servers if each.id in schedule.servers),
+        *(each for each in servers if each.id in schedule.servers or set(each.tags) & set(schedule.tags)),
         *(each for each in volumes if each.id in schedule.volumes),
     ]

@@ -10,13 +10,14 @@ from sqlalchemy import delete, update
 from scheduler.backups.policy import DAY_S
 from scheduler.backups.vhd import BLOCK_BYTES, ZEROS
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
+from scheduler.lifecycle.labels import Labels
 from scheduler.records.backups import BACKUPS, BackupRecord, BackupState
 from scheduler.records.types import ServerRecord, TaskState, VolumeRecord
 from scheduler.service import backups, quotas, servers, volumes
-from tests.scheduler.site import MIB, Site
+from tests.scheduler.site import MIB, Site, long
 
 
-@pytest.mark.parametrize("purpose", ["nbd", "insecure_nbd", ""])
+@pytest.mark.parametrize("purpose", ["nbd", ""])
 async def test_later_backups_hold_the_changes_and_need_no_earlier_one(site: Site, purpose: str) -> None:
     """Changed and zeroed blocks are restored, only they are read where NBD is served, and unused blocks are freed."""
     if purpose:
@@ -41,9 +42,10 @@ async def test_later_backups_hold_the_changes_and_need_no_earlier_one(site: Site
 
 async def test_interrupted_tracking_loses_nothing(site: Site) -> None:
     """What was written while another tool had tracking switched off is in the next backup."""
-    site.serve_nbd()
+    site.serve_nbd("insecure_nbd")
     await site.volume("data")
     await site.backup("first", volume="data")
+    assert (await site.backup("unchanged", volume="data")).read_bytes == 0
     site.xe[0]("VDI.disable_cbt", site.vdi("data").ref)
     content = site.write("data", 0)
     assert "was read whole" in (await site.backup("second", volume="data")).note
@@ -52,6 +54,7 @@ async def test_interrupted_tracking_loses_nothing(site: Site) -> None:
     assert site.read("data") == content
 
 
+@long
 async def test_a_server_is_restored_in_place_and_as_a_new_one(site: Site) -> None:
     """Both have the disks and firmware of the backup and run; snapshots and moves work as before."""
     site.serve_nbd()
@@ -78,6 +81,7 @@ async def test_a_server_is_restored_in_place_and_as_a_new_one(site: Site) -> Non
     assert await site.leftovers() == []
 
 
+@long
 async def test_a_new_server_without_room_for_its_volumes_is_removed(site: Site) -> None:
     """Nothing of a restore that fails half-way stays."""
     await site.volume("data")
@@ -180,3 +184,22 @@ async def test_a_schedule_makes_tests_and_expires_backups(site: Site) -> None:
     assert [each.state for each in site.records(BackupRecord)] == [BackupState.AVAILABLE] * 3
     for wrong in ({"keep_last": 0}, {"every_s": 0}, {"lock_s": 10**12}, {"volumes": ()}, {"servers": ("nobody",)}):
         assert await site.refused(backups.SetSchedule("nightly", "demo", ScheduleSettings(**wrong)))
+
+
+async def test_a_tag_covers_later_servers(site: Site) -> None:
+    """The backup of one that is tagged later is locked, and can be deleted after its lock, before its blocks can."""
+    week_s = 7 * DAY_S
+    site.ahead_s = -(site.tools.now_s() % week_s) - week_s
+    await site.ask(backups.CreateSchedule("prod", "demo", ScheduleSettings(tags=("prod",), lock_s=week_s)))
+    await site.server("web")
+    await site.plan()
+    assert site.records(BackupRecord) == []
+    await site.ask(servers.SetServer("web", "demo", labels=Labels(("prod",))))
+    await site.plan()
+    (made,) = site.records(BackupRecord, state=BackupState.AVAILABLE)
+    assert "locked until" in await site.refused(backups.DeleteBackup(made.name, "demo"))
+    site.ahead_s = 0
+    await site.do(backups.DeleteBackup(made.name, "demo"))
+    assert await site.ask(backups.ListBackups()) == ()
+    assert [each.state for each in site.records(BackupRecord)] == [BackupState.DELETED]
+    assert [name.partition("/")[0] for name in await site.objects.names("")] == ["blocks"]

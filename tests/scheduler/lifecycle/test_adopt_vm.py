@@ -7,12 +7,13 @@ from typing import Any
 from scheduler.hypervisor import ServerSpec
 from scheduler.lifecycle.actions.networks import put_cards
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
+from scheduler.records import tables
 from scheduler.records.networks import AddressRecord, PortRecord
 from scheduler.records.types import ServerRecord, VolumeRecord
 from scheduler.service import backups, networks, quotas, servers, volumes
 from scheduler.service.adoption import AdoptVm, DisownServer
 from scheduler.xen.verbs.guests import vm_record
-from tests.scheduler.site import MIB, Site
+from tests.scheduler.site import MIB, Site, long
 
 MAC = "02:00:00:00:00:07"
 """The simulated guest reports 10.0.0.7."""
@@ -71,6 +72,7 @@ async def test_adopted_and_disowned_without_a_trace(site: Site) -> None:
     assert site.records(PortRecord)[0].mac != MAC
 
 
+@long
 async def test_an_adopted_server_moves_and_is_restored(site: Site) -> None:
     """With both disks; once it is deleted, its backup gets its MAC and address."""
     await operators_vm(site)
@@ -95,3 +97,17 @@ async def test_what_cannot_be_adopted_stays_as_it_was(site: Site) -> None:
     assert (state(site), site.records(ServerRecord), await site.leftovers()) == (before, [], [])
     assert "is not managed" in (await site.do(AdoptVm("", "demo", "p1", "legacy"))).data["notices"][0]
     assert site.records(PortRecord) == []
+
+
+async def test_a_server_whose_record_was_lost(site: Site) -> None:
+    """It is adopted under its old ids, so its backups stay its own."""
+    await site.volume("data")
+    await site.server("web", volumes=["data"], stopped=True)
+    ids = [site.records(kind)[0].id for kind in (ServerRecord, VolumeRecord)]
+    site.tools.claims.release(ids)
+    with site.engine.begin() as connection:
+        for table in (tables.SERVERS, tables.VOLUMES, tables.TASKS):
+            connection.execute(table.delete())
+    await site.do(AdoptVm("", "demo", "p1", "web"))
+    assert [site.records(kind)[0].id for kind in (ServerRecord, VolumeRecord)] == ids
+    assert await site.leftovers() == []

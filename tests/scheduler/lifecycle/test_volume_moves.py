@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from scheduler.records.types import TaskState, VolumeRecord
 from scheduler.service import servers, volume_types, volumes
-from tests.scheduler.site import Site
+from tests.scheduler.site import Site, long
 
 
 async def test_types_decide_where_volumes_are_made_and_moved(site: Site) -> None:
@@ -31,6 +31,7 @@ async def test_types_decide_where_volumes_are_made_and_moved(site: Site) -> None
     assert (site.records(VolumeRecord)[0].sr_id, site.read("data"), await site.leftovers()) == (shared.id, content, [])
 
 
+@long
 async def test_a_move_that_breaks_loses_nothing(site: Site) -> None:
     """A refused move leaves the volume where it was, and one with broken connections arrives once."""
     content = await site.volume("data")
