@@ -328,6 +328,8 @@ class ServerSpec:
     nics: tuple[NicSpec, ...] = ()
     cd: DiskSpec | None = None
     hardware: Hardware = field(default_factory=Hardware)
+    root_is_volume: bool = False
+    """`root` names a volume that exists: it is attached, and stays when the server is removed."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,6 +18,7 @@ from scheduler.lifecycle.operations import (
     WrongStateForThis,
     check_disk_bytes,
     check_name,
+    check_own_root,
     idle_server,
     ready_image,
 )
@@ -45,6 +46,7 @@ def resize_server(desk: TransactionContext, name: str, project: str, flavor_name
         raise RequestError("a resize needs a flavor or a disk size")
     wanted = _of_flavor(desk, server, flavor_name) if flavor_name else {}
     if disk_bytes:
+        check_own_root(server, "delete the server, extend the volume, and create the server again")
         if check_disk_bytes(disk_bytes) < server.disk_bytes:
             raise RequestError(f"the root disk of {server.name} has {server.disk_bytes >> 20:,} MiB and cannot shrink")
         wanted["disk_bytes"] = disk_bytes
@@ -64,7 +66,7 @@ def _of_flavor(desk: TransactionContext, server: ServerRecord, name: str) -> dic
         "flavor": flavor.name,
         "memory_mib": flavor.memory_mib,
         "vcpus": flavor.vcpus,
-        "disk_bytes": max(server.disk_bytes, flavor.disk_bytes),
+        "disk_bytes": server.disk_bytes if server.boots_from_volume else max(server.disk_bytes, flavor.disk_bytes),
         "options": {key: value for key, value in options.items() if value},
     }
 
@@ -84,6 +86,7 @@ def rebuild_server(
 ) -> Work:
     """Give it a new root disk from an image; without a name, from the one that it was made from."""
     server = idle_server(desk, name, project, _ON_OR_OFF)
+    check_own_root(server, "a rebuild would erase it; create a new server")
     image = _image_for(desk, server, image_name)
     if not image.is_iso and image.disk_bytes > server.disk_bytes:
         raise RequestError(

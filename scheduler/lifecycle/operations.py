@@ -172,6 +172,13 @@ class NewServer:
     cards: Sequence[ports.NewCard] = ()
     """Cards on managed networks, after the one on `network`. Alone, `network` may also name a pool's own network."""
     security_groups: Sequence[str] = ()
+    boot_volume: str = ""
+    """A volume that is its first disk, instead of an image or a template."""
+
+    @property
+    def all_volumes(self) -> Sequence[str]:
+        """The boot volume and the others."""
+        return (self.boot_volume, *self.volumes) if self.boot_volume else self.volumes
 
 
 def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
@@ -181,12 +188,14 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
     check_name("project", wanted.project)
     flavor = store.named(connection, FlavorRecord, wanted.flavor)
     image = ready_image(connection, wanted.image) if wanted.image else None
-    if (image is None) == (not wanted.template):
+    boot = _boot_volume(connection, wanted)
+    if boot is None and (image is None) == (not wanted.template):
         raise RequestError("a server is made from an image or from a template: name one of the two")
     disk_bytes = wanted.disk_bytes or max(flavor.disk_bytes, image.disk_bytes if image and not image.is_iso else 0)
     if image is not None and not image.is_iso and disk_bytes < image.disk_bytes:
         raise RequestError(f"image {image.name} holds a disk of {image.disk_bytes} bytes; {disk_bytes} are too few")
     check_disk_bytes(disk_bytes)
+    origin = store.find(connection, ImageRecord, boot.image_id) if boot else image
     group, index = _group(desk, wanted)
     others: dict[str, Any] = {
         "same_host_as": [
@@ -198,6 +207,7 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
         "required_traits": sorted({*flavor.required_traits, *wanted.required_traits}),
         "forbidden_traits": sorted({*flavor.forbidden_traits, *wanted.forbidden_traits}),
         "required_tags": list(flavor.required_tags),
+        "boot_volume": boot.name if boot else "",
         "storage": check_storage(wanted.storage),
         "data_disk_bytes": [each.disk_bytes for each in data_images(image)] if image else [],
     }
@@ -210,8 +220,8 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
         ServerState.BUILDING,
         flavor.memory_mib,
         flavor.vcpus,
-        disk_bytes,
-        desk.new_id(),
+        boot.size_bytes if boot else disk_bytes,
+        boot.id if boot else desk.new_id(),
         flavor.name,
         desk.now_s,
         image_id=image.id if image is not None else "",
@@ -221,16 +231,32 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
         member_index=index,
         network="" if ports.wanted_cards(connection, wanted.project, wanted.network, wanted.cards) else wanted.network,
         options={key: value for key, value in others.items() if value},
-        firmware=wanted.firmware or (image.firmware if image else Firmware.DEFAULT),
+        firmware=wanted.firmware or (origin.firmware if origin else Firmware.DEFAULT),
         iso=image.name if image and image.is_iso else "",
     )
     return labelled(server, wanted.labels)
 
 
+def _boot_volume(connection: Connection, wanted: NewServer) -> VolumeRecord | None:
+    if not wanted.boot_volume:
+        return None
+    if wanted.image or wanted.template or wanted.disk_bytes or wanted.storage:
+        raise RequestError("a server that boots from a volume takes no image, template, disk size or kind of storage")
+    return store.named(connection, VolumeRecord, wanted.boot_volume, wanted.project)
+
+
+def check_own_root(server: ServerRecord, advice: str) -> None:
+    """WrongStateForThis for a server that has no root disk of its own."""
+    if server.boots_from_volume:
+        raise WrongStateForThis(f"server {server.name} boots from volume {server.options['boot_volume']}: {advice}")
+
+
 def create_server(desk: TransactionContext, wanted: NewServer) -> tuple[ServerRecord, TaskRecord]:
     """Record the server and have it built. NameTaken, Busy, RequestError, NoSuchRecord."""
     server = new_server(desk, wanted)
-    volumes = [store.named(desk.connection, VolumeRecord, name, wanted.project, lock=True) for name in wanted.volumes]
+    volumes = [
+        store.named(desk.connection, VolumeRecord, name, wanted.project, lock=True) for name in wanted.all_volumes
+    ]
     store.add(desk.connection, server)
     record_first_boot(desk.connection, server, wanted.first_boot)
     for volume in volumes:
@@ -483,6 +509,7 @@ def snapshot_server(
 ) -> tuple[ServerRecord, TaskRecord, str]:
     """Keep its disks as they are now; also the snapshot's id."""
     server = idle_server(desk, name, project)
+    check_own_root(server, "take a snapshot of the volume, or a backup")
     check_name("snapshot", snapshot)
     if any(known.name == snapshot for known in store.all_of(desk.connection, SnapshotRecord, server_id=server.id)):
         raise store.NameTaken(f"server {server.name} has a snapshot {snapshot!r} already")

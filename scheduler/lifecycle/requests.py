@@ -56,7 +56,7 @@ def request_of(
     ]
     return _request(
         server,
-        (own, *further, *there),
+        tuple(there) if server.boots_from_volume else (own, *further, *there),
         group,
         excluded=frozenset(excluded),
         hosts=frozenset(hosts),

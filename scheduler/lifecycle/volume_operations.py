@@ -140,6 +140,8 @@ def attach_volume(
 def detach_volume(desk: TransactionContext, name: str, project: str) -> tuple[VolumeRecord, TaskRecord]:
     """Out of the server that has it."""
     volume = idle_volume(desk, name, project, VolumeState.IN_USE)
+    for server in store.all_of(desk.connection, ServerRecord, disk_id=volume.id, id=volume.server_id):
+        raise InUse(f"server {server.name} boots from volume {volume.name}; deleting the server frees it")
     desk.not_busy("server", volume.server_id, volume.server_id)
     return volume, desk.submit("detach", volume.id, volume.project)
 

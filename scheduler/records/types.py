@@ -214,6 +214,11 @@ class ServerRecord:
     rescue_image: str = ""
     """Name of the image that it boots from while it is in rescue."""
 
+    @property
+    def boots_from_volume(self) -> bool:
+        """Whether `disk_id` is that of an attached volume, which has a claim of its own and outlives the server."""
+        return bool(self.options.get("boot_volume"))
+
 
 @dataclass(frozen=True, slots=True)
 class SnapshotRecord:

@@ -216,7 +216,7 @@ class ExplainPlacement(Request[PlacementReport]):
             server = operations.new_server(transaction, wanted)
             group = store.find(transaction.connection, GroupRecord, server.group_id) if server.group_id else None
             volumes = [
-                store.named(transaction.connection, VolumeRecord, name, wanted.project) for name in wanted.volumes
+                store.named(transaction.connection, VolumeRecord, name, wanted.project) for name in wanted.all_volumes
             ]
             return request_of(server, volumes, group, hosts=offering)
 

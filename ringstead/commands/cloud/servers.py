@@ -39,6 +39,9 @@ _SPEC_OPTIONS = (
     click.option("--flavor", required=True, metavar="NAME", help="Its size; `ringstead flavor list`."),
     click.option("--image", metavar="NAME", help="What it starts from; `ringstead image list`."),
     click.option("--template", metavar="NAME", help="An imported template or one of the pool, instead of an image."),
+    click.option(
+        "--boot-volume", metavar="NAME", help="Boot from this volume, instead of an image. It outlives the server."
+    ),
     click.option("--zone", metavar="ZONE", help="Availability zone, z2.  [any]"),
     click.option("--group", metavar="NAME", help="Server group."),
     click.option("--disk", "disk_bytes", type=SIZE, metavar="SIZE", help="Its disk.  [the flavor's]"),

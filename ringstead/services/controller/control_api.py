@@ -353,6 +353,7 @@ def new_server(message: Message) -> NewServer:
         cards=tuple(new_card(each) for each in message.get("cards") or ()),
         security_groups=words(message, "security_groups"),
         volumes=words(message, "volumes"),
+        boot_volume=text(message, "boot_volume"),
         disk_bytes=disk_bytes(message, "disk_bytes"),
         same_host_as=words(message, "same_host_as"),
         different_host_from=words(message, "different_host_from"),

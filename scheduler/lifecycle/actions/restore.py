@@ -52,7 +52,11 @@ async def fill_disks(job: Job) -> Outcome:
         await hypervisor.create_disk(spec, part_of(job.progress, position, len(specs)))
         await assert_content(hypervisor, spec.disk_id, manifest.blocks[index])
     with_root = manifest.record.source_kind is SourceKind.SERVER and 0 in specs
-    return Outcome(data={"boot": manifest.server["boot"] if with_root else {}})
+    if not with_root:
+        return Outcome(data={"boot": {}, "fields": {}})
+    return Outcome(
+        data={"boot": manifest.server["boot"], "fields": {"firmware": manifest.server["fields"]["firmware"]}}
+    )
 
 
 async def exchange_disks(job: Job) -> Outcome:
@@ -70,7 +74,10 @@ async def exchange_server_disks(job: Job) -> Outcome:
     done = await exchange_disks(job)
     await backup_verbs(hypervisor).set_boot_settings(server_id, job.task.data["boot"])
     return Outcome(
-        data=done.data, changes=[lambda c: store.change(c, ServerRecord, server_id, state=ServerState.STOPPED)]
+        data=done.data,
+        changes=[
+            lambda c: store.change(c, ServerRecord, server_id, state=ServerState.STOPPED, **job.task.data["fields"])
+        ],
     )
 
 

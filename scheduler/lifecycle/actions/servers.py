@@ -100,7 +100,7 @@ async def claim_server(job: Job) -> Outcome:
 
 async def create_server(job: Job) -> Outcome:
     """Make the VM with its disk on the claimed host's pool, halted."""
-    server, _, _ = await read_server(job)
+    server, volumes, _ = await read_server(job)
     held, _ = await job.holds(server.id)
     if held is None or held.host is None:
         return Outcome(Event.NEXT, f"server {server.id} has no claim")
@@ -109,6 +109,7 @@ async def create_server(job: Job) -> Outcome:
     managed = (await job.tools.database.transact(read_layout)).ports.get(server.id, ())
     nics = _unmanaged_nics(job, server, pool_id, held.host.host_id, has_ports=bool(managed))
     images, srs = job.tools.images, {share.disk_id: share.sr_id for share in held.disks}
+    srs.update({volume.id: volume.sr_id for volume in volumes})
     root = from_image.root_disk(images, server, image, srs[server.disk_id])
     if image is None:
         root = replace(root, image=await restored_image(job))
@@ -127,6 +128,7 @@ async def create_server(job: Job) -> Outcome:
         cd=from_image.cd(images, server, image, root.sr),
         hardware=from_image.hardware(server.firmware, image),
         nics=nics,
+        root_is_volume=server.boots_from_volume,
     )
     hypervisor = job.tools.pools.hypervisor(pool_id)
     vm = await hypervisor.create_server(spec, held.host.host_id, job.progress)

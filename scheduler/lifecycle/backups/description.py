@@ -31,9 +31,9 @@ from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.networks import PortRecord
 from scheduler.records.types import PoolRecord, Restart, ServerRecord, ServerState, TaskRecord, TaskState
 
-_FIELDS: Final = ("memory_mib", "vcpus", "flavor", "firmware", "start_order")
-_NOT_RESTORED: Final = ("same_host_as", "different_host_from", "data_disk_bytes")
-"""Options that name other servers, or disks that a restore makes into volumes."""
+_FIELDS: Final = ("memory_mib", "vcpus", "flavor", "firmware", "start_order", "tags", "metadata")
+_NOT_RESTORED: Final = ("same_host_as", "different_host_from", "data_disk_bytes", "boot_volume")
+"""Options that name other servers, or disks that a restore arranges differently."""
 
 
 @dataclass(frozen=True, slots=True)

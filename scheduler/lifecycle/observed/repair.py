@@ -267,7 +267,7 @@ async def _claim_of(tools: Tools, picture: Picture, subject: str, held: Claim | 
     if server.group_id:
         group = await tools.database.transact(lambda c: store.find(c, GroupRecord, server.group_id))
     member = None if group is None else Membership(group.id, Policy(group.policy), server.member_index)
-    root = lies.get(server.disk_id)
+    root = None if server.boots_from_volume else lies.get(server.disk_id)
     disks = () if root is None else (DiskShare(server.disk_id, root.sr, server.disk_bytes),)
     further = [each for each in (held.disks if held else ()) if each.disk_id != server.disk_id and each.disk_id in lies]
     moved = [replace(each, sr_id=lies[each.disk_id].sr) for each in further]

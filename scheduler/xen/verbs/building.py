@@ -248,6 +248,15 @@ class Building:
                 await self._context.put_tags("VBD", vbd, tags.for_vbd(self._context.cluster, disk_id, spec.server_id))
                 await self._adopt(vdi, spec, disk_id)
             wanted = list(spec.disks)
+        elif spec.root_is_volume:
+            picture = await self._context.now()
+            vdi, _ = self._context.disk(picture, spec.root.disk_id)
+            if self._disks.is_in_a_vm(picture, vdi):
+                raise Refused(f"pool {self._context.name}: the boot volume is in another VM; take it out first")
+            await self._attachments.create(
+                vm, vdi, tags.for_vbd(self._context.cluster, spec.root.disk_id), bootable=True
+            )
+            wanted = list(spec.disks)
         for index, disk in enumerate(wanted):
             vdi = await self._disks.make(
                 disk,

@@ -1,0 +1,43 @@
+"""Servers whose first disk is a volume."""
+
+from __future__ import annotations
+
+from scheduler.first_boot.servers import FirstBoot
+from scheduler.lifecycle.labels import Labels
+from scheduler.records.first_boot import FirstBootRecord
+from scheduler.records.types import ServerRecord
+from scheduler.service import backups, changes, images, servers, volumes
+from tests.scheduler.site import MIB, Site
+
+
+async def test_the_volume_survives_all_that_happens_to_its_server(site: Site) -> None:
+    """A failed first host, a resize, a move, a restore and the deletion; a backup brings back tags and first boot."""
+    content = await site.volume("system", image="debian")
+    site.sim.fault("VM.start_on", error=["HOST_DISABLED", "x"], count=1)
+    await site.server("web", image="", boot_volume="system", first_boot=FirstBoot("www"), labels=Labels(("prod",)))
+    (vbd,) = (each for each in site.rows("VBD") if each["VDI"] == site.vdi("system").ref)
+    assert (vbd["userdevice"], vbd["bootable"], vbd["currently_attached"]) == ("0", True, True)
+    for request in (
+        volumes.DetachVolume("system", "demo"),
+        servers.SnapshotServer("web", "demo", "one"),
+        changes.RebuildServer("web", "demo", "debian"),
+        changes.ResizeServer("web", "demo", disk_bytes=16 * MIB),
+    ):
+        assert "boots from volume system" in await site.refused(request)
+    await site.ask(images.CreateFlavor("large", 512, 2, 64 * MIB))
+    await site.do(changes.ResizeServer("web", "demo", "large"))
+    await site.do(servers.MigrateServer("web", "demo", zone="z2"))
+    assert [disk.name for disk in (await site.backup("night", server="web")).disks] == ["root"]
+    site.write("system", 0)
+    await site.do(backups.RestoreIntoServer("night", "demo", "web"))
+    assert site.tools.claims.quota("demo")[1].disk_bytes == 8 * MIB
+    (before,) = site.records(FirstBootRecord)
+    await site.do(servers.DeleteServer("web", "demo"))
+    await site.do(backups.RestoreNewServer("night", "demo", "web"))
+    (after,) = site.records(FirstBootRecord)
+    assert (after.instance_id, after.hostname, site.records(ServerRecord)[0].tags) == (
+        before.instance_id,
+        "www",
+        ("prod",),
+    )
+    assert (site.read("system"), site.read("web"), await site.leftovers()) == (content, content, [])
