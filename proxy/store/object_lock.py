@@ -40,6 +40,7 @@ COMPLIANCE: Final = "COMPLIANCE"
 MODES: Final = (GOVERNANCE, COMPLIANCE)
 ON: Final = "ON"
 _OF_LOCKS: Final = frozenset((RETENTION, LEGAL_HOLD))
+_SECOND_US: Final = 1_000_000
 _DAY_US: Final = 86_400_000_000
 _YEAR_DAYS: Final = 365
 
@@ -126,7 +127,9 @@ def with_default(lock: BucketLock | None, metadata: Metadata, now_us: int) -> Me
     """The metadata of a version that is written now, retained as its bucket says unless its writer said so."""
     if lock is None or not lock.mode or RETENTION in metadata:
         return metadata
-    return {**metadata, RETENTION: pack_retention(Retention(lock.mode, now_us + lock.retention_us))}
+    # In whole seconds, as it is shown: a client that sends the date back must not be shortening it.
+    until_us = -(-(now_us + lock.retention_us) // _SECOND_US) * _SECOND_US
+    return {**metadata, RETENTION: pack_retention(Retention(lock.mode, until_us))}
 
 
 def without_locks(metadata: Metadata) -> Metadata:

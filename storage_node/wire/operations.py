@@ -332,7 +332,7 @@ class Locked(NamedTuple):
     """The answer to LockObject."""
 
     status: int
-    """APPLIED (held; `entry` is what is there), LOCKED or NEWER (`timestamp`), or an error."""
+    """APPLIED (held; `entry` is there, `timestamp` is the wall clock in µs), LOCKED or NEWER (`timestamp`), or an error."""
     timestamp: int = 0
     entry: Entry | None = None
     detail: str = ""

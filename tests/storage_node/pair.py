@@ -63,6 +63,8 @@ class Pair:
         expected = [self.model.apply(operation) for operation in batch]
         for operation, answer, wanted in zip(batch, answers, expected, strict=True):
             plain = answer._replace(entry=None) if isinstance(answer, Locked) else answer
+            if isinstance(plain, Locked) and plain.status == Status.APPLIED:
+                plain = plain._replace(timestamp=0)  # the device's wall clock
             assert plain == wanted, operation
 
     def write_blob(self, which: int, timestamp: int, data: bytes) -> None:

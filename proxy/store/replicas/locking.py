@@ -59,7 +59,6 @@ RETRY_MAX_S = 0.25
 SPARE_S = 0.1
 """How long primaries are still waited for once it is decided what comes of a hold: well ones have answered by then."""
 
-_NO_LOCK_US = 1 << 62
 _APPLIED = frozenset((Status.APPLIED,))
 
 
@@ -189,7 +188,7 @@ class _Locks:
 
     @property
     def clock_us(self) -> int:
-        """By the clocks of as many holders as a write needs; who knows of no lock lets the object go at any time."""
+        """By the clocks of as many holders as a write needs."""
         return sorted(self._clocks, reverse=True)[self._placement.need - 1]
 
     @property
@@ -213,7 +212,7 @@ class _Locks:
                 if not replica.client.filled:
                     self.filling.append(replica)
                 self._entries.append((replica, answer.entry))
-                self._clocks.append(answer.timestamp or _NO_LOCK_US)
+                self._clocks.append(answer.timestamp)
             elif answer.status in (Status.LOCKED, Status.NEWER):
                 self.newest_timestamp = max(self.newest_timestamp, answer.timestamp, 1)
         if not self.unheard:

@@ -162,14 +162,12 @@ class Decider(Applier):
         if held and held != timestamp:
             return Locked(Status.LOCKED, held)
         value = self.lookup(b"\x00" + hash_)
-        entry, clock_us = None, 0
+        entry = None
         if value is not None:
             item = decode_entry(value)
             if item.key != key:
                 return Locked(Status.REFUSED, detail=COLLISION)
             entry = item.entry()
-            if item.meta[:1] == RELEASED and item.kind != TOMBSTONE:
-                clock_us = self._wall_us()
             if item.meta_timestamp >= timestamp:
                 return Locked(Status.NEWER, item.meta_timestamp, entry)
         if not held and len(self._locks) >= self._settings.lock_count_max:
@@ -179,7 +177,7 @@ class Decider(Applier):
         lease_ms = max(0, min(lease_ms, self._settings.lock_lease_ms_max))
         self._locks[hash_[:SHARED_BYTES]] = (timestamp, self._now_ms() + lease_ms)
         self.batch.locked.append(hash_)
-        return Locked(Status.APPLIED, clock_us, entry)
+        return Locked(Status.APPLIED, self._wall_us(), entry)
 
     def _unlock_object(self, operation: UnlockObject) -> Written:
         half = operation.hash[:SHARED_BYTES]

@@ -11,8 +11,9 @@ deletion can say that a majority of the devices was asked and knows of no lock (
 well, and is believed wherever it is copied to. The mode COMPLIANCE is never taken off, only extended, so what a replica
 knows of it can't be too much: it ends by the device's own clock alone.
 
-A device that holds a locked object for a write (`LockObject`) also says what time it is. So a proxy asks for a deletion only
-when enough devices will do it, and a single clock that is wrong neither ends a lock nor leaves half a deletion.
+A device that holds an object for a write (`LockObject`) also says what time it is, even if it has missed the object's lock.
+So a proxy asks for a deletion only when enough devices will do it, and a single clock that is wrong neither ends a lock nor
+leaves half a deletion.
 
 Invariant: pure.
 """
