@@ -7,6 +7,9 @@ Idea: a page that ends inside a name leaves that name to the next one. Only wher
 page begin inside it; then more newer versions were passed than any rule can keep, and the marker says when the last of them
 was written.
 
+Rows have no tags, and clients go on while a page is worked through. So each version is judged again just before it is
+deleted (`still_due`).
+
 Invariant: pure.
 """
 
@@ -30,7 +33,8 @@ class DueVersion(NamedTuple):
 
     name: bytes
     version: str
-    rule: Rule
+    covered_us: int
+    """When the next newer one was written; 0 for a delete marker that is the only version."""
 
 
 def complete_names(items: Sequence[ListedVersion], *, truncated: bool) -> Sequence[ListedVersion]:
@@ -69,6 +73,25 @@ def due_versions(
             elif version.delete_marker and len(versions) == 1 and not open_end:
                 found = marker_ending(rules, candidate, day_us)
             if found is not None and found.at_us <= until_us:
-                due.append(DueVersion(name, version.version, found.rule))
+                due.append(DueVersion(name, version.version, covered_us))
             newer, covered_us = newer + 1, modified_us
     return due
+
+
+def lines_needed(rules: Iterable[Rule]) -> int:
+    """How many of a name's newest versions `still_due` needs: the current one, those that are kept, and one more."""
+    return 2 + max((rule.newer_noncurrent_versions for rule in rules), default=0)
+
+
+def still_due(
+    rules: Iterable[Rule], due: DueVersion, candidate: Candidate, newest: Sequence[ListedVersion], day_us: int = DAY_US
+) -> Ending | None:
+    """When a version ends, given what it is now, with its tags, and the first `lines_needed` versions of its name."""
+    index = next((index for index, line in enumerate(newest) if line.version == due.version), len(newest))
+    if index == 0:
+        return marker_ending(rules, candidate, day_us) if len(newest) == 1 and newest[0].delete_marker else None
+    covered_us = microseconds(newest[index - 1].row.timestamp) if index < len(newest) else due.covered_us
+    if not covered_us:
+        return None  # it was the only version when the page was read
+    # A null version may have been written anew since then.
+    return noncurrent_ending(rules, candidate, max(covered_us, candidate.modified_us), index - 1, day_us)

@@ -24,7 +24,7 @@ Invariants:
 from __future__ import annotations
 
 import os
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
@@ -55,7 +55,7 @@ from proxy.store.lifecycle import (
     unpack,
     upload_ending,
 )
-from proxy.store.lifecycle_versions import DueVersion, complete_names, due_versions
+from proxy.store.lifecycle_versions import DueVersion, complete_names, due_versions, lines_needed, still_due
 from proxy.store.model import (
     Conditions,
     DeleteMarker,
@@ -66,13 +66,16 @@ from proxy.store.model import (
     ObjectLocked,
     PreconditionFailed,
     StoreError,
+    Unavailable,
 )
 from proxy.store.names import CONTAINER, ObjectName, container_key
 from proxy.store.replicas.newest import Version, find_certainly, find_version
+from proxy.store.replicas.newest_version import name_of
 from proxy.store.settings import SOURCE
 from proxy.store.store import ObjectStore
 from proxy.store.upload_names import initiated_us, split_marker
 from proxy.store.version_listing import ListedVersion, list_versions
+from proxy.store.version_names import NULL, version_id
 from storage_node.timestamp import microseconds, wall_clock_us
 
 PAGE: Final = 1_000
@@ -291,7 +294,7 @@ class Expiration:
         whole = complete_names(items, truncated=listing.truncated)
         open_end = listing.truncated and len(whole) == len(items)
         due = due_versions(rules, whole, begun, open_end=open_end, until_us=until_us, day_us=self._day_us)
-        expired, failed = await self._delete_versions(account, bucket, due, take)
+        expired, failed = await self._delete_versions(account, bucket, due, until_us, take)
         if open_end:
             last, version = listing.next_marker
             following = last + b"\x00" + version.encode()
@@ -305,20 +308,23 @@ class Expiration:
         )
 
     async def _delete_versions(
-        self, account: str, bucket: bytes, due: list[DueVersion], take: Take
+        self, account: str, bucket: bytes, due: list[DueVersion], until_us: int, take: Take
     ) -> tuple[Mapping[str, int], int]:
         """Delete those that have ended; -> how many by which rule, and how many can't be deleted now."""
         expired: Counter[str] = Counter()
         failed = 0
         limit = trio.CapacityLimiter(CONCURRENCY)
 
+        # The versions of a name share one lock on the devices, so they go one at a time.
+        turns: defaultdict[bytes, trio.Lock] = defaultdict(trio.Lock)
+
         async def settle(version: DueVersion) -> None:
             nonlocal failed
-            async with limit:
+            async with turns[version.name], limit:
                 await take()
                 try:
-                    if await self._delete_if_covered(ObjectName(account, bucket, version.name), version):
-                        expired[version.rule.id] += 1
+                    by = await self._settle_version(ObjectName(account, bucket, version.name), version, until_us)
+                    expired.update([by] if by is not None else [])
                 except (NoSuchObject, ObjectLocked):
                     pass  # somebody else has deleted it; or it stays until another day
                 except (StoreError, CorruptEntry):
@@ -329,20 +335,31 @@ class Expiration:
                 nursery.start_soon(settle, version)
         return expired, failed
 
-    async def _delete_if_covered(self, target: ObjectName, due: DueVersion) -> bool:
-        """Delete a version, unless it has become the newest, or its rule is gone or about other tags."""
-        if due.rule not in await self._current_rules(target.account, target.container):
-            return False
+    async def _settle_version(self, target: ObjectName, due: DueVersion, until_us: int) -> str | None:
+        """Delete a version if it has ended as it is now; -> by which rule. Raises StoreError, CorruptEntry."""
+        rules = await self._current_rules(target.account, target.container)
         try:
             info = await self._store.head_object(*target, raw_manifest=True, version=due.version)
         except DeleteMarker as marker:
             info = marker.info
-        _, is_newest = await self._store.versions.stored(target, due.version)
-        if (is_newest and not info.delete_marker) or not tags_of(info.metadata).issuperset(due.rule.tags):
-            return False
+        query = ListQuery(prefix=target.name, limit=lines_needed(rules))
+        listing = await list_versions(self._store.containers, target.account, target.container, query)
+        newest = await self._store.versions.newest(target)
+        if info.consistency.degraded or listing.container.consistency.degraded or newest.degraded:
+            raise Unavailable("too few devices that should know this object's versions answer; retry")
+        lines = [item for item in listing.items if isinstance(item, ListedVersion) and item.name == target.name]
+        if not lines or lines[0].version != version_id(name_of(newest)):
+            raise Unavailable("the object's newest version is not listed yet; retry")
+        candidate = Candidate(target.name, info.size_bytes, info.modified_us, tags_of(info.metadata))
+        found = still_due(rules, due, candidate, lines, self._day_us)
+        if found is None or found.at_us > until_us:
+            return None
+        # Only a null version can be overwritten, and only tags can take a version out of a rule.
+        changeable = due.version == NULL or found.rule.tags
+        unchanged = Conditions(if_state=(info.timestamp, info.meta_timestamp) if changeable else None)
         with expiring():
-            await self._store.delete_object(*target, version=due.version)
-        return True
+            await self._store.delete_object(*target, unchanged, due.version)
+        return found.rule.id
 
     # ----------------------------------------------------------------------------------------------------------- uploads
 

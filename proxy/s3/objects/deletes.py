@@ -9,8 +9,11 @@ Source: API_DeleteObjects of the Amazon S3 API Reference.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from dataclasses import dataclass
 from xml.etree.ElementTree import Element
+
+import trio
 
 from proxy.access.authorization import Action, Refused, authorize
 from proxy.concurrency import for_each
@@ -68,8 +71,12 @@ class Deletes:
             raise S3Error("MalformedXML") from error
         outcomes: list[S3Error | ObjectInfo | None] = [None] * len(deletions)
 
+        # The versions of a key share one lock on the devices, so they go one at a time.
+        turns: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
+
         async def delete(index: int) -> None:
-            outcomes[index] = await self._delete(call, deletions[index])
+            async with turns[deletions[index].key]:
+                outcomes[index] = await self._delete(call, deletions[index])
 
         await for_each(range(len(deletions)), delete, self._settings.delete_concurrency)
         rows = "".join(_row(deletion, outcome, quiet) for deletion, outcome in zip(deletions, outcomes, strict=True))
