@@ -97,9 +97,11 @@ class Admission:
         metadata: Metadata,
         content_type: str | None,
         version: str | None = None,
+        *,
+        only: str = "",
     ) -> ObjectInfo:
         """Replace an object's metadata."""
-        info = await self._writes.update_object(account, container, name, metadata, content_type, version)
+        info = await self._writes.update_object(account, container, name, metadata, content_type, version, only=only)
         await self._written(ObjectName(account, container, name), info, created=False)
         return info
 

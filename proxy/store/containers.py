@@ -317,23 +317,30 @@ class Containers:
         first: ObjectName,
         second: ObjectName,
         timestamp: int,
-        sub_timestamp: int,
+        second_timestamp: int,
         size_bytes: int,
         payload: bytes,
         *,
         second_deleted: bool = False,
     ) -> tuple[WriteResult, WriteResult]:
-        """`write_row` for two listings at once, of which the second may be told of a deletion."""
+        """`write_row` for two listings at once, of which the second may be told of a deletion.
+
+        The second competes with other rows by `second_timestamp`, which is no later, and shows `timestamp` all the same.
+        """
         rows = [
-            self._row(first, timestamp, sub_timestamp, size_bytes, payload, False),
-            self._row(second, timestamp, sub_timestamp, size_bytes, b"" if second_deleted else payload, second_deleted),
+            self._row(first, timestamp, 0, size_bytes, payload, False),
+            self._row(
+                second, second_timestamp, timestamp, size_bytes, b"" if second_deleted else payload, second_deleted
+            ),
         ]
         one, other = await write_together(self.cluster, rows, ROW_SUCCESS)
         if one.applied < rows[0][0].need:
-            one = await self.write_row(first, timestamp, sub_timestamp, size_bytes, payload)
+            one = await self.write_row(first, timestamp, 0, size_bytes, payload)
         if other.applied < rows[1][0].need:
             payload = rows[1][1].payload
-            other = await self.write_row(second, timestamp, sub_timestamp, size_bytes, payload, deleted=second_deleted)
+            other = await self.write_row(
+                second, second_timestamp, timestamp, size_bytes, payload, deleted=second_deleted
+            )
         return one, other
 
     def _row(

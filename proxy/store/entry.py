@@ -186,9 +186,9 @@ def row_payload(etag: str, content_type: str, checksum_algorithm: str, modified:
     return packed
 
 
-def payload_of(info: ObjectInfo) -> bytes:
+def payload_of(info: ObjectInfo, modified: int = 0) -> bytes:
     """`row_payload` of an object."""
-    modified = int(info.metadata[IMPORTED]) if IMPORTED in info.metadata else 0
+    modified = int(info.metadata[IMPORTED]) if IMPORTED in info.metadata else modified
     sealed = "" if info.envelope is None else info.envelope.checksum_algorithm
     return row_payload(info.etag, info.content_type, sealed or checksum_algorithm(info.metadata), modified)
 

@@ -22,7 +22,7 @@ import structlog
 import trio
 
 from proxy.store.containers import Containers
-from proxy.store.current_rows import show_current, version_rows
+from proxy.store.current_rows import show_current, version_payload, version_rows
 from proxy.store.entry import CorruptEntry, object_info, payload_of
 from proxy.store.model import NoSuchContainer, NoSuchObject, StoreError, Unavailable
 from proxy.store.names import ObjectName, split_object_key
@@ -117,14 +117,14 @@ class LateRows:
         first: ObjectName,
         second: ObjectName,
         timestamp: int,
-        changed: int,
+        second_timestamp: int,
         size_bytes: int,
         payload: bytes,
         *,
         second_deleted: bool = False,
     ) -> tuple[WriteResult, WriteResult]:
         """The same for two listings (see `Containers.write_two_rows`): a version's row and that of its object."""
-        row = timestamp, changed, size_bytes, payload
+        row = timestamp, second_timestamp, size_bytes, payload
         with trio.CancelScope(shield=True):
             try:
                 return await self._store.write_two_rows(first, second, *row, second_deleted=second_deleted)
@@ -190,6 +190,7 @@ async def list_again(store: Containers, key: bytes) -> bool:
     if entry is None or version.degraded:
         return False
     try:
+        rows = await version_rows(store, target)
         if entry.deleted:
             await store.head_container(target.account, target.container)
             size_bytes, payload, changed = 0, b"", 0
@@ -197,13 +198,12 @@ async def list_again(store: Containers, key: bytes) -> bool:
             info = object_info(entry)
             if not await store.check_home(target, entry.timestamp, info.container_timestamp or entry.timestamp):
                 raise Unavailable("too few devices that should know this container answer; retry")
-            size_bytes, payload = info.size_bytes, payload_of(info)
-            changed = entry.meta_timestamp if entry.meta_timestamp > entry.timestamp else 0
-        rows = await version_rows(store, target)
+            size_bytes, changed = info.size_bytes, info.changed_timestamp
+            payload = version_payload(target, info) if rows else payload_of(info)
         for row in rows or (target,):
             await store.put_row(*row, entry.timestamp, changed, size_bytes, payload, deleted=entry.deleted)
         if rows:
-            await show_current(store, own_name(target))
+            return await show_current(store, own_name(target))
     except (NoSuchContainer, NoSuchObject):
         return False
     return True

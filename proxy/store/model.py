@@ -41,6 +41,8 @@ OBJECT_SIZE_BYTES_MAX = 5 * 1024**3
 LIST_LIMIT_MAX = 10_000
 MARKER_TYPE = "\x00deleted"
 """The content type of a delete marker. No client can send it."""
+MODIFIED = "sys:modified"
+"""The timestamp that Last-Modified shows, where only tags, ACLs or locks have changed since."""
 IMPORTED = "sys:imported"
 """In the metadata of a version that came from another server: the timestamp at which it was written there."""
 
@@ -98,7 +100,7 @@ class ObjectInfo:
     """What HEAD says of an object."""
 
     timestamp: int
-    """Of its data: what Last-Modified and X-Timestamp show is `microseconds(meta_timestamp)`."""
+    """Of its data. Last-Modified and X-Timestamp show `modified_us`."""
     meta_timestamp: int
     size_bytes: int
     """Of what GET gives: for a manifest the sum of its segments."""
@@ -121,11 +123,22 @@ class ObjectInfo:
         return self.content_type == MARKER_TYPE
 
     @property
-    def modified_us(self) -> int:
-        """When data or metadata last changed, microseconds since 1970."""
+    def changed_timestamp(self) -> int:
+        """When its metadata was replaced, not counting tags, ACLs and locks; 0: never."""
+        changed = int(self.metadata.get(MODIFIED, self.meta_timestamp))
+        return changed if changed > self.timestamp else 0
+
+    @property
+    def modified_timestamp(self) -> int:
+        """When data or metadata last changed; for an imported version, when the old server stored it."""
         if IMPORTED in self.metadata:
-            return microseconds(int(self.metadata[IMPORTED]))
-        return microseconds(max(self.timestamp, self.meta_timestamp))
+            return int(self.metadata[IMPORTED])
+        return self.timestamp if self.meta_timestamp <= self.timestamp else self.changed_timestamp or self.timestamp
+
+    @property
+    def modified_us(self) -> int:
+        """The same in microseconds since 1970."""
+        return microseconds(self.modified_timestamp)
 
 
 @dataclass(frozen=True, slots=True)

@@ -32,18 +32,20 @@ from proxy.store.model import (
     NoSuchContainer,
     NoSuchObject,
     ObjectInfo,
+    PreconditionFailed,
     PutObjectRequest,
+    Unavailable,
 )
 from proxy.store.names import ObjectName
 from proxy.store.object_reads import Reads
 from proxy.store.replicas.cluster import Placement
 from proxy.store.replicas.locking import DeviceTime, Hold, hold_object
 from proxy.store.replicas.newest import Version, find_version
-from proxy.store.replicas.newest_version import find_newest
+from proxy.store.replicas.newest_version import find_newest, name_of
 from proxy.store.replicas.quorum import WriteResult, shortage, write_newest
 from proxy.store.replicas.upload import Upload
 from proxy.store.streams import EMPTY_BODY
-from proxy.store.version_names import is_version, own_name
+from proxy.store.version_names import is_version, own_name, position
 from storage_node.wire.client import PutBlobHeader
 from storage_node.wire.operations import SMALL_BYTES_MAX, DeleteObject, DeleteReleased, Entry, PutObject, Status
 
@@ -196,7 +198,9 @@ class Commits:
     async def check_early(self, target: ObjectName, conditions: Conditions) -> None:
         """Refuse what is certain to fail before its body is read; what passes is decided again under locks."""
         if await self._containers.versioning(target):
-            check_write(conditions, await self._newest_info(target))
+            newest = await find_newest(self._cluster, target, data=False)
+            if not newest.degraded:
+                check_write(conditions, await self._info_of(target, newest))
             return
         version = await find_version(self._cluster, target.key, data=False)
         if not version.degraded:
@@ -220,7 +224,7 @@ class Commits:
 
     async def _hold(self, target: ObjectName, conditions: Conditions) -> Hold:
         if await self._containers.versioning(target):
-            return await self._hold_versions(own_name(target), conditions)
+            return await self._hold_versions(target, conditions)
         there: dict[int, bool] = {}
 
         def check(entry: Entry | None) -> None:
@@ -237,19 +241,26 @@ class Commits:
             except _InDoubt as doubt:
                 there[doubt.info.timestamp] = await self._is_there(target, doubt.info)
 
-    async def _hold_versions(self, target: ObjectName, conditions: Conditions) -> Hold:
+    async def _hold_versions(self, stored: ObjectName, conditions: Conditions) -> Hold:
+        target = own_name(stored)
         hold = await hold_object(self._cluster, target.key, lambda _: None)
         try:
-            check_write(conditions, await self._newest_info(target))
+            newest = await find_newest(self._cluster, target, data=False)
+            if newest.degraded:
+                raise Unavailable("a conditional write needs a majority of the object's own devices; retry")
+            check_write(conditions, await self._info_of(target, newest))
+            # The id was chosen before the lock. The write must not go below the version that it was decided on.
+            top = position(name_of(newest), newest.entry.timestamp) if newest.entry and newest.live else 0
+            if conditions.imported is None and top > position(stored, hold.timestamp):
+                raise PreconditionFailed("another version was written meanwhile", "", racing=True)
         except BaseException:
             await hold.release()
             raise
         return hold
 
-    async def _newest_info(self, target: ObjectName) -> ObjectInfo | None:
+    async def _info_of(self, target: ObjectName, found: Version) -> ObjectInfo | None:
         """What the newest version is; None where there is none, or a delete marker."""
         try:
-            found = await find_newest(self._cluster, target, data=False)
             return await self._reads.describe_version(target, found, by_id=False, raw_manifest=True)
         except (NoSuchObject, NoSuchContainer):
             return None

@@ -40,6 +40,7 @@ from proxy.store.model import (
     DEGRADED,
     IMPORTED,
     MARKER_TYPE,
+    MODIFIED,
     NO_CONDITIONS,
     BadDigest,
     BodySource,
@@ -65,7 +66,7 @@ from proxy.store.replicas.locking import DeviceTime, hold_object
 from proxy.store.replicas.newest import find_version
 from proxy.store.replicas.quorum import WriteResult, write_newest
 from proxy.store.streams import StreamBody, looked_up_again
-from proxy.store.version_names import is_version, stored_name, version_id
+from proxy.store.version_names import NULL, is_version, stored_name, version_id
 from proxy.store.versions import Versions
 from storage_node.timestamp import wall_clock_us
 from storage_node.wire.operations import SMALL_BYTES_MAX, Entry, Status, UpdateHeldObject, UpdateObject
@@ -170,21 +171,27 @@ class Writes:
         metadata: Metadata,
         content_type: str | None,
         version: str | None = None,
+        *,
+        only: str = "",
     ) -> ObjectInfo:
         """Replace an object's metadata (all of it), and its content type if one is given. Raises NoSuchObject.
 
-        `version`: of the version with that id, not of the newest.
+        `version`: of the version with that id, not of the newest. `only`: set or remove this one item (tags, an ACL), and
+        leave the others and Last-Modified as they are.
         """
         own = target = ObjectName(account, container, name)
-        kept = bool(await self._containers.versioning(own)) or version is not None
+        kept = bool(await self._containers.versioning(own)) or version not in (None, NULL)
         await self._fetch(own, version)
+
+        def changed(info: ObjectInfo) -> Metadata:
+            if not only:
+                return with_locks_of(metadata, info.metadata) if kept else metadata
+            others = {item: value for item, value in info.metadata.items() if item != only}
+            return {**others, only: metadata[only]} if only in metadata else others
+
         if kept and self._containers.last_settings(own).object_lock is not None:
-
-            def change(info: ObjectInfo, _: int) -> Metadata:
-                return with_locks_of(metadata, info.metadata)
-
             await self.announce_end(own, delete_at_of(metadata))
-            return await self.change_held(own, version, change, content_type)
+            return await self.change_held(own, version, lambda info, _: changed(info), content_type, touch=not only)
         current = True
         if kept:
             target, current = await self._versions.stored(own, version)
@@ -198,8 +205,8 @@ class Writes:
             found = version_found.entry
             assert found is not None
             kind = info.content_type if content_type is None else content_type
-            metadata = _dated(metadata, int(info.metadata.get(IMPORTED, 0)))
-            meta = _packed(target, info.etag, kind, info.size_bytes, metadata, info.container_timestamp, info.envelope)
+            new = _redated(changed(info), info, touch=not only)
+            meta = _packed(target, info.etag, kind, info.size_bytes, new, info.container_timestamp, info.envelope)
             self._cluster.clock.observe(found.meta_timestamp)
             timestamp, result = await write_newest(
                 self._cluster,
@@ -212,14 +219,14 @@ class Writes:
             if result.applied < version_found.placement.need:
                 continue
             entry = Entry(found.timestamp, timestamp, False, info.size_bytes, meta, found.manifest)
-            updated = object_info(entry)
-            if kept:
+            updated = object_info(entry, version_id=info.version)
+            if only:
+                degraded = False  # no row shows it
+            elif kept:
                 degraded = await self._versions.list_written(target, entry, current=current)
-                updated = replace(updated, version=info.version)
             else:
                 payload = payload_of(updated)
-                row = self._late_rows.write(target, found.timestamp, timestamp, info.size_bytes, payload)
-                degraded = await row
+                degraded = await self._late_rows.write(target, found.timestamp, timestamp, info.size_bytes, payload)
             return replace(updated, consistency=DEGRADED) if degraded or result.degraded else updated
         raise Unavailable("the object is being written by others all the time; retry")
 
@@ -229,10 +236,12 @@ class Writes:
         version: str | None,
         change: Callable[[ObjectInfo, int], Metadata],
         content_type: str | None = None,
+        *,
+        touch: bool = False,
     ) -> ObjectInfo:
         """Replace a version's metadata by what `change` makes of the version, which nobody changes or deletes meanwhile.
 
-        `change` is also told the time by the devices' clocks (`DeviceTime`).
+        `change` is also told the time by the devices' clocks (`DeviceTime`). `touch`: Last-Modified is renewed.
 
         Raises as `update_object`, and what `change` raises.
         """
@@ -247,7 +256,7 @@ class Writes:
                 raise NoSuchVersion("the object has no such version")
             info = object_info(entry)
             kind = info.content_type if content_type is None else content_type
-            metadata = _dated(change(info, time.now_us), int(info.metadata.get(IMPORTED, 0)))
+            metadata = _redated(change(info, time.now_us), info, touch=touch)
             meta = _packed(stored, info.etag, kind, info.size_bytes, metadata, info.container_timestamp, info.envelope)
             held[:] = [(entry, info, meta)]
 
@@ -256,7 +265,7 @@ class Writes:
         operation = UpdateHeldObject(hold.placement.hash, stored.key, found.timestamp, hold.timestamp, meta)
         result = await hold.commit(operation)
         entry = Entry(found.timestamp, hold.timestamp, False, info.size_bytes, meta, found.manifest)
-        degraded = await self._versions.list_written(stored, entry, current=current)
+        degraded = touch and await self._versions.list_written(stored, entry, current=current)
         updated = replace(object_info(entry), version=told.version)
         return replace(updated, consistency=DEGRADED) if degraded or result.degraded else updated
 
@@ -306,9 +315,10 @@ class Writes:
         source = self._reads.source_of(target) if not conditions.imported else None
         if source is not None and (hidden := await source.delete(target, version, conditions, bypass)) is not None:
             return hidden
-        if version is not None:
+        kept = not internal(container) and await self._containers.versioning(target)
+        if version is not None and (kept or version != NULL):
             return await self._delete_version(target, version, conditions, bypass)
-        if not internal(container) and await self._containers.versioning(target):
+        if kept:
             return await self._add_marker(target, conditions)
         found, info = await self._commits.find_to_delete(target, conditions)
         assert found.entry is not None
@@ -350,6 +360,8 @@ class Writes:
         if stored is None:
             raise NoSuchVersion("the object has no such version")
         found = await find_version(self._cluster, stored.key, data=False)
+        if found.entry is not None and found.entry.deleted:
+            await self._late_rows.list_again(stored.key)  # the first attempt may have died before its rows
         try:
             info = await self._reads.describe_version(target, found, by_id=True, raw_manifest=True)
         except DeleteMarker as marker:
@@ -360,18 +372,22 @@ class Writes:
         check_deletion(info.metadata, self._now_us(), bypass=bypass)
         self._cluster.clock.observe(max(found.entry.timestamp, found.entry.meta_timestamp))
         noted = await self._leftover_segments.before(stored.key) if found.entry.manifest else None
-        if await self._containers.versioning(target) and self._containers.last_settings(target).object_lock is not None:
+        lockable = self._containers.last_settings(target).object_lock is not None
+        if lockable or conditions or device_lock(info.metadata):
 
             def check(entry: Entry | None, now_us: int) -> None:
-                if entry is not None and not entry.deleted:
-                    check_deletion(object_info(entry).metadata, now_us, bypass=bypass)
+                if entry is None:  # only handoffs have it
+                    check_deletion(info.metadata, now_us, bypass=bypass)
+                elif not entry.deleted:
+                    check_write(conditions, held := object_info(entry))
+                    check_deletion(held.metadata, now_us, bypass=bypass)
 
             timestamp, result = await self._commits.put_held_tombstone(stored, check)
         else:
             timestamp, result = await self._commits.put_tombstone(stored, found.placement)
-        await self._versions.unlist(stored, timestamp, found.entry.timestamp)
+        degraded = await self._versions.unlist(stored, timestamp, found.entry.timestamp)
         await self._leftover_segments.after(stored.key, noted, result)
-        return replace(info, consistency=DEGRADED) if result.degraded else info
+        return replace(info, consistency=DEGRADED) if degraded or result.degraded else info
 
     async def announce_end(self, target: ObjectName, due_s: int | None) -> None:
         """Before an object is written: note when it is to be deleted, if it is."""
@@ -433,7 +449,7 @@ class Writes:
 
     def _retained(self, target: ObjectName, metadata: Metadata, imported: int | None) -> Metadata:
         """The metadata of what is about to be written, with its container's default retention unless it is imported."""
-        if imported or IMPORTED in metadata:
+        if imported or IMPORTED in metadata or MODIFIED in metadata:
             metadata = _dated(metadata, imported)
         if imported or not is_version(target):
             return metadata
@@ -466,8 +482,14 @@ class Writes:
 
 def _dated(metadata: Metadata, imported: int | None) -> Metadata:
     """Metadata that says when an imported version was written. A copy of such a version does not inherit that."""
-    own = {name: value for name, value in metadata.items() if name != IMPORTED}
+    own = {name: value for name, value in metadata.items() if name not in (IMPORTED, MODIFIED)}
     return {**own, IMPORTED: str(imported)} if imported else own
+
+
+def _redated(metadata: Metadata, old: ObjectInfo, *, touch: bool) -> Metadata:
+    """New metadata for a stored version, whose Last-Modified stays unless `touch`."""
+    dated = _dated(metadata, int(old.metadata.get(IMPORTED, 0)))
+    return dated if touch else {**dated, MODIFIED: str(old.changed_timestamp or old.timestamp)}
 
 
 def _packed(

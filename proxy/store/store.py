@@ -79,7 +79,7 @@ class ObjectStore:
         self.leftover_segments = self.leavings = LeftoverSegments(containers, reads, commits)
         self.versions = versions = Versions(containers, self.late_rows)
         self.writes = writes = Writes(
-            containers, reads, commits, self.late_rows, self.expiry_queue, self.leftover_segments, versions
+            containers, reads, commits, self.late_rows, self.expiry_queue, self.leftover_segments, versions, now_us
         )
         self.events = Publisher(containers)
         admission = Admission(accounts, containers, reads, writes, self.events)

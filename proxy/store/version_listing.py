@@ -7,17 +7,22 @@ Idea: the container's listing and that of its versions are walked side by side, 
 the first one has is a null version. A null version's row comes in front of its name's other versions; it is held back until
 those that are newer have been given.
 
+The two listings are neither written nor read at one moment. So a row that is young enough to be a version's is not taken
+for a null version before the object itself says so.
+
 A page goes on behind a name and a timestamp: whether the version that it ended with is still there does not matter.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable
-from dataclasses import dataclass
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import aclosing
+from dataclasses import dataclass, replace
 from typing import TypeAlias
 
 from proxy.store.containers import Containers
 from proxy.store.model import (
+    DEGRADED,
     MARKER_TYPE,
     ContainerInfo,
     ListedObject,
@@ -26,10 +31,15 @@ from proxy.store.model import (
     NoSuchContainer,
     ObjectListing,
 )
+from proxy.store.names import ObjectName
+from proxy.store.replicas.newest import find_version
 from proxy.store.version_names import NULL, id_of, parse_id, split_row, versions_container
 from ring.versions import pack_age
+from storage_node.timestamp import TIMESTAMP_MAX, from_microseconds
 
 PAGE = 1_000
+_CLOCK_ERROR = from_microseconds(15 * 60 * 1_000_000)
+"""What S3 allows between two clocks."""
 Item: TypeAlias = ListedObject | ListedPrefix
 
 
@@ -71,11 +81,15 @@ async def list_versions(
     """
     info = await containers.head_container(account, container)
     items: list[ListedVersion | ListedPrefix] = []
-    async for item in _Walk(containers, account, container, query).run(parse_id(version_marker)):
-        if len(items) == query.limit:
-            return VersionListing(info, items, bool(items))
-        items.append(item)
-    return VersionListing(info, items, False)
+    walk = _Walk(containers, account, container, query, info.meta_timestamp)
+    truncated = False
+    async with aclosing(walk.run(await walk.position_of(version_marker))) as lines:
+        async for item in lines:
+            if len(items) == query.limit:
+                truncated = bool(items)
+                break
+            items.append(item)
+    return VersionListing(replace(info, consistency=DEGRADED) if walk.degraded else info, items, truncated)
 
 
 class _Rows:
@@ -108,12 +122,41 @@ class _Rows:
 
 
 class _Walk:
-    def __init__(self, containers: Containers, account: str, container: bytes, query: ListQuery) -> None:
+    def __init__(self, containers: Containers, account: str, container: bytes, query: ListQuery, changed: int) -> None:
+        """`changed`: the timestamp of the container's settings."""
         self._containers = containers
         self._account = account
         self._query = query
         self._beside = versions_container(container)
         self._container = container
+        self._versions_from = changed - _CLOCK_ERROR
+        """No version was written before. An estimate until the listing of versions has told its creation."""
+        self.degraded = False
+        """Some page came from too few devices."""
+
+    async def _list(self, container: bytes, query: ListQuery) -> ObjectListing:
+        listing = await self._containers.list_objects(self._account, container, query)
+        self.degraded |= listing.container.consistency.degraded
+        if container == self._beside:
+            self._versions_from = listing.container.timestamp
+        return listing
+
+    async def _null_version(self, row: ListedObject) -> ListedVersion | None:
+        """The null version of a name that only the container's own listing has."""
+        if row.timestamp >= self._versions_from:
+            key = ObjectName(self._account, self._container, row.name).key
+            found = await find_version(self._containers.cluster, key, data=False)
+            self.degraded |= found.degraded
+            if found.entry is None or not found.live:
+                return None
+        return _listed(row.name, 0, row, 0)
+
+    async def position_of(self, version_marker: str) -> int:
+        """The timestamp that a marker stands for. If that is a null version which is gone, its name begins again."""
+        if version_marker != NULL:
+            return parse_id(version_marker)
+        null, _ = await self._begun(self._query.marker, TIMESTAMP_MAX)
+        return TIMESTAMP_MAX if null is None else null.timestamp
 
     def _rows(self, container: bytes, marker: bytes) -> _Rows:
         query = self._query
@@ -121,11 +164,11 @@ class _Walk:
 
         async def fetch(behind: bytes) -> ObjectListing:
             page = ListQuery(query.prefix, query.delimiter, behind, limit=limit)
-            return await self._containers.list_objects(self._account, container, page)
+            return await self._list(container, page)
 
         return _Rows(fetch, marker)
 
-    async def run(self, version_marker: int) -> AsyncIterator[ListedVersion | ListedPrefix]:
+    async def run(self, version_marker: int) -> AsyncGenerator[ListedVersion | ListedPrefix, None]:
         """Everything behind the markers."""
         marker, delimiter = self._query.marker, self._query.delimiter
         behind = marker
@@ -139,7 +182,8 @@ class _Walk:
         versions, own = self._rows(self._beside, behind), self._rows(self._container, marker)
         name = marker
         while True:
-            version, current = await versions.peek(), await own.peek()
+            # In this order: a null version gets its row among the versions before it loses the other.
+            current, version = await own.peek(), await versions.peek()
             if held is not None and (version is None or _name(version) != name or _time(version) < held.timestamp):
                 yield _listed(name, 0, held, newest)
                 held = None
@@ -149,7 +193,8 @@ class _Walk:
             if version is None or (current is not None and _name(current) < _name(version)):
                 assert current is not None
                 own.skip()
-                yield current if isinstance(current, ListedPrefix) else _listed(current.name, 0, current, 0)
+                if line := current if isinstance(current, ListedPrefix) else await self._null_version(current):
+                    yield line
                 continue
             if current is not None and _name(current) == _name(version):
                 own.skip()
@@ -174,7 +219,7 @@ class _Walk:
         """Of a name whose versions were given in part: the row of a null version still to come, and the newest's time."""
         query = ListQuery(name + b"\x00", limit=2)
         try:
-            rows = (await self._containers.list_objects(self._account, self._beside, query)).items
+            rows = (await self._list(self._beside, query)).items
         except NoSuchContainer:
             return None, 0
         found = [row for row in rows if isinstance(row, ListedObject)]
@@ -189,7 +234,7 @@ def _name(item: Item) -> bytes:
 
 
 def _time(item: Item) -> int:
-    """When a version was written. Its row's timestamp also moves with tags and locks."""
+    """When a version was written. Its row's timestamp also moves with new metadata."""
     return (split_row(item.name)[1] or item.timestamp) if isinstance(item, ListedObject) else 0
 
 

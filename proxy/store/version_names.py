@@ -80,6 +80,14 @@ def version_id(target: ObjectName) -> str:
     return id_of(split_row(target.name)[1]) if is_version(target) else NULL
 
 
+def position(stored: ObjectName, timestamp: int) -> int:
+    """What orders a version among its object's: its id, or for the null version the `timestamp` of its entry.
+
+    An entry is stamped later than its id is chosen, so the timestamps of racing writes can be in another order.
+    """
+    return split_row(stored.name)[1] if is_version(stored) else timestamp
+
+
 def id_of(timestamp: int) -> str:
     """What clients call the version of that timestamp."""
     return f"{timestamp:0{_DIGITS}x}"

@@ -24,7 +24,7 @@ Invariants: no write replaces a version; a version is deleted by its name alone.
 from __future__ import annotations
 
 from proxy.store.containers import Containers
-from proxy.store.current_rows import show_current, version_rows
+from proxy.store.current_rows import show_current, version_payload, version_rows
 from proxy.store.entry import object_info, payload_of
 from proxy.store.late_rows import LateRows
 from proxy.store.model import IMPORTED, NoSuchContainer, NoSuchVersion, ObjectInfo
@@ -32,7 +32,7 @@ from proxy.store.names import ObjectName, split_object_key
 from proxy.store.replicas.newest import Version
 from proxy.store.replicas.newest_version import find_newest
 from proxy.store.settings import ENABLED
-from proxy.store.version_names import null_row, own_name, stored_name, version_name, versions_container
+from proxy.store.version_names import null_row, own_name, position, stored_name, version_name, versions_container
 from storage_node.wire.operations import Entry
 
 
@@ -56,15 +56,15 @@ class Versions:
         entry = newest.entry
         if entry is not None:
             self._cluster.clock.observe(max(entry.timestamp, entry.meta_timestamp))
-        if mode != ENABLED and not imported:
-            return target
         beside = versions_container(target.container)
         try:
             await self._containers.ensure_container(target.account, beside)
         except NoSuchContainer:
             await self._containers.create_container(target.account, beside, {})
+        if mode != ENABLED and not imported:
+            return target
         if entry is not None and newest.live and newest.key == target.key:
-            await self._put_row(null_row(target), object_info(entry))
+            await self._put_row(null_row(target), target, object_info(entry))
         return version_name(target, imported or self._cluster.clock.stamp())
 
     async def stored(self, target: ObjectName, version: str | None) -> tuple[ObjectName, bool]:
@@ -92,39 +92,41 @@ class Versions:
         info = object_info(entry)
         rows = await version_rows(self._containers, stored)
         target = own_name(stored)
-        changed = info.meta_timestamp if info.meta_timestamp > info.timestamp else 0
-        row = info.timestamp, changed, info.size_bytes, payload_of(info)
-        if not current:
-            return await self._late_rows.write(rows[0], *row) if rows else False
-        if rows and IMPORTED in info.metadata:  # its timestamp does not say whether it is the newest
-            degraded = await self._late_rows.write(rows[0], *row)
-            try:
-                await self.show_current(target)
-            except BaseException:
-                self._late_rows.add(stored.key)
-                raise
-            return degraded
-        if not rows:
-            result = await self._late_rows.write_row(target, *row, deleted=info.delete_marker)
-            return result.degraded
-        first, second = await self._late_rows.write_two_rows(rows[0], target, *row, second_deleted=info.delete_marker)
-        if second.replaced_timestamp > info.timestamp:
-            await self.show_current(target)
-        return first.degraded or second.degraded
+        if not rows:  # stored before versioning, and nothing since
+            row = info.timestamp, info.changed_timestamp, info.size_bytes, payload_of(info)
+            return await self._late_rows.write(target, *row, deleted=info.delete_marker)
+        if not current or info.changed_timestamp or IMPORTED in info.metadata:
+            degraded = await self._put_row(rows[0], stored, info)
+            return (current and await self.show_current(stored)) or degraded
+        at = position(stored, info.timestamp)
+        first, second = await self._late_rows.write_two_rows(
+            rows[0], target, info.timestamp, at, info.size_bytes, payload_of(info), second_deleted=info.delete_marker
+        )
+        late = second.replaced_timestamp > at and await self.show_current(stored, second.replaced_timestamp)
+        if second.degraded:  # handoffs can't tell whether the row was overtaken
+            self._late_rows.add(stored.key)
+        return late or first.degraded or second.degraded
 
-    async def unlist(self, stored: ObjectName, timestamp: int, deleted_timestamp: int) -> None:
-        """After a version was deleted at `timestamp`: take it out of the listings.
+    async def unlist(self, stored: ObjectName, timestamp: int, deleted_timestamp: int) -> bool:
+        """After a version was deleted at `timestamp`: take it out of the listings; whether that is less than certain.
 
         `deleted_timestamp`: the version's own. Raises NoSuchContainer, Unavailable.
         """
+        degraded = False
         for row in await version_rows(self._containers, stored):
-            await self._late_rows.write(row, timestamp, 0, 0, b"", deleted=True)
-        await self.show_current(own_name(stored), deleted_timestamp)
+            degraded |= await self._late_rows.write(row, timestamp, 0, 0, b"", deleted=True)
+        return await self.show_current(stored, deleted_timestamp + 1) or degraded
 
-    async def show_current(self, target: ObjectName, deleted_timestamp: int = 0) -> None:
-        """Let the container's listing show the newest version. Raises NoSuchContainer, Unavailable."""
-        await show_current(self._containers, target, deleted_timestamp)
+    async def show_current(self, stored: ObjectName, unless_from: int = 0) -> bool:
+        """Let the listing show the newest version (current_rows) after this one changed; whether that is left for later."""
+        done = False
+        try:
+            done = await show_current(self._containers, own_name(stored), unless_from)
+        finally:
+            if not done:
+                self._late_rows.add(stored.key)
+        return not done
 
-    async def _put_row(self, row: ObjectName, info: ObjectInfo) -> bool:
-        changed = info.meta_timestamp if info.meta_timestamp > info.timestamp else 0
-        return await self._late_rows.write(row, info.timestamp, changed, info.size_bytes, payload_of(info))
+    async def _put_row(self, row: ObjectName, stored: ObjectName, info: ObjectInfo) -> bool:
+        payload = version_payload(stored, info)
+        return await self._late_rows.write(row, info.timestamp, info.changed_timestamp, info.size_bytes, payload)

@@ -19,14 +19,15 @@ container's replicas says that none does, and the object is older than a PUT can
 the store's own code, which reads object and container by majority and knows what a row says. A row that is a later deletion
 counts as a row. A row that shows what a tombstone says is deleted is mended in the same way. Nothing is removed from a
 listing because there is no object, nor an object because a listing lacks it. The one exception is what a deleted container
-left: `relist` decides that (proxy.removal.orphans).
+left: `relist` decides that (proxy.removal.orphans). Other rows depend on all versions of an object together:
+`relist_versions` checks those, once for each object in a page.
 
 Invariants: no entry or row is removed for want of anything; memory is bounded (UNMENDED_MAX).
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple
@@ -42,6 +43,7 @@ from replicator.pace import Pace
 from replicator.peers import Peer, Peers
 from replicator.retries import backoff_s
 from replicator.throttle import Throttle
+from ring.versions import SHARED_BYTES, VERSIONS_MARK
 from storage_node.device.files.suspects import WRITES_NAME, forget_suspects, has_last_writes, take_suspects
 from storage_node.device.reads.audit import Audited, AuditEntries, AuditRows, Finding
 from storage_node.timestamp import from_microseconds, wall_clock_us
@@ -135,6 +137,7 @@ class Auditor:
         settings: AuditorSettings = AuditorSettings(),
         *,
         relist: Relist | None = None,
+        relist_versions: Relist | None = None,
         now_us: Callable[[], int] = wall_clock_us,
     ) -> None:
         self._peers = peers
@@ -143,6 +146,7 @@ class Auditor:
         self.throttle = Throttle(settings.bytes_per_s, settings.bytes_per_s)
         self._repairer = Repairer(peers, self.throttle)
         self._relist = relist
+        self._relist_versions = relist_versions
         self._now_us = now_us
         self._positions: dict[str, AuditPosition] = {}
         self._noted_s: dict[str, float] = {}
@@ -253,10 +257,12 @@ class Auditor:
             return
         del self._noted_s[name]
         with suppress(OSError):
-            for hash_, key in take_suspects(root, WRITES_NAME):
+            writes = take_suspects(root, WRITES_NAME)
+            for hash_, key in writes:
                 found = peer.reader.read(GetObject(hash_, key, False))
                 if isinstance(found, Found) and found.entry is not None:
                     await self._mend_row(key, found.entry)
+            await self._mend_versions(writes)
             forget_suspects(root, WRITES_NAME)
 
     async def retry(self) -> None:
@@ -335,11 +341,14 @@ class Auditor:
         await self._account(peer, page)
         for listed in page.files:
             await self._scrub_file(peer, listed)
+        ours = []
         for listed in page.entries:
             if space != Space.OBJECT:
                 await self._scrub_rows(peer, space, listed.hash)
-            elif self._relist is not None:
-                await self._look_for_row(peer, listed)
+            elif isinstance(listed.entry, Entry) and self._looks_for_row(peer, listed.hash, listed.entry):
+                await self._mend_row(listed.key, listed.entry)
+                ours.append((listed.hash, listed.key))
+        await self._mend_versions(ours)
         return page.next_start
 
     async def _account(self, peer: Peer, page: Audited) -> None:
@@ -370,19 +379,21 @@ class Auditor:
 
     # ------------------------------------------------------------------------------------------------------ missing rows
 
-    async def _look_for_row(self, peer: Peer, listed: ListedEntry) -> None:
-        """Mend what the listing says of an object, or of a deleted one, if it is this device's to see to."""
-        entry = listed.entry
-        if (
-            self._relist is None
-            or not isinstance(entry, Entry)
-            or self._peers.members(listed.hash)[0] != peer.device.id
-        ):
-            return
+    def _looks_for_row(self, peer: Peer, hash_: bytes, entry: Entry) -> bool:
+        """Whether an entry's row is this device's to see to, and no longer on its way."""
+        if self._relist is None or self._peers.members(hash_)[0] != peer.device.id:
+            return False
         old_us = self._now_us() - int(self.settings.unlisted_s * 1_000_000)
-        if max(entry.timestamp, entry.meta_timestamp) >= from_microseconds(max(0, old_us)):
+        return max(entry.timestamp, entry.meta_timestamp) < from_microseconds(max(0, old_us))
+
+    async def _mend_versions(self, entries: Iterable[tuple[bytes, bytes]]) -> None:
+        """Check each object that has a version among these hashes and keys."""
+        if self._relist_versions is None:
             return
-        await self._mend_row(listed.key, entry)
+        for key in {hash_[:SHARED_BYTES]: key for hash_, key in entries if VERSIONS_MARK in key}.values():
+            if await self._relist_versions(key):
+                self._relisted += 1
+                log.warning("a listing that showed the wrong version is mended", key=key.decode("utf-8", "replace"))
 
     async def _mend_row(self, key: bytes, entry: Entry) -> None:
         if self._relist is None or await self._is_listed_right(key, entry):

@@ -67,7 +67,9 @@ class AclOperations:
         if wanted:
             metadata[ACL] = pack_grants(wanted)
         if metadata != info.metadata:
-            await self._store.update_object(call.account, call.bucket, call.key, metadata, None, call.version)
+            await self._store.update_object(
+                call.account, call.bucket, call.key, metadata, None, info.version or None, only=ACL
+            )
         return Response(200)
 
     async def _requested(self, call: Call, owner: str = "") -> Grants:

@@ -199,10 +199,10 @@ class Subresources:
 
     async def _set_object_tags(self, call: Call, tags: Tags) -> None:
         info = await self._store.head_object(call.account, call.bucket, call.key, version=call.version)
-        metadata = {name: value for name, value in info.metadata.items() if name != TAGGING}
-        if tags:
-            metadata[TAGGING] = pack_tags(tags)
-        await self._store.update_object(call.account, call.bucket, call.key, metadata, None, call.version)
+        metadata = {TAGGING: pack_tags(tags)} if tags else {}
+        await self._store.update_object(
+            call.account, call.bucket, call.key, metadata, None, info.version or None, only=TAGGING
+        )
 
 
 def _document(root: str, content: str) -> Response:

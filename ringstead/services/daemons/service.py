@@ -57,6 +57,7 @@ from ringstead.services.daemons.store_daemons import (
     StoreRules,
     StoreUploads,
     mend_row,
+    mend_versions,
 )
 from ringstead.settings.cluster_key import load_cluster_key, load_wire_key
 from ringstead.settings.config import DaemonsConfig
@@ -136,6 +137,7 @@ def _make_daemons(
             interval_s=config.auditor_interval_s,
         ),
         relist=partial(mend_row, store),
+        relist_versions=partial(mend_versions, store),
     )
     updater = Updater(
         peers,

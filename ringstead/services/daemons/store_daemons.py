@@ -32,6 +32,7 @@ from proxy.store.expiry_queue import (
 from proxy.store.lifecycle import DAY_US, LIFECYCLE
 from proxy.store.model import StoreError
 from proxy.store.store import ObjectStore
+from proxy.store.version_audit import is_listed_despite_change, mend_version_rows
 from storage_node.timestamp import wall_clock_us
 from storage_node.wire.operations import Catalog
 
@@ -195,7 +196,18 @@ async def mend_row(
     One that a deleted container left is removed instead.
     """
     try:
+        if await is_listed_despite_change(store.containers, key):
+            return False
         return await store.list_again(key) or await remove_orphan(store, key, now_us, orphan_age_s)
     except _NOT_NOW as error:
         log.warning("a listing can't be mended now", key=key.decode("utf-8", "replace"), reason=str(error))
+        return False
+
+
+async def mend_versions(store: ObjectStore, key: bytes) -> bool:
+    """Let the listings show the newest version of the object that this is a version of (a `Relist`). Does not raise."""
+    try:
+        return await mend_version_rows(store.containers, key)
+    except _NOT_NOW as error:
+        log.warning("a listing can't be checked now", key=key.decode("utf-8", "replace"), reason=str(error))
         return False

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 from random import Random
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -12,6 +13,7 @@ import trio.testing
 from replicator.daemons.audit_position import AuditPosition, load_position, save_position
 from replicator.daemons.auditor import Auditor, AuditorSettings, lists, split_object_key
 from replicator.peers import Peer
+from ring.versions import VERSIONS, pack_age
 from storage_node.device.device import Device
 from storage_node.device.reads.reader import LocalReader
 from storage_node.errors import NotADevice
@@ -317,6 +319,22 @@ async def test_what_a_client_wrote_before_it_was_gone_is_listed_at_once(monkeypa
         for _ in range(3):
             await auditor.look_at_last_writes(peer_of(fleet, primaries[-1]))
         assert asked == [KEY]
+
+
+async def test_an_object_with_versions_is_checked_once():
+    """However many versions and replicas it has; objects without versions are not."""
+    async with fleet_of() as fleet:
+        put_everywhere(fleet)
+        keys = [b"/a/" + VERSIONS + b"c/o\x00" + pack_age(at(number)) for number in (1, 2, 3)]
+        for key in keys:
+            for number in fleet.primaries(key):
+                fleet.apply(number, PutObject(fleet.hash(key), key, at(3), b"", b""))
+        check = AsyncMock(return_value=True)
+        auditor = Auditor(fleet.peers, relist=AsyncMock(return_value=False), relist_versions=check)
+        for number in fleet.primaries(keys[0]):
+            await auditor.scrub(peer_of(fleet, number))
+        check.assert_awaited_once_with(keys[0])
+        assert auditor.statistics().relisted == 1
 
 
 async def test_an_object_without_a_row_is_listed_once():
