@@ -7,18 +7,22 @@ machine's daemons what a hasty daemon would do.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any, NamedTuple
+from unittest.mock import patch
 
 import trio
 
 from proxy.store.containers import Containers
 from proxy.store.replicas.cluster import Placement
+from proxy.store.replicas.locking import _Locks
+from ring.versions import SHARED_BYTES, VERSIONS_MARK
 from storage_node.wire.operations import Entry, ForgetObject, FoundEntries, ListedEntry, ListEntries, Space
 from tests.sim.cluster import Machine, SimCluster
 from tests.sim.world import current
 
 EVERY_S = 1.0
+_MILD = ("connections are reset",)
 
 
 class Canary(NamedTuple):
@@ -32,6 +36,8 @@ class Canary(NamedTuple):
     """Lets it in for the duration of a run."""
     kinds: tuple[str, ...] = ()
     """The faults under which it shows; none: those that the seed draws."""
+    versions: bool = False
+    """It shows in buckets that keep versions."""
 
 
 def _acknowledge_before_sync(cluster: SimCluster) -> None:
@@ -130,6 +136,26 @@ def _any_container_is_home() -> Iterator[None]:
         Containers.is_home = original  # type: ignore[method-assign]
 
 
+def _keep_the_newest_version_only(cluster: SimCluster) -> None:
+    """Each device takes the versions of an object for copies of it, and forgets all but the newest."""
+    for machine in cluster.machines:
+        newest: dict[bytes, bytes] = {}
+
+        def covered(listed: ListedEntry, entry: Entry, newest: dict[bytes, bytes] = newest) -> bool:
+            if VERSIONS_MARK not in listed.key or entry.deleted:
+                return False
+            name = listed.hash[:SHARED_BYTES]
+            newest[name] = min(newest.get(name, listed.hash), listed.hash)
+            return listed.hash != newest[name]
+
+        _janitor(cluster, machine, covered)
+
+
+def _fastest_clock_decides() -> AbstractContextManager[object]:
+    """A lock is over when the clock of any one device says so."""
+    return patch.object(_Locks, "clock_us", property(lambda locks: max(locks._clocks)))
+
+
 async def _do_nothing(*_: Any) -> None:
     await trio.lowlevel.checkpoint()
 
@@ -141,4 +167,6 @@ CANARIES = (
     Canary("ignore the newer ring", (8, 14, 19), _ignore_newer_rings),
     Canary("an earlier container's object", (24, 2, 8), replaced=_any_container_is_home),
     Canary("one replica is enough", (1, 3, 4), replaced=_one_is_enough),
+    Canary("keep the newest version only", (4, 2, 3), _keep_the_newest_version_only, kinds=_MILD, versions=True),
+    Canary("one clock ends a lock", (4, 2, 3), replaced=_fastest_clock_decides, kinds=_MILD, versions=True),
 )

@@ -38,7 +38,7 @@ from ring.topology import Device as RingDevice
 from ringstead.rings.files import RingFiles
 from ringstead.rings.following import RingFollower
 from ringstead.rings.spread import sources_of
-from ringstead.services.daemons.store_daemons import StoreDeletedAccounts, StoreQueue, mend_row
+from ringstead.services.daemons.store_daemons import StoreDeletedAccounts, StoreQueue, mend_row, mend_versions
 from storage_node.device.device import Device
 from storage_node.device.reads.reader import LocalReader
 from storage_node.device.settings import KIB, MIB, DeviceSettings
@@ -148,6 +148,8 @@ class Machine:
         self.address = f"10.0.0.{number + 1}:{PORT}"
         self.up = True
         self.skew_us = 0
+        self.ahead_us_max = 0
+        """The most that its clock was ever ahead."""
         self.path = cluster.folder / self.name
         self.disk = MachineDisk(self.path, world.stream(f"disk {number}"))
         self.ring_file = self.path / "ring"
@@ -159,6 +161,11 @@ class Machine:
 
     def __repr__(self) -> str:
         return self.name
+
+    def set_skew(self, skew_us: int) -> None:
+        """Let its clock jump."""
+        self.skew_us = skew_us
+        self.ahead_us_max = max(self.ahead_us_max, skew_us)
 
     def thread_s(self) -> float:
         """What work in threads takes longer than usual."""
@@ -294,6 +301,7 @@ class SimCluster:
                 settings=self.shape.device_settings(),
                 now_ms=self.world.monotonic_ms,
                 random_bytes=process.random_bytes,
+                wall_us=machine.wall_us,
             )
             server = StorageServer(
                 {machine.device_name: device},
@@ -480,6 +488,7 @@ class Keeper:
             self.peers,
             AuditorSettings(interval_s=120.0, unlisted_s=60.0),
             relist=partial(mend_row, store, now_us=wall_us, orphan_age_s=2 * shape.skew_max_s + 120.0),
+            relist_versions=partial(mend_versions, store),
             now_us=wall_us,
         )
         self.updater = Updater(self.peers, clock, UpdaterSettings(interval_s=10.0, again_s=300.0))

@@ -189,7 +189,7 @@ class Faults:
 
     async def _skew(self) -> None:
         machine = self._machine()
-        machine.skew_us = int(self._random.uniform(-self._skew_max_s, self._skew_max_s) * 1e6)
+        machine.set_skew(int(self._random.uniform(-self._skew_max_s, self._skew_max_s) * 1e6))
         self._world.note(f"     {machine}'s clock is {machine.skew_us / 1e6:.1f} s ahead")
 
     async def _fail_sync(self) -> None:

@@ -8,8 +8,9 @@ hold anything, and every total must be exact.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple
 
 import trio
@@ -31,12 +32,15 @@ from storage_node.wire.operations import (
     Space,
     Status,
 )
+from tests.sim.clients import Clients
 from tests.sim.cluster import Shape, SimCluster
 from tests.sim.faults import Faults
 from tests.sim.last_look import Unsettled, check_healed
+from tests.sim.version_workload import VersionWorkload
 from tests.sim.workload import Workload
 from tests.sim.world import Violation, World
 
+LastLook = Callable[[], Awaitable[None]]
 HEAL_S = 1800.0
 OPERATOR_S = 400.0
 LOOK_S = 10.0
@@ -63,6 +67,8 @@ class Plan:
 
     busy_s: float = 100.0
     faults: bool = True
+    versions: bool = False
+    """Clients use buckets that keep versions (version_workload.py)."""
     kinds: tuple[str, ...] = ()
     """Only these faults, by name (faults.py); none: those that the seed draws."""
     heal_s: float = HEAL_S
@@ -95,9 +101,7 @@ async def _run(world: World, cluster: SimCluster, plan: Plan) -> None:
             await nursery.start(cluster.net.run)
             plan.change(cluster)
             await cluster.start()
-            random = world.stream("workload")
-            clients, pause_s = random.choice((2, 4, 6)), random.choice((0.5, 1.5))
-            workload = Workload(cluster, random, clients=clients, pause_s=pause_s, deaths=plan.faults)
+            workload, last_look = _draw_workload(cluster, plan)
             await workload.prepare()
             faults = Faults(cluster, world.stream("faults"), plan.kinds)
             async with trio.open_nursery() as busy:
@@ -110,7 +114,7 @@ async def _run(world: World, cluster: SimCluster, plan: Plan) -> None:
                 faults.stop()
             world.note("all heals")
             await faults.heal()
-            await _until_healed(world, cluster, workload, plan.heal_s)
+            await _until_healed(world, cluster, last_look, plan.heal_s)
         except trio.Cancelled:
             raise
         except BaseException as error:
@@ -118,7 +122,17 @@ async def _run(world: World, cluster: SimCluster, plan: Plan) -> None:
         nursery.cancel_scope.cancel()
 
 
-async def _until_healed(world: World, cluster: SimCluster, workload: Workload, heal_s: float) -> None:
+def _draw_workload(cluster: SimCluster, plan: Plan) -> tuple[Clients, LastLook]:
+    random = cluster.world.stream("workload")
+    clients, pause_s = random.choice((2, 4, 6)), random.choice((0.5, 1.5))
+    if plan.versions:
+        versions = VersionWorkload(cluster, random, clients=clients, pause_s=pause_s)
+        return versions, versions.check_healed
+    workload = Workload(cluster, random, clients=clients, pause_s=pause_s, deaths=plan.faults)
+    return workload, partial(check_healed, cluster, workload)
+
+
+async def _until_healed(world: World, cluster: SimCluster, last_look: LastLook, heal_s: float) -> None:
     """Until replicas agree, nothing lies astray, and listings and totals are exact; Violation if that takes too long."""
     began_s = trio.current_time()
     deadline_s = began_s + heal_s
@@ -133,7 +147,7 @@ async def _until_healed(world: World, cluster: SimCluster, workload: Workload, h
         calm = 0 if problem else calm + 1
         if calm and calm % CALM_LOOKS == 0:
             try:
-                await check_healed(cluster, workload)
+                await last_look()
                 check_devices(cluster)
                 return
             except Unsettled as error:

@@ -20,7 +20,9 @@ def test_a_bug_on_purpose_is_found(canary: Canary) -> None:
     """At least one of the canary's seeds ends with a broken promise."""
     for seed in canary.seeds:
         with canary.replaced():
-            result = run_seed(seed, Plan(change=canary.change, kinds=canary.kinds, heal_s=450.0))
+            result = run_seed(
+                seed, Plan(change=canary.change, kinds=canary.kinds, versions=canary.versions, heal_s=450.0)
+            )
         if result.failure is not None and isinstance(_leaf(result.failure), Violation):
             return
     pytest.fail(f"{canary.name}: not found by seeds {canary.seeds}")

@@ -53,6 +53,14 @@ def test_what_was_found_stays_mended(seed: int) -> None:
         raise result.failure
 
 
+def test_faults_lose_no_version() -> None:
+    """Versions, their listings and their locks hold under faults. `make sim ARGS=--versions` runs more seeds."""
+    result = run_seed(2, Plan(versions=True))
+    if result.failure is not None:
+        raise result.failure
+    assert result.counts["a lock keeps a version"]
+
+
 def test_a_seed_is_a_run() -> None:
     """The same seed gives the same run, faults and all, to the last line of its trace."""
     plan = Plan(busy_s=40.0)

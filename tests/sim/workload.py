@@ -10,11 +10,9 @@ parts. Some containers come and go.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from hashlib import md5
 from itertools import pairwise
 from random import Random
-from typing import TypeVar
 
 import trio
 
@@ -22,7 +20,6 @@ from proxy.store.expiry_queue import DELETE_AT
 from proxy.store.model import (
     BodySource,
     Conditions,
-    ContainerNotEmpty,
     ListedObject,
     ListQuery,
     Manifest,
@@ -32,24 +29,19 @@ from proxy.store.model import (
     PreconditionFailed,
     PutObjectRequest,
     Segment,
-    StoreError,
 )
 from proxy.store.names import ObjectName
 from proxy.store.store import ObjectStore
 from tests.sim.bodies import Body, content, read_all, seen
-from tests.sim.cluster import Lost, Proxy, SimCluster
+from tests.sim.clients import Action, Clients
+from tests.sim.cluster import Proxy, SimCluster
 from tests.sim.model import NEVER, SOME, Name, Passing, Seen, Write
-from tests.sim.world import BASE_US, Violation, grid
+from tests.sim.world import BASE_US, Violation
 
-T = TypeVar("T")
 ACCOUNT = "AUTH_sim"
-TIMEOUT_S = 60.0
-"""What a client waits for an answer."""
 ABSENT = Conditions(if_none_match=("*",))
 PLAIN, COPY, ENDING, PARTED = "n", "k", "e", "m"
 """What the names of a kind begin with."""
-REFUSALS = (NoSuchObject, NoSuchContainer, ContainerNotEmpty, PreconditionFailed)
-"""Answers, though no good ones."""
 PARTS = b"\x00parts"
 """The internal container of parts."""
 
@@ -59,20 +51,15 @@ def kind_of(key: str) -> str:
     return key.partition("/")[2][0]
 
 
-class Workload:
+class Workload(Clients):
     """All clients of a run, and the model that they share."""
 
     def __init__(
         self, cluster: SimCluster, random: Random, *, clients: int, pause_s: float, deaths: bool = True
     ) -> None:
         """`deaths`: some requests end their proxy."""
-        self._cluster = cluster
-        self._world = cluster.world
-        self._random = random
-        self._clients = clients
+        super().__init__(cluster, clients=clients, pause_s=pause_s)
         self._deaths = deaths
-        self._pause_s = pause_s
-        self._count = 0
         self.containers = [b"c%d" % number for number in range(random.choice((1, 2, 3)))]
         names_count = random.choice((4, 12, 30))
         kinds = random.choice(
@@ -89,7 +76,6 @@ class Workload:
             for number in range(4):
                 key = f"{container.decode()}/{PLAIN}{number:02}"
                 self.names[key] = Name(key, cluster.shape.skew_max_s)
-        self.stopping = False
 
     # ----------------------------------------------------------------------------------------------------------- running
 
@@ -99,14 +85,8 @@ class Workload:
         for container in (*self.containers, PARTS):
             await proxy.call(lambda store, c=container: store.create_container(ACCOUNT, c, {}))  # type: ignore[misc]
 
-    async def run(self) -> None:
-        """Until `stopping` is set and every client has come to the end of what it was doing."""
-        async with trio.open_nursery() as nursery:
-            for number in range(self._clients):
-                nursery.start_soon(self._client, self._world.stream(f"client {number}"))
-
-    async def _client(self, random: Random) -> None:
-        actions: list[tuple[int, Callable[[Random, Proxy], Awaitable[None]]]] = [
+    def _actions(self) -> list[tuple[int, Action]]:
+        return [
             (34, self._put),
             (26, self._get),
             (14, self._delete),
@@ -119,38 +99,6 @@ class Workload:
             *([(6, self._create_container), (6, self._delete_container)] if self.passing else []),
             *([(4, self._put_and_die)] if self.passing and self._deaths else []),
         ]
-        weights = [weight for weight, _ in actions]
-        while not self.stopping:
-            await trio.sleep(grid(random.expovariate(1 / self._pause_s)))
-            proxies = self._cluster.proxies
-            if not proxies:
-                continue
-            proxy = proxies[random.choice(sorted(proxies))]
-            _, action = random.choices(actions, weights)[0]
-            await action(random, proxy)
-
-    async def ask(
-        self, what: str, proxy: Proxy, function: Callable[[ObjectStore], Awaitable[T]]
-    ) -> T | StoreError | Lost:
-        """One request, and its line in the trace."""
-        self._count += 1
-        number = self._count
-        kind = what.partition(" ")[0]
-        self._world.note(f"{number:4} {proxy.process} {what}")
-        outcome: T | StoreError | Lost
-        try:
-            with trio.fail_after(TIMEOUT_S):
-                outcome = await proxy.call(function)
-        except (StoreError, Lost) as error:
-            outcome = error
-        except trio.TooSlowError:
-            raise Violation(f"request {number} ({what}) was not answered within {TIMEOUT_S} s") from None
-        said = f"{type(outcome).__name__} {outcome}" if isinstance(outcome, Exception) else _brief(outcome)
-        self._world.note(f"{number:4} {what} -> {said}")
-        self._world.counts[f"operation: {kind}"] += 1
-        if isinstance(outcome, Exception) and not isinstance(outcome, REFUSALS):
-            self._world.counts[f"unanswered: {type(outcome).__name__}"] += 1
-        return outcome
 
     def _pick(self, random: Random, kind: str = "") -> tuple[Name, bytes, bytes]:
         """One of the names, or of those of a kind."""
@@ -431,13 +379,3 @@ class Workload:
         for name, register in self._in(container):
             item = shown.get(name)
             register.listed(item.timestamp if item is not None else None, began_s, self._world.now_s)
-
-
-def _brief(outcome: object) -> str:
-    if isinstance(outcome, tuple):
-        info, data = outcome
-        return f"{_brief(info)}: {data[:24]!r}"
-    if isinstance(outcome, ObjectInfo):
-        degraded = ", degraded" if outcome.consistency.degraded else ""
-        return f"{outcome.size_bytes} bytes of {outcome.timestamp}{degraded}"
-    return type(outcome).__name__
