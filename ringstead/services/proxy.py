@@ -19,6 +19,8 @@ from proxy.forwarding import TrustedProxies
 from proxy.http.limits import HttpLimits
 from proxy.http.listeners import open_listeners
 from proxy.http.server import HttpServer
+from proxy.iam.app import IamApp
+from proxy.iam.issuers import Issuers, fetch_document
 from proxy.identity.identity import Identity
 from proxy.migration.read_through import ReadThrough
 from proxy.monitoring.health.asking import is_readable
@@ -103,6 +105,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
     )
     s3 = S3App(store, identity, s3_settings).handle
     websites = Websites(store, s3, config.website_domains)
+    issuers = Issuers(config.oidc_issuers, partial(fetch_document, ca_file=config.oidc_ca_file))
     proxy_server = ProxyServer(
         activity.of_swift(SwiftApp(store, identity, SwiftSettings(public_url=config.public_url.rstrip("/"))).handle),
         activity.of_s3(s3),
@@ -113,6 +116,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         cluster_health=lambda: health.verdict,
         access_log=log_access if config.access_log else None,
         metrics_networks=config.metrics_networks,
+        iam=IamApp(store, identity, issuers).handle,
         proxies=TrustedProxies(config.trusted_proxies),
     )
     limits = http_limits(config, raise_file_limit())

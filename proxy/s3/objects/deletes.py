@@ -88,7 +88,7 @@ class Deletes:
             if deletion.unsupported:
                 return S3Error("NotImplemented", f"{deletion.unsupported} is not implemented.")
             key = check_key(deletion.key.encode())
-            if call.user.limits is not None or call.settings.policy:
+            if call.user.is_restricted or call.settings.policy:
                 action = Action.DELETE_OBJECT if deletion.version_id is None else Action.DELETE_OBJECT_VERSION
                 await authorize(self._store, call.who, action, call.account, call.bucket, key)
             if deletion.version_id not in (None, NULL) and not parse_id(deletion.version_id or ""):
