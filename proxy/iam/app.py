@@ -5,7 +5,7 @@ Both APIs are a form that is posted to `/`, which means nothing in S3, so they s
 Invariants:
 - No IAM operation runs before the caller's right to it was checked here, and it sees only the caller's project.
 - Credentials that are restricted or end by themselves can't call IAM, where they could create better ones. The exception
-  is a role's session, which may do what the role was given.
+  is a role's session without session policies, which may do what the role was given.
 - The signature always covers the body.
 """
 
@@ -143,8 +143,8 @@ class IamApp:
             raise IamError(
                 "AccessDenied", "An access key that is restricted or expires can't call IAM, nor can its sessions."
             )
-        if user.session is not None and not user.session.role_id:
-            raise IamError("AccessDenied", "Credentials of GetSessionToken can't call IAM.")
+        if user.session is not None and (user.session.is_narrowed or not user.session.role_id):
+            raise IamError("AccessDenied", "Credentials of GetSessionToken or with a session policy can't call IAM.")
         named = [parameter_of(operation.about)] if operation.about and not operation.creates else []
         parameters.check_known([*named, *operation.parameters.split()])
         async with self._turns[user.project]:

@@ -2,7 +2,7 @@
 
 Invariants:
 - A session has the restrictions of the access key that asked for it, and does not outlast that key. A key that is
-  restricted to reading, buckets or prefixes assumes no role.
+  restricted to reading, buckets or prefixes assumes no role, nor does a session with session policies.
 - A role that does not exist and one that does not trust the caller are refused alike.
 """
 
@@ -75,8 +75,10 @@ class Sts:
 
     async def _assume_role(self, signer: Signer, parameters: Parameters, context: Context) -> Result:
         parameters.check_known((*_OF_ROLES, "ExternalId"))
-        if signer.user.limits is not None:
-            raise IamError("AccessDenied", "A restricted access key can't assume a role.")
+        if signer.user.limits is not None or (signer.user.session is not None and signer.user.session.is_narrowed):
+            raise IamError(
+                "AccessDenied", "A restricted access key or a session with a session policy can't assume a role."
+            )
         user = with_current_policies(await read_directory(self._store, signer.user.project), signer.user)
         directory, role = await self._role(parameters)
         external_id = parameters.text("ExternalId", "", 1224) or None

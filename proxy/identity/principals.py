@@ -69,7 +69,7 @@ def _principal(directory: Directory, holder: Holder, session: Session | None = N
     holders = [holder, *directory.groups_of(holder)] if isinstance(holder, IamUser) else [holder]
     policies = [text for one in holders for text in (*one.inline.values(), *_documents(directory, one.attached))]
     ceilings = [_documents(directory, [holder.boundary])] if holder.boundary else []
-    if session is not None and (session.policy or session.policy_arns):
+    if session is not None and session.is_narrowed:
         ceilings.append((*filter(None, [session.policy]), *_documents(directory, session.policy_arns)))
     return IamPrincipal(
         directory.arn(holder),

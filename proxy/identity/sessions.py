@@ -57,6 +57,11 @@ class Session:
     claims: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """Of a web identity, by condition key in lower case."""
 
+    @property
+    def is_narrowed(self) -> bool:
+        """Whether it has session policies."""
+        return bool(self.policy or self.policy_arns)
+
 
 @dataclass(frozen=True, slots=True)
 class TemporaryCredentials:

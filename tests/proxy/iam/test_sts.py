@@ -43,14 +43,14 @@ async def test_who_may_assume_a_role(owner: Caller) -> None:
 async def test_session_policies_only_narrow(owner: Caller) -> None:
     """A session does what both allow, can't trade itself for a wider one, and ends with its managed policy."""
     role = await owner.role("r", trusting("*"), allow(["s3:GetObject", "s3:PutObject", "iam:*", "sts:*"]))
-    narrow = policy(allow(["s3:GetObject", "s3:DeleteObject"]))
+    narrow = policy(allow(["s3:GetObject", "s3:DeleteObject", "iam:*", "sts:*"]))
     arn = (await owner("CreatePolicy", PolicyName="p", PolicyDocument=narrow))["Policy"]["Arn"]
     for given in ({"Policy": narrow}, {"PolicyArns": [{"arn": arn}]}):
         session = await owner.session(**role, **given)
         assert [await session.can(method, "/bucket/a") for method in ("GET", "PUT", "DELETE")] == [True, False, False]
         for name, parameters in (("AssumeRole", role), ("GetSessionToken", {}), ("CreateUser", {"UserName": "x"})):
             assert await session.error(name, **parameters) == "AccessDenied"
-    await owner("DeletePolicy", PolicyArn=arn)
+    await (await owner.session(**role))("DeletePolicy", PolicyArn=arn)
     assert not await session.can("GET", "/bucket/a")
 
 
