@@ -28,6 +28,10 @@ from tests.scheduler.xen.simulated import GIB, MIB, Image, free_port
 DEBIAN = Path(os.environ.get("RINGSTEAD_DEBIAN", ""))
 ADDRESS = "10.0.2.77"
 USER_DATA = b"#cloud-config\nlocale: C.UTF-8\nssh_genkeytypes: [ed25519]\nruncmd: ['echo ran > /run/user-data']\n"
+KERNEL_OPTIONS = (
+    "root=LABEL=root rw console=ttyS0 quiet panic=1 systemd.mask=serial-getty@ttyS0.service "
+    "systemd.default_timeout_start_sec=infinity systemd.service_watchdogs=no"  # emulation on a busy machine is slow
+)
 
 pytestmark = [
     pytest.mark.skipif(not DEBIAN.name, reason="minutes: in `make long` (RINGSTEAD_DEBIAN)"),
@@ -57,7 +61,7 @@ def booted(disks: list[Path], mac: str) -> Iterator[int]:
     command = [
         *("qemu-system-x86_64", "-accel", "tcg", "-m", "512", "-nodefaults", "-display", "none", "-no-reboot"),
         *("-serial", "stdio", "-kernel", f"{DEBIAN}/vmlinuz", "-initrd", f"{DEBIAN}/initrd.img"),
-        *("-append", "root=LABEL=root rw console=ttyS0 quiet panic=1 systemd.mask=serial-getty@ttyS0.service"),
+        *("-append", KERNEL_OPTIONS),
         *("-nic", f"user,restrict=on,model=virtio-net-pci,mac={mac},hostfwd=tcp:127.0.0.1:{port}-{ADDRESS}:22"),
         *(word for disk in disks for word in ("-drive", f"file={disk},format=raw,if=virtio")),
     ]
