@@ -417,7 +417,8 @@ async def authorize(
     decision = may(who, action, resource, now_s)
     if not decision.allowed and missing is None and key and action in _BY_OBJECT_ACL:
         grants = await _grants_of_object(store, settings, key, version)
-        if grants is None and may(who, _LIST_BUCKET, Resource(settings, prefix=key), now_s).allowed:
+        listing = who._replace(facts=who.facts._replace(parameters={"prefix": key.decode("utf-8", "replace")}))
+        if grants is None and may(listing, _LIST_BUCKET, Resource(settings, prefix=key), now_s).allowed:
             return settings  # who may list the bucket may know that there is no such object
         decision = may(who, action, resource._replace(grants=grants), now_s) if grants else decision
     if not decision.allowed:

@@ -55,6 +55,12 @@ async def test_groups_and_variables(owner: Caller) -> None:
     assert not await ann.can("PUT", "/bucket/bob/x")
 
 
+async def test_a_missing_object_is_reported_to_who_may_list_it(owner: Caller) -> None:
+    """Its key counts as the listing's prefix."""
+    ann = await owner.user("ann", allow("s3:ListBucket", Condition={"StringLike": {"s3:prefix": "ann/*"}}))
+    assert [(await ann.s3("HEAD", f"/bucket/{name}/x")).status for name in ("ann", "bob")] == [404, 403]
+
+
 async def test_versions_of_a_managed_policy(owner: Caller) -> None:
     """The default version is in force, and nothing that is in use can be deleted."""
     ann = await owner.user("ann")
