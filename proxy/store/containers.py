@@ -380,6 +380,8 @@ class Containers:
             return
         now_s = self.cluster.monotonic()
         settings = parse(account, container, info)
+        if info.consistency.degraded and (last := self._last_seen((account, container))).changed > settings.changed:
+            settings = last  # a minority that missed a change must not turn versioning or encryption off again
         if settings.logging or settings.notifications:
             self.watched.add(container)
         remember(self._cache, (account, container), (now_s, settings))

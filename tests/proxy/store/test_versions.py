@@ -248,3 +248,25 @@ async def test_a_row_that_could_not_be_written_comes_later(store: ObjectStore) -
         while await names(store) != [(b"x", 4)] or store.late_rows.statistics().backlog:
             await trio.sleep(0.05)
     assert [item.latest for item in await versions(store) if isinstance(item, ListedVersion)] == [True]
+
+
+async def test_a_lagging_minority_does_not_turn_versioning_off() -> None:
+    """A proxy keeps the settings that it knows when only a device answers that missed them."""
+    async with small_cluster(devices=3, local=False) as small:
+        lagging, *others = small.nodes.values()
+        await others[0].stop()  # so that the majority for the creation includes `lagging`
+        await small.store.create_container("AUTH_a", b"c", {})
+        await others[0].start()
+        await small.until_connected(connected=True, nodes=others)
+        await lagging.stop()
+        await small.until_connected(connected=False, nodes=[lagging])
+        await small.store.create_container("AUTH_a", b"c", {"sys:versioning": "Enabled"})
+        await lagging.start()
+        await small.until_connected(connected=True, nodes=[lagging])
+        for node in others:
+            await node.stop()
+        await small.until_connected(connected=False, nodes=others)
+        clock = small.cluster.monotonic
+        small.cluster.monotonic = lambda: clock() + 60
+        assert not (await small.store.head_container("AUTH_a", b"c")).metadata
+        assert (await small.store.settings("AUTH_a", b"c", stale=True)).versioning == "Enabled"
