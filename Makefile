@@ -13,12 +13,13 @@ ARGS ?=
 SEED ?= 1
 JOBS ?= 2
 
-.PHONY: help setup dev clients run test as-user long sim check docs lock clean bench
+.PHONY: help setup dev clients run test as-user boot long sim check docs lock clean bench
 
 help:
 	@echo "make run [ARGS=…]    a cluster on this machine (ARGS go to \`ringstead up\`)"
 	@echo "make test [ARGS=…]   the tests, in JOBS=2 processes (ARGS go to pytest)"
 	@echo "make as-user         the tests as an ordinary user, in a new clone; for root"
+	@echo "make boot            a Debian image, built by debootstrap and booted in QEMU; for root"
 	@echo "make long            client and fault tests and crash points at full size"
 	@echo "make sim SEED=… [COUNT=…]  a whole cluster on a virtual clock, with faults, from a seed"
 	@echo "make check           ruff and mypy"
@@ -60,11 +61,17 @@ test: $(DEV_STAMP)
 as-user:
 	@.ci/as-user $(ARGS)
 
+boot: $(DEV_STAMP)
+	sh tests/scheduler/first_boot/debootstrap.sh build/debian
+	RINGSTEAD_DEBIAN=$(CURDIR)/build/debian RINGSTEAD_CLOUD_INIT=$(CURDIR)/build/debian \
+		$(BIN)/python -m pytest tests/scheduler/first_boot $(ARGS)
+
 # The whole tree for every client, 5 GiB for the large object, every crash point, 10,000 steps beside an operator of the pools:
 # more than two hours on two cores.
 long: $(DEV_STAMP)
 	RINGSTEAD_TREE_FILES=5000 RINGSTEAD_LARGE_OBJECT_MIB=5120 RINGSTEAD_FAULT_TESTS=all RINGSTEAD_CRASH_POINTS=all \
-		$(BIN)/python -m pytest tests/clients tests/faults tests/storage_node/test_crash_points.py $(ARGS)
+		RINGSTEAD_ALL_CLIENTS=1 RINGSTEAD_BACKUP_TESTS=all RINGSTEAD_POLICY_CASES=20000 $(BIN)/python -m pytest $(ARGS)
+	$(MAKE) sim SEED=1 COUNT=100 ARGS=--versions
 	RINGSTEAD_OPERATOR_STEPS=10000 $(BIN)/python -m pytest --timeout=0 tests/scheduler/xen/test_operators.py $(ARGS)
 
 # Each seed is a few virtual minutes and a second or two; PROCESSES=2 uses two processors.
