@@ -69,7 +69,10 @@ class Versioning:
         if status == ENABLED:
             check_devices(self._store)
         elif OBJECT_LOCK in metadata:
-            message = "An Object Lock configuration is present on this bucket, so versions can't be suspended."
+            # Terraform's AWS provider recognizes this case by AWS's words.
+            message = (
+                "An Object Lock configuration is present on this bucket, so the versioning state cannot be changed."
+            )
             raise S3Error("InvalidBucketState", message)
         if status != before:
             if SOURCE in metadata:
