@@ -15,6 +15,7 @@ from proxy.store.accounts import Accounts
 from proxy.store.cache import remember
 from proxy.store.containers import Containers
 from proxy.store.events.publisher import ORIGIN, Event, Publisher
+from proxy.store.imported import is_stored
 from proxy.store.model import (
     NO_CONDITIONS,
     BodySource,
@@ -153,7 +154,7 @@ class Admission:
 
     async def _replaced(self, settings: ContainerSettings, target: ObjectName) -> Usage:
         """The room that overwriting an object frees."""
-        if settings.versioning:
+        if settings.versioning or (settings.source and not await is_stored(self._containers, target)):
             return Usage()
         try:
             return Usage((await self._reads.head_object(*target, raw_manifest=True)).size_bytes, 1)

@@ -156,6 +156,19 @@ def test_a_migration_from_start_to_finish(move: Move, cluster: TestCluster) -> N
     assert {key: move.read(key) for key in names(move)} == model
 
 
+@long
+def test_old_objects_free_no_quota(move: Move, cluster: TestCluster) -> None:
+    """Overwriting what is not stored here counts in full, and an object that does not fit is still readable."""
+    fill(move, "longer than the quota")
+    move.result("--no-copy")
+    url, token = cluster.log_in()
+    quota = {"X-Auth-Token": token, "X-Container-Meta-Quota-Bytes": "5"}
+    requests.post(f"{url}/{move.bucket}", headers=quota, timeout=60).raise_for_status()
+    move.result(*START)
+    assert refusal(move.new.put_object, **move.at("longer than the quota"), Body=b"x" * 10) == "QuotaExceeded"
+    assert move.read("longer than the quota") == b"longer than the quota"
+
+
 def test_versions_read_through(move: Move, cluster: TestCluster) -> None:
     """Old versions can be listed, read and deleted at once, keep their locks, and arrive below what clients wrote."""
     old, new, at = move.old, move.new, move.at
