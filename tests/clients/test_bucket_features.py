@@ -1,0 +1,237 @@
+"""Versions, locks, lifecycle rules, policies and encryption, through the clients that people use.
+
+These clients are slow to start, so all but the first test run only with RINGSTEAD_ALL_CLIENTS=1.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import shutil
+import subprocess
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import pytest
+import requests
+
+from tests.clients.conftest import digest_tree, program
+from tests.support.cluster import TestCluster
+from tests.support.minio import s3_client
+
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
+long = pytest.mark.skipif(not os.environ.get("RINGSTEAD_ALL_CLIENTS"), reason="set RINGSTEAD_ALL_CLIENTS=1 (make long)")
+Run = Callable[..., str]
+HERE = Path(__file__).parent
+LOCK = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 1}}}
+ENCRYPTION = {"Rules": [{"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}]}
+LIFECYCLE = {"Rules": [{"ID": "month", "Status": "Enabled", "Filter": {}, "Expiration": {"Days": 30}}]}
+
+
+@pytest.fixture
+def s3(cluster: TestCluster) -> Any:
+    keys = cluster.credentials
+    return s3_client(cluster.endpoint, keys["AWS_ACCESS_KEY_ID"], keys["AWS_SECRET_ACCESS_KEY"])
+
+
+@pytest.fixture
+def files(tmp_path: Path) -> Path:
+    """A folder with the files `small` and `large`, which most clients upload in parts."""
+    (folder := tmp_path / "files").mkdir()
+    (folder / "small").write_text("first")
+    (folder / "large").write_bytes(os.urandom(17 * 1024**2))
+    return folder
+
+
+@pytest.fixture
+def mc(run: Run, cluster: TestCluster, monkeypatch: pytest.MonkeyPatch) -> Run:
+    """MinIO's client, which knows the cluster as `rs`."""
+    for name in ("MC_UPDATE", "MINIO_UPDATE"):
+        monkeypatch.setenv(name, "off")
+    found = shutil.which("mc")
+    if found is None or b"MinIO" not in subprocess.run([found, "--version"], capture_output=True, check=False).stdout:
+        pytest.skip("MinIO's mc is not installed (conda-forge has it as minio-client)")
+    keys = "{AWS_ACCESS_KEY_ID}:{AWS_SECRET_ACCESS_KEY}".format_map(cluster.credentials)
+    monkeypatch.setenv("MC_HOST_rs", cluster.endpoint.replace("://", f"://{keys}@"))
+    return partial(run, found)
+
+
+def anonymous(cluster: TestCluster, path: str) -> requests.Response:
+    return requests.get(f"{cluster.endpoint}/{path}", timeout=60)
+
+
+def policy(bucket: str, effect: str, action: str) -> str:
+    statement = {"Effect": effect, "Principal": "*", "Action": action, "Resource": f"arn:aws:s3:::{bucket}/*"}
+    return json.dumps({"Version": "2012-10-17", "Statement": [statement]})
+
+
+def test_mc_ready(mc: Run) -> None:
+    """`mc ready` reports the cluster as ready, for writes and for reads."""
+    assert "is ready" in mc("ready", "rs")
+    assert "is ready" in mc("ready", "--cluster-read", "rs")
+
+
+@long
+def test_mc(mc: Run, cluster: TestCluster, bucket_name: str, files: Path, tmp_path: Path) -> None:
+    """mc sets and shows each feature, undoes a deletion, and is stopped by locks."""
+    bucket = f"rs/{bucket_name}"
+    small = f"{bucket}/small"
+    mc("mb", "--with-lock", bucket)
+    mc("version", "enable", bucket)
+    mc("ilm", "rule", "add", "--expire-days", "30", "--prefix", "s", bucket)
+    mc("ilm", "rule", "add", "--noncurrent-expire-days", "7", "--expire-delete-marker", bucket)
+    mc("anonymous", "set", "download", bucket)
+    mc("encrypt", "set", "sse-s3", bucket)
+    mc("retention", "set", "--default", "governance", "1d", bucket)
+    assert len(json.loads(mc("ilm", "rule", "export", bucket))["Rules"]) == 2
+    assert "download" in mc("anonymous", "get", bucket)
+    assert "sse-s3" in mc("encrypt", "info", bucket)
+    assert "Enabled" in mc("stat", bucket)
+    mc("mirror", str(files), bucket)
+    mc("mirror", bucket, str(tmp_path / "back"))
+    assert digest_tree(tmp_path / "back") == digest_tree(files)
+    shown = json.loads(mc("stat", "--json", small))
+    assert shown["metadata"]["X-Amz-Server-Side-Encryption"] == "AES256"
+    assert shown["expiration"]
+    mc("rm", small)
+    assert len(mc("ls", "--versions", small).splitlines()) == 2
+    mc("undo", small)
+    assert anonymous(cluster, f"{bucket_name}/small").text == "first"
+    mc("tag", "set", small, "a=b")
+    mc("retention", "set", "governance", "2d", small)
+    assert "GOVERNANCE" in mc("retention", "info", small)
+    mc("legalhold", "set", small)
+    with pytest.raises(AssertionError, match="legal hold"):
+        mc("rm", "--bypass", "--version-id", shown["versionID"], small)
+    mc("legalhold", "clear", small)
+    mc("retention", "clear", small)
+    secret = ("--enc-c", f"{bucket}/secret={'ab' * 32}")
+    mc("cp", *secret, str(files / "large"), f"{bucket}/secret")
+    mc("cp", *secret, f"{bucket}/secret", str(tmp_path / "secret"))
+    assert (tmp_path / "secret").read_bytes() == (files / "large").read_bytes()
+    mc("rm", "--recursive", "--force", "--versions", "--bypass", bucket)
+    mc("rb", bucket)
+
+
+@long
+def test_awscli(run: Run, cluster: TestCluster, bucket_name: str, files: Path, tmp_path: Path) -> None:
+    """The AWS command line sets each feature, and its uploads follow them."""
+    aws = program("aws")
+
+    def api(operation: str, *words: str) -> Any:
+        return json.loads(run(aws, "s3api", operation, "--bucket", bucket_name, *words) or "{}")
+
+    api("create-bucket", "--object-lock-enabled-for-bucket")
+    api("put-bucket-lifecycle-configuration", "--lifecycle-configuration", json.dumps(LIFECYCLE))
+    api("put-bucket-policy", "--policy", policy(bucket_name, "Allow", "s3:GetObject"))
+    api("put-object-lock-configuration", "--object-lock-configuration", json.dumps(LOCK))
+    api("put-bucket-encryption", "--server-side-encryption-configuration", json.dumps(ENCRYPTION))
+    run(aws, "s3", "sync", str(files), f"s3://{bucket_name}")
+    assert anonymous(cluster, f"{bucket_name}/small").text == "first"
+    head = api("head-object", "--key", "large")
+    assert (head["ServerSideEncryption"], "month" in head["Expiration"]) == ("AES256", True)
+    run(aws, "s3", "rm", "--recursive", f"s3://{bucket_name}")
+    version = ("--key", "large", "--version-id", head["VersionId"])
+    with pytest.raises(AssertionError, match="AccessDenied"):
+        api("delete-object", *version)
+    api("get-object", *version, str(tmp_path / "back"))
+    assert (tmp_path / "back").read_bytes() == (files / "large").read_bytes()
+
+
+@long
+def test_rclone(run: Run, s3: Any, cluster: TestCluster, bucket_name: str, files: Path) -> None:
+    """rclone enables versioning, uploads with encryption, reads old versions, and removes all but a held one."""
+    rclone = partial(run, program("rclone"), "--retries=1", "--s3-upload-cutoff=5M")
+    remote = f":s3,provider=Other,env_auth=true,endpoint='{cluster.endpoint}',region=us-east-1:{bucket_name}"
+    rclone("mkdir", remote)
+    assert "Enabled" in rclone("backend", "versioning", remote, "Enabled")
+    s3.put_object_lock_configuration(Bucket=bucket_name, ObjectLockConfiguration={"ObjectLockEnabled": "Enabled"})
+    s3.put_bucket_lifecycle_configuration(Bucket=bucket_name, LifecycleConfiguration=LIFECYCLE)
+    s3.put_bucket_policy(Bucket=bucket_name, Policy=policy(bucket_name, "Allow", "s3:GetObject"))
+    for text in ("first", "second"):
+        (files / "small").write_text(text)
+        rclone("sync", "--s3-server-side-encryption=AES256", str(files), remote)
+    rclone("check", str(files), remote)
+    assert s3.head_object(Bucket=bucket_name, Key="large")["ServerSideEncryption"] == "AES256"
+    assert rclone("cat", "--s3-versions", "--include", "small-v*", remote) == "first"
+    s3.put_object_legal_hold(Bucket=bucket_name, Key="small", LegalHold={"Status": "ON"})
+    rclone("delete", remote)
+    with pytest.raises(AssertionError, match="legal hold"):
+        rclone("backend", "cleanup-hidden", remote)
+    assert [row["Size"] for row in s3.list_object_versions(Bucket=bucket_name)["Versions"]] == [len("second")]
+
+
+@long
+def test_restic(
+    run: Run,
+    s3: Any,
+    cluster: TestCluster,
+    bucket_name: str,
+    files: Path,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """restic backs up, prunes, checks and restores in a locked, encrypted bucket with rules and a policy."""
+    restic = partial(run, program("restic"), "--no-cache", "--repo", f"s3:{cluster.endpoint}/{bucket_name}")
+    monkeypatch.setenv("RESTIC_PASSWORD", "password")
+    s3.create_bucket(Bucket=bucket_name, ObjectLockEnabledForBucket=True)
+    s3.put_bucket_lifecycle_configuration(Bucket=bucket_name, LifecycleConfiguration=LIFECYCLE)
+    s3.put_bucket_policy(Bucket=bucket_name, Policy=policy(bucket_name, "Deny", "s3:DeleteObjectVersion"))
+    s3.put_object_lock_configuration(Bucket=bucket_name, ObjectLockConfiguration=LOCK)
+    s3.put_bucket_encryption(Bucket=bucket_name, ServerSideEncryptionConfiguration=ENCRYPTION)
+    restic("init")
+    for text in ("first", "second"):
+        (files / "small").write_text(text)
+        restic("backup", ".", cwd=files)
+    restic("forget", "--keep-last", "1", "--prune")
+    restic("check", "--read-data")
+    restic("restore", "latest", "--target", str(tmp_path / "back"))
+    assert digest_tree(tmp_path / "back") == digest_tree(files)
+    snapshots = s3.list_object_versions(Bucket=bucket_name, Prefix="snapshots/")
+    assert (len(snapshots["Versions"]), len(snapshots["DeleteMarkers"])) == (2, 1)
+
+
+@long
+def test_aws_sdk_for_javascript(run: Run, bucket_name: str) -> None:
+    """The assertions in `aws_js/session.mjs` hold."""
+    if not (HERE / "aws_js/node_modules").exists():
+        pytest.skip("the SDK is not installed (`npm ci` in tests/clients/aws_js)")
+    assert run(program("node"), str(HERE / "aws_js/session.mjs"), bucket_name).endswith("done\n")
+
+
+@long
+def test_aws_sdk_for_java(run: Run, bucket_name: str) -> None:
+    """The assertions in `aws_java/Session.java` hold."""
+    jars = HERE / "aws_java/target/dependency"
+    if not jars.exists():
+        pytest.skip("the SDK is not installed (`mvn dependency:copy-dependencies` in tests/clients/aws_java)")
+    java = (program("java"), "-XX:TieredStopAtLevel=1", "-cp", f"{jars}/*")
+    assert run(*java, str(HERE / "aws_java/Session.java"), bucket_name).endswith("done\n")
+
+
+@long
+def test_terraform(run: Run, cluster: TestCluster, bucket_name: str, tmp_path: Path) -> None:
+    """The AWS provider creates `terraform/main.tf`, then plans no change, and destroys it."""
+    found = shutil.which("terraform")
+    plugins = Path(found or "").resolve().parent.parent / "plugins"
+    if found is None or not (plugins / "registry.terraform.io/hashicorp/aws").exists():
+        pytest.skip("terraform and terraform-provider-aws are not installed (conda-forge has both)")
+    shutil.copy(HERE / "terraform/main.tf", tmp_path)
+    # The provider accepts a policy's ARN only with an account of twelve digits, and here the account is the project's name.
+    user = json.loads(cluster.ringstead("user", "add", "000000000001:terraform", "--json").stdout)
+    variables = {"bucket": bucket_name, "access_key": user["access_key"], "secret_key": user["secret_key"]}
+    (tmp_path / "terraform.tfvars.json").write_text(json.dumps(variables))
+    # With the cluster as its proxy, the provider reaches no other host, whichever name it derives.
+    proxies = (f"HTTP_PROXY={cluster.endpoint}", f"HTTPS_PROXY={cluster.endpoint}", "NO_PROXY=127.0.0.1")
+    settings = ("CHECKPOINT_DISABLE=1", "AWS_EC2_METADATA_DISABLED=true", "TF_CLI_ARGS=-no-color", *proxies)
+    (tmp_path / "rc").touch()
+    terraform = partial(run, "env", *settings, f"TF_CLI_CONFIG_FILE={tmp_path}/rc", found, cwd=tmp_path)
+    terraform("init", f"-plugin-dir={plugins}")
+    terraform("apply", "-auto-approve")
+    answer = anonymous(cluster, f"{bucket_name}/key")
+    assert (answer.text, answer.headers["x-amz-server-side-encryption"]) == ("from terraform", "AES256")
+    terraform("plan", "-detailed-exitcode")
+    terraform("destroy", "-auto-approve")
+    assert "NoSuchBucket" in anonymous(cluster, f"{bucket_name}/key").text
