@@ -44,7 +44,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.daemon }} of {{ $labels.instance }} is more than an hour behind"
-          description: A device is down, full or fenced, or the daemon is paused.
+          description: A device is down, full or fenced, the daemon is paused, or an event target or an inventory's destination fails.
       - alert: RingsteadFullWithinAWeek
         expr: predict_linear(ringstead_cluster_room_bytes[1d], 7 * 86400) < 0
         for: 1h

@@ -20,7 +20,7 @@ from urllib.parse import quote_plus
 
 import orjson
 
-from proxy.s3.buckets.inventory import BUCKET_ARN, FIELDS, INVENTORY, SCHEDULE
+from proxy.s3.buckets.inventory import BUCKET_ARN, FIELDS, INVENTORY, SCHEDULE, SETTLE_US, folder_of
 from proxy.s3.buckets.shapes import Document
 from proxy.s3.dates import iso_date
 from proxy.store.envelope import Mode
@@ -47,8 +47,6 @@ from storage_node.timestamp import microseconds
 
 PAGE: Final = 1000
 FILE_ROWS_MAX: Final = 100_000
-SETTLE_US: Final = 600_000_000
-"""A row without its configuration stays so long: the proxy may be about to store that, by a clock that is behind."""
 _OF_VERSIONS: Final = ("VersionId", "IsLatest", "IsDeleteMarker")
 _OF_METADATA: Final = frozenset(field for field in FIELDS if field.startswith(("Encryption", "ObjectLock")))
 """Columns that cost a read of each object."""
@@ -88,6 +86,8 @@ class Inventories:
                 await self._schedule.update(row, b"%d" % ((now_us // self._day_us + days) * self._day_us))
             elif now_us > microseconds(row.timestamp) + SETTLE_US:
                 await self._schedule.remove(row)
+            else:
+                await self._schedule.update(row, b"%d" % (now_us + SETTLE_US))
         except NoSuchContainer:
             return "the destination bucket does not exist; create it, or delete the inventory configuration"
         except StoreError as error:
@@ -112,8 +112,7 @@ class _Report:
         self._source = account, bucket
         destination = configuration["Destination"]["S3BucketDestination"]
         self._destination: str = destination["Bucket"].removeprefix(BUCKET_ARN)
-        folders = destination.get("Prefix", "").rstrip("/"), bucket.decode(), configuration["Id"]
-        self._folder = "/".join(filter(None, folders))
+        self._folder = folder_of(bucket, configuration)
         self._query = ListQuery(prefix=configuration.get("Filter", {}).get("Prefix", "").encode(), limit=PAGE)
         self._all_versions = configuration["IncludedObjectVersions"] == "All"
         wanted = configuration.get("OptionalFields", {}).get("Field", ())
@@ -146,7 +145,7 @@ class _Report:
         await self._put(f"{begun:%Y-%m-%dT%H-%MZ}/manifest.checksum", md5_of(manifest).hex().encode(), "text/plain")
 
     async def _put(self, name: str, content: bytes, content_type: str) -> str:
-        key = f"{self._folder}/{name}"
+        key = self._folder + name
         place = self._source[0], self._destination.encode(), key.encode()
         await self._store.put_object(*place, BytesBody(content), PutObjectRequest(content_type))
         return key

@@ -108,6 +108,9 @@ class QueueWorker:
         async with trio.open_nursery() as nursery:
             while True:
                 if (waiting := await self._queues.waiting()) is not None:
+                    for name in waiting.keys() & self._waiting.keys():
+                        if waiting[name][1] != self._waiting[name][1]:  # what failed is no longer first
+                            self._retries.forget(name)
                     self._waiting = waiting
                 for name in self._problems.keys() - self._waiting.keys():
                     self._forget(name)

@@ -1,7 +1,8 @@
 """The operations on a bucket's inventory configurations. `proxy.reports.inventory` writes the reports.
 
 Each configuration is an item of the bucket's metadata, and a row in a table that tells the daemon where to look. The row is
-written first: one without a configuration is dropped later, while the reverse would never be noticed.
+written first: one without a configuration is dropped later, while the reverse would never be noticed. It becomes due when
+the configuration is stored.
 
 Source: InventoryConfiguration in botocore's model of S3.
 """
@@ -27,6 +28,8 @@ INVENTORY: Final = "sys:inventory:"
 """Followed by the configuration's id."""
 SCHEDULE: Final = b"\x00inventories"
 """The table. A row is called /ACCOUNT/BUCKET/ID, and holds when its next report is due, in microseconds since 1970."""
+SETTLE_US: Final = 600_000_000
+"""A row without its configuration stays so long: the proxy may be about to store that, by a clock that is behind."""
 BUCKET_ARN: Final = "arn:aws:s3:::"
 CONFIGURATIONS_MAX: Final = 100
 FIELDS: Final = (
@@ -83,12 +86,14 @@ class InventorySettings:
         if destination["Format"] != "CSV":
             raise S3Error("NotImplemented", f"The format {destination['Format']} is not implemented; use CSV.")
         bucket = destination["Bucket"].removeprefix(BUCKET_ARN)
-        await check_destination(store, call, bucket, destination.get("Prefix", ""), "InvalidArgument")
+        await check_destination(store, call, bucket, folder_of(call.bucket, configuration), "InvalidArgument")
         if len((await self._all(call)).keys() | {INVENTORY + name}) > CONFIGURATIONS_MAX:
             raise S3Error("InvalidRequest", f"A bucket may have {CONFIGURATIONS_MAX} inventory configurations at most.")
         schedule, row = RowTable(store.containers, SCHEDULE), ObjectName(call.account, call.bucket, name.encode()).key
-        await schedule.put(row, b"%d" % store.now_us())
+        await schedule.put(row, b"%d" % (store.now_us() + SETTLE_US))
         await save(store, call, INVENTORY + name, configuration)
+        if configuration["IsEnabled"] == "true":
+            await schedule.put(row, b"%d" % store.now_us())
         return Response(200)
 
     async def delete(self, call: Call) -> Response:
@@ -99,6 +104,12 @@ class InventorySettings:
     async def _all(self, call: Call) -> dict[str, Document]:
         metadata = (await self._store.head_container(call.account, call.bucket)).metadata
         return {item: orjson.loads(metadata[item]) for item in sorted(metadata) if item.startswith(INVENTORY)}
+
+
+def folder_of(bucket: bytes, configuration: Document) -> str:
+    """How the keys of a configuration's reports begin."""
+    prefix = configuration["Destination"]["S3BucketDestination"].get("Prefix", "").rstrip("/")
+    return "".join(f"{name}/" for name in (prefix, bucket.decode(), configuration["Id"]) if name)
 
 
 def _id_of(call: Call) -> str:

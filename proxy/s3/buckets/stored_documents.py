@@ -42,7 +42,9 @@ def shown(root: str, configuration: Document) -> Response:
 async def check_destination(store: ObjectStore, call: Call, bucket: str, prefix: str, code: str) -> ContainerSettings:
     """The settings of a bucket of the same project that the caller may write to. Raises `code`, AccessDenied."""
     if len(prefix.encode()) > PREFIX_BYTES_MAX:
-        raise S3Error("InvalidArgument", f"The prefix may have {PREFIX_BYTES_MAX} bytes at most.")
+        raise S3Error(
+            "InvalidArgument", f"The keys would begin with more than {PREFIX_BYTES_MAX} bytes; shorten the prefix."
+        )
     missing = S3Error(code, f"The project has no bucket {bucket[:64]!r} to write to. Create it first.")
     if not bucket:
         raise missing

@@ -81,3 +81,23 @@ async def test_what_is_not_written_is_refused(world):
     assert b"Parquet is not implemented" in (await configure(world.main, form="Parquet")).body
     assert b"ObjectOwner" in (await configure(world.main, field="ObjectOwner")).body
     assert (await world.main("GET", "/bucket", query="inventory")).texts("InventoryConfiguration/Id") == []
+
+
+async def test_a_deleted_configuration_is_no_backlog(world):
+    """A configuration that was deleted before its first report is not due, until it is set again."""
+    due = inventory.Inventories(world.store)
+    await configure(world.main)
+    await world.main("DELETE", "/bucket", query="id=all&inventory")
+    await due.work(NAME, unpaced)
+    assert await due.waiting() == {}
+    await configure(world.main)
+    assert list(await due.waiting()) == [NAME]
+
+
+async def test_the_right_to_write_is_checked_where_reports_go(world):
+    """A policy that closes the reports' folder refuses the configuration."""
+    denial = {"Effect": "Deny", "Principal": "*", "Action": "s3:PutObject", "Resource": "arn:aws:s3:::reports/bucket/*"}
+    await world.main(
+        "PUT", "/reports", json.dumps({"Version": "2012-10-17", "Statement": denial}).encode(), query="policy"
+    )
+    assert (await configure(world.main)).code == "AccessDenied"

@@ -24,3 +24,20 @@ async def test_queues_are_independent(autojump_clock):
         await worker.run()
     assert attempts == {"hangs": [0], "fails": [0, 1, 3, 7, 15, 23]}
     assert worker.statistics() == (4, 5.0, 6, ("fails: down",), False)
+
+
+async def test_other_work_ends_the_backoff(autojump_clock):
+    """A queue whose failing item was replaced or skipped is tried at the next look."""
+    attempts = []
+
+    class Queues:
+        async def waiting(self):
+            return {"fails": (1, int(trio.current_time() >= 9))}
+
+        async def work(self, name, take):
+            attempts.append(trio.current_time())
+            return "down"
+
+    with trio.move_on_after(11):
+        await QueueWorker(Queues(), SETTINGS).run()
+    assert attempts == [0, 1, 3, 7, 9, 10]
