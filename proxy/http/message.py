@@ -72,7 +72,19 @@ class Caller(Protocol):
 class Request:
     """One HTTP request, its head parsed and its body unread."""
 
-    __slots__ = ("body", "caller", "client", "headers", "method", "path", "query", "scheme", "target", "transaction_id")
+    __slots__ = (
+        "body",
+        "caller",
+        "client",
+        "form_key",
+        "headers",
+        "method",
+        "path",
+        "query",
+        "scheme",
+        "target",
+        "transaction_id",
+    )
 
     def __init__(
         self,
@@ -98,6 +110,8 @@ class Request:
         self.scheme = scheme
         self.caller: Caller | None = None
         """Set by the dialect once it has authenticated the request."""
+        self.form_key = b""
+        """Set by the dialect for a form upload, whose path names no object."""
 
 
 class ResponseStream(Protocol):

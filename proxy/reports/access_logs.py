@@ -134,7 +134,8 @@ def line(visit: Visit, sent_bytes: int, ended_us: int) -> bytes:
     headers, parameters = request.headers, parse_query(request.query)
     _, day, month, year, time, _ = http_date(visit.begun_us).decode().split()
     code = response.reason.partition(":")[0] if isinstance(response, Refusal) else ""
-    size_bytes = object_size(request, response) if key else None
+    resource = _resource(set(parameters), key)
+    size_bytes = object_size(request, response) if resource in ("OBJECT", "PART") else None
     signature, authentication = _signed(request)
     fields = (
         account.removeprefix("AUTH_"),
@@ -143,7 +144,7 @@ def line(visit: Visit, sent_bytes: int, ended_us: int) -> bytes:
         quote(host_of(request.client), safe=":"),
         quote(request.caller.full_name, safe=_PLAIN) if request.caller else "",
         request.transaction_id,
-        f"{visit.api}.{'COPY' if is_copy(request) else request.method}.{_resource(set(parameters), key)}",
+        f"{visit.api}.{'COPY' if is_copy(request) else request.method}.{resource}",
         quote(key),
         _quoted(b"%b %b HTTP/1.1" % (request.method.encode(), _without_secrets(request))),
         response.status,

@@ -44,7 +44,8 @@ class Activity:
 
         def target(request: Request) -> ObjectName:
             host = request.headers.get(b"host")
-            return ObjectName("", *split_target(host, request.path, self._settings.host_suffixes))
+            bucket, key = split_target(host, request.path, self._settings.host_suffixes)
+            return ObjectName("", bucket, key or request.form_key)
 
         return self._watched("REST", handler, target)
 

@@ -89,7 +89,7 @@ class Posting:
             user = request.caller = await self._signer(fields)
             policy = parse_policy(fields["policy"])
             check_policy(policy, fields, bucket.decode(), self._now_us() / 1_000_000)
-        key = check_key(_required(fields, "key").encode())
+        key = request.form_key = check_key(_required(fields, "key").encode())
         headers = _headers(fields)
         check_known(headers)
         check_encryption(request, "PostObject", headers, self._customer_key_networks)

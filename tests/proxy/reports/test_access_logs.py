@@ -4,6 +4,8 @@ import json
 import re
 import shlex
 
+from urllib3 import encode_multipart_formdata
+
 from tests.proxy.s3.steps import contents
 
 
@@ -69,3 +71,17 @@ async def test_the_policy_that_aws_needs_is_accepted_and_opens_nothing(world):
         policy = json.dumps({"Version": "2012-10-17", "Statement": statement | {"Effect": effect}})
         assert (await world.main("PUT", "/reports", policy.encode(), query="policy")).status == status
     assert [(await world.other("PUT", "/reports/a", sign=sign)).status for sign in (True, False)] == [403, 403]
+
+
+async def test_lines_describe_the_object(world):
+    """A form's line has its key, and the size of an ACL is not taken for the object's."""
+    await world.main("PUT", "/bucket", headers={"x-amz-acl": "public-read-write"}, query="acl")
+    await enable(world.main)
+    form, content_type = encode_multipart_formdata({"key": "in/${filename}", "file": ("a.txt", b"x")})
+    await world.main("POST", "/bucket", form, {"content-type": content_type}, sign=False)
+    await world.main("GET", "/bucket/in/a.txt", query="acl")
+    _, lines = await stored(world)
+    assert [[*line[6:8], line[9], line[12]] for line in lines[1:]] == [
+        ["REST.POST.OBJECT", "in/a.txt", "204", "-"],
+        ["REST.GET.ACL", "in/a.txt", "200", "-"],
+    ]
