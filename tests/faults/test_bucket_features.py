@@ -6,6 +6,8 @@ import boto3
 import pytest
 import requests
 
+from ringstead.cli import cli
+from tests.support.command_line import call
 from tests.support.webhook import webhook
 
 pytestmark = pytest.mark.cluster
@@ -72,3 +74,18 @@ def test_a_project_cannot_lift_its_quota(cluster):
     lines = json.loads(cluster.ringstead("bucket", "quota", "--project", "limited", "--json").stdout)
     shown = [(line["bucket"], line["size_bytes"], line["size_bytes_max"], line["object_count_max"]) for line in lines]
     assert shown == [("a", 600, None, 5), ("b", 0, None, None), ("", 600, 1024, None)]
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("bucket", "quota", "", "--project", "admin", "--size", "1K"),
+        ("notify", "add", "hook", "http://127.0.0.1:1", "--project", ""),
+        ("notify", "add", "hook", "http://127.0.0.1:1", "--project", "admin,other"),
+    ],
+)
+def test_wrong_names_are_refused(cluster, words):
+    """An empty bucket name does not mean the whole project, and a target's projects must exist."""
+    answer = call(cli, (*words, "--data", str(cluster.data)))
+    assert answer.code == 2
+    assert answer.error.startswith(("the bucket's name is empty", "there is no project"))

@@ -45,6 +45,8 @@ def quota(
     """Show what the bucket NAME or a project stores and may store; with options, set it."""
     from ringstead.commands.access import Target, open_store, run_command
 
+    if name == "":
+        raise UsageError("the bucket's name is empty; leave it out to mean the whole project")
     if not name and not project:
         raise UsageError("name a bucket, or a project with --project")
     if max(size or 0, objects or 0) >= 1 << 63:
@@ -95,14 +97,22 @@ async def _of_bucket(
     return _line(account, name, await bucket_usage(store.containers, account, container), settings.quota)
 
 
-async def _of_project(store: ObjectStore, project: str, limits: tuple[int | None, int | None]) -> list[dict[str, Any]]:
+async def check_project(store: ObjectStore, project: str) -> None:
+    """Raises UsageError unless the project has an account or a user."""
     from proxy.identity.user_store import UserStore
+
+    if not project or (
+        await store.account_metadata(f"AUTH_{project}") is None and not await UserStore(store).ids(project)
+    ):
+        raise UsageError(f"there is no project {project!r}; `ringstead user list` shows PROJECT:NAME of every user")
+
+
+async def _of_project(store: ObjectStore, project: str, limits: tuple[int | None, int | None]) -> list[dict[str, Any]]:
     from proxy.store.quota_limits import ACCOUNT_QUOTA, quota_of
     from proxy.store.quotas.usage import Usage, usage_by_bucket
 
     account = f"AUTH_{project}"
-    if await store.account_metadata(account) is None and not await UserStore(store).ids(project):
-        raise UsageError(f"there is no project {project!r}; `ringstead user list` shows PROJECT:NAME of every user")
+    await check_project(store, project)
     if changes := _changes(ACCOUNT_QUOTA, limits):
         await store.create_account(account, changes)
     lines, total = [], Usage()

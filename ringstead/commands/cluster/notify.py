@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 import click
 
+from ringstead.commands.cluster.buckets import check_project
 from ringstead.commands.figures import age_text
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import count_text, print_table
@@ -75,7 +76,7 @@ def add(
             raise RingsteadError(f"a cluster has {TARGETS_MAX} targets at most; remove one")
         return await notifier.register(name, endpoint, projects)
 
-    target = _with_notifier(data, config, run)
+    target = _with_notifier(data, config, run, projects)
     click.echo(f"buckets can now send events to {target.arn}; `ringstead notify test {name}` tries the target")
 
 
@@ -171,7 +172,10 @@ def remove(name: str, discard: bool, data: Path, config: Path | None) -> None:
     click.echo(f"removed {name}")
 
 
-def _with_notifier(data: Path, config: Path | None, action: Callable[[Notifier], Awaitable[T]]) -> T:
+def _with_notifier(
+    data: Path, config: Path | None, action: Callable[[Notifier], Awaitable[T]], projects: tuple[str, ...] = ()
+) -> T:
+    """Run `action` in the cluster, which must have these projects."""
     from proxy.reports.notifier import Notifier
     from ringstead.commands import access
     from ringstead.settings.cluster_key import load_cluster_key
@@ -180,6 +184,8 @@ def _with_notifier(data: Path, config: Path | None, action: Callable[[Notifier],
 
     async def run() -> T:
         async with access.open_store(settings) as store:
+            for project in projects:
+                await check_project(store, project)
             return await action(Notifier(store.events.targets, load_cluster_key(settings.cluster_key_file)))
 
     return access.run_command(run)
