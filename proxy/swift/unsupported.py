@@ -24,7 +24,7 @@ VERSIONING = "object versioning"
 SYMLINKS = "symbolic links"
 SYNC = "container synchronisation"
 QUOTAS = "quotas by storage policy"
-WEB = "static web pages"
+WEB = "Swift's static web pages; set up a website with `aws s3 website`"
 ETAG_QUOTES = "the choice of quoted ETags"
 
 _ACCOUNT_HEADERS = {
