@@ -21,6 +21,8 @@ _MAKE_VERSIONS: Final = _BEFORE_THE_BYTES | {"CompleteMultipartUpload", "DeleteO
 async def admit_import(store: ObjectStore, access: BucketAccess, call: Call) -> None:
     """Check a request with the import's header. Raises S3Error, and as `check_import`."""
     timestamp = imported_timestamp(call.headers[IMPORT])
+    if call.settings.notifications and call.request.method not in ("GET", "HEAD"):  # an import causes no events
+        await access.admit(call.who, Action.PUT_BUCKET_NOTIFICATION, call.bucket)
     if timestamp:
         await access.admit(call.who, Action.PUT_BUCKET_VERSIONING, call.bucket)
         if call.settings.object_lock is not None:  # an imported version gets no default retention
