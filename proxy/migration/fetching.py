@@ -21,7 +21,6 @@ import trio
 
 from proxy.migration.source_objects import SourceObject
 from proxy.s3.errors import S3Error
-from proxy.s3.objects.completion import etag_of_parts
 from proxy.s3.objects.upload_store import Upload, UploadStore
 from proxy.s3.settings import PART_NUMBER_MAX, S3Settings
 from proxy.store.envelope import Mode
@@ -39,7 +38,7 @@ from proxy.store.model import (
 )
 from proxy.store.names import ObjectName
 from proxy.store.store import ObjectStore
-from proxy.store.upload_names import parts_container
+from proxy.store.upload_names import etag_of_parts, parts_container
 from storage_node.timestamp import microseconds
 
 log = structlog.get_logger("migration")

@@ -18,7 +18,8 @@ upload of that very object in the same moment.
 Invariants:
 - No segment is deleted while the version of the object that the note was made for is there, or may be there: a majority
   of the object's own devices has to say that it is not.
-- A segment that the object's present manifest names as well (an upload completed twice) stays.
+- A segment that the object's present manifest names as well (an upload completed twice) stays. So does one
+  that another version with the same etag names: with versioning, repeating a completion that failed late makes two.
 - A marker that was written again is an upload that goes on: only its deletion lets parts go.
 """
 
@@ -52,9 +53,11 @@ from proxy.store.names import CONTAINER, ObjectName, container_key, internal, sp
 from proxy.store.object_commits import Commits
 from proxy.store.object_reads import Reads
 from proxy.store.replicas.newest import Version, find_certainly, find_version
+from proxy.store.replicas.newest_version import find_newest
 from proxy.store.replicas.quorum import WriteResult
 from proxy.store.streams import looked_up_again
-from proxy.store.upload_names import parts_container
+from proxy.store.upload_names import etag_of_parts, parts_container
+from proxy.store.version_names import is_version, own_name, versions_container, without_null_row
 from storage_node.timestamp import microseconds, wall_clock_us
 
 CONTAINER_NAME: Final = b"\x00leavings"
@@ -238,16 +241,39 @@ class LeftoverSegments:
             if now_us - microseconds(await self._noted(leftover)) > STALE_US:
                 await self.forget(leftover)
             return False
-        kept: set[Segment] = set()
-        if entry is not None and entry.manifest and not entry.deleted:
-            kept.update(unpack_manifest(await self._reads.read_version(version)).segments)
-        for segment in await self._segments(leftover) if segments is None else segments:
+        if segments is None:
+            segments = await self._segments(leftover)
+        kept = await self._named_by(version)
+        for key in await self._similar_versions(ObjectName(*split_object_key(leftover.key)), segments):
+            kept |= (await self._named_by(await find_certainly(self._cluster, key))).intersection(segments)
+        for segment in segments:
             if segment in kept:
                 continue
             await take()
             await self._delete(ObjectName(segment.account, segment.container, segment.name))
         await self.forget(leftover)
         return True
+
+    async def _named_by(self, version: Version) -> set[Segment]:
+        if version.entry is None or version.entry.deleted or not version.entry.manifest:
+            return set()
+        return set(unpack_manifest(await self._reads.read_version(version)).segments)
+
+    async def _similar_versions(self, stored: ObjectName, segments: Sequence[Segment]) -> list[bytes]:
+        """The keys of the object's versions that may consist of the same segments."""
+        if not is_version(stored) and not self._containers.last_settings(stored).versioning:
+            return []
+        target, etag = own_name(stored), etag_of_parts([segment.etag for segment in segments])
+        beside = target.account, versions_container(target.container)
+        keys = {(await find_newest(self._cluster, target, data=False, newest=True)).key}  # its row may be missing
+        marker, truncated = b"", True
+        with suppress(NoSuchContainer):
+            while truncated:
+                page = await self._containers.list_objects(*beside, ListQuery(target.name + b"\x00", marker=marker))
+                rows = (row for row in page.items if isinstance(row, ListedObject) and row.etag == etag)
+                keys.update(without_null_row(ObjectName(*beside, row.name)).key for row in rows)
+                marker, truncated = page.next_marker, page.truncated
+        return sorted(keys)
 
     async def forget(self, leftover: Leftover) -> None:
         """Delete a note."""

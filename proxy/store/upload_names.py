@@ -17,6 +17,8 @@ Rejected: one container for both (listing uploads would walk over the parts of e
 
 from __future__ import annotations
 
+import hashlib
+from collections.abc import Sequence
 from typing import NamedTuple
 
 _NUL = b"\x00"
@@ -107,3 +109,12 @@ def part_number_of(segment_name: bytes, index: int) -> int:
     """The part number of a manifest's segment: as it was uploaded, or its position where it was not a part."""
     part = split_part(segment_name)
     return index + 1 if part is None else part.number
+
+
+def etag_of_parts(etags: Sequence[str]) -> str:
+    """MD5 of the parts' MD5s and how many they are. "" where one of them is no MD5."""
+    try:
+        digests = b"".join(bytes.fromhex(etag) for etag in etags)
+    except ValueError:
+        return ""
+    return f"{hashlib.md5(digests, usedforsecurity=False).hexdigest()}-{len(etags)}"

@@ -20,7 +20,6 @@ Invariants:
 
 from __future__ import annotations
 
-import hashlib
 import itertools
 from collections.abc import Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -47,8 +46,9 @@ from proxy.s3.slow import SlowAnswers
 from proxy.s3.xml import CONTENT_TYPE, child_text, children, document, escape
 from proxy.store.encryption.data_keys import unlocked
 from proxy.store.model import Conditions, Manifest, NoSuchObject, ObjectInfo, PutObjectRequest, Segment, StoreError
+from proxy.store.names import ObjectName
 from proxy.store.store import ObjectStore
-from proxy.store.upload_names import parts_container
+from proxy.store.upload_names import etag_of_parts, parts_container
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
@@ -103,6 +103,10 @@ class Completion:
         if upload.claimed:
             with suppress(S3Error):  # the object may be there already, and only the marker be left
                 info = await self._completed_before(call, named)
+                if conditions.imported is None:  # whoever stored it may have died before the event
+                    await self._store.events.written(
+                        ObjectName(call.account, call.bucket, call.key), info, created=True
+                    )
                 with suppress(StoreError):
                     await self._uploads.finish(upload)
                 return info
@@ -274,15 +278,6 @@ def check_size(announced: bytes | None, size_bytes: int) -> None:
             f"The provided 'x-amz-mp-object-size' header value {int(announced)} does not match what was computed: "
             f"{size_bytes}",
         )
-
-
-def etag_of_parts(etags: Sequence[str]) -> str:
-    """MD5 of the parts' MD5s and how many they are. "" where one of them is no MD5."""
-    try:
-        digests = b"".join(bytes.fromhex(etag) for etag in etags)
-    except ValueError:
-        return ""
-    return f"{hashlib.md5(digests, usedforsecurity=False).hexdigest()}-{len(etags)}"
 
 
 def _manifest(upload: Upload, parts: Sequence[Part]) -> Manifest:

@@ -29,6 +29,7 @@ from proxy.store.cache import Cache
 from proxy.store.containers import CACHE_S, Containers
 from proxy.store.events.rules import Rule, rules_of
 from proxy.store.events.targets import Target, Targets
+from proxy.store.model import ObjectInfo
 from proxy.store.names import ObjectName
 from storage_node.timestamp import microseconds
 
@@ -87,6 +88,13 @@ class Publisher:
             if rule.matches(event.name, key) and await self.may_use(account, rule.target):
                 name = b"%016x" % self._containers.cluster.clock.stamp()
                 await self.targets.queue(rule.target).put(name, message(event, origin, rule))
+
+    async def written(self, target: ObjectName, info: ObjectInfo, *, created: bool) -> None:
+        """Publish a new object, or a change of its metadata. Raises Unavailable."""
+        if target.container in self._containers.watched:
+            origin = ORIGIN.get()()
+            name, timestamp = (origin.created, info.timestamp) if created else (origin.updated, info.meta_timestamp)
+            await self.publish(Event(name, target, timestamp, info.version, info.size_bytes, info.etag), origin)
 
     async def removed(self, target: ObjectName, timestamp: int, version: str = "", *, marker: bool = False) -> None:
         """Publish a deletion, or a new delete marker. Raises Unavailable."""

@@ -10,7 +10,10 @@ import trustme
 from proxy.reports.notifier import Notifier
 from proxy.reports.senders import Endpoint, NotDelivered, sender_for
 from proxy.s3.buckets.expiration import Expiration
+from proxy.s3.objects.upload_store import UploadStore
 from proxy.store.lifecycle import DAY_US
+from proxy.store.model import ListQuery, Unavailable
+from proxy.store.upload_names import parts_container
 from tests.proxy.s3.steps import begin_upload, keep_versions, unpaced
 from tests.support.webhook import webhook
 
@@ -36,6 +39,10 @@ def subscribe(client, events=CHANGES, arn="arn:aws:sqs:::hook", more="", bucket=
 async def delivered(hook):
     assert await hook.notifier.work("hook", unpaced) == ""
     return [hook.messages.get()["Records"][0] for _ in range(hook.messages.qsize())]
+
+
+async def unavailable(*_):
+    raise Unavailable("the queue's devices are away")
 
 
 async def test_each_change_has_its_event(world, hook):
@@ -138,3 +145,51 @@ def test_https_is_verified():
         assert "hidden" not in str(raised.value)
         sender_for(Endpoint(server.url.replace("//", "//a@"), "b", authority.cert_pem.bytes().decode())).send(b"2")
         assert (server.messages.get_nowait(), server.authorization) == (2, "Basic YTpi")
+
+
+@pytest.mark.parametrize("first", [0, 1])
+async def test_versions_of_a_repeated_completion_keep_their_parts(world, hook, monkeypatch, first):
+    """A completion that fails at its event and is repeated makes two versions; the parts go only with the last."""
+    s3, notes = world.main, world.store.leftover_segments
+
+    async def delete(version):
+        await s3("DELETE", "/bucket/a", query=f"versionId={version}")
+        for note in await notes.listed(10):
+            await notes.clear(note, unpaced, world.store.now_us())
+        return len((await world.store.list_objects("AUTH_main", parts_container(b"bucket"), ListQuery())).items)
+
+    await keep_versions(s3)
+    await subscribe(s3)
+    complete = await begin_upload(s3, "/bucket/a", b"part")
+    with monkeypatch.context() as patch:
+        patch.setattr(world.store.events, "publish", unavailable)
+        assert (await complete()).status == 503
+    assert (await complete()).status == 200
+    versions = (await s3("GET", "/bucket", query="versions")).texts("Version/VersionId")
+    await s3("PUT", "/bucket/a", b"newer")
+    assert await delete(versions.pop(first)) == 1
+    assert (await s3("GET", "/bucket/a", query=f"versionId={versions[0]}")).body == b"part"
+    assert await delete(versions[0]) == 0
+
+
+async def test_a_repeated_completion_makes_up_for_a_lost_event(world, hook, monkeypatch):
+    """If a proxy stored the object and died holding the upload's claim, the client's retry queues the event."""
+    await subscribe(world.main)
+    complete = await begin_upload(world.main, "/bucket/a", b"part")
+    with monkeypatch.context() as patch:
+        patch.setattr(world.store.events, "publish", unavailable)
+        patch.setattr(UploadStore, "give_back", unavailable)
+        assert (await complete()).status == 503
+    assert (await complete()).status == 200
+    assert [event["eventName"] for event in await delivered(hook)] == ["ObjectCreated:CompleteMultipartUpload"]
+
+
+async def test_only_managers_write_without_events(world, hook):
+    """The import's header silences events, so the right to write is not enough to send it."""
+    as_import = {"x-amz-ringstead-import": "object"}
+    await world.main("PUT", "/bucket", headers={"x-amz-acl": "public-read-write"}, query="acl")
+    await subscribe(world.main)
+    assert (await world.main("PUT", "/bucket/a", b"", as_import)).status == 200
+    for method in ("PUT", "DELETE"):
+        assert (await world.other(method, "/bucket/a", b"", as_import)).code == "AccessDenied"
+    assert await delivered(hook) == []

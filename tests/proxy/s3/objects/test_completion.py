@@ -7,10 +7,11 @@ import hashlib
 import pytest
 
 from proxy.s3.errors import S3Error
-from proxy.s3.objects.completion import NamedPart, check_size, choose_parts, etag_of_parts, parse_parts
+from proxy.s3.objects.completion import NamedPart, check_size, choose_parts, parse_parts
 from proxy.s3.objects.upload_store import Part
 from proxy.s3.settings import PART_BYTES_MIN
 from proxy.s3.xml import parse
+from proxy.store.upload_names import etag_of_parts
 
 A, B, C = "a" * 32, "b" * 32, "c" * 32
 
