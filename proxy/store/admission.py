@@ -14,7 +14,7 @@ from typing import Final
 from proxy.store.accounts import Accounts
 from proxy.store.cache import remember
 from proxy.store.containers import Containers
-from proxy.store.events.publisher import ORIGIN, Event, Publisher
+from proxy.store.events.publisher import Publisher
 from proxy.store.imported import is_stored
 from proxy.store.model import (
     NO_CONDITIONS,
@@ -68,7 +68,7 @@ class Admission:
                 metered = MeteredBody(body, reservation) if body.length is None else body
                 info = await self._writes.put_object(account, container, name, metered, request)
         if container in self._containers.watched and request.conditions.imported is None:
-            await self._written(ObjectName(account, container, name), info, created=True)
+            await self._events.written(ObjectName(account, container, name), info, created=True)
         return info
 
     async def put_manifest(
@@ -81,13 +81,13 @@ class Admission:
         size_bytes: int,
         request: PutObjectRequest,
     ) -> ObjectInfo:
-        """Store an object that is made of others, whose bytes were admitted before."""
+        """Store an object that is made of others. The bytes of its own parts were admitted before."""
         target = ObjectName(account, container, name)
         with closing(self._reservation(await self._settings(account, container), target)) as reservation:
-            await reservation.add(Usage(0, 1))
+            await reservation.add(Usage(0 if manifest.owned else size_bytes, 1))
             info = await self._writes.put_manifest(*target, manifest, etag, size_bytes, request)
         if request.conditions.imported is None:
-            await self._written(target, info, created=True)
+            await self._events.written(target, info, created=True)
         return info
 
     async def update_object(
@@ -103,7 +103,7 @@ class Admission:
     ) -> ObjectInfo:
         """Replace an object's metadata."""
         info = await self._writes.update_object(account, container, name, metadata, content_type, version, only=only)
-        await self._written(ObjectName(account, container, name), info, created=False)
+        await self._events.written(ObjectName(account, container, name), info, created=False)
         return info
 
     async def delete_object(
@@ -131,12 +131,6 @@ class Admission:
             timestamp = info.timestamp if marker else max(begun or stamp(), info.timestamp + 1)
             await self._events.removed(ObjectName(account, container, name), timestamp, info.version, marker=marker)
         return info
-
-    async def _written(self, target: ObjectName, info: ObjectInfo, *, created: bool) -> None:
-        if target.container in self._containers.watched:
-            origin = ORIGIN.get()()
-            name, timestamp = (origin.created, info.timestamp) if created else (origin.updated, info.meta_timestamp)
-            await self._events.publish(Event(name, target, timestamp, info.version, info.size_bytes, info.etag), origin)
 
     async def _settings(self, account: str, container: bytes) -> ContainerSettings:
         await self._containers.ensure_container(account, container)

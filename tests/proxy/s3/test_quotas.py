@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from proxy.store.model import PutObjectRequest, QuotaExceeded
+from proxy.store.model import Manifest, PutObjectRequest, QuotaExceeded, Segment
 from tests.proxy.s3.steps import begin_upload, contents, keep_versions
 
 
@@ -65,3 +65,18 @@ async def test_a_body_without_length_is_cut_off(world, s3):
     with pytest.raises(QuotaExceeded):
         await world.store.put_object("AUTH_main", b"bucket", b"a", Endless(), PutObjectRequest())
     assert (await s3("PUT", "/bucket/b", bytes(100))).status == 200
+
+
+async def test_a_static_large_object_must_fit(world, s3):
+    """Swift's manifests are admitted at the size at which they are counted."""
+    etag = (await s3("PUT", "/bucket/segment", bytes(40))).headers["etag"].strip('"')
+    large = (
+        Manifest((Segment("AUTH_main", b"bucket", b"segment", 40, etag),), owned=False),
+        etag,
+        40,
+        PutObjectRequest(),
+    )
+    for _ in range(2):
+        await world.store.put_manifest("AUTH_main", b"bucket", b"a", *large)
+    with pytest.raises(QuotaExceeded):
+        await world.store.put_manifest("AUTH_main", b"bucket", b"b", *large)
