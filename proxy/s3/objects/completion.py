@@ -111,6 +111,8 @@ class Completion:
                     await self._uploads.finish(upload)
                 return info
         async with self._claimed(upload) as claimed:
+            if call.settings.versioning:
+                await self._refuse_other_parts(call, named)
             attempts = await self._uploads.attempts(claimed)
             parts = choose_parts(named, attempts)
             size_bytes = sum(part.size_bytes for part in parts)
@@ -148,6 +150,14 @@ class Completion:
         except BaseException:
             await self._uploads.give_back(claimed)
             raise
+
+    async def _refuse_other_parts(self, call: Call, named: Sequence[NamedPart]) -> None:
+        """Raises InvalidPart if a completion that failed late made a version of other parts, which this one would remove."""
+        try:
+            await self._completed_before(call, named)
+        except S3Error as error:
+            if error.code != "NoSuchUpload":
+                raise
 
     async def _completed_before(self, call: Call, named: Sequence[NamedPart]) -> ObjectInfo:
         """The object that this upload became already. Raises NoSuchUpload."""

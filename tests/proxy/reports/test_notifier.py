@@ -193,3 +193,20 @@ async def test_only_managers_write_without_events(world, hook):
     for method in ("PUT", "DELETE"):
         assert (await world.other(method, "/bucket/a", b"", as_import)).code == "AccessDenied"
     assert await delivered(hook) == []
+
+
+async def test_a_repeated_completion_cannot_name_other_parts(world, hook, monkeypatch):
+    """The version that a failed completion left keeps its parts."""
+    s3 = world.main
+    await keep_versions(s3)
+    await subscribe(s3)
+    complete = await begin_upload(s3, "/bucket/a", b"part")
+    with monkeypatch.context() as patch:
+        patch.setattr(world.store.events, "publish", unavailable)
+        assert (await complete()).status == 503
+    upload = "uploadId=" + (await s3("GET", "/bucket", query="uploads")).text("Upload/UploadId")
+    etag = (await s3("PUT", "/bucket/a", b"other", query=f"partNumber=2&{upload}")).headers["etag"]
+    part = f"<Part><PartNumber>2</PartNumber><ETag>{etag}</ETag></Part>"
+    document = f"<CompleteMultipartUpload>{part}</CompleteMultipartUpload>"
+    assert (await s3("POST", "/bucket/a", document.encode(), query=upload)).code == "InvalidPart"
+    assert (await s3("GET", "/bucket/a")).body == b"part"
