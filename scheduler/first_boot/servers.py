@@ -72,6 +72,12 @@ def _distinct_keys(texts: Sequence[str]) -> tuple[str, ...]:
     return tuple(lines)
 
 
+def put_first_boot(connection: Connection, record: FirstBootRecord) -> None:
+    """In place of what the server has."""
+    store.remove(connection, FirstBootRecord, record.id)
+    store.add(connection, record)
+
+
 def forget_first_boot(connection: Connection, server_id: str) -> None:
     """With the server's record."""
     store.remove(connection, FirstBootRecord, server_id)

@@ -98,7 +98,7 @@ def adopt_vm(
         "addresses": [str(parse_address(each)) for each in addresses],
         "groups": [store.named(connection, SecurityGroupRecord, each, project).id for each in groups],
     }
-    return server, desk.submit("adopt-vm", server.id, project, own=own, **data)
+    return server, desk.submit("adopt-vm", server.id, project, own=own, scratch=desk.new_id(), **data)
 
 
 def disown_server(

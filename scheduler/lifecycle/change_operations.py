@@ -23,6 +23,7 @@ from scheduler.lifecycle.operations import (
     ready_image,
 )
 from scheduler.records import store
+from scheduler.records.networks import RouterRecord
 from scheduler.records.templates import data_images
 from scheduler.records.types import (
     Firmware,
@@ -78,6 +79,8 @@ def rename_server(desk: TransactionContext, name: str, project: str, new_name: s
         store.change(desk.connection, ServerRecord, server.id, name=check_name("server", new_name))
     except IntegrityError:
         raise store.NameTaken(f"there is a server {new_name!r} already") from None
+    if store.find(desk.connection, RouterRecord, server.id) is not None:
+        store.change(desk.connection, RouterRecord, server.id, name=check_name("router", new_name))
     return server, desk.submit("rename", server.id, server.project)
 
 
@@ -87,6 +90,8 @@ def rebuild_server(
     """Give it a new root disk from an image; without a name, from the one that it was made from."""
     server = idle_server(desk, name, project, _ON_OR_OFF)
     check_own_root(server, "a rebuild would erase it; create a new server")
+    if first_boot.user_data and store.find(desk.connection, RouterRecord, server.id) is not None:
+        raise RequestError(f"{server.name} is a router, whose user data installs its agent; leave out --user-data")
     image = _image_for(desk, server, image_name)
     if not image.is_iso and image.disk_bytes > server.disk_bytes:
         raise RequestError(

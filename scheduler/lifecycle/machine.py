@@ -262,7 +262,8 @@ MACHINES: Final[Mapping[str, Machine]] = {
         {
             "tag": Stage("tag_vm", {Event.OK: Go("claim")}, Go("undo")),
             "claim": Stage("claim_vm", {Event.OK: Go("cards")}, Go("undo")),
-            "cards": Stage("adopt_cards", {Event.OK: Go(DONE)}, Go("undo")),
+            "cards": Stage("adopt_cards", {Event.OK: Go("boot")}, Go("undo")),
+            "boot": Stage("adopt_boot_settings", {Event.OK: Go(DONE)}, Go("undo")),
             "undo": _undoing("disown_vm", Go(FAILED)),
         },
         verb="adopt VM",
@@ -361,7 +362,8 @@ MACHINES: Final[Mapping[str, Machine]] = {
         "fill",
         {
             "fill": Stage("fill_disks", {Event.OK: Go("exchange")}, Go(FAILED)),
-            "exchange": _undoing("exchange_server_disks", Go("start")),
+            "exchange": _undoing("exchange_server_disks", Go("configure")),
+            "configure": _step("configure_restored", "start", FAILED),
             "start": Stage("start_restored", {Event.OK: Go(DONE)}, Go(FAILED)),
         },
         verb="restore server",

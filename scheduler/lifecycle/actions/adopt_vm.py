@@ -6,25 +6,30 @@ let nothing in that no rule names. Other cards stay as they are, and the task sa
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from ipaddress import ip_address, ip_network
-from typing import Final
+from typing import Any, Final
 
 from sqlalchemy import Connection
 
-from scheduler.capabilities import disown_verbs
+from scheduler.capabilities import backup_verbs, disown_verbs
 from scheduler.errors import RequestError, SchedulerError
-from scheduler.hypervisor import Adoption, TryAgain
+from scheduler.first_boot.read_back import read_guest
+from scheduler.first_boot.servers import FirstBoot, first_boot_with, put_first_boot
+from scheduler.hypervisor import Adoption, HypervisorError, TryAgain, Unreachable
 from scheduler.lifecycle.actions.servers import forget_server, read_server
-from scheduler.lifecycle.backups.description import vm_of
+from scheduler.lifecycle.backups.description import config_drive_id, vm_of
+from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.lifecycle.networking import hosts
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.observed.repair import claim_where_it_is
-from scheduler.lifecycle.tools import Job, Outcome
+from scheduler.lifecycle.tools import Change, Job, Outcome
 from scheduler.networks import ports
 from scheduler.records import store
+from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.networks import NetworkRecord, PortRecord, Protection, SubnetRecord
-from scheduler.records.types import ServerRecord, SnapshotRecord, VolumeRecord
+from scheduler.records.types import Firmware, ServerRecord, SnapshotRecord, VolumeRecord
 
 
 async def tag_vm(job: Job) -> Outcome:
@@ -104,6 +109,43 @@ def _add_port(
     return {*addresses, *groups}
 
 
+async def adopt_boot_settings(job: Job) -> Outcome:
+    """Record its firmware, and what its config drive says if it was ours before: rebuilds, rescues and backups use both."""
+    server, _, _ = await read_server(job)
+    firmware = _firmware(await backup_verbs(job.tools.pools.hypervisor(server.pool_id)).boot_settings(server.id))
+    changes: list[Change] = [lambda c: store.change(c, ServerRecord, server.id, firmware=firmware)]
+    if config_drive_id(server) not in job.task.data["own"].values():
+        return Outcome(changes=changes)
+    try:
+        record = await _read_first_boot(job, server)
+    except (TryAgain, Unreachable):
+        raise
+    except (HypervisorError, RequestError) as error:
+        notice = f"its config drive could not be read ({error}); give SSH keys when you rebuild or rescue it"
+        return Outcome(data={"notices": [*job.task.data["notices"], notice]}, changes=changes)
+    return Outcome(changes=[*changes, lambda c: put_first_boot(c, record)])
+
+
+def _firmware(boot: Mapping[str, Any]) -> Firmware:
+    if boot.get("HVM_boot_params", {}).get("firmware") != "uefi":
+        return Firmware.DEFAULT
+    return Firmware.SECURE_BOOT if boot.get("platform", {}).get("secureboot") == "true" else Firmware.UEFI
+
+
+async def _read_first_boot(job: Job, server: ServerRecord) -> FirstBootRecord:
+    """From a snapshot, since the guest has the drive open. HypervisorError, RequestError."""
+    hypervisor, snapshot = job.tools.pools.hypervisor(server.pool_id), scratch_id(job.task, 0)
+    await hypervisor.snapshot_disk(config_drive_id(server), snapshot, f"{server.name} adoption")
+    async with hypervisor.export_disk(snapshot, "raw") as pieces:
+        guest = read_guest(b"".join([piece async for piece in pieces]))
+    await hypervisor.delete_disk(snapshot)
+    if guest is None:
+        raise RequestError("it is damaged")
+    found = FirstBoot(guest.hostname, (), guest.public_keys, guest.user_data)
+    record = await job.tools.database.transact(lambda c: first_boot_with(c, server, found))
+    return replace(record, instance_id=guest.instance_id)
+
+
 def _snapshots(connection: Connection, volumes: Sequence[VolumeRecord]) -> list[SnapshotRecord]:
     return [each for volume in volumes for each in store.all_of(connection, SnapshotRecord, volume_id=volume.id)]
 
@@ -127,4 +169,4 @@ async def disown_vm(job: Job) -> Outcome:
     return Outcome(changes=[forget_volumes, *(await forget_server(job)).changes])
 
 
-ACTIONS: Final = (tag_vm, claim_vm, adopt_cards, disown_vm)
+ACTIONS: Final = (tag_vm, claim_vm, adopt_cards, adopt_boot_settings, disown_vm)

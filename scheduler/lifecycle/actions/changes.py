@@ -1,4 +1,4 @@
-"""Actions that rebuild, rescue and rename a server, and eject its ISO.
+"""Actions that rebuild, rescue and rename a server, eject its ISO, and fit its config drive to a restored disk.
 
 Problem: an image may fail to upload, and a server whose disk was deleted first is lost.
 
@@ -16,17 +16,21 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 import trio
+from sqlalchemy import Connection
 
 from scheduler.changes import ChangeVerbs, change_verbs
 from scheduler.disk_ids import Companion
 from scheduler.first_boot import servers as first_boot
-from scheduler.first_boot.guest import Guest
-from scheduler.hypervisor import Gone, Hypervisor, HypervisorError, PowerAction
+from scheduler.first_boot.guest import Guest, GuestInterface
+from scheduler.hypervisor import Gone, Hypervisor, HypervisorError, PowerAction, VmFacts
 from scheduler.lifecycle import from_image
 from scheduler.lifecycle.actions.servers import read_server, start_again
+from scheduler.lifecycle.backups.description import saved_first_boot, vm_of
+from scheduler.lifecycle.backups.restores import read_manifest
 from scheduler.lifecycle.tools import Change, Job, Outcome
 from scheduler.networks.layout import read_layout
 from scheduler.records import store
+from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.types import Firmware, ServerRecord, ServerState
 
 SHUTDOWN_S_MAX: Final = 60.0
@@ -63,10 +67,20 @@ class _Subject:
                 return disk.sr
         raise Gone(f"server {self.server.name} has no root disk; `ringstead reconcile` says why")
 
+    async def vm(self) -> VmFacts:
+        """As it is now."""
+        return vm_of(self.server, await self.job.tools.pools.look(self.server.pool_id, fresh=True))
+
+    async def has_drive(self) -> bool:
+        """Whether a config drive is in its VM."""
+        return any(each.disk_id == self.disk(Companion.CONFIG_DRIVE) for each in (await self.vm()).disks)
+
     async def guest(self, *, pending: bool = False) -> Guest | None:
-        """With the network cards that it has now."""
+        """With the network cards that it has now. As in a build, those without a port come first and use DHCP."""
         transact = self.job.tools.database.transact
-        cards = [port.guest_interface() for port in (await transact(read_layout)).ports.get(self.server.id, ())]
+        managed = [port.guest_interface() for port in (await transact(read_layout)).ports.get(self.server.id, ())]
+        macs = {card.mac for card in managed}
+        cards = [GuestInterface(mac) for mac, _ in (await self.vm()).cards if mac not in macs] + managed
         return await transact(lambda c: first_boot.guest_of(c, self.server, cards, pending=pending))
 
     async def write_drive(self, guest: Guest | None) -> None:
@@ -152,6 +166,33 @@ async def configure_rebuilt(job: Job) -> Outcome:
     return Outcome(changes=[subject.change(firmware=firmware), lambda connection: settle(connection, server.id)])
 
 
+async def configure_restored(job: Job) -> Outcome:
+    """The config drive for a root disk from a backup. User data has run on that disk already, and might format volumes.
+
+    With the network cards of the backup, the server is that instance again. With other cards cloud-init has to see another
+    instance, or it would not configure them; then the drive has no user data.
+    """
+    if not job.task.data["fields"]:  # the root disk has stayed
+        return Outcome()
+    subject, manifest, transact = await _Subject.of(job), await read_manifest(job), job.tools.database.transact
+    saved = saved_first_boot(manifest, subject.server.id)
+    if saved is None and not await subject.has_drive():
+        return Outcome()
+    same_cards = {card["mac"] for card in manifest.server["cards"]} == {mac for mac, _ in (await subject.vm()).cards}
+
+    def record(connection: Connection) -> None:
+        job.fenced(connection)
+        present = first_boot.first_boot_of(connection, subject.server)
+        first_boot.put_first_boot(connection, saved if saved and same_cards else present)
+
+    await transact(record)
+    guest = await subject.guest()
+    assert guest is not None
+    is_same = saved is not None and saved.instance_id == guest.instance_id
+    await subject.write_drive(guest if is_same else replace(guest, user_data=b""))
+    return Outcome()
+
+
 # -------------------------------------------------------------------------------------------------------------- rescuing
 
 
@@ -161,7 +202,10 @@ async def prepare_rescue(job: Job) -> Outcome:
     server, sr, images = subject.server, await subject.sr(), job.tools.images
     disk = from_image.disk_from(images, image, subject.disk(Companion.RESCUE), f"{server.name} rescue", sr)
     await subject.verbs.make_disk(server.id, from_image.cd(images, server, image, sr) or disk, job.progress)
-    return Outcome()
+    if not await subject.has_drive():
+        return Outcome()
+    # The record tells `leave_rescue` that the server had a drive of its own.
+    return Outcome(changes=[lambda c: first_boot.put_first_boot(c, first_boot.first_boot_of(c, server))])
 
 
 async def enter_rescue(job: Job) -> Outcome:
@@ -181,5 +225,6 @@ async def leave_rescue(job: Job) -> Outcome:
     subject = await _Subject.of(job)
     discarded = await discard_prepared(job)
     await subject.verbs.boot_from(subject.server.id, subject.server.disk_id)
-    await subject.write_drive(await subject.guest())
+    had_drive = await job.tools.database.transact(lambda c: store.find(c, FirstBootRecord, subject.server.id))
+    await subject.write_drive(await subject.guest() if had_drive else None)
     return Outcome(changes=[*discarded.changes, subject.change(rescue_image="", iso="")])

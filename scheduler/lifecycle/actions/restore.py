@@ -19,7 +19,9 @@ from scheduler.capabilities import backup_verbs
 from scheduler.errors import RequestError
 from scheduler.hypervisor import DiskSpec, Gone, NextSr, PowerAction, Refused
 from scheduler.lifecycle.actions.backups import assert_content, part_of, room_by_sr
+from scheduler.lifecycle.actions.changes import configure_restored
 from scheduler.lifecycle.actions.servers import TURN_POLL_S, read_server, start_again
+from scheduler.lifecycle.backups.description import config_drive_id
 from scheduler.lifecycle.backups.operations import repository_of, scratch_id
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest, to_new_volume
 from scheduler.lifecycle.operations import TransactionContext
@@ -121,11 +123,17 @@ async def restore_volumes(job: Job) -> Outcome:
 
 
 async def assemble_server(job: Job) -> Outcome:
-    """Give the new server its firmware settings, and its volumes in their old order."""
+    """Give the new server its firmware settings, and its volumes and config drive in their old order."""
     server, _, _ = await read_server(job)
     hypervisor = job.tools.pools.hypervisor(server.pool_id)
-    await backup_verbs(hypervisor).set_boot_settings(server.id, (await read_manifest(job)).server["boot"])
-    attached = {key: await hypervisor.attach_disk(server.id, key) for _, key, _ in job.task.data["volumes"]}
+    saved, drive = (await read_manifest(job)).server, config_drive_id(server)
+    await backup_verbs(hypervisor).set_boot_settings(server.id, saved["boot"])
+    order, place = [key for _, key, _ in job.task.data["volumes"]], saved.get("disks_before_drive", 0)
+    if place and any(disk.disk_id == drive for disk in (await job.tools.pools.look(server.pool_id, fresh=True)).disks):
+        await hypervisor.detach_disk(server.id, drive)  # the build has given it a volume's device name
+        order.insert(place, drive)
+    attached = {key: await hypervisor.attach_disk(server.id, key) for key in order}
+    attached.pop(drive, None)
 
     def note(connection: Connection) -> None:
         for key, disk in attached.items():
@@ -156,6 +164,7 @@ ACTIONS: Final = (
     fill_disks,
     exchange_disks,
     exchange_server_disks,
+    configure_restored,
     start_restored,
     restore_volumes,
     assemble_server,

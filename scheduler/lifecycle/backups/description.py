@@ -10,7 +10,8 @@ configures them; but no user data, which has run on these disks already.
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
+from itertools import takewhile
 from typing import Any, Final
 
 from sqlalchemy import Connection
@@ -28,7 +29,7 @@ from scheduler.networks.layout import read_layout
 from scheduler.networks.ports import NewCard
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
-from scheduler.records.networks import PortRecord
+from scheduler.records.networks import PortRecord, Protection
 from scheduler.records.types import PoolRecord, Restart, ServerRecord, ServerState, TaskRecord, TaskState
 
 _FIELDS: Final = ("memory_mib", "vcpus", "flavor", "firmware", "start_order", "tags", "metadata")
@@ -93,7 +94,9 @@ def describe(connection: Connection, server: ServerRecord, inventory: PoolInvent
         cards[port.record.mac] = SavedCard(port.record.mac, port.network.name, True, addresses, groups)
     first_boot = first_boot_of(connection, server)
     has_drive = any(each.disk_id == config_drive_id(server) for each in vm.disks)
+    before_drive = takewhile(lambda each: each.disk_id != config_drive_id(server), vm.disks)
     return {
+        "disks_before_drive": sum(is_data_disk(server, each.disk_id) for each in before_drive),
         "fields": {name: getattr(server, name) for name in _FIELDS},
         "options": {key: value for key, value in server.options.items() if key not in _NOT_RESTORED},
         "restart": server.restart.value,
@@ -113,9 +116,7 @@ def add_server(
         connection, backup.source_id, {card.mac for card in cards}, macs_in_pools
     )
     if wanted.network:
-        cards = [
-            SavedCard("", wanted.network, bool(ports.wanted_cards(connection, backup.project, wanted.network, ())))
-        ]
+        cards = [_card_on(connection, wanted.network, backup.project, cards)]
     plain = [(card.network, card.mac if replaces else "") for card in cards if not card.has_port]
     server = ServerRecord(
         wanted.id or desk.new_id(),
@@ -133,14 +134,29 @@ def add_server(
     )
     store.add(connection, server)
     notices = [notice for card in cards if card.has_port and (notice := _add_port(desk, server, card, same=replaces))]
-    if saved["first_boot"]:
-        values = {**saved["first_boot"], "id": server.id, "user_data": bytes.fromhex(saved["first_boot"]["user_data"])}
+    if first_boot := saved_first_boot(manifest, server.id):
         if notices or not replaces:
-            values.update(instance_id=server.id, hostname=hostname_for(server.name), user_data=b"")
-        store.add(connection, FirstBootRecord(**values))
+            first_boot = replace(first_boot, instance_id=server.id, hostname=hostname_for(server.name), user_data=b"")
+        store.add(connection, first_boot)
     if cards and not replaces:
         notices.append(f"server {server.name} is a copy of {backup.source_name}, with new MAC and IP addresses")
     return server, plain, notices
+
+
+def saved_first_boot(manifest: Manifest, server_id: str) -> FirstBootRecord | None:
+    """What the config drive said at the backup, as a record for this server; None if there was no drive."""
+    saved = manifest.server["first_boot"]
+    if not saved:
+        return None
+    return FirstBootRecord(**{**saved, "id": server_id, "user_data": bytes.fromhex(saved["user_data"])})
+
+
+def _card_on(connection: Connection, network: str, project: str, old: Sequence[SavedCard]) -> SavedCard:
+    """One card instead of the old ones, with their security groups if the network enforces any."""
+    if not ports.wanted_cards(connection, project, network, ()):
+        return SavedCard("", network)
+    filtered = ports.find_network(connection, network, project).protection is Protection.SECURITY_GROUPS
+    return SavedCard("", network, True, groups=[group for card in old for group in card.groups if filtered])
 
 
 def _is_gone(connection: Connection, server_id: str, macs: set[str], macs_in_pools: Collection[str]) -> bool:
