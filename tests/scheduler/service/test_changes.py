@@ -21,6 +21,7 @@ from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records.types import Firmware, ServerState
 from scheduler.service import changes, images, quotas, servers, volumes
 from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.service.hosts import DrainZone
 from scheduler.service.service import Request
 from tests.scheduler.images.samples import ISO
 from tests.scheduler.served import IMAGE, ServedCloud, served_cloud
@@ -184,3 +185,13 @@ async def test_changes_survive_a_crash(calls: int, cloud: ServedCloud, monkeypat
     await cloud.do(changes.UnrescueServer(*WEB))
     assert (cloud.devices("web"), await size_of(cloud)) == (DEVICES, (512, 3, 16))
     assert cloud.disk("web root").startswith(ALPINE)
+
+
+async def test_a_drain_leaves_a_rescue_system_its_cd(cloud: ServedCloud) -> None:
+    """The server stays, and the drain says why."""
+    await cloud.add_image("live", ISO, "iso")
+    await cloud.create("sick")
+    await cloud.do(changes.RescueServer("sick", "demo", "live"))
+    assert "unrescue" in (await cloud.attempt(DrainZone("z1"))).error
+    assert "sick CD" in cloud.devices("sick").values()
+    assert await cloud.differences() == []
