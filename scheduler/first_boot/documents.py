@@ -1,8 +1,7 @@
 """The files of a config drive, in the two layouts that guests read. Pure.
 
 The formats are those that cloud-init 22.4 parses in `DataSourceNoCloud` and `cloudinit.sources.helpers.openstack`.
-NoCloud's network configuration is version 1, which is also what cloud-init converts OpenStack's into: a guest gets the same
-result from both.
+NoCloud's network configuration is version 1, which is also what cloud-init converts OpenStack's into.
 
 Keys and host name are metadata, so user data never has to be merged with anything.
 """
