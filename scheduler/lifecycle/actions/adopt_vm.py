@@ -21,7 +21,7 @@ from scheduler.hypervisor import Adoption, HypervisorError, TryAgain, Unreachabl
 from scheduler.lifecycle.actions.servers import forget_server, read_server
 from scheduler.lifecycle.backups.description import config_drive_id, vm_of
 from scheduler.lifecycle.backups.operations import scratch_id
-from scheduler.lifecycle.networking import hosts
+from scheduler.lifecycle.networking import hosts, keeper
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.observed.repair import claim_where_it_is
 from scheduler.lifecycle.tools import Change, Job, Outcome
@@ -54,7 +54,7 @@ async def claim_vm(job: Job) -> Outcome:
 
 
 async def adopt_cards(job: Job) -> Outcome:
-    """Record a port for each card on one of Ringstead's networks."""
+    """Record a port for each card on one of Ringstead's networks, and have its host protect it."""
     server, _, _ = await read_server(job)
     cards = vm_of(server, await job.tools.pools.look(server.pool_id)).cards
     link = job.tools.pools.links[server.pool_id]
@@ -83,7 +83,12 @@ async def adopt_cards(job: Job) -> Outcome:
             )
         return notices
 
-    return Outcome(data={"notices": await job.tools.database.transact(record)})
+    notices = await job.tools.database.transact(record)
+    try:
+        await keeper.apply_for(job.tools, [server.id] if ours else [])
+    except Unreachable as error:
+        notices.append(f"protection of its cards: {error}")
+    return Outcome(data={"notices": notices})
 
 
 def _add_port(

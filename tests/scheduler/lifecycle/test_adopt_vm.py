@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Any
 
 from scheduler.hypervisor import ServerSpec
-from scheduler.lifecycle.actions.networks import put_cards
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.records import tables
 from scheduler.records.networks import AddressRecord, PortRecord
@@ -57,7 +56,7 @@ async def test_adopted_and_disowned_without_a_trace(site: Site) -> None:
     assert [(each.name, each.state.value) for each in site.records(VolumeRecord)] == [("legacy-disk1", "in-use")]
     assert (site.records(PortRecord)[0].mac, site.records(AddressRecord)[0].address) == (MAC, "10.0.0.7")
     assert "already" in await site.refused(AdoptVm("again", "demo", "p1", "legacy"))
-    await put_cards(site.tools, site.records(ServerRecord)[0].id, "p1")
+    assert [(vif["locking_mode"], *vif["ipv4_allowed"]) for vif in site.rows("VIF")] == [("locked", "10.0.0.7")]
     await site.do(servers.SnapshotServer("legacy", "demo", "one"))
     await site.do(volumes.SnapshotVolume("legacy-disk1", "demo", "one"))
     await site.backup("night", server="legacy")
