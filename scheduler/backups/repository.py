@@ -21,11 +21,11 @@ from dataclasses import dataclass, field
 from typing import Final, Protocol, TypeVar
 
 import trio
-import zstandard
 
 from scheduler.backups.manifest import BlockMap, Damaged, Manifest, decode, encode
 from scheduler.backups.vhd import BLOCK_BYTES, ZEROS, Blocks, VhdImage
 from scheduler.hypervisor import Progress
+from scheduler.zstd import zstd
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -108,7 +108,7 @@ class Repository:
         try:
             await self._read_block(digest)
         except Damaged:
-            packed = await trio.to_thread.run_sync(zstandard.compress, data)
+            packed = await trio.to_thread.run_sync(zstd.compress, data)
             await self._store.put(self._blocks + digest.hex(), packed)
             return len(packed)
         return 0
@@ -194,8 +194,8 @@ async def block_map(blocks: Blocks) -> BlockMap:
 
 def _unpack(packed: bytes, digest: bytes) -> bytes:
     try:
-        data = zstandard.decompress(packed) if zstandard.frame_content_size(packed) == BLOCK_BYTES else b""
-    except zstandard.ZstdError:
+        data = zstd.decompress(packed) if zstd.get_frame_info(packed).decompressed_size == BLOCK_BYTES else b""
+    except zstd.ZstdError:
         data = b""
     if hashlib.sha256(data).digest() != digest:
         raise Damaged(f"block {digest.hex()[:16]} of the backup does not match its checksum")

@@ -9,7 +9,6 @@ from __future__ import annotations
 import bz2
 import gzip
 import lzma
-import sys
 import zlib
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
@@ -25,11 +24,7 @@ from scheduler.images.xva import unpack_xva
 from scheduler.lifecycle.operations import DISK_BYTES_MAX, check_disk_bytes
 from scheduler.records.templates import Template
 from scheduler.records.types import Firmware
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
+from scheduler.zstd import zstd
 
 Progress = Callable[[str, float], None]
 """Told which step is at work, and how much of it is done, 0..1."""
