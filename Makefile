@@ -12,6 +12,8 @@ SOURCES := $(wildcard $(PACKAGES) tests bench)
 ARGS ?=
 SEED ?= 1
 JOBS ?= 2
+# Container images often set this. Tests start hundreds of processes, and each would compile the whole project.
+unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help setup dev clients run test as-user boot long sim check docs lock clean bench
 
@@ -64,7 +66,7 @@ as-user:
 boot: $(DEV_STAMP)
 	sh tests/scheduler/first_boot/debootstrap.sh build/debian
 	RINGSTEAD_DEBIAN=$(CURDIR)/build/debian RINGSTEAD_CLOUD_INIT=$(CURDIR)/build/debian \
-		$(BIN)/python -m pytest tests/scheduler/first_boot $(ARGS)
+		$(BIN)/python -m pytest tests/scheduler/first_boot tests/ringstead/commands/cloud/test_week.py $(ARGS)
 
 # The whole tree for every client, 5 GiB for the large object, every crash point, 10,000 steps beside an operator of the pools:
 # more than two hours on two cores.
