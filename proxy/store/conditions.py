@@ -40,8 +40,14 @@ def check_write(conditions: Conditions, info: ObjectInfo | None) -> None:
     ):
         raise PreconditionFailed("the object has changed", "", racing=True)
     if info is None:
+        if conditions.if_size_bytes is not None or conditions.if_modified_at_us is not None:
+            raise NoSuchObject("a condition on size or time, but there is no such object")
         return
+    if conditions.if_size_bytes not in (None, info.size_bytes):
+        raise PreconditionFailed("the object has another size", "x-amz-if-match-size")
     modified_s = info.modified_us // _SECOND_US
+    if conditions.if_modified_at_us is not None and modified_s != conditions.if_modified_at_us // _SECOND_US:
+        raise PreconditionFailed("the object was modified at another time", "x-amz-if-match-last-modified-time")
     if conditions.if_unmodified_since_us is not None and modified_s > conditions.if_unmodified_since_us // _SECOND_US:
         raise PreconditionFailed("the object was modified since", "If-Unmodified-Since")
     if conditions.if_none_match and matches(conditions.if_none_match, info.etag):

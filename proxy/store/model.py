@@ -245,6 +245,9 @@ class Conditions:
     """Only while the object's timestamps, of its data and its metadata, are these."""
     imported: int | None = None
     """A copy from another server (see imported): the timestamp that names its version, or 0 without versions."""
+    if_size_bytes: int | None = None
+    if_modified_at_us: int | None = None
+    """Only while the object has this size, and was last modified in this second."""
 
     def __bool__(self) -> bool:
         return bool(
@@ -253,6 +256,8 @@ class Conditions:
             or self.if_modified_since_us is not None
             or self.if_unmodified_since_us is not None
             or self.if_state is not None
+            or self.if_size_bytes is not None
+            or self.if_modified_at_us is not None
             or self.imported is not None
         )
 

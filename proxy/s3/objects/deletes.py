@@ -22,6 +22,7 @@ from proxy.s3.access import may_bypass
 from proxy.s3.body.payload import Payload
 from proxy.s3.call import Call
 from proxy.s3.errors import S3Error, from_store_error, no_such_version
+from proxy.s3.request.conditions import with_size_and_time
 from proxy.s3.request.names import check_key
 from proxy.s3.settings import DELETE_KEYS_MAX, XML_LONG_BODY_BYTES_MAX, S3Settings
 from proxy.s3.xml import (
@@ -40,7 +41,7 @@ from proxy.store.model import NO_CONDITIONS, Conditions, NoSuchObject, ObjectInf
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import NULL, parse_id
 
-_KNOWN = frozenset(("ETag", "Key", "VersionId"))
+_KNOWN = frozenset(("ETag", "Key", "LastModifiedTime", "Size", "VersionId"))
 """The elements of an Object that are honoured."""
 
 
@@ -53,6 +54,8 @@ class Deletion:
     etag: str | None = None
     unsupported: str = ""
     """An element that this store does not know: it may be a condition."""
+    size: str | None = None
+    modified: str | None = None
 
 
 class Deletes:
@@ -96,6 +99,10 @@ class Deletes:
             conditions = NO_CONDITIONS
             if deletion.etag is not None:
                 conditions = Conditions(if_match=(deletion.etag.strip().strip('"'),))
+            size, time = (
+                None if text is None else text.strip().encode() for text in (deletion.size, deletion.modified)
+            )
+            conditions = with_size_and_time(conditions, size, time)
             version = deletion.version_id
             bypass = version is not None and await may_bypass(self._store, call, key)
             return await self._store.delete_object(call.account, call.bucket, key, conditions, version, bypass=bypass)
@@ -121,7 +128,16 @@ def parse_delete(root: Element) -> tuple[bool, list[Deletion]]:
         if not key:
             raise MalformedDocument("an Object has no Key")
         unsupported = next((name[:64] for name in map(local_name, node) if name not in _KNOWN), "")
-        deletions.append(Deletion(key, child_text(node, "VersionId"), child_text(node, "ETag"), unsupported))
+        deletions.append(
+            Deletion(
+                key,
+                child_text(node, "VersionId"),
+                child_text(node, "ETag"),
+                unsupported,
+                child_text(node, "Size"),
+                child_text(node, "LastModifiedTime"),
+            )
+        )
     if not 1 <= len(deletions) <= DELETE_KEYS_MAX:
         raise MalformedDocument(f"{len(deletions)} objects; 1 to {DELETE_KEYS_MAX} are allowed")
     return quiet, deletions

@@ -13,11 +13,14 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from proxy.http.conditions import preconditions
+from proxy.http.dates import parse_http_date_us
 from proxy.s3.errors import S3Error, invalid_argument, not_implemented
 from proxy.s3.request.imports import IMPORT, imported_timestamp
 from proxy.store.model import NO_CONDITIONS, Conditions
 
 _ETAGS_MAX = 64
+_SIZE, _TIME = b"x-amz-if-match-size", b"x-amz-if-match-last-modified-time"
+_OF_WRITES = frozenset((b"if-match", b"if-none-match", b"if-unmodified-since", IMPORT, _SIZE, _TIME))
 _NEVER = ("",)
 """An etag list that no object matches."""
 
@@ -48,11 +51,11 @@ def write_conditions(headers: Mapping[bytes, bytes]) -> Conditions:
 
     If-Modified-Since is none of them: it concerns reads alone (RFC 9110 section 13.1.3).
     """
+    if _OF_WRITES.isdisjoint(headers):
+        return NO_CONDITIONS
     match = headers.get(b"if-match")
     none_match = headers.get(b"if-none-match")
     unmodified = headers.get(b"if-unmodified-since")
-    if match is None and none_match is None and unmodified is None and IMPORT not in headers:
-        return NO_CONDITIONS
     if match is not None and none_match is not None:
         raise not_implemented("If-None-Match", "If-Match and If-None-Match together are not implemented.")
     conditions = _conditions(match, none_match, None, unmodified)
@@ -62,7 +65,21 @@ def write_conditions(headers: Mapping[bytes, bytes]) -> Conditions:
         raise invalid_argument(
             "If-None-Match", (none_match or b"").decode("latin-1"), "No entity tag in If-None-Match."
         )
+    conditions = with_size_and_time(conditions, headers.get(_SIZE), headers.get(_TIME))
     return replace(conditions, imported=imported_timestamp(headers[IMPORT])) if IMPORT in headers else conditions
+
+
+def with_size_and_time(conditions: Conditions, size: bytes | None, time: bytes | None) -> Conditions:
+    """Adds the conditions that AWS offers for deletions in directory buckets. Raises InvalidArgument."""
+    if size is not None:
+        if not size.isdigit() or len(size) > 19:
+            raise invalid_argument("Size", size[:64].decode("latin-1"), "The size must be a number of bytes.")
+        conditions = replace(conditions, if_size_bytes=int(size))
+    if time is not None:
+        if (time_us := parse_http_date_us(time)) is None:
+            raise invalid_argument("LastModifiedTime", time[:64].decode("latin-1"), "The time must be an HTTP date.")
+        conditions = replace(conditions, if_modified_at_us=time_us)
+    return conditions
 
 
 delete_conditions = write_conditions

@@ -24,6 +24,7 @@ _HONOURED = (
     "copy-source-if-match", "copy-source-if-modified-since", "copy-source-if-none-match",
     "copy-source-if-unmodified-since", "copy-source-range", "date", "decoded-content-length", "expected-bucket-owner",
     "grant-full-control", "grant-read", "grant-read-acp", "grant-write", "grant-write-acp", "max-parts",
+    "if-match-last-modified-time", "if-match-size",
     "metadata-directive", "mp-object-size", "object-attributes", "object-lock-legal-hold", "object-lock-mode",
     "object-lock-retain-until-date", "object-ownership", "part-number-marker", "sdk-checksum-algorithm",
     "source-expected-bucket-owner", "storage-class", "tagging", "tagging-directive", "trailer",

@@ -50,7 +50,7 @@ async def test_each_key_has_its_own_outcome(world: S3World) -> None:
         "<Object><Key>c</Key><VersionId>null</VersionId></Object>"
         "<Object><Key>d</Key><VersionId>v1</VersionId></Object>"
         f"<Object><Key>{'k' * 1025}</Key></Object>"
-        "<Object><Key>d</Key><Size>1</Size></Object>"
+        "<Object><Key>d</Key><Age>1</Age></Object>"
         "<Object><Key>d</Key><ConditionOfTomorrow>1</ConditionOfTomorrow></Object>"
         "</Delete>"
     ).encode()
@@ -106,3 +106,19 @@ def test_a_thousand_keys_are_the_limit() -> None:
     assert len(deletions) == 1000
     with pytest.raises(MalformedDocument):
         parse_delete(parse(document(*map(str, range(1001))), "Delete"))
+
+
+async def test_conditions_on_size_and_time(world: S3World) -> None:
+    """An object is deleted only if its size and time are those that the request names."""
+    await world.main("PUT", "/bucket/a", b"abc")
+    time = (await world.main("HEAD", "/bucket/a")).headers["last-modified"]
+    for size, at, status in (
+        ("0", time, 412),
+        ("3", "Thu, 01 Jan 2015 00:00:00 GMT", 412),
+        ("x", time, 400),
+        ("3", "", 400),
+        ("3", time, 204),
+    ):
+        headers = {"x-amz-if-match-size": size, "x-amz-if-match-last-modified-time": at}
+        assert (await world.main("DELETE", "/bucket/a", headers=headers)).status == status
+        assert (await world.main("HEAD", "/bucket/a")).status == (404 if status == 204 else 200)

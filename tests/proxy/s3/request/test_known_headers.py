@@ -28,7 +28,7 @@ ACCEPTED = {
         "sdk-checksum-algorithm",
     ),
     *("skip-destination-validation", "source-expected-bucket-owner", "storage-class", "tagging", "tagging-directive"),
-    "website-redirect-location",
+    *("if-match-last-modified-time", "if-match-size", "website-redirect-location"),
     *(f"server-side-encryption{end}" for end in ("", "-aws-kms-key-id", "-bucket-key-enabled", "-context")),
     *(
         f"{side}server-side-encryption-customer-{end}"
@@ -80,7 +80,9 @@ async def test_nothing_is_stored_where_a_header_is_not_understood(world: S3World
         refused = await main("PUT", "/bucket/key", b"new", {header: "ON"})
         assert (refused.status, refused.code) == (501, "NotImplemented")
         assert header in (refused.xml.findtext("Message") or "")
-    assert (await main("DELETE", "/bucket/key", headers={"x-amz-if-match-size": "9"})).code == "NotImplemented"
+    assert (
+        await main("DELETE", "/bucket/key", headers={"x-amz-if-match-initiated-time": "9"})
+    ).code == "NotImplemented"
     upload_id = (await main("POST", "/bucket/key", query="uploads")).text("UploadId")
     key = {"x-amz-something-new": "1"}
     part = await main("PUT", "/bucket/key", b"new", key, f"partNumber=1&uploadId={upload_id}")

@@ -65,7 +65,7 @@ async def test_metadata_and_tags_are_stored(world: S3World, signer: Signer) -> N
 @pytest.mark.parametrize(
     "carried",
     [
-        {"x-amz-if-match-size": "1"},
+        {"x-amz-if-match-initiated-time": "1"},
         {"x-amz-server-side-encryption": "aws:kms:dsse"},
         {"x-amz-something-new": "1"},
     ],
