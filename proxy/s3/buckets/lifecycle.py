@@ -146,7 +146,9 @@ def _read_scope(node: Element) -> dict[str, Any]:
         return {"scope": "Prefix", "prefix": found.text or ""}
     _check_names(found, (*_CONDITIONS, "And"))
     if len(found) > 1:
-        raise _malformed("A Filter has one condition; several stand in an And.")
+        if child_text(found, "And") is not None:
+            raise _malformed("A Filter with an And has all its conditions in there.")
+        return {"scope": "Filter/And", **_read_conditions(found)}  # AWS wants the And; rules written for Ceph omit it
     if not len(found):
         return {"scope": "Filter"}
     kind = local_name(found[0])

@@ -128,3 +128,15 @@ async def test_objects_tell_their_end(world: S3World) -> None:
         answers = [await main("PUT", key, b"data", headers), await main("GET", key), await main("HEAD", key)]
         answers.append(await main("GET", key, headers={"range": "bytes=1-2"}))
         assert [answer.headers.get("x-amz-expiration") for answer in answers] == [expected] * 4
+
+
+async def test_conditions_without_an_and_must_all_hold(world: S3World) -> None:
+    """They are stored as an And; two prefixes, or conditions beside an And, are refused."""
+    for content, status in (
+        (BOTH, 200),
+        ("<Prefix>a</Prefix>" * 2, 400),
+        (f"<Prefix>a</Prefix><And>{BOTH}</And>", 400),
+    ):
+        sent = configuration(f"<Filter>{content}</Filter>{STATUS}{DAYS}")
+        assert (await world.main("PUT", "/bucket", sent, query="lifecycle")).status == status
+    assert f"<And>{BOTH}</And>" in (await world.main("GET", "/bucket", query="lifecycle")).body.decode()
