@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
+import structlog
 from hypothesis import HealthCheck, settings
 
 from tests.support.cluster import TestCluster
@@ -20,6 +21,21 @@ os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 # Nothing here fails for being slow: how long an example takes says how busy the machine is.
 settings.register_profile("ringstead", settings.default, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("ringstead")
+
+
+@pytest.fixture(scope="session", autouse=True)
+def uncached_loggers() -> Iterator[None]:
+    """A logger that was cached under a command's settings could never be captured by a later test."""
+    configure = structlog.configure
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(structlog, "configure", lambda **given: configure(**given | {"cache_logger_on_first_use": False}))
+        yield
+
+
+@pytest.fixture(autouse=True)
+def default_logging() -> None:
+    """Commands that run in this process change its log level; each test begins with the default."""
+    structlog.reset_defaults()
 
 
 @pytest.fixture(scope="session")
