@@ -22,6 +22,7 @@ Two objects share the first half of their hashes once in 2^64 pairs. Whoever loo
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Final
 
 from xxhash import xxh3_128_digest
@@ -41,6 +42,7 @@ def pack_age(timestamp: int) -> bytes:
     return bytes(0x80 | age >> shift & 0x3F for shift in range(60, -1, -6))
 
 
+@lru_cache(maxsize=1024)  # a write asks several times
 def timestamp_of(age: bytes) -> int:
     """The reverse of `pack_age`. Raises ValueError."""
     if len(age) != AGE_BYTES or not 0x80 <= age[0] <= 0x8F or any(byte >> 6 != 2 for byte in age):

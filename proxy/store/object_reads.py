@@ -31,10 +31,10 @@ from proxy.store.expiry_queue import (
     delete_at_of,
 )
 from proxy.store.model import (
+    CERTAIN,
     DEGRADED,
     NO_CONDITIONS,
     Conditions,
-    Consistency,
     DeleteMarker,
     ListQuery,
     NoSuchContainer,
@@ -240,7 +240,7 @@ class Reads:
         self._check_time(info)
         if info.envelope is not None or customer_key is not None:
             return await self._open_encrypted(found, info, conditions, customer_key)
-        if conditions:
+        if conditions is not NO_CONDITIONS:
             check_read(conditions, info)
         small = found.data if info.manifest is None else None
         return OpenObject(self, found, info, small)
@@ -324,7 +324,7 @@ class Reads:
                 # A client takes "there is none" for the end of the matter: a minority's word is not enough for that.
                 raise Unavailable("too few devices that should have this object answer; retry")
             raise NoSuchObject("the object does not exist", entry.timestamp if entry else 0)
-        consistency = DEGRADED if version.degraded else Consistency()
+        consistency = DEGRADED if version.degraded else CERTAIN
         info = object_info(entry, consistency, None, version_id)
         home = info.container_timestamp or entry.timestamp
         if not self._containers.is_home(account, container, home):

@@ -213,9 +213,16 @@ def check_skew(signed_s: int, as_given: str, now_s: float) -> None:
         )
 
 
+_OFTEN_UNSIGNED = frozenset(
+    b"accept accept-encoding amz-sdk-invocation-id amz-sdk-request authorization content-length expect user-agent".split()
+)
+
+
 def check_signed_headers(claim: Claim, headers: Mapping[bytes, bytes]) -> None:
     """Raises AccessDenied where a header that must be signed is not."""
     signed = claim.signed_headers
+    if b"host" in signed and headers.keys() - signed <= _OFTEN_UNSIGNED:
+        return
     unsigned = [
         name.decode("latin-1")
         for name in headers

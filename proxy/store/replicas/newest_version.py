@@ -31,11 +31,10 @@ async def find_newest(cluster: Cluster, target: ObjectName, *, data: bool, newes
     key, versions = target.key, version_prefix(target)
     placement = cluster.place(key)
     if not newest and not cluster.cautious:
-        agreed = None
         if cluster.all_local and not placement.moving:
             ask = len(placement.primaries) if cluster.thorough else placement.need
             agreed = _agreed_locally(cluster, placement, ask, GetNewest(placement.hash, key, versions, data))
-        if agreed is None:
+        else:
             agreed = await _agreed(cluster, placement, key, versions, data)
         if agreed is not None:
             return agreed
