@@ -88,6 +88,8 @@ def test_from_a_url_to_a_changed_server(shell: Shell, site: str, tmp_path: Path)
     assert any(script in disk and key in disk for disk in shell.disks())
     shell("server set web --remove-tag a --tag prod --property url=a=b")
     shell("server rename web shop --wait")
+    while "not detected" in shell("server show shop", as_json=False):  # a booting guest cannot shut down cleanly
+        pass
     shell("server resize shop --disk 10M --wait")
     shell("server rescue shop --wait")
     assert "in rescue" in shell("server list --tag prod", as_json=False)

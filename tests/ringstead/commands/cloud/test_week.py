@@ -203,6 +203,8 @@ def make_mistakes(week: Week) -> None:
 
 def resize_a_server(week: Week) -> None:
     """Memory, vCPUs and the root disk grow."""
+    while "not detected" in week.says("server show app"):  # a booting guest cannot shut down cleanly
+        pass
     week.says("server resize app --flavor double --wait")
     vm = week.vm("app")
     assert (vm.record["memory_static_max"], vm.record["VCPUs_max"]) == (str(512 * MIB), "2")
@@ -220,6 +222,8 @@ def lose_a_host(week: Week) -> None:
 
 def restore_a_server(week: Week) -> None:
     """`db` is rebuilt by mistake and restored in place; then it is deleted, and restored as a new server."""
+    while "not detected" in week.says("server show db"):  # a booting guest cannot shut down cleanly
+        pass
     week.says("server stop db --wait")
     week.vm("db").write(ORDERS)
     week.says("server start db --wait")
