@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from proxy.monitoring.health.forecast import Forecast, rough_duration
 from ringstead.commands.access import Target, open_cluster, run_command
 from ringstead.commands.cluster.daemon_output import daemon_table
 from ringstead.commands.cluster.device_status import (
@@ -60,6 +61,8 @@ class ClusterStatus:
     """What all this means for clients and data."""
     ring_problem: str
     """What keeps a node from following the ring; empty if nothing does."""
+    forecast: Forecast | None = None
+    """When the first disk will be full; None in the first hours."""
 
     @property
     def healthy(self) -> bool:
@@ -86,7 +89,10 @@ def show_status(data: Path, config: Path | None, *, as_json: bool, strict: bool 
 
 async def _gather(settings: ProxyConfig) -> ClusterStatus:
     from proxy.monitoring.health.asking import ask_statistics, states_of
+    from proxy.monitoring.health.capacity import room_of
+    from proxy.monitoring.health.room_history import RoomHistory
     from proxy.monitoring.health.verdict import judge
+    from proxy.store.store import ObjectStore
     from ringstead.rings.change import progress
     from ringstead.rings.in_force import load_generations
 
@@ -95,6 +101,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         devices, states = device_statuses(cluster, answers), states_of(cluster, answers)
         rings = cluster.rings
         behind = await _who_is_behind(cluster)
+        forecast = await RoomHistory(ObjectStore(cluster)).forecast(room_of(rings[0], states))
     daemons = _ask_process(settings, "daemons", "status").get("daemons", {})
     unsettled = daemons.get("replicator", {}).get("statistics", {}).get("backlog", 0)
     problem = _ring_problem(settings) or behind
@@ -110,6 +117,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         _ask_process(settings, "controller", "statistics"),
         judge(rings, states, unsettled=unsettled, problem=problem),
         problem,
+        forecast,
     )
 
 
@@ -161,6 +169,8 @@ def _print(found: ClusterStatus) -> None:
     if verdict.detail:
         say(verdict.detail)
     console.print(f"{found.endpoint}  ring epoch {found.epoch}, {found.replicas:g} replicas{_room_text(verdict)}")
+    if found.forecast is not None:
+        say(_forecast_line(found.forecast), "yellow" if found.forecast.soon else "")
     console.print()
     console.print(device_table(found.devices))
     for device in found.devices:
@@ -195,6 +205,11 @@ def _room_text(verdict: Verdict) -> str:
     if room is None or _is_failing(verdict):
         return ""
     return f", room for {'at least ' * room.at_least}{size_text(room.size_bytes)} more data"
+
+
+def _forecast_line(forecast: Forecast) -> str:
+    growth = f"{size_text(round(forecast.bytes_per_day))} more a day, " if forecast.full_in_s else ""
+    return f"{forecast} ({growth}measured over {rough_duration(forecast.observed_s)})"
 
 
 def _verdict_json(verdict: Verdict) -> dict[str, Any]:

@@ -24,6 +24,7 @@ from typing import Any
 import structlog
 import trio
 
+from proxy.monitoring.health.room_history import RoomHistory
 from proxy.monitoring.health.watch import HealthWatch, replicator_backlog
 from proxy.reports.inventory import Inventories
 from proxy.reports.notifier import Notifier
@@ -87,9 +88,8 @@ async def run_daemons(config: DaemonsConfig, stop: Stop, ready: Callable[[], Non
         follower.local_devices(),
     )
     sources = partial(sources_of, peers.by_id)
-    daemons = _make_daemons(
-        config, peers, follower.generations, clock, ObjectStore(cluster, master_keys=MasterKeyFile(config).load)
-    )
+    store = ObjectStore(cluster, master_keys=MasterKeyFile(config).load)
+    daemons = _make_daemons(config, peers, follower.generations, clock, store)
     control = DaemonControl(daemons, DaemonState(config.state_file))
     health = HealthWatch(cluster, partial(replicator_backlog, config.socket_dir, time.time), lambda: follower.problem)
 
@@ -103,6 +103,7 @@ async def run_daemons(config: DaemonsConfig, stop: Stop, ready: Callable[[], Non
         nursery.start_soon(follower.run, (peers, cluster), sources)
         await nursery.start(control.run)
         nursery.start_soon(health.run)
+        nursery.start_soon(RoomHistory(store).run)
         nursery.start_soon(leave_figures, config.socket_dir, config.title, control, peers, health.families)
         if config.metrics_listen:
             await serve_metrics(nursery, config)
