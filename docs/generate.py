@@ -96,6 +96,7 @@ SERVICE_TEXT: Final = {
     "proxy": "Serves S3 and Swift. Several on one machine share a port: a file each, with another `name` and `writer`.",
     "storage": "Serves the devices of one machine, or some of them.",
     "daemons": "[Background work](monitoring.md#background-daemons) of one machine. `ringstead daemon` changes rates too.",
+    "api": "Serves the web console and the OpenStack APIs. A controller runs it; alone, it offers users and buckets.",
     "controller": "Looks after [servers and volumes](servers.md). The settings `placement_…` say "
     "[how a host is chosen](servers.md#how-a-host-is-chosen).",
 }

@@ -145,7 +145,9 @@ def serve(service: str, config_path: Path) -> None:
 @click.option("--workers", type=int, help="HTTP processes that share the port.  [2 at first]")
 @click.option("--xen/--no-xen", default=None, help="With simulated Xen pools and a controller.  [with, at first]")
 @click.option("--xen-port", type=int, help="Port of the simulated hosts.  [a free one]")
-def up(data: Path, **options: Any) -> None:
+@click.option("--api/--no-api", default=None, help="With the web console and the OpenStack APIs.  [with, at first]")
+@click.option("--api-port", type=click.IntRange(1, 65535), help="Their port.  [the next free one after --port]")
+def up(data: Path, api: bool | None, api_port: int | None, **options: Any) -> None:
     """Run a cluster on this machine; made on first use, carried on with afterwards."""
     from ringstead.one_machine.layout import DataDirectory
     from ringstead.one_machine.next_steps import print_next_steps
@@ -159,6 +161,8 @@ def up(data: Path, **options: Any) -> None:
         say=lambda line: click.echo(f"ringstead: {line}", err=True),
         announce=print_next_steps,
         loads=LOADS,
+        api=api,
+        api_port=api_port,
     )
 
 

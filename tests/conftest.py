@@ -52,8 +52,8 @@ def make_cluster(tmp_path: Path) -> Iterator[ClusterFactory]:
     """Makes clusters of a test's own: `make_cluster("--zones", "1", start=True)`; stopped when the test ends."""
     made: list[TestCluster] = []
 
-    def make(*options: str, start: bool = True) -> TestCluster:
-        cluster = TestCluster(tmp_path / f"cluster-{len(made)}", *options)
+    def make(*options: str, start: bool = True, **services: bool) -> TestCluster:
+        cluster = TestCluster(tmp_path / f"cluster-{len(made)}", *options, **services)
         made.append(cluster)
         return cluster.start() if start else cluster
 

@@ -33,8 +33,9 @@ INSIDE: dict[str, frozenset[str]] = {
     "processes": frozenset(),
     "rings": frozenset({"settings", "processes"}),
     "one_machine": frozenset({"settings", "processes", "rings"}),
+    "api": frozenset({"settings", "processes", "rings", "one_machine"}),
     "services": frozenset({"settings", "processes", "rings", "one_machine"}),
-    "services/controller": frozenset({"settings", "processes", "rings", "one_machine"}),
+    "services/controller": frozenset({"settings", "processes", "rings", "one_machine", "api"}),
     "services/daemons": frozenset({"settings", "processes", "rings"}),
     "services/storage": frozenset({"settings", "processes", "rings"}),
     "commands": frozenset({"settings", "processes", "rings", "one_machine"}),
@@ -62,7 +63,6 @@ PURE = {
     "scheduler/claims/check.py": {"trio", "socket", "sqlalchemy", "time", "random"},
 }
 """What some rooms and files never import, since their decisions are free of it."""
-"""Imports (who, whom) that still close a cycle. Remove the line with the import; nothing is ever added here."""
 
 PROSE = re.compile(r'""".*?"""|#[^\n]*', re.DOTALL)
 """Docstrings and comments. Parsing every file for them would take half a minute."""

@@ -302,13 +302,13 @@ def _write_ring(directory: DataDirectory, shape: Shape, places: list[DevicePlace
 
 def _write_configs(directory: DataDirectory, shape: Shape, places: list[DevicePlace] | None) -> None:
     """Make the files that are missing, and bring host and port into the proxies'. `places` is given for a new cluster."""
-    common = _common(directory)
+    common = common_settings(directory)
     for place in places or ():
         write_storage_config(directory, place)
     names = service_names(shape)
     for name in names["daemons"]:
         if not directory.config_file(name).exists():
-            _write_config(
+            write_config(
                 directory,
                 DaemonsConfig(
                     **common(name), devices_dir=directory.devices_dir, state_file=directory.path / "daemons.json"
@@ -320,7 +320,7 @@ def _write_configs(directory: DataDirectory, shape: Shape, places: list[DevicePl
         if path.exists():
             present = load(ProxyConfig, path)
             if (present.listen, present.port) != (shape.host, shape.port):
-                _write_config(directory, dataclasses.replace(present, listen=shape.host, port=shape.port))
+                write_config(directory, dataclasses.replace(present, listen=shape.host, port=shape.port))
         else:
             proxy = ProxyConfig(
                 **common(name),
@@ -329,7 +329,7 @@ def _write_configs(directory: DataDirectory, shape: Shape, places: list[DevicePl
                 port=shape.port,
                 writer=PROXY_WRITER_FIRST + index,
             )
-            _write_config(directory, proxy)
+            write_config(directory, proxy)
 
 
 def _write_controller(directory: DataDirectory, shape: Shape, common: Any) -> None:
@@ -339,9 +339,9 @@ def _write_controller(directory: DataDirectory, shape: Shape, common: Any) -> No
     if path.exists():
         present = load(ControllerConfig, path)
         if shape.xen and present.simulator not in ("", url):
-            _write_config(directory, dataclasses.replace(present, simulator=url))
+            write_config(directory, dataclasses.replace(present, simulator=url))
     elif shape.xen:
-        _write_config(
+        write_config(
             directory,
             ControllerConfig(
                 **common("controller"),
@@ -356,11 +356,11 @@ def _write_controller(directory: DataDirectory, shape: Shape, common: Any) -> No
 def write_storage_config(directory: DataDirectory, place: DevicePlace, config: StorageConfig | None = None) -> None:
     """Write the settings of a device's service: `config`, or new ones."""
     name = f"storage-{place.name}"
-    _write_config(
+    write_config(
         directory,
         config
         or StorageConfig(
-            **_common(directory)(name),
+            **common_settings(directory)(name),
             devices_dir=directory.devices_dir,
             devices=(place.name,),
             listen=f"{NODE}:{place.port}",
@@ -368,7 +368,9 @@ def write_storage_config(directory: DataDirectory, place: DevicePlace, config: S
     )
 
 
-def _common(directory: DataDirectory) -> Any:
+def common_settings(directory: DataDirectory) -> Any:
+    """A function from the name of a service to the settings that all services of this directory have."""
+
     def common(name: str) -> dict[str, Any]:
         return {
             "name": name,
@@ -382,7 +384,8 @@ def _common(directory: DataDirectory) -> Any:
     return common
 
 
-def _write_config(directory: DataDirectory, config: ServiceConfig) -> None:
+def write_config(directory: DataDirectory, config: ServiceConfig) -> None:
+    """Write the file of a service, with what differs from the defaults."""
     write_private(
         directory.config_file(config.name), render(config, base=directory.config_dir.absolute(), defaults=False)
     )

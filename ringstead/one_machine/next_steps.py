@@ -35,9 +35,11 @@ def next_steps(running: Running) -> list[tuple[str, str]]:
     activate = _activation()
     size = f"{_count(shape.zones, 'zone')}, {_count(shape.devices_per_zone, 'device')} in each, "
     size += f"{'one copy' if shape.replicas == 1 else f'{shape.replicas} copies'} of everything."
+    console = f"Web console: {running.api_url}  (user admin; the password is OS_PASSWORD in {credentials})"
     return [
         ("title", f"Ringstead is up at {running.endpoint}"),
         ("text", f"{size} Ctrl-C stops it; the data stays in {data}."),
+        *([("text", console)] if running.api_url else []),
         ("text", ""),
         ("text", f"In another terminal{_missing_clients()}:"),
         *([("command", f"  . {activate}")] if activate else []),

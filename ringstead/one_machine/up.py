@@ -20,6 +20,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import asdict, dataclass, replace
+from functools import partial
 from typing import Any, Final
 
 import structlog
@@ -29,6 +30,7 @@ from ring.moves import moving_dir
 from ringstead.errors import ClusterBusy, RingsteadError, ServiceFailed
 from ringstead.one_machine.copies import lock_owner, note_home, settle_in
 from ringstead.one_machine.growth import follow_rings, ring_devices, storage_names
+from ringstead.one_machine.http_service import API, api_url, set_up_api
 from ringstead.one_machine.layout import (
     NODE,
     XEN_HOSTS,
@@ -42,8 +44,8 @@ from ringstead.processes import logs
 from ringstead.processes.control import Answer, serve_control
 from ringstead.processes.fork_server import ForkServer
 from ringstead.processes.life import Stop, one_failure, run_until_stopped, settle
-from ringstead.processes.sockets import is_port_free
-from ringstead.processes.supervisor import ServiceSpec, Supervisor
+from ringstead.processes.sockets import is_port_free, local_url
+from ringstead.processes.supervisor import ServiceSpec, Supervised, Supervisor
 from ringstead.settings.cluster_key import copy_file, is_copy, write_private
 
 log = structlog.get_logger("ringstead.up")
@@ -53,7 +55,7 @@ FIRST_PROJECT: Final = "admin"
 REGION: Final = "us-east-1"
 USER_TIMEOUT_S: Final = 60.0
 SUPERVISOR: Final = "supervisor"
-OPTIONAL_KINDS: Final = frozenset({"xensim", "controller"})
+OPTIONAL_KINDS: Final = frozenset({"xensim", "controller", API})
 """Without these the object store is whole."""
 NOTHING_TO_DO: Final = 3
 """The exit code of `ringstead rebalance grow` where all that was asked for is there."""
@@ -73,6 +75,8 @@ class Running:
     shape: Shape
     endpoint: str
     credentials: Mapping[str, str]
+    api_url: str = ""
+    """Of the web console and the OpenStack APIs; empty where they are switched off."""
 
 
 def run_up(
@@ -82,17 +86,20 @@ def run_up(
     say: Callable[[str], None],
     announce: Callable[[Running], None],
     loads: Mapping[str, Callable[[], None]],
+    api: bool | None = None,
+    api_port: int | None = None,
 ) -> None:
     """Run the cluster until told to stop. `say` gets lines for the operator, `announce` is called once all is up.
 
     `loads` has for a kind of service what imports its program: services of kinds with the same one share its memory.
+    `api` and `api_port` switch the HTTP service on or off and move it; None leaves it as it is.
 
     Where it runs already, more zones or devices can be asked for all the same: they join what runs. Raises RingsteadError
     where the directory, the port or a service is in the way.
     """
     Shape(**asked)  # what makes no sense leaves no folder behind
     try:
-        _run(directory, asked, say, announce, loads)
+        _run(directory, asked, say, announce, loads, partial(set_up_api, directory, api, api_port))
     except AlreadyRunning:
         if not directory.exists or not {"zones", "devices_per_zone"} & set(asked):
             raise
@@ -106,6 +113,7 @@ def _run(
     say: Callable[[str], None],
     announce: Callable[[Running], None],
     loads: Mapping[str, Callable[[], None]],
+    prepare_api: Callable[[Shape], list[str]],
 ) -> None:
     # The servers first: what is loaded from here on is of no use to the services.
     former = lock_owner(directory)
@@ -118,6 +126,8 @@ def _run(
         if is_copy(directory.key_file):
             shape = replace(shape, xen=False)
         _check_port(shape)
+        for note in prepare_api(shape):
+            say(note)
         remove_stale_sockets(directory)
         grow_if_asked(directory, asked, say)
         follow_rings(directory)
@@ -149,6 +159,7 @@ def _fork_servers(
 
 def service_specs(directory: DataDirectory, shape: Shape) -> list[ServiceSpec]:
     """The processes of a one-machine cluster."""
+    alone = {API: [API]} if not shape.xen and directory.config_file(API).exists() else {}
     return [
         ServiceSpec(
             name,
@@ -159,7 +170,7 @@ def service_specs(directory: DataDirectory, shape: Shape) -> list[ServiceSpec]:
             directory.logs_dir / f"{name}.err",
             optional=kind in OPTIONAL_KINDS,
         )
-        for kind, names in {**service_names(shape), "storage": storage_names(directory)}.items()
+        for kind, names in {**service_names(shape), "storage": storage_names(directory), **alone}.items()
         for name in names
     ]
 
@@ -206,14 +217,21 @@ async def _supervise(
         await supervisor.started.wait()
         if not stop.asked:
             credentials = await _first_user(directory, shape)
+            if serves_api:
+                await _await_api(supervisor.services["controller" if shape.xen else API], say)
             settle()
             with contextlib.suppress(OSError):  # nobody reads what we print: no reason to stop
-                announce(Running(directory, shape, endpoint_of(shape), credentials))
+                announce(Running(directory, shape, endpoint_of(shape), credentials, api_url(directory)))
         await stop.wait()
         with contextlib.suppress(OSError):
             say("stopping")
 
-    stop.on_hangup = lambda: supervisor.reload("proxy")
+    def reload() -> None:
+        for kind in ("proxy", API, "controller") if serves_api else ("proxy",):
+            supervisor.reload(kind)
+
+    serves_api = directory.config_file(API).exists()
+    stop.on_hangup = reload
     async with trio.open_nursery() as nursery:
         await nursery.start(
             serve_control, directory.run_dir / f"{SUPERVISOR}.control", _operations(supervisor, directory, shape, stop)
@@ -222,6 +240,15 @@ async def _supervise(
         nursery.start_soon(_follow_devices, supervisor, directory, shape)
         await supervisor.run(stop)
         nursery.cancel_scope.cancel()
+
+
+async def _await_api(service: Supervised, say: Callable[[str], None]) -> None:
+    """Wait until the URL that is about to be printed works. If its service fails, say why and go on without."""
+    while not service.deaths:
+        with trio.move_on_after(FOLLOW_S):
+            await service.until_ready()
+            return
+    say(f"the web console and the OpenStack APIs do not start: {service.last_words}")
 
 
 async def _follow_devices(supervisor: Supervisor, directory: DataDirectory, shape: Shape) -> None:
@@ -321,8 +348,7 @@ def credentials_for(shape: Shape, kept: Mapping[str, str]) -> dict[str, str]:
 
 def endpoint_of(shape: Shape) -> str:
     """Where clients on this machine find the cluster."""
-    host = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}.get(shape.host, shape.host)
-    return f"http://[{host}]:{shape.port}" if ":" in host else f"http://{host}:{shape.port}"
+    return local_url(shape.host, shape.port)
 
 
 def render_exports(values: Mapping[str, str]) -> str:

@@ -36,6 +36,12 @@ def tcp_address(node: str, port: int) -> str:
     return f"[{node}]:{port}" if ":" in node else f"{node}:{port}"
 
 
+def local_url(listen: str, port: int) -> str:
+    """Where clients on this machine reach an HTTP server that listens there."""
+    host = {"": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}.get(listen, listen)
+    return f"http://{tcp_address(host, port)}"
+
+
 def reachable(path: Path) -> str:
     """The path, or another spelling of it that fits a socket address."""
     if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX:

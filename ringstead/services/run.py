@@ -17,7 +17,14 @@ from ringstead.errors import RingsteadError
 from ringstead.processes import logs
 from ringstead.processes.file_limit import raise_file_limit
 from ringstead.processes.life import Stop, one_failure, run_until_stopped, settle, take_ready_pipe, tie_to_supervisor
-from ringstead.settings.config import ControllerConfig, DaemonsConfig, ProxyConfig, ServiceConfig, StorageConfig
+from ringstead.settings.config import (
+    ApiConfig,
+    ControllerConfig,
+    DaemonsConfig,
+    ProxyConfig,
+    ServiceConfig,
+    StorageConfig,
+)
 
 Ready = Callable[[], None]
 
@@ -109,7 +116,14 @@ async def _run_controller(config: ControllerConfig, stop: Stop, ready: Ready) ->
     await run_controller(config, stop, ready)
 
 
+async def _run_api(config: ApiConfig, stop: Stop, ready: Ready) -> None:
+    from ringstead.api.service import run_api
+
+    await run_api(config, stop, ready)
+
+
 _SERVICES: dict[str, Callable[[Any, Stop, Ready], Awaitable[None]]] = {
+    "api": _run_api,
     "controller": _run_controller,
     "daemons": _run_daemons,
     "proxy": _run_proxy,

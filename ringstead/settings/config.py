@@ -34,6 +34,7 @@ PROXY_WRITER_FIRST = 1
 PROXY_WRITER_LAST = 999
 BACKGROUND_WRITER_FIRST = 1000
 """Daemons: 1000..3583."""
+API_WRITER = 3400
 CONTROLLER_WRITER = 3500
 COMMAND_WRITER_FIRST = 3584
 COMMAND_WRITER_LAST = 4095
@@ -441,10 +442,46 @@ class ControllerConfig(ServiceConfig):
     simulator: str = setting(
         "", "URL of `ringstead xensim` whose pools are added at the first start, one a zone. Empty: none."
     )
+    api_file: Path = setting(
+        Path("api.toml"), "Settings of the service `api`. If the file is there, this process runs that service too."
+    )
+
+
+@dataclass(frozen=True, kw_only=True)
+class ApiConfig(ServiceConfig):
+    """The web console and the OpenStack and EC2 APIs. A controller runs it; alone, it offers users and buckets."""
+
+    service: ClassVar[str] = "api"
+
+    listen: str = setting("127.0.0.1", "The address to serve at. 0.0.0.0 or :: for all.")
+    port: int = setting(8081, "The port to serve at.", minimum=1, maximum=65535)
+    public_url: str = setting(
+        "",
+        "Where clients reach it, such as https://cloud.example.com. Empty: the scheme and host of each request.",
+        check=check_public_url,
+    )
+    region: str = setting("RegionOne", "The region in OpenStack's catalog.")
+    proxy_file: Path = setting(
+        Path("proxy-1.toml"),
+        "Settings of a proxy of this machine. They say where S3 is, and its master keys, trusted_proxies and "
+        "plain_http_networks hold here too.",
+    )
+    tls_certificate_file: Path | None = setting(
+        None, 'A PEM file with the certificate for HTTPS. Read again on SIGHUP. "": that of the proxy, if it has one.'
+    )
+    tls_key_file: Path | None = setting(None, 'The PEM file with its private key. "": it is in tls_certificate_file.')
+    devices_dir: Path = setting(Path("devices"), "Where this machine's devices are.")
+    writer: int = setting(
+        API_WRITER,
+        "This process's number in the cluster, where it runs alone. Two processes that write must never share one.",
+        minimum=1,
+        maximum=COMMAND_WRITER_FIRST - 1,
+    )
 
 
 CONFIG_CLASSES: dict[str, type[ServiceConfig]] = {
-    config_class.service: config_class for config_class in (ControllerConfig, DaemonsConfig, ProxyConfig, StorageConfig)
+    config_class.service: config_class
+    for config_class in (ApiConfig, ControllerConfig, DaemonsConfig, ProxyConfig, StorageConfig)
 }
 
 

@@ -95,7 +95,7 @@ class ServedCloud:
 
 
 @asynccontextmanager
-async def served_cloud(folder: Path) -> AsyncIterator[ServedCloud]:
+async def served_cloud(folder: Path, may=lambda *question: True) -> AsyncIterator[ServedCloud]:
     """Until the block ends."""
     async with simulation(folder, pools=2) as sim, trio.open_nursery() as nursery:
 
@@ -117,7 +117,7 @@ async def served_cloud(folder: Path) -> AsyncIterator[ServedCloud]:
         )
         await nursery.start(controller.run)
         await controller.refresher.look()
-        service = CloudService(controller, shelf, PoolSecrets(bytes(32)), connect, lambda *question: True)
+        service = CloudService(controller, shelf, PoolSecrets(bytes(32)), connect, may)
         cloud = ServedCloud(sim, controller, service, shelf)
         await cloud.ask(images.CreateFlavor("small", 256, 1, 8 * MIB))
         await cloud.add_image("debian", IMAGE)

@@ -17,6 +17,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from ringstead.errors import ClusterDown
+from ringstead.one_machine.http_service import api_url
+from ringstead.one_machine.layout import DataDirectory
 from ringstead.one_machine.up import parse_exports
 from ringstead.processes.control import ask, control_path
 from ringstead.processes.sockets import is_port_free
@@ -49,10 +51,12 @@ class TestCluster:
 
     __test__ = False
 
-    def __init__(self, data: Path, *options: str, port: int | None = None, xen: bool = False) -> None:
+    def __init__(
+        self, data: Path, *options: str, port: int | None = None, xen: bool = False, api: bool = False
+    ) -> None:
         self.data = data
         self.port = port or free_port()
-        self.options = (*options, "--xen" if xen else "--no-xen")
+        self.options = (*options, "--xen" if xen else "--no-xen", "--api" if api else "--no-api")
         self.supervisor: subprocess.Popen[bytes] | None = None
         self.output = ""
 
@@ -60,6 +64,11 @@ class TestCluster:
     def endpoint(self) -> str:
         """Where it serves HTTP."""
         return f"http://127.0.0.1:{self.port}"
+
+    @property
+    def api_url(self) -> str:
+        """Where it serves the web console and the OpenStack APIs."""
+        return api_url(DataDirectory(self.data))
 
     @property
     def credentials(self) -> dict[str, str]:
@@ -176,7 +185,7 @@ class TestCluster:
 def free_port() -> int:
     """A port that nobody listens at, below those that the kernel gives to outgoing connections."""
     while True:
-        port = random.SystemRandom().randrange(7000, 9999)
+        port = random.SystemRandom().randrange(7000, 9999, 2)  # the port after it is for the HTTP service
         if is_port_free("127.0.0.1", port):
             return port
 

@@ -21,6 +21,7 @@ import trio
 
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
+from ringstead.api.core.rights import may
 from ringstead.errors import ConfigError, RingsteadError
 from ringstead.processes.control import control_path, serve_control
 from ringstead.processes.life import Stop
@@ -30,10 +31,11 @@ from ringstead.rings.spread import sources_of
 from ringstead.services.controller import topology as cloud_topology
 from ringstead.services.controller.backup_store import StoreBackups
 from ringstead.services.controller.console_proxy import ConsoleProxy
-from ringstead.services.controller.control_api import OPERATOR, console_operations, control_operations, may
+from ringstead.services.controller.control_api import OPERATOR, console_operations, control_operations
 from ringstead.services.controller.images import StoreImages
 from ringstead.settings.cluster_key import copy_file, is_copy, load_cluster_key
-from ringstead.settings.config import ControllerConfig
+from ringstead.settings.config import ApiConfig, ControllerConfig
+from ringstead.settings.config_file import load
 from scheduler.claims.sql import SqlClaims
 from scheduler.database import Database
 from scheduler.errors import SchedulerError
@@ -151,6 +153,10 @@ async def run_controller(config: ControllerConfig, stop: Stop, ready: Callable[[
         url = await nursery.start(ConsoleProxy(tools).run, config.console_address, config.console_port)
         operations = control_operations(cloud) | console_operations(cloud, url, config.console_url or url)
         await nursery.start(serve_control, control_path(config.socket_dir, config.title), operations)
+        if config.api_file.exists():
+            from ringstead.api.service import serve_api
+
+            await nursery.start(serve_api, load(ApiConfig, config.api_file), cluster, cloud, stop)
         if config.simulator:
             nursery.start_soon(_add_simulated, cloud, config.simulator)
         ready()

@@ -1,0 +1,19 @@
+"""All APIs of the HTTP service as one application."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from starlette.routing import Router
+from starlette.types import ASGIApp
+
+from ringstead.api.core.backend import Backend
+from ringstead.api.identity.api import API as IDENTITY
+
+OPENSTACK_APIS: Final = (IDENTITY,)
+
+
+def make_app(backend: Backend) -> ASGIApp:
+    """The application for one cluster."""
+    routes = [route for api in OPENSTACK_APIS for route in api.mounted(backend)]
+    return Router(routes, redirect_slashes=False)

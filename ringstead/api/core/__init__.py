@@ -1,0 +1,1 @@
+"""What all APIs share: routes and their rules, requests, errors, lists, and the server."""

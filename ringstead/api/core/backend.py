@@ -1,0 +1,47 @@
+"""What the APIs translate their requests for, and where clients find the services."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from starlette.requests import HTTPConnection
+
+from proxy.identity.identity import Identity
+from proxy.store.replicas.cluster import Cluster
+from proxy.store.store import ObjectStore
+from ringstead.processes.sockets import tcp_address
+from ringstead.settings.config import ApiConfig, ProxyConfig
+from scheduler.service.service import CloudService
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Backend:
+    """One cluster, as the HTTP service reaches it."""
+
+    config: ApiConfig
+    proxy: ProxyConfig
+    """The settings of a proxy of this machine."""
+    cluster: Cluster
+    store: ObjectStore
+    identity: Identity
+    cloud: CloudService | None
+    """None where no controller runs: there are users and buckets, and no servers."""
+    key: bytes = field(repr=False)
+    """The cluster key. Derive a key for each purpose from it."""
+    clock: Callable[[], float] = time.time
+
+    def url(self, request: HTTPConnection) -> str:
+        """Where this client reaches the HTTP service, without a slash at the end."""
+        return self.config.public_url.rstrip("/") or f"{_scheme(request)}://{request.url.netloc}"
+
+    def store_url(self, request: HTTPConnection) -> str:
+        """Where this client reaches S3 and Swift, without a slash at the end."""
+        scheme = _scheme(request) if self.proxy.tls_certificate_file else "http"
+        address = tcp_address(request.url.hostname or self.proxy.node, self.proxy.port)
+        return self.proxy.public_url.rstrip("/") or f"{scheme}://{address}"
+
+
+def _scheme(request: HTTPConnection) -> str:
+    return "https" if request.url.is_secure else "http"

@@ -1,0 +1,117 @@
+"""One request as a route's handler gets it, and the forms of its answer."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from functools import cached_property
+from typing import Any, Final, TypeVar
+
+import orjson
+import trio
+from starlette.requests import Request
+from starlette.responses import Response
+
+from proxy.identity.users import User
+from ringstead.api.core.backend import Backend
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.fields import Fields
+from ringstead.api.core.rights import caller_of, is_admin
+from scheduler.service.service import Request as Operation
+
+A = TypeVar("A")
+Json = dict[str, Any]
+Version = tuple[int, int]
+
+BODY_BYTES_MAX: Final = 1 << 20
+"""Of a request that is read whole. User data, the largest field, has 64 KiB."""
+BODY_S_MAX: Final = 60.0
+
+
+@dataclass
+class Call:
+    """A request that has passed its route's rule."""
+
+    request: Request
+    backend: Backend
+    request_id: str
+    authenticated: User | None = None
+    version: Version = (0, 0)
+    """The microversion that the client asked for."""
+
+    @property
+    def user(self) -> User:
+        """Who asks."""
+        if self.authenticated is None:
+            raise ApiError(401, "this request needs a token in X-Auth-Token")
+        return self.authenticated
+
+    @property
+    def project(self) -> str:
+        """The project that they are logged in to."""
+        return self.user.project
+
+    @property
+    def admin(self) -> bool:
+        """Whether they run the cloud."""
+        return is_admin(self.user)
+
+    @cached_property
+    def url(self) -> str:
+        """The root of the HTTP service, for links."""
+        return self.backend.url(self.request)
+
+    @cached_property
+    def query(self) -> Fields:
+        """The query's parameters; of repeated ones the last."""
+        return Fields(self.request.query_params)
+
+    def path(self, name: str) -> str:
+        """A parameter of the route's path."""
+        return Fields(self.request.path_params).text(name)
+
+    async def json(self) -> Any:
+        """The body, whatever JSON it is."""
+        try:
+            return orjson.loads(await read_body(self.request))
+        except orjson.JSONDecodeError as error:
+            raise ApiError(400, f"the body is not JSON: {error}") from None
+
+    async def body(self, envelope: str = "") -> Fields:
+        """The body's object, or the one of that name inside it. The body can be read once."""
+        fields = Fields(await self.json())
+        return fields.part(envelope) if envelope else fields
+
+    async def ask(self, operation: Operation[A]) -> A:
+        """Have the cloud service carry out an operation for this user. Raises ServiceError."""
+        if self.backend.cloud is None:
+            raise ApiError(503, "no controller runs here, so there are no servers, volumes or networks")
+        return await self.backend.cloud.ask(caller_of(self.user), operation)
+
+
+async def read_body(request: Request, bytes_max: int = BODY_BYTES_MAX) -> bytes:
+    """The whole body. Raises ApiError if it is too long or too slow."""
+    body = bytearray()
+    with trio.move_on_after(BODY_S_MAX):
+        async for piece in request.stream():
+            body += piece
+            if len(body) > bytes_max:
+                raise ApiError(413, f"the body is longer than {bytes_max} bytes")
+        return bytes(body)
+    raise ApiError(408, f"the body did not arrive within {BODY_S_MAX:.0f} s")
+
+
+def json_response(content: object, status: int = 200, headers: Mapping[str, str] | None = None) -> Response:
+    """An answer in JSON."""
+    return Response(orjson.dumps(content), status, headers, "application/json")
+
+
+def time_z(time_s: float) -> str:
+    """2026-12-17T00:00:00Z, as servers, images and networks have it. gophercloud rejects the other form."""
+    return datetime.fromtimestamp(time_s, UTC).isoformat(timespec="seconds")[:-6] + "Z"
+
+
+def time_us(time_s: float) -> str:
+    """2026-12-17T00:00:00.000000, as volumes, aggregates and services have it."""
+    return datetime.fromtimestamp(time_s, UTC).isoformat(timespec="microseconds")[:-6]

@@ -1,0 +1,94 @@
+"""Failures as HTTP statuses, and the bodies in which each OpenStack service reports them.
+
+Clients show `message` from any JSON object with one object inside (openstacksdk, `exceptions.raise_from_response`). Some
+also go by the outer name or by Neutron's `type`, so each service keeps its own form.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from http import HTTPStatus
+from typing import Any, Final
+
+from proxy.identity.users import (
+    AccessKeyTaken,
+    BadCredentials,
+    IdentityBusy,
+    InvalidUser,
+    UnknownUser,
+    UserExists,
+)
+from proxy.store.model import Unavailable
+from scheduler.service.errors import ErrorKind, explain
+
+STATUS_OF_KIND: Final = {
+    ErrorKind.INVALID: 400,
+    ErrorKind.NOT_FOUND: 404,
+    ErrorKind.CONFLICT: 409,
+    ErrorKind.QUOTA: 403,
+    ErrorKind.CAPACITY: 409,
+    ErrorKind.FORBIDDEN: 403,
+    ErrorKind.BUSY: 409,
+    ErrorKind.UNAVAILABLE: 503,
+}
+_STATUS_OF_TYPE: Final[tuple[tuple[type[Exception], int], ...]] = (
+    (BadCredentials, 401),
+    (UnknownUser, 404),
+    (UserExists, 409),
+    (AccessKeyTaken, 409),
+    (InvalidUser, 400),
+    (IdentityBusy, 429),
+    (Unavailable, 503),
+)
+_FAULTS: Final = {
+    400: "badRequest",
+    401: "unauthorized",
+    403: "forbidden",
+    404: "itemNotFound",
+    405: "badMethod",
+    409: "conflictingRequest",
+    413: "overLimit",
+    415: "badMediaType",
+    429: "overLimit",
+    501: "notImplemented",
+    503: "serviceUnavailable",
+}
+
+
+class ApiError(Exception):
+    """A request that is refused. `code` is the API's own name for the reason, where clients look for one."""
+
+    def __init__(self, status: int, message: str, code: str = "", headers: Mapping[str, str] | None = None) -> None:
+        super().__init__(message.encode(errors="replace").decode())
+        self.status = status
+        self.code = code
+        self.headers = headers or {}
+
+
+def api_error(error: Exception, quota_status: int = 403) -> ApiError | None:
+    """The failure as clients get it; None for a defect. OpenStack's services differ in their status for quotas."""
+    if isinstance(error, ApiError):
+        return error
+    if isinstance(error, ExceptionGroup) and len(error.exceptions) == 1:
+        return api_error(error.exceptions[0], quota_status)
+    if known := explain(error):
+        if known.kind is ErrorKind.QUOTA:
+            return ApiError(quota_status, str(known), "OverQuota")
+        return ApiError(STATUS_OF_KIND[known.kind], str(known))
+    return next((ApiError(status, str(error)) for kind, status in _STATUS_OF_TYPE if isinstance(error, kind)), None)
+
+
+def fault_body(error: ApiError) -> dict[str, Any]:
+    """As Nova and Cinder write it."""
+    return {_FAULTS.get(error.status, "computeFault"): {"code": error.status, "message": str(error)}}
+
+
+def error_body(error: ApiError) -> dict[str, Any]:
+    """As Keystone writes it."""
+    return {"error": {"code": error.status, "title": HTTPStatus(error.status).phrase, "message": str(error)}}
+
+
+def neutron_body(error: ApiError) -> dict[str, Any]:
+    """As Neutron writes it."""
+    kind = error.code or "HTTP" + HTTPStatus(error.status).phrase.replace(" ", "")
+    return {"NeutronError": {"type": kind, "message": str(error), "detail": ""}}

@@ -1,0 +1,95 @@
+"""Filters, order and pages of the lists that the OpenStack APIs return.
+
+They work on the items as clients see them, so a list can be filtered and sorted by any field that it shows.
+
+Invariant: following `next` from the first page gives every item once, if the list does not change meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final, NamedTuple
+
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.errors import ApiError
+
+PAGE_ITEMS_MAX: Final = 1000
+SORT_KEYS_MAX: Final = 16
+
+
+class Page(NamedTuple):
+    """`next` is the path and query of the page after it; empty for the last one."""
+
+    items: list[Json]
+    next: str
+
+
+def filtered(call: Call, items: Iterable[Json], *names: str) -> list[Json]:
+    """The items whose fields of these names equal what the query gives. A repeated parameter means any of its values."""
+    for name in names:
+        if wanted := set(call.request.query_params.getlist(name)):
+            items = [item for item in items if _matches(item.get(name), wanted)]
+    return list(items)
+
+
+def _matches(value: object, wanted: set[str]) -> bool:
+    if isinstance(value, list):
+        return any(_matches(each, wanted) for each in value)
+    if isinstance(value, bool):
+        return any(text.lower() in (str(value).lower(), str(int(value))) for text in wanted)
+    return ("" if value is None else str(value)) in wanted
+
+
+def ordered(
+    call: Call, items: list[Json], direction: str = "asc", aliases: Mapping[str, str] | None = None
+) -> list[Json]:
+    """In the order of `sort=name:asc,…` or of `sort_key` and `sort_dir`. Ties keep the order that they came in.
+
+    `direction` is the API's default, and `aliases` names the fields of sort keys that are called otherwise.
+    """
+    query = call.request.query_params
+    keys, directions = query.getlist("sort_key"), query.getlist("sort_dir")
+    order = list(zip(keys, directions + (directions[:1] or [direction]) * len(keys), strict=False))
+    for entry in filter(None, query.get("sort", "").split(",")):
+        key, _, way = entry.partition(":")
+        order.append((key.strip(), way.strip() or direction))
+    if len(order) > SORT_KEYS_MAX:
+        raise ApiError(400, f"a list can be sorted by at most {SORT_KEYS_MAX} keys")
+    for key, way in reversed(order):
+        name = (aliases or {}).get(key, key)
+        if way.lower() not in ("asc", "desc"):
+            raise ApiError(400, f"the sort direction {way!r} is neither asc nor desc")
+        if items and not any(name in item for item in items):
+            raise ApiError(400, f"this list can't be sorted by {key!r}")
+        items = _sorted_by(items, name, reverse=way.lower() == "desc")
+    return items
+
+
+def _sorted_by(items: list[Json], name: str, *, reverse: bool) -> list[Json]:
+    def rank(item: Json) -> tuple[bool, float, str]:
+        value = item.get(name)
+        return (True, value, "") if isinstance(value, int | float) else (value is not None, 0, str(value))
+
+    return sorted(items, key=rank, reverse=reverse)
+
+
+def page(call: Call, items: list[Json], key: str = "id") -> Page:
+    """The items after `marker` and `offset`, at most `limit`."""
+    start = call.query.integer("offset", 0)
+    if marker := call.query.text("marker", ""):
+        place = next((index for index, item in enumerate(items) if str(item[key]) == marker), None)
+        if place is None:
+            raise ApiError(400, f"marker {marker!r} is not in this list; start again without it")
+        start += place + 1
+    end = start + min(call.query.integer("limit", 0) or PAGE_ITEMS_MAX, PAGE_ITEMS_MAX)
+    if end >= len(items):
+        return Page(items[start:], "")
+    url = call.request.url.remove_query_params("offset").include_query_params(marker=items[end - 1][key])
+    return Page(items[start:end], f"{url.path}?{url.query}")
+
+
+def listing(call: Call, name: str, items: list[Json], key: str = "id") -> Json:
+    """One page as Nova, Cinder and Neutron write it."""
+    found = page(call, items, key)
+    links = {f"{name}_links": [{"rel": "next", "href": call.url + found.next}]} if found.next else {}
+    return {name: found.items, **links}

@@ -1,0 +1,205 @@
+"""Route tables of the OpenStack APIs, and what happens around every handler.
+
+Problem: hundreds of routes need the same token check, microversion, request ID and error format. A route that forgets its
+authorization looks like all others.
+
+Idea: a route can't be declared without a `Rule`, the lowest role that may call it. The rule is checked before the body is
+read. The cloud service then decides about the thing that is named. The tables are data, so tests walk all of them.
+
+Rejected: Starlette's `requires` decorator, which can be left out.
+
+Invariant: a handler runs only after its rule has passed and its microversion is one that the API offers.
+"""
+
+from __future__ import annotations
+
+import re
+import uuid
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from enum import Enum
+from functools import partialmethod
+from typing import Final, TypeVar
+
+import structlog
+from starlette import routing
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import Response
+
+from proxy.identity.users import User
+from ringstead.api.core.backend import Backend
+from ringstead.api.core.call import Call, Json, Version, json_response
+from ringstead.api.core.errors import ApiError, api_error, error_body
+from ringstead.api.core.rights import is_admin, is_member, is_reader
+
+log = structlog.get_logger("ringstead.api")
+
+Handler = Callable[[Call], Awaitable[Json | Response | None]]
+"""Returns a JSON body, None for no body, or the whole response."""
+H = TypeVar("H", bound=Handler)
+_METHODS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE")
+_VERSION: Final = re.compile(r"([1-9][0-9]{0,3})\.(0|[1-9][0-9]{0,3})")
+
+
+class Rule(Enum):
+    """Who may call a route."""
+
+    PUBLIC = "public"
+    """Anybody: version documents and login."""
+    USER = "user"
+    """Any valid token, also one without a project. The handler shows and changes only what is the user's own."""
+    READER = "reader"
+    MEMBER = "member"
+    ADMIN = "admin"
+
+    def admits(self, user: User) -> bool:
+        """Whether the user has this role or a higher one."""
+        return self not in _ROLES or _ROLES[self](user)
+
+
+_ROLES: Final = {Rule.READER: is_reader, Rule.MEMBER: is_member, Rule.ADMIN: is_admin}
+
+
+@dataclass(frozen=True, slots=True)
+class Route:
+    """One method and path. Below the microversion `since` it does not exist."""
+
+    method: str
+    path: str
+    rule: Rule
+    handler: Handler
+    status: int
+    since: Version
+
+
+class Routes:
+    """The routes of one module, each below every one of `prefixes`: `@routes.get("/servers/{server}", Rule.READER)`."""
+
+    def __init__(self, *prefixes: str) -> None:
+        self._prefixes = prefixes or ("",)
+        self.all: list[Route] = []
+
+    def add(
+        self, method: str, path: str, rule: Rule, status: int = 200, *, since: Version = (0, 0)
+    ) -> Callable[[H], H]:
+        """A decorator that enters its handler. `status` is that of success."""
+
+        def enter(handler: H) -> H:
+            self.all += [Route(method, prefix + path, rule, handler, status, since) for prefix in self._prefixes]
+            return handler
+
+        return enter
+
+    get = partialmethod(add, "GET")
+    post = partialmethod(add, "POST")
+    put = partialmethod(add, "PUT")
+    patch = partialmethod(add, "PATCH")
+    delete = partialmethod(add, "DELETE")
+
+
+@dataclass(frozen=True)
+class Api:
+    """One service, at /NAME. `versions` are its lowest and highest microversion, if it has any."""
+
+    name: str
+    tables: Sequence[Routes]
+    error_body: Callable[[ApiError], Json] = error_body
+    versions: tuple[Version, Version] | None = None
+    quota_status: int = 403
+
+    @property
+    def routes(self) -> list[Route]:
+        """All of them. Fixed words go before parameters, so /servers/detail is no server's name."""
+        found = [route for table in self.tables for route in table.all]
+        return sorted(found, key=lambda route: [word.startswith("{") for word in route.path.split("/")])
+
+    def mounted(self, backend: Backend) -> Iterator[routing.BaseRoute]:
+        """For Starlette's router. Unknown paths and methods get this API's error format too."""
+        by_path: dict[str, dict[str, Route]] = {}
+        for route in self.routes:
+            by_path.setdefault(route.path or "/", {})[route.method] = route
+
+        def endpoint(path: str, routes: Mapping[str, Route]) -> routing.Route:
+            async def answer(request: Request) -> Response:
+                return await self._answer(Call(request, backend, f"req-{uuid.uuid4()}"), routes)
+
+            return routing.Route(path, answer, methods=_METHODS)
+
+        yield endpoint(f"/{self.name}", by_path.get("/", {}))
+        inner = [endpoint(path, routes) for path, routes in by_path.items()]
+        yield routing.Mount(f"/{self.name}", routes=[*inner, endpoint("/{unknown:path}", {})])
+
+    async def _answer(self, call: Call, routes: Mapping[str, Route]) -> Response:
+        try:
+            response = await self._handle(call, routes)
+        except Exception as error:
+            refusal = refusal_for(call, error, self.quota_status)
+            response = json_response(self.error_body(refusal), refusal.status, refusal.headers)
+        headers = {"x-openstack-request-id": call.request_id}
+        if response.status_code == 401:
+            headers["www-authenticate"] = f'Keystone uri="{call.url}/identity"'
+        if call.version != (0, 0):
+            headers |= {"openstack-api-version": f"{self.name} {dotted(call.version)}", "vary": "OpenStack-API-Version"}
+            if self.name == "compute":
+                headers["x-openstack-nova-api-version"] = dotted(call.version)
+        response.headers.update(headers)
+        return response
+
+    async def _handle(self, call: Call, routes: Mapping[str, Route]) -> Response:
+        request = call.request
+        route = routes.get(request.method) or (routes.get("GET") if request.method == "HEAD" else None)
+        if route is None:
+            message = f"{request.method} {request.url.path} is not supported"
+            raise ApiError(405, message, headers={"allow": ", ".join(routes)}) if routes else ApiError(404, message)
+        if route.rule is not Rule.PUBLIC:
+            if token := request.headers.get("x-auth-token"):
+                call.authenticated = await call.backend.identity.by_token(token)
+            if not route.rule.admits(call.user):
+                raise ApiError(
+                    403, f"this request needs the role {route.rule.value}, which {call.user.name} lacks here"
+                )
+            call.version = self._version(request.headers)
+        if call.version < route.since:
+            raise ApiError(404, f"this request needs microversion {dotted(route.since)} or later")
+        answer = await route.handler(call)
+        if isinstance(answer, Response):
+            return answer
+        return Response(status_code=route.status) if answer is None else json_response(answer, route.status)
+
+    def _version(self, headers: Mapping[str, str]) -> Version:
+        """As the API SIG's microversion specification has it: none means the lowest, and one not offered is a 406."""
+        if self.versions is None:
+            return (0, 0)
+        lowest, highest = self.versions
+        asked = headers.get("x-openstack-nova-api-version", "") if self.name == "compute" else ""
+        for entry in headers.get("openstack-api-version", "").lower().split(","):
+            service, _, number = entry.strip().partition(" ")
+            asked = number.strip() if service == self.name else asked
+        if asked in ("", "latest"):
+            return highest if asked else lowest
+        if not (match := _VERSION.fullmatch(asked)):
+            raise ApiError(400, f"{asked!r} is no microversion; write it like {dotted(lowest)}")
+        version = (int(match[1]), int(match[2]))
+        if not lowest <= version <= highest:
+            offered = f"Minimum is {dotted(lowest)} and maximum is {dotted(highest)}."
+            raise ApiError(406, f"Version {asked} is not supported by the API. {offered}")
+        return version
+
+
+def refusal_for(call: Call, error: Exception, quota_status: int = 403) -> ApiError:
+    """What to answer for a failure. It is logged with the request's ID, a defect with its traceback."""
+    if isinstance(error, ClientDisconnect):
+        return ApiError(400, "the connection was closed before the body ended")
+    where = {"request_id": call.request_id, "method": call.request.method, "path": call.request.scope["path"]}
+    refusal = api_error(error, quota_status)
+    if refusal is None:
+        log.error("a request failed", exc_info=error, **where)
+        return ApiError(500, f"internal error; the service's log has the cause under {call.request_id}")
+    if refusal.status != 404:  # clients try every name as an ID first
+        log.info("a request was refused", status=refusal.status, reason=str(refusal), **where)
+    return refusal
+
+
+def dotted(version: Version) -> str:
+    """2.1"""
+    return f"{version[0]}.{version[1]}"

@@ -1,0 +1,1 @@
+"""OpenStack Identity v3."""
