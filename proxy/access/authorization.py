@@ -16,7 +16,7 @@ account, with a body that can be read only once.
 
 Invariants:
 - `may` is pure, and lets in nobody whom no rule names.
-- What an access key is restricted to comes first: no ACL, no ownership and no rule below gives back what it takes away.
+- The role reader and an access key's restrictions come first: no ACL, ownership or policy gives back what they take away.
 - What any policy denies, no other rule allows. Administrators can always read, replace and delete a bucket's policy.
 - IAM users and roles get nothing for belonging to a project (see `identity_policy`).
 - A stranger is refused alike whether or not there is such a container.
@@ -89,7 +89,7 @@ _FOR_ANYBODY: Final = READS | LISTS | WRITES
 """What a policy can allow to people whom nobody knows: objects and listings, not the bucket itself."""
 
 _CHANGES_NOTHING: Final = frozenset(action for action in Action if action.value.startswith(("Get", "List")))
-"""What a read-only access key can do."""
+"""What a reader or a read-only access key can do."""
 _BY_BUCKET_ACL: Final = {
     Action.LIST_BUCKET: READ,
     Action.LIST_BUCKET_MULTIPART_UPLOADS: READ,
@@ -193,6 +193,8 @@ def may(who: Who, action: Action, resource: Resource, now_s: float = 0.0) -> Dec
     user, signed = who.user, who.signed
     settings = resource.settings
     if user is not None and user.limits is not None:
+        if user.reader and action not in _CHANGES_NOTHING:
+            return Decision(False, f"{who} may not {action.value} with the role reader")
         withheld = _withheld(user.limits, action, resource)
         if withheld:
             return Decision(False, f"{who} may not {action.value} with this access key: {withheld}")

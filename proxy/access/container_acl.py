@@ -84,7 +84,7 @@ def user_granted(acl: str, user: User) -> bool:
     if not acl:
         return False
     grants = {
-        f"{user.project}:{user.name}",
+        user.full_name,
         f"{user.project}:*",
         "*:*",
         user.project,

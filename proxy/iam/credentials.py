@@ -28,7 +28,8 @@ PASSWORD_CHARS_MIN: Final = 8
 
 async def _keys(call: Call) -> list[AccessKey]:
     if call.is_about_owner:
-        return [key for _, key in await call.identity.list_access_keys(call.user.full_name)]
+        keys = await call.identity.list_access_keys(call.user.full_name)
+        return [key for user, key in keys if (key.project or user.home) == call.user.project]
     return [key for key, _ in call.get(IamUser).keys]
 
 
@@ -51,7 +52,7 @@ def _show_key(call: Call, key: AccessKey) -> Result:
 async def _create_key(call: Call) -> Result:
     check_limit(len(await _keys(call)) + 1, KEYS_MAX, "access keys for a user")
     if call.is_about_owner:
-        access_key, secret = await call.identity.add_access_key(call.user.full_name)
+        access_key, secret = await call.identity.add_access_key(call.user.full_name, project=call.user.project)
     else:
         access_key, secret = await _add_key(call, call.get(IamUser))
     return {"AccessKey": {**_show_key(call, AccessKey(access_key, created_us=call.now_us)), "SecretAccessKey": secret}}

@@ -37,6 +37,7 @@ _LIMITED_FIELDS = frozenset(
         "read_only",
         "buckets",
         "prefixes",
+        "project",
     )
 )
 
@@ -75,6 +76,8 @@ class AccessKey:
     """Microseconds since 1970; 0: never."""
     limits: KeyLimits | None = None
     """None: all that the user may do."""
+    project: str = ""
+    """The project that it acts in; empty: its user's home project."""
 
     def __post_init__(self) -> None:
         if len(self.note.encode()) > NOTE_BYTES_MAX or any(character < " " for character in self.note):
@@ -83,7 +86,7 @@ class AccessKey:
     @property
     def plain(self) -> bool:
         """Whether the key may always do all that its user may."""
-        return self.limits is None and not self.disabled and not self.expires_us
+        return self.limits is None and not self.disabled and not self.expires_us and not self.project
 
     def works(self, now_us: float) -> bool:
         """Whether the key lets anybody in."""
@@ -100,6 +103,8 @@ def encode_key(key: AccessKey, secret: bytes) -> dict[str, Any]:
     if key.plain:
         return stored
     limits = key.limits or KeyLimits()
+    if key.project:
+        stored["project"] = key.project
     return stored | {
         "disabled": key.disabled,
         "expires_us": key.expires_us,
@@ -134,5 +139,6 @@ def decode_limited(stored: Any) -> tuple[AccessKey, bytes] | None:
         stored["disabled"] is not False,
         int(stored["expires_us"]),
         None if limits == KeyLimits() else limits,
+        str(stored.get("project", "")),
     )
     return key, bytes.fromhex(stored["secret"])

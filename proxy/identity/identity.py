@@ -9,17 +9,15 @@ keeps what it read for a few seconds (`KNOWN_S`), and while the store can't be r
 (see `proxy.store.cache`): a cluster that has lost a user's replicas still serves those whom it knew. What is derived from a
 record (`_tokens`, `_keys`) is cached as long as the record, not longer: a removal would take twice the time.
 
-A token is stateless: version, expiry, the user's name and the user's *stamp*, under an HMAC with a key derived from the
-cluster's. The stamp is random and changes when the user is made anew or the password is set, so old tokens end as soon as
-the record is read again. Verified tokens are remembered, so the hot path is one dictionary look-up and one comparison.
+A token is stateless (see `tokens`) and carries the user's *stamp*. The stamp is random and changes when the user is made
+anew, disabled or given a new password, so old tokens end as soon as the record is read again. Verified tokens are
+remembered with the user's role worked out (see `scopes`), so the hot path is one dictionary look-up and one comparison.
 
 Secrets at rest: secret keys must be known to verify S3 signatures, so they are encrypted (AES-256-GCM under a derived key,
-bound to the access key); passwords are scrypt hashes, computed in a thread, one at a time, a success remembered for some
-seconds, so that a client that authenticates before each request costs one hash in that time. Too many who wait for a
-hash are turned away (`IdentityBusy`).
+bound to the access key); passwords are hashed (see `passwords`).
 
-Rejected: tokens kept in the store (a replicated write at each log-in, a read at each request), bcrypt and argon2 (a
-dependency more; scrypt is in the standard library), secrets in clear (whoever reads a disk could sign).
+Rejected: tokens kept in the store (a replicated write at each log-in, a read at each request), secrets in clear (whoever
+reads a disk could sign).
 
 Invariants:
 - A password, a secret key or a token is compared in constant time and never logged; `repr` shows none.
@@ -29,12 +27,10 @@ Invariants:
 from __future__ import annotations
 
 import base64
-import binascii
 import contextlib
 import hashlib
 import hmac
 import os
-import struct
 import time
 from collections.abc import Callable
 from dataclasses import replace
@@ -46,8 +42,13 @@ import trio
 from proxy.identity.access_keys import AccessKey, KeyLimits
 from proxy.identity.directory import Directory, IamUser
 from proxy.identity.directory_store import read_directory
+from proxy.identity.passwords import PASSWORD_WAITERS_MAX, FailureLimiter, Passwords
 from proxy.identity.principals import role_session
+from proxy.identity.profiles import LDAP_DOMAIN, Assignment, ProjectRole
+from proxy.identity.registry import EMPTY, Registry
+from proxy.identity.scopes import Login, assignments_of, login_of, needs_registry, scoped
 from proxy.identity.sessions import TEMPORARY_KEY_PREFIX, Origin, SessionTokens
+from proxy.identity.tokens import Token, TokenSigner
 from proxy.identity.user_store import UserStore, key_holder
 from proxy.identity.users import (
     STAMP_BYTES,
@@ -70,6 +71,7 @@ from proxy.identity.users import (
     is_access_key,
     with_description,
     with_keys,
+    with_profile,
     without_key,
 )
 from proxy.store.cache import Cache, remember
@@ -79,6 +81,7 @@ if TYPE_CHECKING:
     from proxy.store.store import ObjectStore
 
 __all__ = [
+    "PASSWORD_WAITERS_MAX",
     "AccessKeyTaken",
     "BadCredentials",
     "CorruptRecord",
@@ -96,16 +99,6 @@ __all__ = [
 KNOWN_S = 5.0
 """How long a proxy believes what it read of a user: the time that a removal takes to be felt everywhere."""
 TOKEN_LIFE_S = 24 * 3600
-PASSWORD_WAITERS_MAX = 64
-
-_SCRYPT_N, _SCRYPT_R, _SCRYPT_P = 1 << 14, 8, 1
-"""16 MiB and some 40 ms a hash: dear to guess, bearable to check."""
-_SCRYPT_MEMORY_BYTES_MAX = 64 * 1024 * 1024
-_TOKEN_PREFIX = b"AUTH_tk"
-_TOKEN_VERSION = 1
-_TOKEN_HEAD = struct.Struct(f">BQ{STAMP_BYTES}s")
-_TOKEN_BYTES_MAX = 1024
-_SIGNATURE_BYTES = 16
 
 
 class Identity:
@@ -126,21 +119,23 @@ class Identity:
         token_life_s: int = TOKEN_LIFE_S,
         known_s: float = KNOWN_S,
     ) -> None:
-        self._users = UserStore(store)
-        self._clock = clock
+        self.store = store
+        self.users = UserStore(store)
+        self.clock = clock
         self._monotonic = monotonic
-        self._random_bytes = random_bytes
+        self.random_bytes = random_bytes
         self._token_life_s = token_life_s
-        self._known_s = known_s
-        self._token_key = _derive(cluster_key, b"tokens")
+        self.signer = TokenSigner(_derive(cluster_key, b"tokens"))
         self._secrets = Sealer(cluster_key, b"ringstead identity 1\x00secret keys", random_bytes)
-        self._password_key = random_bytes(32)
-        self._hashing = trio.CapacityLimiter(1)
+        self.passwords = Passwords(random_bytes(32), monotonic, known_s)
+        self.failures = FailureLimiter(monotonic)
+        self._changing = trio.Lock()
+        """Changes from one process take turns, instead of failing each other's conditional writes."""
+        self._registry: Cache[Registry] = Cache(monotonic, known_s)
         self._records: Cache[UserRecord] = Cache(monotonic, known_s)
         self._owners: Cache[str] = Cache(monotonic, known_s)
         self._tokens: dict[bytes, tuple[float, User]] = {}
         self._keys: dict[str, tuple[float, User, str]] = {}
-        self._passwords: dict[bytes, float] = {}
         self.session_tokens = SessionTokens(_derive(cluster_key, b"sessions"), random_bytes)
         self._read_directory = partial(read_directory, store)
         self._directories: Cache[Directory] = Cache(monotonic, known_s)
@@ -156,22 +151,49 @@ class Identity:
         return None
 
     async def by_token(self, token: str | bytes) -> User:
-        """The user of a token. Raises BadCredentials, Unavailable."""
+        """The user of a token, in the token's project. Raises BadCredentials, Unavailable."""
         raw = token if isinstance(token, bytes) else token.encode("utf-8", "surrogateescape")
         user = self.known_token(raw)
         if user is not None:
             return user
-        full_name, stamp, expires_s = self._open_token(raw)
-        try:
-            record = await self._records.get(full_name, self._users.read)
-        except UnknownUser:
-            raise BadCredentials("the token is not valid") from None
-        left_s = expires_s - self._clock()
-        if not hmac.compare_digest(record.user.stamp, stamp) or left_s <= 0:
-            raise BadCredentials("the token is not valid")
-        until_s = min(self._records.fresh_until_s(full_name), self._monotonic() + left_s)
-        remember(self._tokens, raw, (until_s, record.user))
-        return record.user
+        login = await self.login(raw)
+        if login.user is None:
+            raise BadCredentials("the token is not for a project")
+        left_s = login.token.expires_s - self.clock()
+        until_s = min(self._fresh_until_s(login.record, login.token.project), self._monotonic() + left_s)
+        remember(self._tokens, raw, (until_s, login.user))
+        return login.user
+
+    async def login(self, text: str | bytes, *, fresh: bool = False) -> Login:
+        """All about a token, which may be unscoped. Raises BadCredentials, Unavailable."""
+        token = self.signer.open(text if isinstance(text, bytes) else text.encode("utf-8", "replace"), self.clock())
+        with contextlib.suppress(UnknownUser):
+            for again in (fresh, True):  # the token may be newer than what is cached
+                record = await self.record(token.user_id, fresh=again)
+                login = login_of(token, record, await self._registry_for(record, token.project, again))
+                if login is not None:
+                    return login
+        raise BadCredentials("the token is not valid")
+
+    async def record(self, full_name: str, *, fresh: bool = False) -> UserRecord:
+        """A user's record, cached unless `fresh`. Raises UnknownUser, Unavailable."""
+        if fresh:
+            self._records.expire(full_name)
+        return await self._records.get(full_name, self.users.read)
+
+    async def registry(self, *, fresh: bool = False) -> Registry:
+        """Domains, projects and groups, cached unless `fresh`. Raises Unavailable."""
+        if fresh:
+            self._registry.expire("")
+        return await self._registry.get("", lambda _: self.users.registry.read())
+
+    async def _registry_for(self, record: UserRecord, project: str, fresh: bool = False) -> Registry:
+        return await self.registry(fresh=fresh) if needs_registry(record, project) else EMPTY
+
+    def _fresh_until_s(self, record: UserRecord, project: str) -> float:
+        """Until when a user's role in a project may be cached."""
+        until_s = self._records.fresh_until_s(record.user.full_name)
+        return min(until_s, self._registry.fresh_until_s("")) if needs_registry(record, project) else until_s
 
     async def by_access_key(self, access_key: str, token: bytes | None = None) -> tuple[User, str]:
         """The user of an access key, with the key's limits, and the secret key.
@@ -191,26 +213,27 @@ class Identity:
         if not is_access_key(access_key):
             raise UnknownAccessKey("no user has this access key")
         record = await self._record_of_key(access_key)
-        owner = record.user.full_name
-        key = record.access_key(access_key)
-        now_s = self._clock()
-        for name, encrypted in record.secret_keys:
-            if name == access_key and key.works(now_s * 1_000_000):
-                secret = self._decrypt(access_key, encrypted)
-                user = replace(record.user, limits=key.limits, key_expires_us=key.expires_us)
-                until_s = self._records.fresh_until_s(owner)
-                if key.expires_us:
-                    until_s = min(until_s, self._monotonic() + key.expires_us / 1_000_000 - now_s)
-                remember(self._keys, access_key, (until_s, user, secret))
-                return user, secret
-        raise UnknownAccessKey("no user has this access key")
+        key, project = record.access_key(access_key), record.project_of(access_key)
+        user = scoped(record, await self._registry_for(record, project), project)
+        if user is None:  # a group's role may be newer than the cached registry
+            user = scoped(record, await self._registry_for(record, project, True), project)
+        now_s = self.clock()
+        if user is None or not key.works(now_s * 1_000_000):
+            raise UnknownAccessKey("no user has this access key")
+        secret = self.secret_of(record, access_key)
+        user = replace(user, limits=key.limits, key_expires_us=key.expires_us)
+        until_s = self._fresh_until_s(record, project)
+        if key.expires_us:
+            until_s = min(until_s, self._monotonic() + key.expires_us / 1_000_000 - now_s)
+        remember(self._keys, access_key, (until_s, user, secret))
+        return user, secret
 
     async def _record_of_key(self, access_key: str) -> UserRecord:
         """The record that lists an access key. Raises UnknownAccessKey."""
         for _ in range(2):
-            owner = await self._owners.get(access_key, self._users.owner_of)
+            owner = await self._owners.get(access_key, self.users.owner_of)
             with contextlib.suppress(UnknownUser):
-                record = await self._records.get(owner, self._users.read)
+                record = await self._records.get(owner, self.users.read)
                 if access_key in record.user.access_keys:
                     return record
             # The key may be newer than the cached record, or its user renamed.
@@ -225,7 +248,7 @@ class Identity:
             raise BadCredentials("the session token is not valid")
         session, secret = opened
         origin = session.origin
-        left_s = session.expires_s - self._clock()
+        left_s = session.expires_s - self.clock()
         if left_s <= 0:
             raise ExpiredSession("the session has expired")
         ends_s = [self._monotonic() + left_s]
@@ -234,14 +257,18 @@ class Identity:
             user, origin_secret = await self.by_access_key(origin.access_key)
             if origin_of(user, origin.access_key, origin_secret).fingerprint != origin.fingerprint:
                 raise UnknownAccessKey("the session's access key was removed")
-            ends_s.append(self._records.fresh_until_s(user.full_name))
+            if user.reader and session.role_id:
+                raise UnknownAccessKey("a reader can't assume a role")
+            ends_s.append(self._keys[origin.access_key][0])
         else:
             await self._directory_with(origin.project, origin.fingerprint)
             ends_s.append(self._directories.fresh_until_s(origin.project))
         key_expires_us = user.key_expires_us if user else 0
         if session.role_id:
             user = role_session(await self._directory_with(session.project, session.role_id), session)
-            ends_s.append(self._directories.fresh_until_s(session.project))
+            if not (await self.registry()).is_project_enabled(session.project):
+                raise UnknownAccessKey("the role's project is disabled")
+            ends_s += [self._directories.fresh_until_s(session.project), self._registry.fresh_until_s("")]
         if user is None:
             raise BadCredentials("the session token is not valid")
         return min(ends_s), replace(user, session=session, key_expires_us=key_expires_us), secret
@@ -256,31 +283,39 @@ class Identity:
             raise UnknownAccessKey("the session's role or identity provider was deleted")
         return directory
 
-    async def by_password(self, full_name: str, password: str) -> User:
-        """The user of PROJECT:NAME and a password. Raises BadCredentials, IdentityBusy, Unavailable."""
-        try:
-            record: UserRecord | None = await self._records.get(full_name, self._users.read)
-        except UnknownUser:
-            record = None
-        salt, expected = (record.salt, record.password_hash) if record else (b"\x00" * 16, b"")
-        clear = _clear(password)
-        proof = hmac.digest(self._password_key, b"\x00".join((expected, _clear(full_name), clear)), "sha256")
-        if record is not None and self._passwords.get(proof, 0.0) > self._monotonic():
-            return record.user
-        if self._hashing.statistics().tasks_waiting >= PASSWORD_WAITERS_MAX:
-            raise IdentityBusy("too many passwords are being checked; try again in a second")
-        actual = await self._hash(clear, salt)
-        if record is None or not hmac.compare_digest(actual, expected):
-            raise BadCredentials("wrong user or password")
-        remember(self._passwords, proof, self._monotonic() + self._known_s)
-        return record.user
+    async def by_password(self, full_name: str, password: str, client: str | None = None) -> User:
+        """The user of PROJECT:NAME and a password, in that project, or else in their default project.
 
-    def issue_token(self, user: User) -> tuple[str, int]:
-        """A token for `user`, and for how many seconds it is good."""
-        expires_s = int(self._clock()) + self._token_life_s
-        body = _TOKEN_HEAD.pack(_TOKEN_VERSION, expires_s, user.stamp) + user.full_name.encode()
-        text = _TOKEN_PREFIX + base64.urlsafe_b64encode(self._sign(body) + body).rstrip(b"=")
-        return text.decode(), self._token_life_s
+        Failures count against the address `client`. Raises BadCredentials, IdentityBusy, Unavailable.
+        """
+        with self.failures.attempt(full_name, client):
+            try:
+                record = await self.record(full_name)
+            except UnknownUser:
+                await self.passwords.matches(password)
+            else:
+                if await self.passwords.matches(password, record.salt, record.password_hash):
+                    for project in (record.user.home, record.profile.default_project):
+                        if user := scoped(record, await self._registry_for(record, project), project):
+                            return user
+            raise BadCredentials("wrong user or password")
+
+    def issue_token(self, user: User, life_s: int | None = None) -> tuple[str, int]:
+        """A token for `user` in their project, and for how many seconds it is good.
+
+        One with its own `life_s` is meant to be handed on: it is bound to the project and to the user's present role.
+        """
+        token = self.new_token(user)
+        if life_s is not None:
+            token = replace(token, expires_s=token.issued_s + life_s, role=user.role)
+        elif user.project == user.home and not user.reader:
+            token = replace(token, id="")  # the format that version 0.1 accepts
+        return self.signer.sign(token), token.expires_s - token.issued_s
+
+    def new_token(self, user: User) -> Token:
+        """A token that begins now, not signed yet."""
+        now_s = int(self.clock())
+        return Token(user.full_name, user.stamp, now_s + self._token_life_s, user.project, self._made_up(16), now_s)
 
     # -------------------------------------------------------------------------------------------------- for operators
 
@@ -295,12 +330,15 @@ class Identity:
         access_key: str | None = None,
         secret_key: str | None = None,
         password: str | None = None,
+        role: ProjectRole | None = None,
     ) -> NewUser:
-        """Make a user; what is None is made up. Raises UserExists, AccessKeyTaken, InvalidUser, Unavailable."""
+        """Make a user who is a member of `project`, unless `role` or `admin` says otherwise. Missing secrets are made up.
+
+        Raises UserExists, AccessKeyTaken, InvalidUser, Unavailable.
+        """
         check_new_user(project, name, display_name, email)
         access_key, secret_key = self._key_pair(access_key, secret_key)
         password = password if password is not None else self._made_up(24)
-        check_password(password)
         user = User(
             project,
             name,
@@ -308,38 +346,70 @@ class Identity:
             email,
             admin,
             (access_key,),
-            int(self._clock() * 1_000_000),
-            self._random_bytes(STAMP_BYTES),
+            int(self.clock() * 1_000_000),
+            self.new_stamp(),
         )
-        salt = self._random_bytes(16)
-        hashed = await self._hash(_clear(password), salt)
+        salt, hashed = await self.hash_password(password)
         keys = ((access_key, self._encrypt(access_key, secret_key)),)
         described = (AccessKey(access_key, created_us=user.created_us),)
-        await self._users.create(UserRecord(user, keys, salt, hashed, described=described))
-        self._forget(user.full_name, access_key)
-        return NewUser(user, access_key, secret_key, password)
+        record = UserRecord(user, keys, salt, hashed, described=described)
+        record = await self.create(with_profile(record, assignments=(Assignment(project, role),)) if role else record)
+        return NewUser(replace(record.user, reader=role is ProjectRole.READER), access_key, secret_key, password)
+
+    async def create(self, record: UserRecord) -> UserRecord:
+        """Store a new user. Raises UserExists, AccessKeyTaken, Unavailable."""
+        user = record.user
+        record = with_profile(record, suspended=not (await self.registry(fresh=True)).is_project_enabled(user.home))
+        await self.users.create(record)
+        self._forget(user.full_name, *user.access_keys)
+        if (await self.registry(fresh=True)).is_project_enabled(user.home):
+            return record
+        return await self.change_profile(user.full_name, partial(with_profile, suspended=True))  # disabled meanwhile
+
+    async def change_profile(self, full_name: str, change: Callable[[UserRecord], UserRecord]) -> UserRecord:
+        """Change the record of a user who is not an IAM user. Raises UnknownUser, InvalidUser, Unavailable."""
+
+        def checked(record: UserRecord) -> UserRecord:
+            if record.user.iam is not None:
+                raise InvalidUser(f"{full_name} is an IAM user; manage it with `aws iam`")
+            return change(record)
+
+        async with self._changing:
+            record = await self.users.change(full_name, checked)
+        self._forget(full_name)
+        return record
+
+    async def change_registry(self, change: Callable[[Registry], Registry]) -> Registry:
+        """Change domains, projects or groups. Raises Conflict, Unavailable."""
+        async with self._changing:
+            registry = await self.users.registry.change(change)
+        self._registry.forget("")
+        self._forget_callers()
+        return registry
 
     async def list_users(self) -> list[User]:
         """All users, by project and name. Raises Unavailable, CorruptRecord."""
         return [record.user for record in await self._all_records()]
 
     async def _all_records(self) -> list[UserRecord]:
-        return sorted(await self._users.all() + await self._users.iam_users(), key=lambda one: one.user.full_name)
+        return sorted(await self.users.all() + await self.users.iam_users(), key=lambda one: one.user.full_name)
 
     async def show_user(self, full_name: str) -> User:
         """The user PROJECT:NAME, read afresh. Raises UnknownUser."""
-        return (await self._users.read(full_name)).user
+        return (await self.users.read(full_name)).user
 
     async def remove_user(self, full_name: str) -> None:
         """Remove a user and free the access keys. What the project's account holds stays. Raises UnknownUser."""
-        record = await self._users.remove(full_name)
+        record = await self.users.remove(full_name)
         self._forget(full_name, *record.user.access_keys)
 
     async def set_password(self, full_name: str, password: str) -> User:
         """Set a password, and so end the user's tokens. Raises UnknownUser, InvalidUser."""
+        if (await self.users.read(full_name)).profile.domain == LDAP_DOMAIN:
+            raise InvalidUser("the LDAP server keeps the passwords of its users")
         salt, hashed = await self.hash_password(password)
-        stamp = self._random_bytes(STAMP_BYTES)
-        record = await self._users.change(
+        stamp = self.new_stamp()
+        record = await self.users.change(
             full_name,
             lambda record: replace(record, user=replace(record.user, stamp=stamp), salt=salt, password_hash=hashed),
         )
@@ -355,19 +425,29 @@ class Identity:
         note: str = "",
         expires_us: int = 0,
         limits: KeyLimits | None = None,
+        project: str = "",
     ) -> tuple[str, str]:
-        """Give a user one more access key; -> the key and its secret. Raises UnknownUser, AccessKeyTaken, InvalidUser."""
+        """Give a user one more access key, for `project` or their default project; -> the key and its secret.
+
+        Raises UnknownUser, AccessKeyTaken, InvalidUser.
+        """
+        owner = await self.users.read(full_name)
+        project = project or owner.profile.default_project or owner.user.home
+        projects = {one.project for one in assignments_of(owner, await self._registry_for(owner, project, True))}
+        if project not in (projects if owner.user.iam is None else {owner.user.home}):
+            raise InvalidUser(f"{full_name} has no role in project {project}; name another project, or add a role")
+        elsewhere = "" if project == owner.user.home else project
         key, secret = self._key_pair(access_key, secret_key)
-        now_us = int(self._clock() * 1_000_000)
+        now_us = int(self.clock() * 1_000_000)
         try:
-            described = AccessKey(key, note, now_us, expires_us=expires_us, limits=limits)
+            described = AccessKey(key, note, now_us, expires_us=expires_us, limits=limits, project=elsewhere)
         except ValueError as error:
             raise InvalidUser(str(error)) from error
         if described.has_expired(now_us):
             raise InvalidUser("the key would have expired already")
-        await self._users.claim_key(key, key_holder(await self.show_user(full_name)))
+        await self.users.claim_key(key, key_holder(owner.user))
         pair = (key, self._encrypt(key, secret))
-        await self._users.change(
+        await self.users.change(
             full_name,
             lambda record: with_description(with_keys(record, (*without_key(record, key), pair)), described),
         )
@@ -376,7 +456,7 @@ class Identity:
 
     async def list_access_keys(self, full_name: str | None = None) -> list[tuple[User, AccessKey]]:
         """The access keys of one user, or of all, with what is known of them. Raises UnknownUser, Unavailable."""
-        records = await self._all_records() if full_name is None else [await self._users.read(full_name)]
+        records = await self._all_records() if full_name is None else [await self.users.read(full_name)]
         return [(record.user, record.access_key(key)) for record in records for key in record.user.access_keys]
 
     async def owner_of_access_key(self, access_key: str) -> str:
@@ -384,7 +464,7 @@ class Identity:
         record = None
         if is_access_key(access_key):
             with contextlib.suppress(UnknownAccessKey):
-                record = await self._users.find(await self._users.owner_of(access_key))
+                record = await self.users.find(await self.users.owner_of(access_key))
         if record is None or access_key not in record.user.access_keys:
             raise UnknownAccessKey(f"no user has the access key {access_key}")
         return record.user.full_name
@@ -397,15 +477,15 @@ class Identity:
                 raise UnknownAccessKey(f"{full_name} has no access key {access_key}")
             return with_description(record, replace(record.access_key(access_key), disabled=disabled))
 
-        await self._users.change(full_name, switch)
+        await self.users.change(full_name, switch)
         self._forget(full_name, access_key)
 
     async def remove_access_key(self, full_name: str, access_key: str) -> None:
         """Take an access key from a user. Raises UnknownUser, UnknownAccessKey."""
-        if access_key not in (await self._users.read(full_name)).user.access_keys:
+        if access_key not in (await self.users.read(full_name)).user.access_keys:
             raise UnknownAccessKey(f"{full_name} has no access key {access_key}")
-        left = await self._users.change(full_name, lambda record: with_keys(record, without_key(record, access_key)))
-        await self._users.release_key(access_key, key_holder(left.user))
+        left = await self.users.change(full_name, lambda record: with_keys(record, without_key(record, access_key)))
+        await self.users.release_key(access_key, key_holder(left.user))
         self._forget(full_name, access_key)
 
     def _forget(self, full_name: str, *access_keys: str) -> None:
@@ -413,6 +493,9 @@ class Identity:
         self._records.forget(full_name)
         for access_key in access_keys:
             self._owners.forget(access_key)
+        self._forget_callers()
+
+    def _forget_callers(self) -> None:
         self._tokens.clear()
         self._keys.clear()
         self._sessions.clear()
@@ -434,37 +517,19 @@ class Identity:
     async def hash_password(self, password: str) -> tuple[bytes, bytes]:
         """A new salt and the password's hash. Raises InvalidUser."""
         check_password(password)
-        salt = self._random_bytes(16)
-        return salt, await self._hash(_clear(password), salt)
+        salt = self.random_bytes(16)
+        return salt, await self.passwords.hash(password, salt)
 
-    def _sign(self, body: bytes) -> bytes:
-        return hmac.digest(self._token_key, body, "sha256")[:_SIGNATURE_BYTES]
-
-    def _open_token(self, token: bytes) -> tuple[str, bytes, int]:
-        """Name, stamp and expiry of a token that we signed. Raises BadCredentials."""
-        raw = b""
-        if token.startswith(_TOKEN_PREFIX) and len(token) <= _TOKEN_BYTES_MAX:
-            text = token[len(_TOKEN_PREFIX) :]
-            try:
-                raw = base64.b64decode(text + b"=" * (-len(text) % 4), b"-_", validate=True)
-            except (binascii.Error, ValueError):
-                raise BadCredentials("the token is not valid") from None
-        signature, body = raw[:_SIGNATURE_BYTES], raw[_SIGNATURE_BYTES:]
-        if len(body) <= _TOKEN_HEAD.size or not hmac.compare_digest(signature, self._sign(body)):
-            raise BadCredentials("the token is not valid")
-        version, expires_s, stamp = _TOKEN_HEAD.unpack_from(body)
-        if version != _TOKEN_VERSION or expires_s <= self._clock():
-            raise BadCredentials("the token is not valid")
-        return body[_TOKEN_HEAD.size :].decode(), stamp, expires_s
-
-    async def _hash(self, clear: bytes, salt: bytes) -> bytes:
-        """A password's hash, computed beside everything else, one at a time."""
-        return await trio.to_thread.run_sync(_scrypt, clear, salt, limiter=self._hashing)
+    def new_stamp(self) -> bytes:
+        """A stamp that no token has."""
+        return self.random_bytes(STAMP_BYTES)
 
     def _encrypt(self, access_key: str, secret: str) -> bytes:
         return self._secrets.seal(secret.encode(), access_key.encode())
 
-    def _decrypt(self, access_key: str, encrypted: bytes) -> str:
+    def secret_of(self, record: UserRecord, access_key: str) -> str:
+        """The secret of one of a record's access keys. Raises CorruptRecord."""
+        encrypted = dict(record.secret_keys)[access_key]
         try:
             return self._secrets.open(encrypted, access_key.encode()).decode()
         except SecretUnreadable:
@@ -477,13 +542,13 @@ class Identity:
         if (access_key is None) != (secret_key is None):
             raise InvalidUser("give both an access key and a secret key, or neither")
         if access_key is None or secret_key is None:
-            return base64.b32encode(self._random_bytes(13)).decode()[:20], self._made_up(40)
+            return base64.b32encode(self.random_bytes(13)).decode()[:20], self._made_up(40)
         check_key_pair(access_key, secret_key)
         return access_key, secret_key
 
     def _made_up(self, length: int) -> str:
         """A secret of letters and digits, about 5.9 random bits in each."""
-        return base64.b64encode(self._random_bytes(length), b"Zz").decode()[:length]
+        return base64.b64encode(self.random_bytes(length), b"Zz").decode()[:length]
 
 
 def origin_of(user: User, access_key: str, secret: str) -> Origin:
@@ -496,13 +561,3 @@ def origin_of(user: User, access_key: str, secret: str) -> Origin:
 def _derive(cluster_key: bytes, purpose: bytes) -> bytes:
     """A key of its own for each purpose, so that none tells of another."""
     return hmac.digest(cluster_key, b"ringstead identity 1\x00" + purpose, "sha256")
-
-
-def _scrypt(password: bytes, salt: bytes) -> bytes:
-    return hashlib.scrypt(
-        password, salt=salt, n=_SCRYPT_N, r=_SCRYPT_R, p=_SCRYPT_P, maxmem=_SCRYPT_MEMORY_BYTES_MAX, dklen=32
-    )
-
-
-def _clear(text: str) -> bytes:
-    return text.encode("utf-8", "surrogateescape")

@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from proxy.identity.directory import BUILT_IN, Directory, Holder, IamUser, ManagedPolicy, Role
+from proxy.identity.profiles import Profile
 from proxy.identity.sessions import Session
 from proxy.identity.users import STAMP_BYTES, IamPrincipal, User, UserRecord
 
@@ -36,6 +37,7 @@ def record_of(directory: Directory, user: IamUser) -> UserRecord:
         bytes.fromhex(user.salt),
         bytes.fromhex(user.password_hash),
         described=tuple(key for key, _ in user.keys),
+        stored_profile=Profile(default_project=directory.project),
     )
 
 

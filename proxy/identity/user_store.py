@@ -22,6 +22,8 @@ from typing import TYPE_CHECKING
 from proxy.identity.directory import Directory, IamUser, Role
 from proxy.identity.directory_store import DirectoryChanged, all_directories, read_directory, write_directory
 from proxy.identity.principals import record_of, with_credentials
+from proxy.identity.profiles import DEFAULT_PROJECT
+from proxy.identity.registry import RegistryStore
 from proxy.identity.users import (
     AccessKeyTaken,
     UnknownAccessKey,
@@ -30,9 +32,11 @@ from proxy.identity.users import (
     UserExists,
     UserRecord,
     decode_record,
+    domain_home,
     encode_record,
     is_name,
 )
+from proxy.store.cache import remember
 from proxy.store.model import (
     Conditions,
     ListedObject,
@@ -69,6 +73,9 @@ class UserStore:
 
     def __init__(self, store: ObjectStore) -> None:
         self._store = store
+        self._listed: dict[str, UserRecord] = {}
+        """What `all` has read. An entry is used only while the listing shows its etag."""
+        self.registry = RegistryStore(store)
 
     async def prepare(self) -> None:
         """Make what users are kept in, where it is not there yet."""
@@ -106,7 +113,7 @@ class UserStore:
     async def is_principal(self, name: str) -> bool:
         """Whether there is the project, user or role that a policy names (see `User.names`)."""
         if not name.startswith("arn:"):
-            return bool(await self.ids(name))
+            return await self.has_project(name)
         project, resource = name.split(":", 5)[4:]
         kind, _, rest = resource.partition("/")
         if kind == IamUser.kind:
@@ -123,52 +130,65 @@ class UserStore:
         except UnknownUser:
             return None
 
-    async def all(self) -> list[UserRecord]:
-        """The records of all projects' owners, by project and name."""
+    async def all(self, prefix: str = "") -> list[UserRecord]:
+        """The records of all users but IAM's whose ID begins with `prefix`, by ID."""
         records: list[UserRecord] = []
-        marker = b""
-        while True:
-            try:
-                page = await self._store.list_objects(ACCOUNT, USERS, ListQuery(marker=marker))
-            except NoSuchContainer:
-                return []
-            for item in page.items:
-                # One that was removed since the listing was read is no user any more.
-                record = await self.find(item.name.decode()) if isinstance(item, ListedObject) else None
-                if record is not None:
-                    records.append(record)
-            if not page.truncated:
-                return records
-            marker = page.next_marker
+        for full_name, etag in (await self._etags(prefix)).items():
+            record = self._listed.get(full_name)
+            if record is None or record.etag != etag:
+                record = await self.find(full_name)
+            if record is not None:  # else removed since the listing was read
+                remember(self._listed, full_name, record)
+                records.append(record)
+        return records
+
+    async def namesakes(self, name: str, domain: str) -> list[UserRecord]:
+        """The users of a domain who have this name."""
+        found = [await self.find(key) for key in await self._etags() if key.partition(":")[2] == name]
+        return [record for record in found if record is not None and record.profile.domain == domain]
+
+    async def named(self, name: str, domain: str, project: str = "") -> UserRecord | None:
+        """The user whom an ID, or a name in a domain, means; None if there is none or it is not clear.
+
+        Of several with that name it is the one created in `project`, else the only one with a role there, else the one
+        created without a project.
+        """
+        if ":" in name:
+            return await self.find(name)
+        record = await self.find(f"{project}:{name}")
+        if record is not None and record.user.iam is None and record.profile.domain == domain:
+            return record
+        found = await self.namesakes(name, domain)
+        with_role = [one for one in found if one.profile.direct_role(project)]
+        without_project = [one for one in found if one.user.home in (name, domain_home(domain))]
+        return next((some[0] for some in (found, with_role, without_project) if len(some) == 1), None)
+
+    async def has_project(self, name: str) -> bool:
+        """Whether a project is in the registry, or exists through a user who was created in it."""
+        if not is_name(name):
+            return False
+        if name == DEFAULT_PROJECT or name in (await self.registry.read()).projects:
+            return True
+        return any(record.profile.direct_role(name) for record in await self.all(f"{name}:"))
 
     async def ids(self, project: str) -> set[str]:
-        """The ids of a project's users."""
-        query = ListQuery(prefix=project.encode() + b":")
-        found: set[str] = set()
-        while True:
-            try:
-                page = await self._store.list_objects(ACCOUNT, USERS, query)
-            except (NoSuchAccount, NoSuchContainer):
-                return found
-            names = (item.name.decode() for item in page.items if isinstance(item, ListedObject))
-            found.update(User(project, name.partition(":")[2]).id for name in names)
-            if not page.truncated:
-                return found
-            query = replace(query, marker=page.next_marker)
+        """S3's ids of the users who were created in a project."""
+        return {User(project, key.partition(":")[2]).id for key in await self._etags(f"{project}:")}
 
     async def names_by_id(self) -> dict[str, str]:
-        """PROJECT:NAME of every user, by id."""
-        query = ListQuery()
+        """PROJECT:NAME of every user, by S3's id."""
+        return {User(key.partition(":")[0], key.partition(":")[2]).id: key for key in await self._etags()}
+
+    async def _etags(self, prefix: str = "") -> dict[str, str]:
+        """The etags of records, by PROJECT:NAME."""
+        query = ListQuery(prefix=prefix.encode())
         found: dict[str, str] = {}
         while True:
             try:
                 page = await self._store.list_objects(ACCOUNT, USERS, query)
             except (NoSuchAccount, NoSuchContainer):
                 return found
-            for item in page.items:
-                if isinstance(item, ListedObject):
-                    project, _, name = item.name.decode().partition(":")
-                    found[User(project, name).id] = f"{project}:{name}"
+            found.update((item.name.decode(), item.etag) for item in page.items if isinstance(item, ListedObject))
             if not page.truncated:
                 return found
             query = replace(query, marker=page.next_marker)

@@ -8,6 +8,8 @@ encrypted secret keys and the password's hash. A record is JSON with a version, 
 
 Invariants:
 - `decode_record` gives a whole, checked record or raises `CorruptRecord`; nothing half-believed leaves this file.
+- Version 0.1 gives every user all rights in their home project. The keys, password and stamp of a user who has less are
+  stored under `hidden`, where it does not look.
 - Names hold no character that a URL, an HTTP header or an ACL gives a meaning to.
 """
 
@@ -21,6 +23,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from proxy.identity.access_keys import AccessKey, KeyLimits, decode_limited, decode_plain, encode_key
+from proxy.identity.profiles import Profile, ProjectRole, decode_profile, encode_profile
 from proxy.identity.sessions import Session
 
 NAME_BYTES_MAX = 120
@@ -32,6 +35,7 @@ _NAME = re.compile(r"[^\x00-\x20\x7f:/,\\\"'<>%&?#]+")
 _ACCESS_KEY = re.compile(r"[A-Za-z0-9._~+=-]{3,120}")
 _SECRET_KEY_LENGTH_MIN = 8
 _TEXT_BYTES_MAX = 1024
+_LABEL_CHARS_MAX = 255
 _RECORD_VERSION = 1
 
 
@@ -55,11 +59,23 @@ class ExpiredSession(BadCredentials):
     """Temporary credentials whose time is over: the client gets new ones."""
 
 
-class UserExists(IdentityError):
+class NoAccess(BadCredentials):
+    """The credentials are right, but not for this project, or no longer. The message can be shown to their owner."""
+
+
+class NotFound(IdentityError):
+    """No such project, domain, group, assignment or application credential."""
+
+
+class Conflict(IdentityError):
+    """A name is taken, something is still in use, or a limit is reached."""
+
+
+class UserExists(Conflict):
     """The name is taken."""
 
 
-class AccessKeyTaken(IdentityError):
+class AccessKeyTaken(Conflict):
     """Another user has this access key."""
 
 
@@ -69,6 +85,14 @@ class InvalidUser(IdentityError):
 
 class IdentityBusy(IdentityError):
     """Too many passwords wait to be checked: try again in a second."""
+
+
+class TooManyFailures(IdentityBusy):
+    """A client has sent too many wrong passwords."""
+
+    def __init__(self, retry_after_s: int) -> None:
+        super().__init__(f"too many failed logins; try again in {retry_after_s} s")
+        self.retry_after_s = retry_after_s
 
 
 class CorruptRecord(IdentityError):
@@ -92,7 +116,7 @@ class IamPrincipal:
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """One who may use the store. What is secret of them is elsewhere."""
+    """A user acting in one project. What is secret of them is elsewhere."""
 
     project: str
     name: str
@@ -113,6 +137,10 @@ class User:
     """None: an owner of the project, made by an operator, who needs no policy."""
     session: Session | None = field(default=None, repr=False)
     """Where the request has temporary credentials."""
+    home: str = ""
+    """The first part of their ID: the project that they were created in, or `domain_home`. By default `project`."""
+    reader: bool = False
+    """Has only the role reader. `limits` then say read-only, so whatever honours a key's limits honours the role."""
     names: tuple[str, ...] = field(init=False, repr=False, compare=False)
     """What a policy's Principal can call them: the project, the role's ARN if there is one, their own ARN."""
     account: str = field(init=False, repr=False, compare=False)
@@ -122,13 +150,23 @@ class User:
     roles own nothing, as at AWS: theirs is the project's name."""
 
     def __post_init__(self) -> None:
+        object.__setattr__(self, "home", self.home or self.project)
+        if self.reader:
+            object.__setattr__(self, "limits", replace(self.limits or KeyLimits(), read_only=True))
         object.__setattr__(self, "account", f"AUTH_{self.project}")
         digest = hashlib.sha256(b"ringstead user\x00" + self.full_name.encode()).hexdigest()
         object.__setattr__(self, "id", digest if self.iam is None else self.project)
-        arns = [f"arn:aws:iam::{self.project}:user/{self.name}" if self.iam is None else self.iam.arn]
+        arns = [f"arn:aws:iam::{self.home}:user/{self.name}" if self.iam is None else self.iam.arn]
         if self.iam is not None and self.iam.is_role:
             arns.append(f"arn:aws:sts::{self.project}:assumed-role/{self.name}")
         object.__setattr__(self, "names", (self.project, *arns))
+
+    @property
+    def role(self) -> ProjectRole | None:
+        """Their role in `project`. IAM users and IAM roles have policies instead."""
+        if self.iam is not None:
+            return None
+        return ProjectRole.READER if self.reader else ProjectRole.ADMIN if self.admin else ProjectRole.MEMBER
 
     @property
     def unique_id(self) -> str:
@@ -144,8 +182,8 @@ class User:
 
     @property
     def full_name(self) -> str:
-        """PROJECT:NAME, as Swift's v1 auth has it."""
-        return f"{self.project}:{self.name}"
+        """The user's ID, HOME:NAME, which is the same in every project."""
+        return f"{self.home}:{self.name}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,6 +201,7 @@ class UserRecord:
     """A user as stored."""
 
     user: User
+    """Says who they are, not what they may do: requests get theirs from `scopes.scoped`."""
     secret_keys: tuple[tuple[str, bytes], ...] = field(repr=False)
     """Access key and encrypted secret."""
     salt: bytes = field(repr=False)
@@ -171,6 +210,16 @@ class UserRecord:
     """Of the stored object, for conditional replacement."""
     described: tuple[AccessKey, ...] = ()
     """What else is known of the access keys, as far as there is anything."""
+    stored_profile: Profile | None = None
+
+    @property
+    def profile(self) -> Profile:
+        """Domain, groups, roles and application credentials."""
+        return self.stored_profile or Profile.of_owner(self.user.home, self.user.admin)
+
+    def project_of(self, access_key: str) -> str:
+        """The project that one of the access keys acts in."""
+        return self.access_key(access_key).project or self.user.home
 
     def access_key(self, access_key: str) -> AccessKey:
         """What is known of one of the access keys."""
@@ -189,15 +238,44 @@ def is_access_key(access_key: str) -> bool:
 
 def check_new_user(project: str, name: str, display_name: str, email: str) -> None:
     """Raises InvalidUser."""
-    for value, what in ((project, "project"), (name, "user name")):
-        if not is_name(value):
-            raise InvalidUser(
-                f"the {what} {value!r} must be 1 to {NAME_BYTES_MAX} bytes without spaces, control characters or any of "
-                ": / , \\ \" ' < > % & ? #"
-            )
-    for value, what in ((display_name, "display name"), (email, "email")):
-        if not _encodable(value) or len(value.encode()) > _TEXT_BYTES_MAX or any(c < " " for c in value):
-            raise InvalidUser(f"the {what} must be at most {_TEXT_BYTES_MAX} bytes without control characters")
+    check_name(project, "project")
+    check_name(name, "user name")
+    check_text(display_name, "display name")
+    check_text(email, "email")
+
+
+def check_name(value: str, what: str) -> None:
+    """Raises InvalidUser unless a project or a user may be called so."""
+    if not is_name(value):
+        raise InvalidUser(
+            f"the {what} {value!r} must be 1 to {NAME_BYTES_MAX} bytes without spaces, control characters or any of "
+            ": / , \\ \" ' < > % & ? #"
+        )
+
+
+def check_text(value: str, what: str) -> None:
+    """Raises InvalidUser unless it is one short line."""
+    if not _encodable(value) or len(value.encode()) > _TEXT_BYTES_MAX or any(c < " " for c in value):
+        raise InvalidUser(f"the {what} must be at most {_TEXT_BYTES_MAX} bytes without control characters")
+
+
+def check_label(value: str, what: str) -> None:
+    """Raises InvalidUser unless a group, domain, tag or credential may be called so."""
+    if not value.strip() or len(value) > _LABEL_CHARS_MAX or not value.isprintable():
+        raise InvalidUser(f"the {what} must have 1 to {_LABEL_CHARS_MAX} printable characters")
+
+
+def domain_home(domain: str) -> str:
+    """What stands for the project in the ID of a user who was created without one."""
+    return f"@{domain}"
+
+
+def with_profile(record: UserRecord, **changes: Any) -> UserRecord:
+    """The record with a changed profile, and an `admin` flag that agrees with it."""
+    profile, home = replace(record.profile, **changes), record.user.home
+    admin = profile.direct_role(home) is ProjectRole.ADMIN
+    stored = None if profile == Profile.of_owner(home, admin) else profile
+    return replace(record, user=replace(record.user, admin=admin), stored_profile=stored)
 
 
 def check_key_pair(access_key: str, secret_key: str) -> None:
@@ -236,27 +314,37 @@ def encode_record(record: UserRecord) -> bytes:
     """A record as it is stored."""
     user = record.user
     keys = [(record.access_key(name), secret) for name, secret in record.secret_keys]
-    return json.dumps(
-        {
-            "version": _RECORD_VERSION,
-            "project": user.project,
-            "name": user.name,
-            "display_name": user.display_name,
-            "email": user.email,
-            "admin": user.admin,
-            "created_us": user.created_us,
-            "stamp": user.stamp.hex(),
-            "keys": [encode_key(key, secret) for key, secret in keys if key.plain],
-            "limited_keys": [encode_key(key, secret) for key, secret in keys if not key.plain],
-            "password": {"scheme": PASSWORD_SCHEME, "salt": record.salt.hex(), "hash": record.password_hash.hex()},
+    stored: dict[str, Any] = {
+        "version": _RECORD_VERSION,
+        "project": user.project,
+        "name": user.name,
+        "display_name": user.display_name,
+        "email": user.email,
+        "admin": user.admin,
+        "created_us": user.created_us,
+        "stamp": user.stamp.hex(),
+        "keys": [encode_key(key, secret) for key, secret in keys if key.plain],
+        "limited_keys": [encode_key(key, secret) for key, secret in keys if not key.plain],
+        "password": {"scheme": PASSWORD_SCHEME, "salt": record.salt.hex(), "hash": record.password_hash.hex()},
+    }
+    if record.stored_profile is not None:
+        stored["profile"] = encode_profile(record.stored_profile)
+    if not record.profile.owns(user.home):
+        unusable = {
+            "admin": False,
+            "stamp": hashlib.sha256(user.stamp).digest()[:STAMP_BYTES].hex(),
+            "keys": [],
+            "password": stored["password"] | {"hash": ""},
         }
-    ).encode()
+        stored |= {"hidden": {name: stored[name] for name in unusable}, **unusable}
+    return json.dumps(stored).encode()
 
 
 def decode_record(full_name: str, data: bytes, etag: str = "") -> UserRecord:
     """The reverse of `encode_record`. Raises CorruptRecord."""
     try:
         stored: Any = json.loads(data)
+        stored |= stored.get("hidden", {})
         if stored["version"] != _RECORD_VERSION or stored["password"]["scheme"] != PASSWORD_SCHEME:
             raise ValueError("written by another version")
         keys = [decode_plain(key) for key in stored["keys"]]
@@ -281,6 +369,7 @@ def decode_record(full_name: str, data: bytes, etag: str = "") -> UserRecord:
             bytes.fromhex(password["hash"]),
             etag,
             tuple(key for key, _ in keys if key != AccessKey(key.access_key)),
+            decode_profile(stored["profile"]) if "profile" in stored else None,
         )
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise CorruptRecord(f"the record of user {full_name} makes no sense: {error}") from error

@@ -176,7 +176,7 @@ class Acls:
                 raise invalid_argument("Group", value, "Invalid group uri")
             return _GROUP_NAMES[value]
         if kind == "id":
-            if value in await self._users.names_by_id() or (value and await self._users.ids(value)):
+            if value in await self._users.names_by_id() or await self._users.has_project(value):
                 return value
             raise invalid_argument("CanonicalUser/ID", value, "Invalid id")
         if kind == "emailaddress":

@@ -23,7 +23,7 @@ _CHALLENGE = ((b"Www-Authenticate", b'Swift realm="unknown"'),)
 
 
 async def authenticate(service: Service, request: Request) -> Response:
-    """200 with a token; 401, 405, 412, 503."""
+    """200 with a token; 401, 405, 412, 429, 503."""
     if request.method not in ("GET", "HEAD"):
         raise SwiftError(405, headers=((b"Allow", b"GET, HEAD"),))
     headers = request.headers
@@ -34,7 +34,7 @@ async def authenticate(service: Service, request: Request) -> Response:
     address = _public_address(service, request)
     try:
         user = await service.identity.by_password(
-            name.decode("utf-8", "surrogateescape"), password.decode("utf-8", "surrogateescape")
+            name.decode("utf-8", "surrogateescape"), password.decode("utf-8", "surrogateescape"), request.client
         )
     except BadCredentials:
         raise SwiftError(401, headers=_CHALLENGE) from None

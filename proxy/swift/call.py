@@ -67,10 +67,15 @@ class Call:
         """None: nobody in particular."""
         self.signed = signed
         self.owner = owner
-        """Whether answers may show what only the account's owner sees."""
+        """Whether the account is the caller's own."""
         self.settings: ContainerSettings
         """The container's, from before the operation starts; the defaults where there is none yet."""
         self.parameters: Mapping[str, str] = parse_query(request.query) if request.query else NO_PARAMETERS
+
+    @property
+    def sees_secrets(self) -> bool:
+        """Whether answers show ACLs and the keys of temporary URLs. With such a key a reader could write."""
+        return self.owner and not (self.user is not None and self.user.reader)
 
     @property
     def who(self) -> Who:

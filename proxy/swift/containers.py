@@ -59,7 +59,7 @@ async def get_account(service: Service, call: Call) -> Response:
         return await service.store.list_containers(call.account, query)
 
     listing = await _with_own_account(service, call, list_containers)
-    headers = _account_headers(listing.account, owner=call.owner)
+    headers = _account_headers(listing.account, owner=call.sees_secrets)
     return _listed(listing.items, media_type, "account", call.account, headers)
 
 
@@ -69,7 +69,7 @@ async def head_account(service: Service, call: Call) -> Response:
     async def head() -> AccountInfo:
         return await service.store.head_account(call.account)
 
-    headers = _account_headers(await _with_own_account(service, call, head), owner=call.owner)
+    headers = _account_headers(await _with_own_account(service, call, head), owner=call.sees_secrets)
     return Response(204, [(b"Content-Type", f"{chosen_format(call)}; charset=utf-8".encode()), *headers])
 
 
@@ -147,14 +147,14 @@ async def get_container(service: Service, call: Call) -> Response:
         listing = await service.store.list_objects(call.account, call.container, query)
         info, items = listing.container, listing.items
     name = call.container.decode()
-    return _listed(items, media_type, "container", name, _container_headers(info, owner=call.owner))
+    return _listed(items, media_type, "container", name, _container_headers(info, owner=call.sees_secrets))
 
 
 async def head_container(service: Service, call: Call) -> Response:
     """HEAD: 204; 404."""
     info = await service.store.head_container(call.account, call.container)
     content_type = f"{chosen_format(call)}; charset=utf-8".encode()
-    return Response(204, [(b"Content-Type", content_type), *_container_headers(info, owner=call.owner)])
+    return Response(204, [(b"Content-Type", content_type), *_container_headers(info, owner=call.sees_secrets)])
 
 
 async def put_container(service: Service, call: Call) -> Response:

@@ -19,6 +19,7 @@ from urllib.parse import quote_from_bytes, unquote_to_bytes
 from proxy.access.authorization import Refused
 from proxy.http.message import BodyError, BodyTimeout, BodyTooLarge, ClientDisconnected, HeaderList, Refusal, Response
 from proxy.identity.identity import BadCredentials, IdentityBusy, IdentityError
+from proxy.identity.users import TooManyFailures
 from proxy.store import model
 
 PAGES: dict[int, str] = {
@@ -111,6 +112,8 @@ def translated(error: Exception) -> SwiftError | None:
             return _from_body(error)
         case BadCredentials():
             return SwiftError(401)
+        case TooManyFailures():
+            return SwiftError(429, str(error), ((b"Retry-After", b"%d" % error.retry_after_s),))
         case IdentityBusy():
             return SwiftError(503, str(error), ((b"Retry-After", b"1"),))
         case IdentityError():

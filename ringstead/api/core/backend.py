@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from starlette.requests import HTTPConnection
 
 from proxy.identity.identity import Identity
+from proxy.identity.logins import ExternalUsers, Logins
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
 from ringstead.processes.sockets import tcp_address
@@ -31,6 +32,12 @@ class Backend:
     key: bytes = field(repr=False)
     """The cluster key. Derive a key for each purpose from it."""
     clock: Callable[[], float] = time.time
+    ldap: ExternalUsers | None = None
+
+    @property
+    def logins(self) -> Logins:
+        """Exchanges passwords, local or LDAP's, for tokens."""
+        return Logins(self.identity, self.ldap)
 
     def url(self, request: HTTPConnection) -> str:
         """Where this client reaches the HTTP service, without a slash at the end."""

@@ -11,12 +11,13 @@ from http import HTTPStatus
 from typing import Any, Final
 
 from proxy.identity.users import (
-    AccessKeyTaken,
     BadCredentials,
+    Conflict,
     IdentityBusy,
     InvalidUser,
+    NotFound,
+    TooManyFailures,
     UnknownUser,
-    UserExists,
 )
 from proxy.store.model import Unavailable
 from scheduler.service.errors import ErrorKind, explain
@@ -34,8 +35,8 @@ STATUS_OF_KIND: Final = {
 _STATUS_OF_TYPE: Final[tuple[tuple[type[Exception], int], ...]] = (
     (BadCredentials, 401),
     (UnknownUser, 404),
-    (UserExists, 409),
-    (AccessKeyTaken, 409),
+    (NotFound, 404),
+    (Conflict, 409),
     (InvalidUser, 400),
     (IdentityBusy, 429),
     (Unavailable, 503),
@@ -71,6 +72,8 @@ def api_error(error: Exception, quota_status: int = 403) -> ApiError | None:
         return error
     if isinstance(error, ExceptionGroup) and len(error.exceptions) == 1:
         return api_error(error.exceptions[0], quota_status)
+    if isinstance(error, TooManyFailures):
+        return ApiError(429, str(error), headers={"retry-after": str(error.retry_after_s)})
     if known := explain(error):
         if known.kind is ErrorKind.QUOTA:
             return ApiError(quota_status, str(known), "OverQuota")

@@ -102,7 +102,7 @@ async def check_project(store: ObjectStore, project: str) -> None:
     from proxy.identity.user_store import UserStore
 
     if not project or (
-        await store.account_metadata(f"AUTH_{project}") is None and not await UserStore(store).ids(project)
+        await store.account_metadata(f"AUTH_{project}") is None and not await UserStore(store).has_project(project)
     ):
         raise UsageError(f"there is no project {project!r}; `ringstead user list` shows PROJECT:NAME of every user")
 

@@ -37,10 +37,10 @@ def key() -> None:
 def create(name: str, project: str | None, data: Path, config: Path | None) -> None:
     """Create a key for SSE-KMS. Clients give NAME as the key id."""
     from proxy.identity.user_store import UserStore
-    from proxy.identity.users import User, is_name
+    from proxy.identity.users import User
 
     async def work(store: ObjectStore) -> None:
-        if project is not None and not (is_name(project) and await UserStore(store).ids(project)):
+        if project is not None and not await UserStore(store).has_project(project):
             raise UsageError(f"there is no project {project!r}; `ringstead user list` shows them")
         await store.keys.create(name, User(project, "").account if project else "")
 

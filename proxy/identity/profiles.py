@@ -1,0 +1,135 @@
+"""The part of a user's record that says where they may log in: domain, groups, roles and application credentials.
+
+It is stored in the record, so that one read authenticates a user and one conditional write changes them.
+
+Invariant: a record without a profile, as version 0.1 writes it, means `Profile.of_owner`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import asdict, dataclass, field, replace
+from enum import StrEnum
+from typing import Any, Final, NamedTuple
+
+DEFAULT_DOMAIN: Final = "default"
+LDAP_DOMAIN: Final = "ldap"
+DEFAULT_PROJECT: Final = "default"
+"""Where commands put servers and volumes unless told otherwise. It always exists."""
+REVOKED_MAX: Final = 500
+
+
+class ProjectRole(StrEnum):
+    """What a user may do in a project. Each role includes those before it."""
+
+    READER = "reader"
+    MEMBER = "member"
+    ADMIN = "admin"
+    """As in OpenStack, it reaches beyond its project: its holder administers the whole cluster."""
+
+    @property
+    def implied(self) -> tuple[ProjectRole, ...]:
+        """This role and all weaker ones."""
+        return _ORDER[: _ORDER.index(self) + 1]
+
+
+_ORDER: Final = tuple(ProjectRole)
+
+
+def strongest(roles: Iterable[ProjectRole]) -> ProjectRole | None:
+    """The role that includes the others; None if there are none."""
+    return max(roles, key=_ORDER.index, default=None)
+
+
+class Assignment(NamedTuple):
+    """A role in a project, held by a user or a group."""
+
+    project: str
+    role: ProjectRole
+
+
+def decode_assignments(stored: Any) -> tuple[Assignment, ...]:
+    """Assignments from JSON. Raises ValueError, TypeError."""
+    return tuple(Assignment(str(project), ProjectRole(role)) for project, role in stored)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ApplicationCredential:
+    """A secret with which a program logs in to one project. It works while its user has `role` there."""
+
+    id: str
+    name: str
+    project: str
+    role: ProjectRole
+    description: str = ""
+    expires_s: float = 0
+    """Seconds since 1970; 0: never."""
+    unrestricted: bool = False
+    """Whether it may create and delete other credentials."""
+    salt: str = field(default="", repr=False)
+    secret_hash: str = field(default="", repr=False)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Profile:
+    """See the module."""
+
+    domain: str = DEFAULT_DOMAIN
+    description: str = ""
+    default_project: str = ""
+    enabled: bool = True
+    missing: bool = False
+    """The LDAP server no longer has this user."""
+    suspended: bool = False
+    """The home project may be disabled; the registry says whether it is."""
+    assignments: tuple[Assignment, ...] = ()
+    groups: tuple[str, ...] = ()
+    """IDs. Those of deleted groups mean nothing, and are never used again."""
+    credentials: tuple[ApplicationCredential, ...] = ()
+    revoked: Mapping[str, int] = field(default_factory=dict, hash=False)
+    """IDs of revoked tokens, and when each expires."""
+
+    @classmethod
+    def of_owner(cls, project: str, admin: bool) -> Profile:
+        """The profile of a user who has one project and may do everything in it."""
+        role = ProjectRole.ADMIN if admin else ProjectRole.MEMBER
+        return cls(default_project=project, assignments=(Assignment(project, role),))
+
+    def direct_role(self, project: str) -> ProjectRole | None:
+        """The strongest role that was given to the user and not to a group."""
+        return strongest(one.role for one in self.assignments if one.project == project)
+
+    def owns(self, home: str) -> bool:
+        """Whether the user may do everything in their home project, whatever the registry says."""
+        is_active = self.enabled and not self.suspended and self.domain == DEFAULT_DOMAIN
+        return is_active and self.direct_role(home) in (ProjectRole.MEMBER, ProjectRole.ADMIN)
+
+    def credential(self, credential_id: str) -> ApplicationCredential | None:
+        """The application credential with this ID."""
+        return next((one for one in self.credentials if one.id == credential_id), None)
+
+    def without_project(self, project: str) -> Profile:
+        """The profile after a project was deleted."""
+        return replace(
+            self,
+            default_project="" if self.default_project == project else self.default_project,
+            assignments=tuple(one for one in self.assignments if one.project != project),
+            credentials=tuple(one for one in self.credentials if one.project != project),
+        )
+
+
+def encode_profile(profile: Profile) -> dict[str, Any]:
+    """A profile for JSON."""
+    return asdict(profile)
+
+
+def decode_profile(stored: Any) -> Profile:
+    """The reverse of `encode_profile`. An unknown field may be a restriction, so it raises TypeError."""
+    parts = {
+        "assignments": decode_assignments(stored["assignments"]),
+        "groups": tuple(stored["groups"]),
+        "credentials": tuple(
+            ApplicationCredential(**one | {"role": ProjectRole(one["role"])}) for one in stored["credentials"]
+        ),
+    }
+    return Profile(**stored | parts)

@@ -1,0 +1,196 @@
+"""Creating, changing and deleting domains and projects. Callers check that an administrator asks.
+
+Problem: an owner's requests don't read the registry, and version 0.1 does not know it. Disabling a project must stop
+them all the same.
+
+Idea: the records of the project's home users are marked `suspended` before the registry changes, and unmarked only after
+it has changed back. The mark sends this version to the registry and hides the user from version 0.1.
+
+Invariants:
+- A change that is interrupted gives nobody more rights than before, and repeating it finishes it.
+- A new project inherits no role, key or bucket from a deleted one of the same name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+from proxy.identity.directory_store import read_directory
+from proxy.identity.identity import Identity
+from proxy.identity.profiles import DEFAULT_DOMAIN, DEFAULT_PROJECT, LDAP_DOMAIN
+from proxy.identity.registry import Domain, Project, Registry
+from proxy.identity.users import (
+    Conflict,
+    InvalidUser,
+    NotFound,
+    UnknownUser,
+    UserRecord,
+    check_label,
+    check_name,
+    check_text,
+    domain_home,
+    with_keys,
+    with_profile,
+)
+from proxy.store.model import AccountDeleted, ListQuery, NoSuchAccount
+
+TAGS_MAX: Final = 80
+
+
+class Projects:
+    """Methods raise NotFound, Conflict, InvalidUser and Unavailable."""
+
+    def __init__(self, identity: Identity) -> None:
+        self._identity = identity
+
+    async def all(self) -> list[Project]:
+        """All projects, by name."""
+        registry = await self._identity.registry(fresh=True)
+        records = await self._identity.users.all()
+        names = {one.project for record in records for one in record.profile.assignments}
+        return [registry.project(name) for name in sorted(names.union(registry.projects, [DEFAULT_PROJECT]))]
+
+    async def get(self, name: str) -> Project:
+        """One project."""
+        if not await self._identity.users.has_project(name):
+            raise NotFound(f"there is no project {name!r}")
+        return (await self._identity.registry(fresh=True)).project(name)
+
+    async def create(self, project: Project) -> Project:
+        """Create a project without users."""
+        _check(project)
+        if project.name.startswith(domain_home("")):
+            raise InvalidUser("a project's name can't begin with @")
+        exists = await self._identity.users.has_project(project.name)
+
+        def add(registry: Registry) -> Registry:
+            if exists or project.name in registry.projects:
+                raise Conflict(f"there is a project {project.name} already")
+            return _with(registry, replace(project, domain=registry.domain(project.domain).id))
+
+        return (await self._change(add)).project(project.name)
+
+    async def update(self, name: str, **changes: Any) -> Project:
+        """Change `description`, `enabled` or `tags`."""
+        _check(replace(await self.get(name), **changes))
+        return (await self._change(lambda old: _with(old, replace(old.project(name), **changes)))).project(name)
+
+    async def register(self, name: str) -> None:
+        """List a project in the registry, so that it outlasts its users."""
+        await self.get(name)
+        await self._identity.change_registry(lambda registry: _with(registry, registry.project(name)))
+
+    async def delete(self, name: str) -> None:
+        """Delete an empty project with its assignments, keys and credentials. The caller checks the cloud's resources."""
+        identity = self._identity
+        if name == DEFAULT_PROJECT:
+            raise Conflict(f"the project {name} is built in and can't be deleted")
+        await self.register(name)
+        if (await read_directory(identity.store, name)).entities:
+            raise Conflict(f"project {name} still has IAM users, roles or policies; delete them first")
+        with suppress(NoSuchAccount, AccountDeleted):
+            listing = await identity.store.list_containers(f"AUTH_{name}", ListQuery(limit=1))
+            if listing.items:
+                raise Conflict(f"project {name} still has buckets; delete them first")
+            # The metadata include the keys of temporary URLs.
+            if cleared := {key: "" for key in listing.account.metadata if key.startswith("meta:")}:
+                await identity.store.update_account(f"AUTH_{name}", cleared)
+        await self._change_users(partial(_without_project, name))
+
+        def remove(registry: Registry) -> Registry:
+            groups = {
+                key: replace(group, assignments=tuple(one for one in group.assignments if one.project != name))
+                for key, group in registry.groups.items()
+            }
+            projects = {key: one for key, one in registry.projects.items() if key != name}
+            return replace(registry, projects=projects, groups=groups)
+
+        await self._change(remove)
+
+    async def create_domain(self, name: str, description: str = "", enabled: bool = True) -> Domain:
+        """Create a domain. The one named `ldap` gets its users from the LDAP server."""
+        domain_id = LDAP_DOMAIN if name.lower() == LDAP_DOMAIN else self._identity.random_bytes(8).hex()
+        domain = Domain(domain_id, name, description, enabled)
+
+        def add(registry: Registry) -> Registry:
+            if domain.id in registry.domains:
+                raise Conflict(f"there is a domain {name} already")
+            return _with_domain(registry, domain)
+
+        await self._identity.change_registry(add)
+        return domain
+
+    async def update_domain(self, domain_id: str, /, **changes: Any) -> Domain:
+        """Change `name`, `description` or `enabled`."""
+        registry = await self._change(lambda old: _with_domain(old, replace(old.domain(domain_id), **changes)))
+        return registry.domain(domain_id)
+
+    async def delete_domain(self, domain_id: str) -> None:
+        """Delete a domain that is disabled and empty."""
+        of_users = {record.profile.domain for record in await self._identity.users.all()}
+
+        def remove(registry: Registry) -> Registry:
+            domain = registry.domain(domain_id)
+            if domain.enabled:
+                raise Conflict(f"domain {domain.name} is enabled; disable it first")
+            used = {one.domain for one in registry.projects.values()} | {one.domain for one in registry.groups.values()}
+            if domain.id in used | of_users:
+                raise Conflict(f"domain {domain.name} still has users, groups or projects; delete them first")
+            return replace(registry, domains={key: one for key, one in registry.domains.items() if one != domain})
+
+        await self._identity.change_registry(remove)
+
+    async def _change(self, change: Callable[[Registry], Registry]) -> Registry:
+        """Change the registry in a way that may disable or enable projects."""
+        before = await self._identity.registry(fresh=True)
+        await self._change_users(partial(_marked, (before, change(before))))
+        after = await self._identity.change_registry(change)
+        latest = None
+        while latest != (latest := await self._identity.registry(fresh=True)):  # somebody may have changed it back
+            await self._change_users(partial(_marked, (latest,)))
+        return after
+
+    async def _change_users(self, change: Callable[[UserRecord], UserRecord]) -> None:
+        for record in await self._identity.users.all():
+            if change(record) != record:
+                with suppress(UnknownUser):
+                    await self._identity.change_profile(record.user.full_name, change)
+
+
+def _marked(registries: tuple[Registry, ...], record: UserRecord) -> UserRecord:
+    suspended = not all(registry.is_project_enabled(record.user.home) for registry in registries)
+    return record if suspended == record.profile.suspended else with_profile(record, suspended=suspended)
+
+
+def _without_project(name: str, record: UserRecord) -> UserRecord:
+    keys = tuple(pair for pair in record.secret_keys if record.project_of(pair[0]) != name)
+    return with_profile(replace(with_keys(record, keys), stored_profile=record.profile.without_project(name)))
+
+
+def _with(registry: Registry, project: Project) -> Registry:
+    return replace(registry, projects={**registry.projects, project.name: project})
+
+
+def _with_domain(registry: Registry, domain: Domain) -> Registry:
+    check_label(domain.name, "domain name")
+    check_text(domain.description, "description")
+    if domain.id == DEFAULT_DOMAIN and (domain.name != "Default" or not domain.enabled):
+        raise Conflict("the default domain can't be renamed or disabled")
+    if any(
+        one.id != domain.id and domain.name.lower() in (one.id, one.name.lower()) for one in registry.domains.values()
+    ):
+        raise Conflict(f"there is a domain {domain.name} already")
+    return replace(registry, domains={**registry.domains, domain.id: domain})
+
+
+def _check(project: Project) -> None:
+    check_name(project.name, "project")
+    check_text(project.description, "description")
+    if len(project.tags) > TAGS_MAX or any("," in tag or "/" in tag for tag in project.tags):
+        raise InvalidUser(f"a project has at most {TAGS_MAX} tags, without commas or slashes")
+    for tag in project.tags:
+        check_label(tag, "tag")

@@ -1,0 +1,89 @@
+"""Tokens: signed, not stored. See docs/decisions/tokens-without-a-table.md.
+
+There are two formats. The first has the expiry, the user and the user's stamp, and is for the home project. Swift's v1
+auth issues it, so that proxies of version 0.1 accept its tokens. The second adds the project, an ID by which it can be
+revoked, and how it was obtained.
+
+Invariant: version 0.1, which knows no roles, rejects the second format.
+"""
+
+from __future__ import annotations
+
+import base64
+import hmac
+import struct
+from dataclasses import dataclass, field
+from typing import Final
+
+import msgpack
+
+from proxy.identity.profiles import ProjectRole
+from proxy.identity.users import STAMP_BYTES, BadCredentials
+
+_PREFIX: Final = b"AUTH_tk"
+_HEAD: Final = struct.Struct(f">BQ{STAMP_BYTES}s")
+_BYTES_MAX: Final = 2048
+_SIGNATURE_BYTES: Final = 16
+
+
+@dataclass(frozen=True, slots=True)
+class Token:
+    """What a token says. Times are seconds since 1970."""
+
+    user_id: str
+    stamp: bytes = field(repr=False)
+    expires_s: int
+    project: str = ""
+    """Empty: unscoped."""
+    id: str = ""
+    """Empty in the first format, which has none of the fields below either."""
+    issued_s: int = 0
+    methods: tuple[str, ...] = ("password",)
+    first_id: str = ""
+    """If it was obtained with another token: the ID of the first in that chain."""
+    credential_id: str = ""
+    role: ProjectRole | None = None
+    """None: the strongest that the user has."""
+
+
+class TokenSigner:
+    """Turns tokens into text and back."""
+
+    def __init__(self, key: bytes) -> None:
+        self._key = key
+
+    def sign(self, token: Token) -> str:
+        """The text that a client sends."""
+        rest = token.user_id.encode()
+        if token.id:
+            origin = (token.issued_s, token.methods, token.first_id, token.credential_id)
+            rest = msgpack.packb((token.user_id, token.role, token.project, token.id, *origin))
+        body = _HEAD.pack(2 if token.id else 1, token.expires_s, token.stamp) + rest
+        return (_PREFIX + base64.urlsafe_b64encode(self._signature(body) + body).rstrip(b"=")).decode()
+
+    def open(self, text: bytes, now_s: float) -> Token:
+        """A token that this cluster signed and that has not expired. Raises BadCredentials."""
+        raw = _decoded(text)
+        signature, body = raw[:_SIGNATURE_BYTES], raw[_SIGNATURE_BYTES:]
+        if len(body) > _HEAD.size and hmac.compare_digest(signature, self._signature(body)):
+            version, expires_s, stamp = _HEAD.unpack_from(body)
+            if version == 1 and expires_s > now_s:
+                user_id = body[_HEAD.size :].decode()
+                return Token(user_id, stamp, expires_s, user_id.partition(":")[0])
+            if version == 2 and expires_s > now_s:
+                user_id, role, *rest = msgpack.unpackb(body[_HEAD.size :], use_list=False)
+                return Token(user_id, stamp, expires_s, *[*rest, role and ProjectRole(role)])
+        raise BadCredentials("the token is not valid")
+
+    def _signature(self, body: bytes) -> bytes:
+        return hmac.digest(self._key, body, "sha256")[:_SIGNATURE_BYTES]
+
+
+def _decoded(text: bytes) -> bytes:
+    if not text.startswith(_PREFIX) or len(text) > _BYTES_MAX:
+        return b""
+    text = text.removeprefix(_PREFIX)
+    try:
+        return base64.b64decode(text + b"=" * (-len(text) % 4), b"-_", validate=True)
+    except ValueError:
+        return b""
