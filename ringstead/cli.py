@@ -26,6 +26,7 @@ from ringstead.settings.config import CONFIG_CLASSES, ProxyConfig
 _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "az": ("ringstead.commands.cloud.pools", "Availability zones."),
     "backup": ("ringstead.commands.cloud.backups", "Backups of servers and volumes."),
+    "controller": ("ringstead.commands.cloud.failover", "The active controller and its standbys."),
     "flavor": ("ringstead.commands.cloud.volumes", "Sizes that servers come in."),
     "host": ("ringstead.commands.cloud.pools", "Hosts of the pools."),
     "image": ("ringstead.commands.cloud.volumes", "What servers start from."),

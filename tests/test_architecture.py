@@ -34,13 +34,16 @@ INSIDE: dict[str, frozenset[str]] = {
     "rings": frozenset({"settings", "processes"}),
     "one_machine": frozenset({"settings", "processes", "rings"}),
     "api": frozenset({"settings", "processes", "rings", "one_machine"}),
+    "control_data": frozenset({"settings", "processes", "rings", "one_machine"}),
     "services": frozenset({"settings", "processes", "rings", "one_machine"}),
-    "services/controller": frozenset({"settings", "processes", "rings", "one_machine", "api"}),
+    "services/controller": frozenset({"control_data", "settings", "processes", "rings", "one_machine", "api"}),
     "services/daemons": frozenset({"settings", "processes", "rings"}),
     "services/storage": frozenset({"settings", "processes", "rings"}),
     "commands": frozenset({"settings", "processes", "rings", "one_machine"}),
     "commands/cloud": frozenset({"settings", "processes", "rings", "one_machine", "services/controller", "commands"}),
-    "commands/cluster": frozenset({"settings", "processes", "rings", "one_machine", "commands", "commands/ring"}),
+    "commands/cluster": frozenset(
+        {"control_data", "settings", "processes", "rings", "one_machine", "commands", "commands/ring"}
+    ),
     "commands/ring": frozenset({"one_machine", "commands"}),
 }
 """What each package of `ringstead` may import of the others. `errors` all may; `cli`, above them, none."""

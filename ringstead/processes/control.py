@@ -49,10 +49,11 @@ def control_path(socket_dir: Path, name: str) -> Path:
 async def serve_control(
     path: Path,
     operations: Mapping[str, Operation],
+    otherwise: Operation | None = None,
     *,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Answer at `path` until cancelled."""
+    """Answer at `path` until cancelled. `otherwise` answers what is none of the operations."""
     listener = trio.socket.from_stdlib_socket(listen(f"unix:{path}"))
     limit = trio.CapacityLimiter(CONNECTIONS_MAX)
     with listener:
@@ -60,29 +61,32 @@ async def serve_control(
         async with trio.open_nursery() as nursery:
             while True:
                 connection, _ = await listener.accept()
-                nursery.start_soon(_serve_one, trio.SocketStream(connection), operations, limit)
+                nursery.start_soon(_serve_one, trio.SocketStream(connection), operations, otherwise, limit)
 
 
 async def _serve_one(
-    stream: trio.SocketStream, operations: Mapping[str, Operation], limit: trio.CapacityLimiter
+    stream: trio.SocketStream,
+    operations: Mapping[str, Operation],
+    otherwise: Operation | None,
+    limit: trio.CapacityLimiter,
 ) -> None:
     async with stream, limit:
         try:
             with trio.fail_after(REQUEST_TIMEOUT_S):
                 line = await _receive_line(stream, REQUEST_BYTES_MAX)
-            answer = await _answer(line, operations)
+            answer = await _answer(line, operations, otherwise)
             with trio.fail_after(REQUEST_TIMEOUT_S):
                 await stream.send_all(json.dumps(answer).encode() + b"\n")
         except (trio.BrokenResourceError, trio.TooSlowError, ValueError) as error:
             log.debug("control connection broke", error=str(error))
 
 
-async def _answer(line: bytes, operations: Mapping[str, Operation]) -> Answer:
+async def _answer(line: bytes, operations: Mapping[str, Operation], otherwise: Operation | None) -> Answer:
     try:
         request = json.loads(line)
     except ValueError:
         return {"error": "not JSON"}
-    operation = operations.get(request.get("do", "")) if isinstance(request, dict) else None
+    operation = operations.get(request.get("do", ""), otherwise) if isinstance(request, dict) else None
     if operation is None:
         return {"error": f"no such operation; there are {', '.join(sorted(operations))}"}
     try:

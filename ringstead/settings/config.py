@@ -394,6 +394,12 @@ class ControllerConfig(ServiceConfig):
         minimum=1.0,
         maximum=3600.0,
     )
+    failover: str = setting(
+        "manual",
+        "SQLite is copied into the store, and further controllers stand by. manual: one takes over on `ringstead controller "
+        "promote`. automatic: after `lease_s`, and a controller stops when it cannot write to the store. off: no copy.",
+        choices=("manual", "automatic", "off"),
+    )
     console_address: str = setting("127.0.0.1", "Where servers' consoles are served, as WebSockets without TLS.")
     console_port: int = setting(0, "The port for that. 0: any free one.", minimum=0, maximum=65535)
     console_url: str = setting(

@@ -114,7 +114,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         _ask_process(settings, "supervisor", "status").get("services", []),
         progress(settings, load_generations(settings.ring_file)),
         daemons,
-        _ask_process(settings, "controller", "statistics"),
+        _controller_figures(settings),
         judge(rings, states, unsettled=unsettled, problem=problem),
         problem,
         forecast,
@@ -144,6 +144,15 @@ def _ring_problem(settings: ProxyConfig) -> str:
         if problem:
             return str(problem)
     return ""
+
+
+def _controller_figures(settings: ProxyConfig) -> dict[str, Any]:
+    """With `role` where its database is replicated; a standby has nothing else."""
+    figures = _ask_process(settings, "controller", "statistics")
+    role = _ask_process(settings, "controller", "controller.role") if figures else {}
+    if "active" not in role:
+        return figures
+    return {**(figures if role["active"] else {}), "role": role}
 
 
 def _ask_process(settings: ProxyConfig, name: str, operation: str) -> dict[str, Any]:
@@ -237,7 +246,11 @@ def _controller_line(figures: dict[str, Any]) -> str:
 
     if "error" in figures:
         return f"controller [red]{escape(str(figures['error']))}[/]"
+    role = figures.get("role", {"active": True, "problem": ""})
+    if not role["active"]:
+        return f"controller {escape(role['text'])}"
+    uncopied = f", [red]its database is not replicated: {escape(role['problem'])}[/]" if role["problem"] else ""
     down = f", [red]{figures['pools_down']} do not answer[/]" if figures["pools_down"] else ""
     defects = f", [red]{figures['defects']} defects (see its log)[/]" if figures["defects"] else ""
     servers, pools = count_text(figures["servers"], "server"), count_text(figures["pools"], "pool")
-    return f"controller {servers}, {pools}{down}, {count_text(figures['open'], 'task')}{defects}"
+    return f"controller {servers}, {pools}{down}, {count_text(figures['open'], 'task')}{defects}{uncopied}"

@@ -11,7 +11,7 @@ import hashlib
 import time
 import uuid
 from collections.abc import Callable
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
@@ -22,6 +22,7 @@ import trio
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
 from ringstead.api.core.rights import may
+from ringstead.control_data.sqlite_file import sqlite_path
 from ringstead.errors import ConfigError, RingsteadError
 from ringstead.processes.control import control_path, serve_control
 from ringstead.processes.life import Stop
@@ -32,6 +33,7 @@ from ringstead.services.controller import topology as cloud_topology
 from ringstead.services.controller.backup_store import StoreBackups
 from ringstead.services.controller.console_proxy import ConsoleProxy
 from ringstead.services.controller.control_api import OPERATOR, console_operations, control_operations
+from ringstead.services.controller.failover import Failover
 from ringstead.services.controller.images import StoreImages
 from ringstead.settings.cluster_key import copy_file, is_copy, load_cluster_key
 from ringstead.settings.config import ApiConfig, ControllerConfig
@@ -101,14 +103,41 @@ async def run_controller(config: ControllerConfig, stop: Stop, ready: Callable[[
             "records name are the original's: no controller runs here"
         )
     key = load_cluster_key(config.cluster_key_file)
-    try:
-        engine = open_database(config.database or sqlite_url(config.data_dir / "controller.db"))
-    except SchedulerError as error:
-        raise RingsteadError(str(error)) from error
     follower = RingFollower(config)
     cluster = Cluster(follower.rings, key, Clock(config.writer), addresses(config), follower.local_devices())
     sources = partial(sources_of, cluster.replicas)
     objects = ObjectStore(cluster)
+    path = None if config.failover == "off" else sqlite_path(config)
+    async with trio.open_nursery() as nursery:
+        await nursery.start(cluster.run)
+        await follower.catch_up((cluster,), sources)
+        nursery.start_soon(follower.run, (cluster,), sources)
+        if path is None:
+            await _control(config, key, objects, None, stop, ready)
+        else:
+            failover = Failover(config, path, objects, key)
+            ready = cache(ready)  # said once, by the standby or the active controller
+            nursery.start_soon(failover.show_figures)
+            if await failover.stand_by(stop, ready):
+                await _control(config, key, objects, failover, stop, ready)
+                await failover.release()
+        nursery.cancel_scope.cancel()
+
+
+async def _control(
+    config: ControllerConfig,
+    key: bytes,
+    objects: ObjectStore,
+    failover: Failover | None,
+    stop: Stop,
+    ready: Callable[[], None],
+) -> None:
+    """Be an active controller until told to stop."""
+    try:
+        engine = open_database(config.database or sqlite_url(config.data_dir / "controller.db"))
+    except SchedulerError as error:
+        raise RingsteadError(str(error)) from error
+    cluster = objects.cluster
     images = StoreImages(objects)
     secrets = PoolSecrets(key)
     claims = SqlClaims(engine, time.time)
@@ -146,12 +175,12 @@ async def run_controller(config: ControllerConfig, stop: Stop, ready: Callable[[
     controller = Controller(config.title, tools, chooser, reconnect, settings, enter=enter)
     cloud = CloudService(controller, images, secrets, connect, may)
     async with trio.open_nursery() as nursery:
-        await nursery.start(cluster.run)
-        await follower.catch_up((cluster,), sources)
-        nursery.start_soon(follower.run, (cluster,), sources)
+        if failover is not None:
+            nursery.start_soon(failover.replicate)
         await nursery.start(controller.run)
         url = await nursery.start(ConsoleProxy(tools).run, config.console_address, config.console_port)
         operations = control_operations(cloud) | console_operations(cloud, url, config.console_url or url)
+        operations |= failover.operations() if failover else {}
         await nursery.start(serve_control, control_path(config.socket_dir, config.title), operations)
         if config.api_file.exists():
             from ringstead.api.service import serve_api

@@ -1,0 +1,58 @@
+"""`ringstead controller`: which controller is active, and letting a standby take over."""
+
+from __future__ import annotations
+
+import json
+import threading
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from ringstead.commands.cloud.client import Controller, cloud_command
+from ringstead.errors import RingsteadError
+
+RETRY_S: Final = 0.5
+
+
+@click.group()
+def controller() -> None:
+    """The active controller and its standbys."""
+
+
+@controller.command()
+@cloud_command
+def status(data: Path, config: Path | None, as_json: bool) -> None:
+    """Show whether this machine's controller is active, and how old the stored copy of its database is."""
+    _show(_ask(Controller(data, config), "controller.role"), as_json)
+
+
+@controller.command()
+@click.option("--keep-local", is_flag=True, help="Continue with this machine's database, and overwrite the stored one.")
+@cloud_command
+def promote(keep_local: bool, data: Path, config: Path | None, as_json: bool) -> None:
+    """Make this machine's standby the active controller. Stop the old one first, or switch its machine off."""
+    asked = Controller(data, config)
+    first = role = _ask(asked, "controller.promote", keep_local=keep_local)
+    if not role["active"] and not as_json:
+        click.echo(f"Waiting for the lease of {role['holder']} to run out.", err=True)
+    while not role["active"]:
+        if role["token"] != first["token"]:
+            raise RingsteadError(f"{role['holder']} is still running; stop it first")
+        threading.Event().wait(RETRY_S)
+        role = _ask(asked, "controller.promote", keep_local=keep_local)
+    _show(role, as_json)
+
+
+def _ask(asked: Controller, operation: str, **arguments: Any) -> dict[str, Any]:
+    try:
+        return asked.ask(operation, **arguments)
+    except RingsteadError as error:
+        if str(error).startswith("no such operation"):
+            raise RingsteadError('this controller has no standbys: it uses PostgreSQL, or failover = "off"') from None
+        raise
+
+
+def _show(role: dict[str, Any], as_json: bool) -> None:
+    del role["token"]
+    click.echo(json.dumps(role) if as_json else f"this controller {role['text']}")

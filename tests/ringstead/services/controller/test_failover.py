@@ -1,0 +1,87 @@
+"""Controllers with SQLite as processes with folders of their own, on one store and one simulated pool."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import json
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from ringstead.cli import cli
+from ringstead.errors import RingsteadError
+from ringstead.processes.life import Stop
+from ringstead.services.controller.failover import Failover
+from ringstead.settings.config import ControllerConfig
+from tests.faults.test_repair import until
+from tests.support.cluster import TestCluster
+from tests.support.small_cluster import CLUSTER_KEY, small_cluster
+from tests.support.xensim import running_xensim
+
+NEW = ("--flavor", "tiny", "--template", "Debian Bookworm 12", "--wait")
+
+
+@pytest.mark.cluster
+@pytest.mark.slow
+def test_a_standby_continues_after_kill_9(make_cluster: Callable[..., TestCluster]) -> None:
+    """It has the servers and the pool's password, and the old controller comes back as a standby."""
+    data = make_cluster("--zones", "1", "--devices-per-zone", "1", "--workers", "1").data
+
+    def run(name: str, *words: str) -> Any:
+        with contextlib.redirect_stdout(io.StringIO()) as out:
+            try:
+                cli.main([*words, "--config", str(data / f"{name}.toml"), "--json"], standalone_mode=False)
+            except RingsteadError as error:
+                return str(error)
+        return json.loads(out.getvalue())
+
+    def start(name: str, expected: str) -> subprocess.Popen[bytes]:
+        settings = {"service": "controller", "name": name, "data_dir": name, "writer": 3000 + ord(name), "lease_s": 2.0}
+        lines = [f"{key} = {json.dumps(value)}\n" for key, value in (settings | {"simulator": pool.urls[0]}).items()]
+        (data / f"{name}.toml").write_text("".join(lines))
+        command = [sys.executable, "-m", "ringstead", "serve", "controller", "--config", str(data / f"{name}.toml")]
+        process = stack.enter_context(subprocess.Popen(command))
+        stack.callback(process.kill)
+        pools_say(name, expected)
+        return process
+
+    def pools_say(name: str, expected: str) -> None:
+        until(lambda: expected in str(run(name, "pool", "list")), lambda: run(name, "pool", "list"))
+
+    with running_xensim("--hosts", "2", "--latency", "0") as pool, contextlib.ExitStack() as stack:
+        first = start("a", "'up'")
+        start("b", "this controller stands by; a on 127.0.0.1 is active")
+        run("a", "server", "create", "before", *NEW)
+        created_s = time.monotonic()
+        until(lambda: time.monotonic() - created_s > run("a", "controller", "status")["lag_s"], lambda: "not copied")
+        first.kill()
+        first.wait()
+        pools_say("b", "To take over: `ringstead controller promote`")
+        assert run("b", "controller", "promote")["active"]
+        pools_say("b", "'up'")
+        start("a", "this controller stands by; b on 127.0.0.1 is active")
+        run("b", "server", "create", "after", *NEW)
+        assert {one["name"]: one["state"] for one in run("b", "server", "list")} == {
+            "before": "active",
+            "after": "active",
+        }
+        assert run("b", "reconcile")["differences"] == []
+
+
+async def test_automatic_failover_stops_a_controller_without_the_store(memory_path: Path) -> None:
+    """It ends by itself, since it cannot know whether another has taken over."""
+    config = ControllerConfig(failover="automatic", lease_s=1.0, socket_dir=memory_path)
+    async with small_cluster(1, local=False) as small:
+        failover = Failover(config, memory_path / "controller.db", small.store, CLUSTER_KEY)
+        assert await failover.stand_by(Stop(lambda: config), lambda: None)
+        await small.nodes[0].stop()
+        with trio.fail_after(120), pytest.raises(ExceptionGroup) as ended:
+            await failover.replicate()
+    assert ended.group_contains(RingsteadError, match="lease was not renewed in time")
