@@ -189,19 +189,22 @@ class Metrics:
     def _read_others(self) -> list[dict[str, Any]]:
         """What the other living workers have left."""
         assert self._folder is not None
-        found = []
-        for path in sorted(self._folder.glob(f"*{SUFFIX}")):
-            if path == self._path(self._folder):
+        return [one for one in worker_snapshots(self._folder, self._clock()) if one["worker"] != self.worker]
+
+
+def worker_snapshots(folder: Path, now_s: float) -> list[dict[str, Any]]:
+    """What the living workers have left in a folder (see `Metrics.snapshot`)."""
+    found = []
+    for path in sorted(folder.glob(f"*{SUFFIX}")):
+        try:
+            if path.stat().st_size > _FILE_BYTES_MAX:
                 continue
-            try:
-                if path.stat().st_size > _FILE_BYTES_MAX:
-                    continue
-                snapshot = orjson.loads(path.read_bytes())
-                if self._clock() - float(snapshot["written_s"]) < STALE_S:
-                    found.append(_checked(snapshot))
-            except (OSError, ValueError, KeyError, TypeError, IndexError):
-                continue  # it went away, or is not one of ours
-        return found
+            snapshot = orjson.loads(path.read_bytes())
+            if now_s - float(snapshot["written_s"]) < STALE_S and isinstance(snapshot["worker"], str):
+                found.append(_checked(snapshot))
+        except (OSError, ValueError, KeyError, TypeError, IndexError):
+            continue  # it went away, or is not one of ours
+    return found
 
 
 async def node_page(folder: Path, clock: Callable[[], float] = time.time) -> bytes:

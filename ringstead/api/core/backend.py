@@ -5,13 +5,16 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import cached_property
 
 from starlette.requests import HTTPConnection
 
 from proxy.identity.identity import Identity
 from proxy.identity.logins import ExternalUsers, Logins
+from proxy.monitoring.request_rates import RequestRates
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
+from ringstead.api.core.audit import AuditLog
 from ringstead.processes.sockets import tcp_address
 from ringstead.settings.config import ApiConfig, ProxyConfig
 from scheduler.service.service import CloudService
@@ -32,12 +35,18 @@ class Backend:
     key: bytes = field(repr=False)
     """The cluster key. Derive a key for each purpose from it."""
     clock: Callable[[], float] = time.time
+    request_rates: RequestRates = field(default_factory=RequestRates)
     ldap: ExternalUsers | None = None
 
     @property
     def logins(self) -> Logins:
         """Exchanges passwords, local or LDAP's, for tokens."""
         return Logins(self.identity, self.ldap)
+
+    @cached_property
+    def audit(self) -> AuditLog:
+        """Where changes are recorded."""
+        return AuditLog(self.store)
 
     def url(self, request: HTTPConnection) -> str:
         """Where this client reaches the HTTP service, without a slash at the end."""

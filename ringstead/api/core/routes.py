@@ -27,6 +27,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
 from proxy.identity.users import User
+from ringstead.api.core.audit import Entry
 from ringstead.api.core.backend import Backend
 from ringstead.api.core.call import Call, Json, Version, json_response
 from ringstead.api.core.errors import ApiError, api_error, error_body
@@ -135,6 +136,8 @@ class Api:
         except Exception as error:
             refusal = refusal_for(call, error, self.quota_status)
             response = json_response(self.error_body(refusal), refusal.status, refusal.headers)
+        if call.authenticated is not None and call.request.method not in ("GET", "HEAD", "OPTIONS"):
+            await call.backend.audit.record(_audit_entry(call, f"{self.name} API", response.status_code))
         headers = {"x-openstack-request-id": call.request_id}
         if response.status_code == 401:
             headers["www-authenticate"] = f'Keystone uri="{call.url}/identity"'
@@ -203,3 +206,17 @@ def refusal_for(call: Call, error: Exception, quota_status: int = 403) -> ApiErr
 def dotted(version: Version) -> str:
     """2.1"""
     return f"{version[0]}.{version[1]}"
+
+
+def _audit_entry(call: Call, api: str, status: int) -> Entry:
+    request = call.request
+    return Entry(
+        time_s=call.backend.clock(),
+        user=call.user.full_name,
+        project=call.project,
+        client=request.client.host if request.client else "",
+        action=f"{api} {request.method}",
+        target=request.url.path,
+        status=status,
+        message=call.request_id,
+    )

@@ -1,0 +1,114 @@
+"""The audit log: who changed what through the HTTP service, from where, and with what outcome.
+
+Entries are rows of an internal container, in the order of time, so all machines write one replicated log.
+
+A store that takes no writes must not keep an operator from repairing it. So an entry goes to the process's log first, and
+waits in memory until the store takes it.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections import deque
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
+from typing import Final
+
+import orjson
+import structlog
+import trio
+
+from proxy.store.model import ListQuery, StoreError
+from proxy.store.names import CONTAINER, RESERVED_ACCOUNT, container_key
+from proxy.store.row_table import RowTable
+from proxy.store.store import ObjectStore
+
+log = structlog.get_logger("ringstead.audit")
+
+AUDIT_LOG: Final = b"\x00audit"
+KEPT_DAYS: Final = 400
+WAITING_MAX: Final = 10_000
+TEXT_CHARS_MAX: Final = 1500
+SEARCH_ROWS_MAX: Final = 10_000
+"""Looked at for one page."""
+_WRITE_S_MAX: Final = 3.0
+_TRIM_ROWS: Final = 2
+"""Old entries removed for each new one."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Entry:
+    """One attempt at a change. `status` is that of HTTP."""
+
+    time_s: float
+    user: str
+    project: str
+    client: str
+    action: str
+    target: str
+    status: int
+    message: str = ""
+
+    @property
+    def outcome(self) -> str:
+        """`done`, `denied` or `failed`."""
+        return "done" if self.status < 400 else "denied" if self.status in (401, 403, 429) else "failed"
+
+    def matches(self, words: str) -> bool:
+        """Whether it has all of these words, in whatever case."""
+        parts = (self.user, self.project, self.client, self.action, self.target, self.outcome, self.message)
+        text = " ".join(parts).casefold()
+        return all(word in text for word in words.casefold().split())
+
+
+class AuditLog:
+    """That of one cluster."""
+
+    def __init__(self, store: ObjectStore) -> None:
+        self._catalogs = store.catalogs
+        self._table = RowTable(store.containers, AUDIT_LOG)
+        self._waiting: deque[tuple[bytes, bytes]] = deque(maxlen=WAITING_MAX)
+
+    async def record(self, entry: Entry) -> None:
+        """Add an entry, also if the caller is being cancelled. Never raises."""
+        entry = replace(entry, user=_short(entry.user), target=_short(entry.target), message=_short(entry.message))
+        log.info("audit", **asdict(entry))
+        self._waiting.append((_name(entry.time_s) + secrets.token_hex(4).encode(), orjson.dumps(entry)))
+        with trio.move_on_after(_WRITE_S_MAX, shield=True), suppress(StoreError):
+            await self._flush()
+            for row in await self._table.page(_TRIM_ROWS):
+                if row.name < _name(entry.time_s - KEPT_DAYS * 86_400):
+                    await self._table.remove(row)
+
+    async def search(self, words: str, marker: str, count: int) -> tuple[list[Entry], str]:
+        """Entries before `marker`, newest first, and the marker to go on with, if any. Raises StoreError."""
+        with trio.move_on_after(_WRITE_S_MAX), suppress(StoreError):
+            await self._flush()
+        query = ListQuery(marker=marker.encode(), limit=SEARCH_ROWS_MAX if words else count + 1, reverse=True)
+        rows = await self._catalogs.list_rows(CONTAINER, container_key(RESERVED_ACCOUNT, AUDIT_LOG), query)
+        found: list[Entry] = []
+        for row in rows:
+            entry = Entry(**orjson.loads(row.payload))
+            if entry.matches(words):
+                if len(found) == count:
+                    return found, marker
+                found.append(entry)
+            marker = row.name.decode()
+        return found, marker if len(rows) == query.limit else ""
+
+    async def _flush(self) -> None:
+        while self._waiting:
+            row = self._waiting.pop()
+            try:
+                await self._table.put(*row)
+            except BaseException:
+                self._waiting.append(row)
+                raise
+
+
+def _name(time_s: float) -> bytes:
+    return b"%018d" % (time_s * 1_000_000)
+
+
+def _short(text: str) -> str:
+    return text[:TEXT_CHARS_MAX].encode(errors="replace").decode()
