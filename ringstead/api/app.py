@@ -7,6 +7,7 @@ from typing import Final
 from starlette.routing import Router
 from starlette.types import ASGIApp
 
+from ringstead.api.console.app import console_routes
 from ringstead.api.core.backend import Backend
 from ringstead.api.identity.api import API as IDENTITY
 
@@ -16,4 +17,4 @@ OPENSTACK_APIS: Final = (IDENTITY,)
 def make_app(backend: Backend) -> ASGIApp:
     """The application for one cluster."""
     routes = [route for api in OPENSTACK_APIS for route in api.mounted(backend)]
-    return Router(routes, redirect_slashes=False)
+    return Router([*console_routes(backend), *routes], redirect_slashes=False)

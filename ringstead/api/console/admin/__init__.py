@@ -1,0 +1,1 @@
+"""Pages about who may do what: users, projects, keys, policies and the audit log."""

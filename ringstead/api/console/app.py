@@ -1,0 +1,30 @@
+"""All pages of the console as one application."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from starlette.responses import RedirectResponse
+from starlette.routing import BaseRoute, Route
+
+from ringstead.api.console.cluster import overview
+from ringstead.api.console.frame.site import Site
+from ringstead.api.console.frame.view import ROOT, url
+from ringstead.api.console.security import account, sign_in
+from ringstead.api.core.backend import Backend
+
+ROUTES: Final = (
+    *sign_in.routes,
+    *account.routes,
+    *overview.routes,
+)
+
+
+def console_routes(backend: Backend) -> list[BaseRoute]:
+    """The console, and the addresses that lead there."""
+    home = RedirectResponse(url("/"), 302)
+    return [
+        Route("/", home, methods=["GET"]),
+        Route(ROOT, home, methods=["GET"]),
+        Route(ROOT + "/{rest:path}", Site(backend, ROUTES)),
+    ]

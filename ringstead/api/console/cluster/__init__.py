@@ -1,0 +1,1 @@
+"""Pages about the cluster: its health, topology, devices, hosts and services."""

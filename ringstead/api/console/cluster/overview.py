@@ -1,0 +1,227 @@
+"""The first page: whether all data is safe and what needs attention, then capacity, traffic, backups and tasks.
+
+Administrators see the cluster, everybody else their project.
+
+Invariant: the page is most needed when something is broken. A part that fails or hangs becomes a line that says so.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Final
+
+import trio
+
+from proxy.monitoring.health.forecast import forecast, rough_duration
+from proxy.monitoring.health.room_history import RoomHistory
+from proxy.monitoring.health.verdict import Level
+from proxy.store.model import NoSuchAccount, StoreError
+from proxy.store.quota_limits import ACCOUNT_QUOTA, quota_of
+from ringstead.api.console.cluster.charts import chart
+from ringstead.api.console.cluster.survey import TONES, Survey, sentence, survey
+from ringstead.api.console.frame.routes import SIGNED_IN, Menu, Routes, cloud
+from ringstead.api.console.frame.view import (
+    Beside,
+    Block,
+    Button,
+    Cell,
+    Code,
+    Facts,
+    Link,
+    Meter,
+    Notice,
+    Page,
+    Size,
+    Table,
+    Tile,
+    Time,
+)
+from ringstead.api.console.frame.visit import Visit
+from ringstead.settings.figures import age_text, size_text
+from scheduler.service.backups import ShowProtection
+from scheduler.service.errors import ServiceError
+from scheduler.service.hosts import ListHosts
+from scheduler.service.quotas import ShowQuota
+from scheduler.service.tasks import ListTasks, WaitForTask
+
+routes = Routes()
+
+PART_S_MAX: Final = 4.0
+CONCERNS_SHOWN: Final = 8
+HEADLINES: Final = {
+    Level.WELL: "All data is safe",
+    Level.ATTENTION: "No copy is missing, but the cluster needs attention",
+    Level.FEWER_COPIES: "Some data has fewer copies than it should",
+    Level.FAILING: "Requests are failing",
+}
+
+
+@dataclass
+class _Parts:
+    """The page while it is put together."""
+
+    survey: Survey
+    project: str
+    """Empty: all."""
+    concerns: list[Cell] = field(default_factory=list)
+    tiles: list[Block] = field(default_factory=list)
+    charts: list[Block] = field(default_factory=list)
+    rest: list[Block] = field(default_factory=list)
+
+
+@routes.page("/", "Overview", SIGNED_IN, menu=Menu("", "home"))
+async def overview(visit: Visit) -> Page:
+    parts = _Parts(await survey(visit), "" if visit.admin else visit.project)
+    if visit.admin:
+        parts.concerns += _concerns(parts.survey)
+        parts.charts += _traffic(visit)
+        await _add("Capacity", _capacity, visit, parts)
+    elif visit.user.iam is None:
+        await _add("Storage", _project_storage, visit, parts)
+    if visit.may("server.list"):
+        await _add("Servers", _hosts if visit.admin else _project_servers, visit, parts)
+        await _add("Tasks", _tasks, visit, parts)
+        await _add("Backups", _backups, visit, parts)
+    rows = [Beside(row) for row in (parts.tiles, parts.charts, [*parts.rest, _endpoints(visit)]) if row]
+    return Page("Overview", [*_statements(visit, parts), *rows], styles=["cluster.css"])
+
+
+@routes.query("/task", cloud("task.show"))
+async def task_progress(visit: Visit) -> dict[str, object]:
+    task = await visit.ask(WaitForTask(visit.integer("id"), project="" if visit.admin else visit.project))
+    return {"state": task.state.value, "stage": task.stage, "progress": task.progress, "error": task.error}
+
+
+async def _add(what: str, part: Callable[[Visit, _Parts], Awaitable[None]], visit: Visit, parts: _Parts) -> None:
+    try:
+        with trio.fail_after(PART_S_MAX):
+            await part(visit, parts)
+    except (StoreError, ServiceError, trio.TooSlowError) as error:
+        parts.concerns.append(f"{what} can't be shown in full: {str(error) or 'no answer in time'}.")
+
+
+def _statements(visit: Visit, parts: _Parts) -> Iterator[Notice]:
+    verdict, concerns = parts.survey.verdict, parts.concerns
+    details = [sentence(str(verdict)), sentence(verdict.detail)] if visit.admin else []
+    if verdict.level == Level.WELL and verdict.copies == 1:
+        yield Notice("All data has only one copy", "warn", ["A failing disk loses data."], [Button("/devices")])
+    else:
+        yield Notice(HEADLINES[verdict.level], TONES[verdict.level], details, [Button("/topology")])
+    if concerns:
+        more = [f"And {len(concerns) - CONCERNS_SHOWN:,} more."] if concerns[CONCERNS_SHOWN:] else []
+        yield Notice("Needs attention", "warn", [*concerns[:CONCERNS_SHOWN], *more])
+
+
+def _concerns(found: Survey) -> Iterator[Link]:
+    for disk in found.disks:
+        if disk.state.tone in ("warn", "bad"):
+            yield Link(f"Device {disk.title} is {disk.state.text}.", "/devices")
+        elif disk.figures and disk.figures.corrupt:
+            yield Link(f"Device {disk.title} has returned damaged data. Check its disk.", "/devices")
+    if len(found.rings) > 1:
+        yield Link("Data is moving to a new ring.", "/ring")
+    if not found.daemons:
+        yield Link("The background services of this machine don't answer, so it repairs nothing.", "/services")
+    for name, daemon in found.daemons.items():
+        if daemon["failing"] or daemon["statistics"]["paused"]:
+            yield Link(f"The {name} is {'failing' if daemon['failing'] else 'paused'}.", "/services")
+    for process in found.processes:
+        if process["state"] != "ready":
+            yield Link(f"Process {process['name']} is {process['state']}.", "/services")
+
+
+def _traffic(visit: Visit) -> Iterator[Block]:
+    if samples := visit.backend.request_rates.samples:
+        times_s, requests, errors, received, sent = zip(*samples, strict=True)
+        note = "proxies of this machine"
+        yield chart("Requests", times_s, {"All": requests, "Errors": errors}, lambda rate: f"{rate:,.1f}/s", note)
+        yield chart("Traffic", times_s, {"In": received, "Out": sent}, lambda rate: f"{size_text(rate)}/s", note)
+
+
+async def _capacity(visit: Visit, parts: _Parts) -> None:
+    disks, room, now_s = parts.survey.disks, parts.survey.verdict.room, visit.backend.clock()
+    used_bytes = sum(disk.used_bytes for disk in disks)
+    up = Link(f"{sum(disk.figures is not None for disk in disks):,} of {len(disks):,}", "/devices")
+    parts.tiles += [
+        Tile("Devices up", up, f"Zones: {len({disk.zone for disk in disks})}"),
+        Tile("Stored", Size(used_bytes / parts.survey.rings[0].replica_count), f"{size_text(used_bytes)} with copies"),
+    ]
+    if room is None:
+        return
+    samples = await RoomHistory(visit.backend.store).samples()
+    ahead, note = forecast(samples, room.size_bytes, now_s), "A forecast needs 6 hours"
+    if ahead is not None:
+        note = "Not filling up" if ahead.full_in_s is None else f"Full in about {rough_duration(ahead.full_in_s)}"
+        if ahead.soon:
+            parts.concerns.append(Link(f"{note}: add devices or delete data.", "/devices"))
+        left = {"Now": [*(one.room_bytes for one in samples), room.size_bytes]}
+        parts.charts.append(chart("Room left", [*(one.time_s for one in samples), now_s], left, size_text, note))
+    parts.tiles.append(Tile("Room left" + ", at least" * room.at_least, Size(room.size_bytes), note))
+
+
+async def _project_storage(visit: Visit, parts: _Parts) -> None:
+    buckets, objects, size_bytes, quota = 0, 0, 0, None
+    with suppress(NoSuchAccount):
+        info = await visit.backend.store.head_account(visit.user.account)
+        buckets, objects, size_bytes = info.container_count, info.object_count, info.size_bytes
+        quota = quota_of(info.metadata, ACCOUNT_QUOTA)
+    parts.tiles += [
+        Tile("Buckets", Link(f"{buckets:,}", "/buckets"), f"Objects: {objects:,}"),
+        Tile("Stored", Size(size_bytes), _quota(size_bytes, quota.size_bytes if quota else None, size_text)),
+    ]
+
+
+async def _project_servers(visit: Visit, parts: _Parts) -> None:
+    found = await visit.ask(ShowQuota(visit.project))
+    parts.tiles += [
+        Tile("Servers", Link(f"{found.usage.servers:,}", "/servers"), _quota(found.usage.servers, found.quota.servers)),
+        Tile("Volumes", Link(f"{found.usage.volumes:,}", "/volumes"), _quota(found.usage.volumes, found.quota.volumes)),
+    ]
+
+
+def _quota(used: int, limit: int | None, text: Callable[[int], str] = str) -> Cell:
+    return "No quota" if limit is None else Meter(used / limit if limit else 1, f"of {text(limit)}")
+
+
+async def _hosts(visit: Visit, parts: _Parts) -> None:
+    hosts = await visit.ask(ListHosts())
+    parts.concerns += [Link(f"Host {one.name}: {one.state}.", "/hosts") for one in hosts if one.state != "up"]
+    share = sum(one.memory_mib for one in hosts) / (sum(one.memory_limit_mib for one in hosts) or 1)
+    parts.tiles.append(
+        Tile("Servers", sum(one.servers for one in hosts), Meter(share, f"{share:.0%} of hosts' memory"))
+    )
+
+
+async def _backups(visit: Visit, parts: _Parts) -> None:
+    found = await visit.ask(ShowProtection(parts.project))
+    parts.concerns += [
+        Link(f"Backup of {one.name}: {one.problem}.", "/backups") for one in found if one.problem and one.schedules
+    ]
+    ages_s = [one.age_s for one in found if one.age_s is not None]
+    note = f"{len(ages_s):,} of {len(found):,} backed up" if found else "Nothing to back up"
+    parts.tiles.append(Tile("Backup age, at most", Link(age_text(max(ages_s)) if ages_s else "None", "/backups"), note))
+
+
+async def _tasks(visit: Visit, parts: _Parts) -> None:
+    tasks = await visit.ask(ListTasks(project=parts.project))
+    parts.rest.append(
+        Table(
+            tasks,
+            {
+                "Task": lambda task: task.kind,
+                "Project": lambda task: task.project,
+                "Progress": lambda task: Meter(task.progress, task.error or task.stage, progress=True),
+                "Begun": lambda task: Time(task.created_s),
+            },
+            title="Running tasks",
+            empty="No task is running.",
+        )
+    )
+
+
+def _endpoints(visit: Visit) -> Facts:
+    store, own = visit.backend.store_url(visit.request), visit.backend.url(visit.request)
+    addresses = {"S3": store, "Swift": f"{store}/auth/v1.0", "OpenStack": f"{own}/identity/v3"}
+    return Facts("Endpoints", {name: Code(address, copy=True) for name, address in addresses.items()})

@@ -1,0 +1,132 @@
+"""What the devices and this machine's processes say of themselves now. All visitors share one survey a second."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from proxy.monitoring.health.asking import ask_statistics, states_of
+from proxy.monitoring.health.availability import DeviceState
+from proxy.monitoring.health.names import Names
+from proxy.monitoring.health.verdict import Level, Verdict, judge
+from proxy.store.cache import Cache
+from ring.ring import Ring
+from ring.topology import Device, tier_name
+from ringstead.api.console.frame.view import Badge, Cell, Meter, Refused, Tone
+from ringstead.api.console.frame.visit import Visit
+from ringstead.api.core.backend import Backend
+from ringstead.errors import ClusterDown
+from ringstead.processes.control import ask, control_path
+from ringstead.settings.figures import size_text
+from storage_node.wire.operations import Statistics
+
+FRESH_S: Final = 1.0
+ASK_S_MAX: Final = 3.0
+ORDER_S_MAX: Final = 120.0
+"""Releasing a device replays its log."""
+TONES: Final[Mapping[Level, Tone]] = {
+    Level.WELL: "good",
+    Level.ATTENTION: "warn",
+    Level.FEWER_COPIES: "warn",
+    Level.FAILING: "bad",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Disk:
+    """A device of the rings in force. `figures` is None if it does not answer."""
+
+    device: Device
+    title: str
+    figures: Statistics | None
+
+    @property
+    def zone(self) -> str:
+        """Such as `r1z2`."""
+        return tier_name(self.device.tiers[1])
+
+    @property
+    def used_bytes(self) -> int:
+        """By Ringstead's data."""
+        return self.figures.log_bytes + self.figures.blob_bytes if self.figures else 0
+
+    @property
+    def state(self) -> Badge:
+        """The words are those of `ringstead status`."""
+        if self.figures is None or self.figures.fenced:
+            return Badge("fenced" if self.figures else "down", "bad")
+        if self.figures.full:
+            return Badge("full", "warn")
+        return Badge("filling", "busy") if self.figures.filling else Badge("up", "good")
+
+    @property
+    def usage(self) -> Cell:
+        """Of its file system."""
+        if self.figures is None or not self.figures.total_bytes:
+            return ""
+        return Meter(
+            1 - self.figures.free_bytes / self.figures.total_bytes, f"{size_text(self.figures.free_bytes)} free"
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """`daemons` and `processes` are as their control sockets describe them; empty where those don't answer."""
+
+    rings: Sequence[Ring]
+    disks: Sequence[Disk]
+    states: Mapping[int, DeviceState]
+    verdict: Verdict
+    daemons: Mapping[str, Any]
+    processes: Sequence[Mapping[str, Any]]
+
+
+async def survey(visit: Visit) -> Survey:
+    """At most FRESH_S old."""
+    return await visit.shared(_cache).get("", lambda _: _take(visit.backend))
+
+
+async def order(visit: Visit, process: str, operation: str, /, **arguments: Any) -> dict[str, Any]:
+    """Tell a process of this machine to do something. Raises Refused, ClusterDown."""
+    path = control_path(visit.backend.proxy.socket_dir, process)
+    answer = await trio.to_thread.run_sync(partial(ask, path, operation, ORDER_S_MAX, **arguments))
+    visit.shared(_cache).forget("")
+    if "error" in answer:
+        raise Refused(str(answer["error"]), 409)
+    return answer
+
+
+async def inquire(backend: Backend, process: str, operation: str = "status") -> dict[str, Any]:
+    """What a process of this machine says; nothing if it does not answer."""
+    try:
+        return await trio.to_thread.run_sync(ask, control_path(backend.proxy.socket_dir, process), operation, ASK_S_MAX)
+    except ClusterDown:
+        return {}
+
+
+def sentence(text: str) -> str:
+    """A clause of the command line as a sentence. One that begins with a name such as z1 keeps its case."""
+    return text and (text[0].upper() if text.partition(" ")[0].isalpha() else text[0]) + text[1:] + "."
+
+
+def _cache(backend: Backend) -> Cache[Survey]:
+    return Cache(time.monotonic, FRESH_S)
+
+
+async def _take(backend: Backend) -> Survey:
+    daemons = (await inquire(backend, "daemons")).get("daemons", {})
+    processes = (await inquire(backend, "supervisor")).get("services", [])
+    problem = (await inquire(backend, backend.proxy.title, "statistics")).get("ring_problem", "")
+    cluster = backend.cluster
+    rings, devices = cluster.rings, sorted((one.device for one in cluster.replicas.values()), key=lambda one: one.tiers)
+    answers = await ask_statistics(cluster, ASK_S_MAX)
+    states, names = states_of(cluster, answers), Names(devices)
+    unsettled = daemons.get("replicator", {}).get("statistics", {}).get("backlog", 0)
+    verdict = await trio.to_thread.run_sync(partial(judge, rings, states, unsettled=unsettled, problem=problem))
+    disks = [Disk(device, names.device(device), answers.get(device.id)) for device in devices]
+    return Survey(rings, disks, states, verdict, daemons, processes)

@@ -1,0 +1,1 @@
+"""What all pages stand on: routes and their rules, sessions, rendering."""

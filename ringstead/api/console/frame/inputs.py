@@ -1,0 +1,99 @@
+"""What a visitor sent in query and form, read as typed values. What makes no sense is refused with the field's name."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Collection, Iterable
+from typing import Final
+from urllib.parse import parse_qsl
+
+from ringstead.api.console.frame.view import Refused
+
+FIELDS_MAX: Final = 12_000
+"""Enough for the 10,000 parts of an upload."""
+_SIZE: Final = re.compile(r"([0-9]{1,18}(?:\.[0-9]{1,9})?)\s*([kmgtp]?)(i?b)?")
+_SIZE_BYTES_MAX: Final = 1 << 62
+
+
+def decode(data: bytes) -> list[tuple[str, str]]:
+    """The pairs of a query or an URL-encoded form. Raises Refused."""
+    try:
+        return parse_qsl(data.decode(), keep_blank_values=True, errors="strict", max_num_fields=FIELDS_MAX)
+    except ValueError:
+        raise Refused(f"Send UTF-8 text in at most {FIELDS_MAX:,} fields.") from None
+
+
+class Inputs:
+    """Values by name. Without a default, a missing or empty value is refused."""
+
+    def __init__(self, pairs: Iterable[tuple[str, str]] = ()) -> None:
+        self._values: dict[str, list[str]] = {}
+        self.extend(pairs)
+
+    def extend(self, pairs: Iterable[tuple[str, str]]) -> None:
+        """Add values behind those that are there."""
+        for name, value in pairs:
+            self._values.setdefault(name, []).append(value)
+
+    def all(self, name: str) -> list[str]:
+        """Every value of a field that can have several."""
+        return self._values.get(name, [])
+
+    def exact(self, name: str, default: str | None = None) -> str:
+        """As it was sent: for passwords and the names of existing things."""
+        return _or_default(name, next(iter(self.all(name)), ""), default)
+
+    def text(self, name: str, default: str | None = None) -> str:
+        """As it was meant: without a byte order mark, carriage returns and surrounding space."""
+        return _or_default(name, self.exact(name, "").lstrip("\ufeff").replace("\r\n", "\n").strip(), default)
+
+    def flag(self, name: str) -> bool:
+        """Whether a box is checked."""
+        return self.text(name, "").lower() not in ("", "0", "false", "off", "no")
+
+    def choice(self, name: str, choices: Collection[str], default: str | None = None) -> str:
+        """One of these."""
+        value = self.text(name, default)
+        if value not in choices:
+            raise Refused(f"Choose one of: {', '.join(choices)}.", field=name)
+        return value
+
+    def integer(self, name: str, default: int | None = None, *, least: int = 0, most: int = 2**31 - 1) -> int:
+        """A whole number within limits."""
+        text = self.text(name, "")
+        if not text and default is not None:
+            return default
+        if not re.fullmatch(r"-?[0-9]{1,19}", text) or not least <= int(text) <= most:
+            raise Refused(f"Enter a whole number from {least:,} to {most:,}.", field=name)
+        return int(text)
+
+    def number(self, name: str) -> float:
+        """A finite number that is not negative."""
+        try:
+            value = float(self.text(name))
+        except ValueError:
+            value = math.nan
+        if not 0 <= value < math.inf:
+            raise Refused("Enter a number such as 100 or 2.5.", field=name)
+        return value
+
+    def size_bytes(self, name: str, default: int | None = None) -> int:
+        """A size with a unit, in powers of 1024. A bare number is refused: nobody means 20 bytes by `20`."""
+        text = self.text(name, "").lower()
+        if not text and default is not None:
+            return default
+        match = _SIZE.fullmatch(text)
+        if match is not None and (match[2] or match[3] or not float(match[1])):
+            size = int(float(match[1]) * 1024 ** ("", *"kmgtp").index(match[2]))
+            if size <= _SIZE_BYTES_MAX:
+                return size
+        raise Refused("Enter a size with its unit, such as 512 MiB, 20 GiB or 1.5 TiB.", field=name)
+
+
+def _or_default(name: str, value: str, default: str | None) -> str:
+    if value:
+        return value
+    if default is None:
+        raise Refused(f"The {name.replace('_', ' ')} is missing.", field=name)
+    return default

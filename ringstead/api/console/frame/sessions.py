@@ -1,0 +1,104 @@
+"""Sessions: an encrypted cookie that holds a login token.
+
+The token ends with a new password, a removed user or a withdrawn role, like any other. Signing out is recorded in the
+user's profile, so a copy of the cookie ends too.
+
+Rejected: a stored record for each session. Nobody could sign in while the disks are full, which is when they need to.
+
+Invariant: the CSRF token depends on session and project. A tab that still shows one project can't act on another.
+"""
+
+from __future__ import annotations
+
+import base64
+import hmac
+import secrets
+from dataclasses import dataclass, field, replace
+from typing import Any, Final
+
+import orjson
+
+from proxy.identity.console_profiles import ConsoleProfile, ConsoleProfiles
+from proxy.identity.users import BadCredentials, User
+from proxy.store.sealing import Sealer, SecretUnreadable
+from ringstead.api.core.backend import Backend
+
+LIFE_S: Final = 12 * 3600
+IDLE_S: Final = 3600
+RENEW_S: Final = 60
+"""The cookie's time of last activity is updated at most this often."""
+ENDED_MAX: Final = 200
+"""A user who has signed out more often within LIFE_S is signed out everywhere."""
+
+
+@dataclass(frozen=True, slots=True)
+class Session:
+    """What the cookie holds."""
+
+    id: str
+    token: str = field(repr=False)
+    generation: int
+    began_s: float
+    active_s: float
+
+    def has_ended(self, profile: ConsoleProfile) -> bool:
+        """Whether its user has signed it out."""
+        return self.generation < profile.generation or self.id in profile.ended_sessions
+
+
+class Sessions:
+    """Begins, checks and ends them."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._backend = backend
+        self._sealer = Sealer(backend.key, b"ringstead console sessions 1")
+        self._csrf_key = hmac.digest(backend.key, b"ringstead console csrf 1", "sha256")
+        self.profiles = ConsoleProfiles(backend.store, backend.key)
+        self.cookie_name = "ringstead-" + hmac.digest(backend.key, b"ringstead console cookie", "sha256")[:4].hex()
+        """Browsers share cookies between the ports of a host, so each cluster has its own name."""
+
+    def begin(self, user: User, profile: ConsoleProfile) -> Session:
+        """For a user who has proved who they are."""
+        now_s = self._backend.clock()
+        token, _ = self._backend.identity.issue_token(user)
+        return Session(secrets.token_urlsafe(16), token, profile.generation, now_s, now_s)
+
+    async def resume(self, cookie: str) -> tuple[Session, User] | None:
+        """The session of a cookie; None if it is none of ours or has ended. Raises StoreError."""
+        fields = self.unseal(cookie, "session")
+        if fields is None:
+            return None
+        session = Session(**fields)
+        if self._backend.clock() >= min(session.began_s + LIFE_S, session.active_s + IDLE_S):
+            return None
+        try:
+            user = await self._backend.identity.by_token(session.token)
+        except BadCredentials:
+            return None
+        return None if session.has_ended(await self.profiles.get(user)) else (session, user)
+
+    async def end(self, session: Session, user: User) -> None:
+        """On every machine, within seconds. Raises StoreError."""
+
+        def ended(profile: ConsoleProfile) -> ConsoleProfile:
+            kept = {id_: end_s for id_, end_s in profile.ended_sessions.items() if end_s > self._backend.clock()}
+            if len(kept) >= ENDED_MAX:
+                return profile.signed_out()
+            return replace(profile, ended_sessions={**kept, session.id: session.began_s + LIFE_S})
+
+        await self.profiles.change(user, ended)
+
+    def csrf_token(self, session: Session, project: str) -> str:
+        """What pages send with every POST."""
+        return hmac.digest(self._csrf_key, f"{session.id} {project}".encode(), "sha256").hex()
+
+    def seal(self, value: object, purpose: str) -> str:
+        """A value that the browser keeps for us, and can neither read nor change."""
+        return base64.urlsafe_b64encode(self._sealer.seal(orjson.dumps(value), purpose.encode())).decode().rstrip("=")
+
+    def unseal(self, text: str, purpose: str) -> Any:
+        """The reverse; None for anything that was not sealed for this purpose."""
+        try:
+            return orjson.loads(self._sealer.open(base64.urlsafe_b64decode(text + "=="), purpose.encode()))
+        except (ValueError, SecretUnreadable):
+            return None

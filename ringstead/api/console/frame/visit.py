@@ -1,0 +1,98 @@
+"""One request as a handler gets it: who asks, in which project, and what they sent (see `Inputs`)."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any, TypeVar, cast
+
+from starlette.requests import Request
+
+from proxy.identity.users import User
+from ringstead.api.console.frame.inputs import Inputs
+from ringstead.api.console.frame.sessions import Session, Sessions
+from ringstead.api.console.frame.view import ROOT, Refused
+from ringstead.api.core import rights
+from ringstead.api.core.backend import Backend
+from scheduler.service.service import Request as Operation
+from scheduler.service.service import Resource
+
+T = TypeVar("T")
+
+
+class Visit(Inputs):
+    """Where query and form have the same name, the query counts: that is what the audit log records."""
+
+    def __init__(self, request: Request, backend: Backend, shared: dict[Any, Any]) -> None:
+        super().__init__()
+        self.request = request
+        self.backend = backend
+        self._shared = shared
+        self.path: str = request.scope["path"].removeprefix(ROOT)
+        self.query: dict[str, str] = {}
+        self.authenticated: User | None = None
+        self.session: Session | None = None
+        """A handler that replaces it changes the cookie."""
+
+    def set_query(self, pairs: Sequence[tuple[str, str]]) -> None:
+        """Take the query's parameters; of repeated ones the last."""
+        self.query = dict(pairs)
+        self.extend(self.query.items())
+
+    def shared(self, make: Callable[[Backend], T]) -> T:
+        """What `make` gave when it was first asked for: state that outlives a request."""
+        if make not in self._shared:
+            self._shared[make] = make(self.backend)
+        return cast("T", self._shared[make])
+
+    @property
+    def sessions(self) -> Sessions:
+        """Those of the cluster."""
+        return self.shared(Sessions)
+
+    @property
+    def signed_in(self) -> bool:
+        """Whether there is a `user`."""
+        return self.authenticated is not None
+
+    @property
+    def user(self) -> User:
+        """Who asks, with their role in the present project."""
+        if self.authenticated is None:
+            raise Refused("Sign in first.", 401)
+        return self.authenticated
+
+    @property
+    def project(self) -> str:
+        """The project that they work in."""
+        return self.user.project
+
+    @property
+    def client(self) -> str:
+        """Their IP address."""
+        return self.request.client.host if self.request.client else ""
+
+    @property
+    def csrf_token(self) -> str:
+        """Before signing in it is no secret, but only our own pages can send the header."""
+        return "none" if self.session is None else self.sessions.csrf_token(self.session, self.project)
+
+    @property
+    def admin(self) -> bool:
+        """Whether they run the cluster."""
+        return rights.is_admin(self.user)
+
+    @property
+    def may_write(self) -> bool:
+        """False for readers. What an IAM user may change, their policies decide."""
+        return self.user.iam is not None or rights.is_member(self.user)
+
+    def may(self, action: str, *, in_project: bool = True) -> bool:
+        """Whether there is a cloud, and it allows them an action such as `server.delete`."""
+        resource = Resource(action.partition(".")[0], "", self.project if in_project else "")
+        return self.backend.cloud is not None and rights.may(rights.caller_of(self.user), action, resource)
+
+    async def ask(self, operation: Operation[T]) -> T:
+        """Have the cloud service carry out an operation for them. Raises ServiceError."""
+        if self.backend.cloud is None:
+            raise Refused("No controller runs here, so there are no servers, volumes or networks.", 404)
+        return await self.backend.cloud.ask(rights.caller_of(self.user), operation)

@@ -1,0 +1,37 @@
+"""One cluster and one browser for a module. Playwright runs an asyncio loop, so such a module has no trio tests."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+from playwright.sync_api import Browser
+
+from tests.ringstead.api.console.browser import CHROMIUM, Tab, chromium
+from tests.support.cluster import TestCluster
+
+
+@pytest.fixture(scope="module")
+def browser() -> Iterator[Browser]:
+    if CHROMIUM is None:
+        pytest.skip("chromium is not installed")
+    with chromium() as started:
+        yield started
+
+
+@pytest.fixture(scope="module")
+def console_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
+    """Three devices and simulated pools."""
+    data = tmp_path_factory.mktemp("console") / "data"
+    cluster = TestCluster(data, "--devices-per-zone", "1", "--workers", "1", xen=True, api=True).start()
+    yield cluster
+    cluster.stop()
+
+
+@pytest.fixture
+def tab(browser: Browser, console_cluster: TestCluster) -> Iterator[Tab]:
+    """Not signed in yet. The test fails if a script does."""
+    opened = Tab(browser, console_cluster)
+    yield opened
+    opened.page.close()
+    assert opened.faults == []
