@@ -31,6 +31,7 @@ from ringstead.settings.cluster_key import load_cluster_key, load_wire_key
 from ringstead.settings.config import ApiConfig, ProxyConfig
 from ringstead.settings.config_file import load
 from ringstead.settings.master_keys import MasterKeyFile
+from ringstead.settings.wire_tls import client_context
 from scheduler.service.service import CloudService
 from storage_node.timestamp import Clock
 
@@ -41,7 +42,14 @@ async def run_api(config: ApiConfig, stop: Stop, ready: Callable[[], None]) -> N
     """Serve without a controller until told to stop. Raises RingsteadError where it cannot begin."""
     follower = RingFollower(config)
     wire_key = load_wire_key(config.cluster_key_file)
-    cluster = Cluster(follower.rings, wire_key, Clock(config.writer), addresses(config), follower.local_devices())
+    cluster = Cluster(
+        follower.rings,
+        wire_key,
+        Clock(config.writer),
+        addresses(config),
+        follower.local_devices(),
+        ssl_context=client_context(config.cluster_key_file),
+    )
     sources = partial(sources_of, cluster.replicas)
     async with trio.open_nursery() as nursery:
         await nursery.start(cluster.run)

@@ -46,6 +46,7 @@ from ringstead.rings.spread import sources_of
 from ringstead.settings.cluster_key import load_cluster_key, load_wire_key
 from ringstead.settings.config import ProxyConfig
 from ringstead.settings.master_keys import MasterKeyFile
+from ringstead.settings.wire_tls import client_context
 from storage_node.timestamp import Clock
 
 if TYPE_CHECKING:  # what parses certificates is loaded only where there is one
@@ -84,7 +85,14 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
     follower = RingFollower(config)
     key = load_cluster_key(config.cluster_key_file)
     wire_key = load_wire_key(config.cluster_key_file)
-    cluster = Cluster(follower.rings, wire_key, Clock(config.writer), addresses(config), follower.local_devices())
+    cluster = Cluster(
+        follower.rings,
+        wire_key,
+        Clock(config.writer),
+        addresses(config),
+        follower.local_devices(),
+        ssl_context=client_context(config.cluster_key_file),
+    )
     store = ObjectStore(cluster, master_keys=MasterKeyFile(config).load)
     store.reads.source = ReadThrough(store, key)
     identity = Identity(store, key)

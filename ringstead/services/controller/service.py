@@ -38,6 +38,7 @@ from ringstead.services.controller.images import StoreImages
 from ringstead.settings.cluster_key import copy_file, is_copy, load_cluster_key
 from ringstead.settings.config import ApiConfig, ControllerConfig
 from ringstead.settings.config_file import load
+from ringstead.settings.wire_tls import client_context
 from scheduler.claims.sql import SqlClaims
 from scheduler.database import Database
 from scheduler.errors import SchedulerError
@@ -104,7 +105,14 @@ async def run_controller(config: ControllerConfig, stop: Stop, ready: Callable[[
         )
     key = load_cluster_key(config.cluster_key_file)
     follower = RingFollower(config)
-    cluster = Cluster(follower.rings, key, Clock(config.writer), addresses(config), follower.local_devices())
+    cluster = Cluster(
+        follower.rings,
+        key,
+        Clock(config.writer),
+        addresses(config),
+        follower.local_devices(),
+        ssl_context=client_context(config.cluster_key_file),
+    )
     sources = partial(sources_of, cluster.replicas)
     objects = ObjectStore(cluster)
     path = None if config.failover == "off" else sqlite_path(config)
@@ -172,7 +180,9 @@ async def _control(
     settings = controller_settings(config)
     topology = config.topology_file
     enter = None if topology is None else partial(cloud_topology.enter, topology)
-    controller = Controller(config.title, tools, chooser, reconnect, settings, enter=enter)
+    # Leases are held by name, and the controllers of different nodes have the same title.
+    name = config.title if config.node == "127.0.0.1" else f"{config.title}@{config.node}"
+    controller = Controller(name, tools, chooser, reconnect, settings, enter=enter)
     cloud = CloudService(controller, images, secrets, connect, may)
     async with trio.open_nursery() as nursery:
         if failover is not None:

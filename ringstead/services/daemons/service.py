@@ -63,6 +63,7 @@ from ringstead.services.daemons.store_daemons import (
 from ringstead.settings.cluster_key import load_cluster_key, load_wire_key
 from ringstead.settings.config import DaemonsConfig
 from ringstead.settings.master_keys import MasterKeyFile
+from ringstead.settings.wire_tls import client_context
 from storage_node.timestamp import Clock
 
 log = structlog.get_logger("ringstead.daemons")
@@ -76,6 +77,7 @@ async def run_daemons(config: DaemonsConfig, stop: Stop, ready: Callable[[], Non
         load_wire_key(config.cluster_key_file),
         address_of=addresses(config),
         local_devices=follower.local_devices(),
+        ssl_context=client_context(config.cluster_key_file),
         memory=Memory(config.state_file.with_name(f"{config.state_file.stem}-memory.json")),
     )
     peers.adopt(follower.rings, follower.local_devices())
@@ -86,6 +88,7 @@ async def run_daemons(config: DaemonsConfig, stop: Stop, ready: Callable[[], Non
         clock,
         addresses(config),
         follower.local_devices(),
+        ssl_context=client_context(config.cluster_key_file),
     )
     sources = partial(sources_of, peers.by_id)
     store = ObjectStore(cluster, master_keys=MasterKeyFile(config).load)

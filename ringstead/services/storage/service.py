@@ -35,6 +35,7 @@ from ringstead.rings.files import RingFiles
 from ringstead.services.storage.control import DeviceControl
 from ringstead.settings.cluster_key import is_copy, load_wire_key
 from ringstead.settings.config import StorageConfig
+from ringstead.settings.wire_tls import client_context, server_context
 from storage_node.device.device import Device
 from storage_node.device.files.disk import RealDisk
 from storage_node.device.files.identity import is_vacant
@@ -70,6 +71,7 @@ async def run_storage(config: StorageConfig, stop: Stop, ready: Callable[[], Non
         server = StorageServer(
             devices,
             key,
+            ssl_context=server_context(config.cluster_key_file),
             ring_epoch=files.epoch,
             rings=files.answer,
             on_peer_epoch=(lambda _: None) if following is None else following.hear,
@@ -265,7 +267,7 @@ class _Following:
         from ringstead.rings.spread import Refused, take_from
         from storage_node.wire.client import DeviceClient
 
-        client = DeviceClient(address, name, self._key)
+        client = DeviceClient(address, name, self._key, ssl_context=client_context(self._config.cluster_key_file))
         async with trio.open_nursery() as nursery:
             await nursery.start(client.run)
             try:

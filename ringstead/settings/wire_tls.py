@@ -1,0 +1,75 @@
+"""TLS between machines: it is on where a folder `tls` with a node's certificate lies beside the cluster key.
+
+The files belong to the key, not to one service's settings: every process and command of a node must agree on it. TLS
+encrypts, and proves the server's address. Both ends still prove the cluster key inside it.
+
+Invariant: a certificate that is there but can't be used is an error, never a reason to send plaintext.
+"""
+
+from __future__ import annotations
+
+import ssl
+from dataclasses import dataclass
+from pathlib import Path
+
+from ringstead.errors import ConfigError
+
+
+@dataclass(frozen=True)
+class TlsFiles:
+    """The certificates of the node whose cluster key is in `key_file`."""
+
+    key_file: Path
+
+    @property
+    def folder(self) -> Path:
+        """Where they all are."""
+        return self.key_file.with_name("tls")
+
+    @property
+    def authority(self) -> Path:
+        """The cluster's CA certificate. Public: clients need it."""
+        return self.folder / "ca.pem"
+
+    @property
+    def node(self) -> Path:
+        """Certificate and private key for connections from other nodes."""
+        return self.folder / "node.pem"
+
+    @property
+    def https(self) -> Path:
+        """Certificate and private key for clients."""
+        return self.folder / "https.pem"
+
+
+def client_context(key_file: Path) -> ssl.SSLContext | None:
+    """For connections to other nodes; None in a cluster without TLS. Raises ConfigError."""
+    files = TlsFiles(key_file)
+    if not files.node.exists():
+        return None
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    try:
+        context.load_verify_locations(files.authority)
+    except OSError as error:
+        raise _unusable(files.authority, error) from error
+    return context
+
+
+def server_context(key_file: Path) -> ssl.SSLContext | None:
+    """For connections from other nodes; None in a cluster without TLS. Raises ConfigError."""
+    files = TlsFiles(key_file)
+    if not files.node.exists():
+        return None
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.num_tickets = 0  # no client resumes sessions
+    try:
+        context.load_cert_chain(files.node)
+    except OSError as error:
+        raise _unusable(files.node, error) from error
+    return context
+
+
+def _unusable(path: Path, error: OSError) -> ConfigError:
+    return ConfigError(f"{path}: {error.strerror or error}; restart the node, which makes the file again")
