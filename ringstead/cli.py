@@ -49,6 +49,7 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "device": ("ringstead.commands.cluster.devices", "Show devices; take them out of service and back."),
     "user": ("ringstead.commands.cluster.users", "Add, list, show and remove users."),
     "key": ("ringstead.commands.cluster.keys", "Keys that encrypt objects."),
+    "node": ("ringstead.commands.node.group", "Clusters of several machines: join, list, replace, remove."),
     "ring": ("ringstead.commands.ring.group", "Make and change rings."),
     "rebalance": ("ringstead.commands.cluster.rebalance", "Move data to where a changed ring wants it."),
     "import": ("ringstead.commands.imports.group", "Copy buckets from another S3 server."),
@@ -57,7 +58,9 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "xensim": ("ringstead.commands.xensim", "Simulate XenAPI pools."),
 }
 """Commands in modules of their own, with the help that `ringstead --help` shows without importing them."""
-_LOGGING = frozenset({"bucket", "notify", "device", "key", "rebalance", "serve", "status", "up", "user", "xensim"})
+_LOGGING = frozenset(
+    {"bucket", "node", "notify", "device", "key", "rebalance", "serve", "status", "up", "user", "xensim"}
+)
 """Commands whose code logs."""
 
 

@@ -17,6 +17,8 @@ ClusterFactory = Callable[..., TestCluster]
 
 # AWS's clients look for keys at an address of Amazon's machines when they find none; the processes of tests never do.
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+# Commands that are given no cluster use this machine's node; those of tests never do.
+os.environ["RINGSTEAD_NODE"] = "/nonexistent/node.toml"
 
 # Nothing here fails for being slow: how long an example takes says how busy the machine is.
 settings.register_profile("ringstead", settings.default, deadline=None, suppress_health_check=[HealthCheck.too_slow])

@@ -39,10 +39,14 @@ INSIDE: dict[str, frozenset[str]] = {
     "services/controller": frozenset({"control_data", "settings", "processes", "rings", "one_machine", "api"}),
     "services/daemons": frozenset({"settings", "processes", "rings"}),
     "services/storage": frozenset({"settings", "processes", "rings"}),
-    "commands": frozenset({"settings", "processes", "rings", "one_machine"}),
+    "node": frozenset({"settings", "processes", "rings", "one_machine"}),
+    "commands": frozenset({"node", "settings", "processes", "rings", "one_machine"}),
     "commands/cloud": frozenset({"settings", "processes", "rings", "one_machine", "services/controller", "commands"}),
     "commands/cluster": frozenset(
         {"control_data", "settings", "processes", "rings", "one_machine", "commands", "commands/ring"}
+    ),
+    "commands/node": frozenset(
+        {"settings", "processes", "rings", "one_machine", "node", "services", "commands", "commands/cluster"}
     ),
     "commands/ring": frozenset({"one_machine", "commands"}),
 }

@@ -84,6 +84,7 @@ async def open_cluster(settings: ProxyConfig) -> AsyncIterator[Cluster]:
     from ringstead.rings.in_force import addresses
     from ringstead.rings.spread import sources_of
     from ringstead.settings.cluster_key import load_wire_key
+    from ringstead.settings.wire_tls import client_context
     from storage_node.timestamp import Clock
 
     follower = RingFollower(settings)
@@ -94,6 +95,7 @@ async def open_cluster(settings: ProxyConfig) -> AsyncIterator[Cluster]:
         clock,
         addresses(settings),
         follower.local_devices(),
+        ssl_context=client_context(settings.cluster_key_file),
     )
     async with trio.open_nursery() as nursery:
         await nursery.start(cluster.run)
@@ -110,7 +112,8 @@ async def open_store(settings: ProxyConfig) -> AsyncIterator[ObjectStore]:
 
     async with open_cluster(settings) as cluster:
         if not any(replica.reachable for replica in cluster.replicas.values()):
-            raise ClusterDown("no device answers; is the cluster running? (`ringstead up`)")
+            command = "node start" if DataDirectory(settings.ring_file.parent).member_file.exists() else "up"
+            raise ClusterDown(f"no device answers; is the cluster running? (`ringstead {command}`)")
         try:
             yield ObjectStore(cluster)
         except Unavailable as error:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable
 from pathlib import Path
@@ -28,16 +29,29 @@ class RateCommand(click.Command):
 
 
 def data_option(function: F) -> F:
-    """`--data DIR`: the one-machine cluster that a command is about."""
+    """`--data DIR`: the one-machine cluster that a command is about, or else this machine's node."""
     return click.option(
         "--data",
         type=click.Path(path_type=Path, file_okay=False),
         default=Path("data"),
         envvar=DATA_VARIABLE,
+        callback=_or_this_node,
         show_default="./data, or $RINGSTEAD_DATA",
         metavar="DIR",
         help="Folder of the one-machine cluster.",
     )(function)
+
+
+def _or_this_node(ctx: click.Context, _: click.Parameter, data: Path) -> Path:
+    """The node's state folder, where no cluster was named and none is in ./data. `up` makes its own."""
+    from ringstead.node.location import node_file
+
+    named = ctx.get_parameter_source("data") is not click.core.ParameterSource.DEFAULT or ctx.params.get("config")
+    if named or ctx.command.name == "up" or os.path.exists(data / "cluster.toml") or not os.path.exists(node_file()):
+        return data
+    from ringstead.node.settings import load_settings
+
+    return load_settings(node_file()).config.state_dir
 
 
 def config_option(function: F) -> F:

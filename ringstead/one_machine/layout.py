@@ -166,6 +166,11 @@ class DataDirectory:
         return self.path / "credentials.env"
 
     @property
+    def member_file(self) -> Path:
+        """There if this is the state folder of `ringstead node`."""
+        return self.path / "node.json"
+
+    @property
     def exists(self) -> bool:
         """Whether a cluster was made here."""
         return self.shape_file.exists()
@@ -188,7 +193,7 @@ def open_directory(directory: DataDirectory, asked: dict[str, Any]) -> tuple[Sha
     shape, notes = reconcile(made, asked)
     shape = with_xen_port(shape)
     if shape != made:
-        write_private(directory.shape_file, _render_shape(shape))
+        write_shape(directory, shape)
     _write_configs(directory, shape, None)
     return shape, notes
 
@@ -285,7 +290,7 @@ def _make(directory: DataDirectory, shape: Shape) -> None:
     for stale in directory.config_dir.glob("*.toml"):
         stale.unlink()
     _write_configs(directory, shape, places)
-    write_private(directory.shape_file, _render_shape(shape))
+    write_shape(directory, shape)
 
 
 def _write_ring(directory: DataDirectory, shape: Shape, places: list[DevicePlace]) -> None:
@@ -391,13 +396,14 @@ def write_config(directory: DataDirectory, config: ServiceConfig) -> None:
     )
 
 
-def _render_shape(shape: Shape) -> str:
+def write_shape(directory: DataDirectory, shape: Shape) -> None:
+    """Write cluster.toml."""
     lines = [
         "# What this cluster was made with. `ringstead up` reads it; nothing else does.",
         f"version = {FORMAT_VERSION}",
     ]
     lines += [f"{field.name} = {literal(getattr(shape, field.name))}" for field in dataclasses.fields(Shape)]
-    return "\n".join(lines) + "\n"
+    write_private(directory.shape_file, "\n".join(lines) + "\n")
 
 
 def remove_stale_sockets(directory: DataDirectory) -> None:

@@ -98,6 +98,8 @@ def run_up(
     where the directory, the port or a service is in the way.
     """
     Shape(**asked)  # what makes no sense leaves no folder behind
+    if directory.member_file.exists():
+        raise RingsteadError(f"{directory.path} belongs to a node of several machines; `ringstead node start` runs it")
     try:
         _run(directory, asked, say, announce, loads, partial(set_up_api, directory, api, api_port))
     except AlreadyRunning:
@@ -117,7 +119,7 @@ def _run(
 ) -> None:
     # The servers first: what is loaded from here on is of no use to the services.
     former = lock_owner(directory)
-    with _lock(directory), _fork_servers(loads, say) as fork_servers:
+    with lock(directory), fork_servers(loads, say) as servers:
         notes = settle_in(directory, former)
         shape, more_notes = open_directory(directory, asked)
         note_home(directory)
@@ -133,13 +135,13 @@ def _run(
         follow_rings(directory)
         _check_device_ports(directory)
         logs.set_up(SUPERVISOR, file=directory.logs_dir / f"{SUPERVISOR}.log")
-        supervisor = Supervisor(service_specs(directory, shape), fork_servers)
+        supervisor = Supervisor(service_specs(directory, shape), servers)
         with one_failure():
             run_until_stopped(lambda stop: _supervise(supervisor, directory, shape, stop, say, announce))
 
 
 @contextlib.contextmanager
-def _fork_servers(
+def fork_servers(
     loads: Mapping[str, Callable[[], None]], say: Callable[[str], None]
 ) -> Iterator[dict[str, ForkServer]]:
     """By kind: a server for each different way to load; none where the system refuses.
@@ -216,9 +218,9 @@ async def _supervise(
     async def bring_up() -> None:
         await supervisor.started.wait()
         if not stop.asked:
-            credentials = await _first_user(directory, shape)
+            credentials = await first_user(directory, shape)
             if serves_api:
-                await _await_api(supervisor.services["controller" if shape.xen else API], say)
+                await await_api(supervisor.services["controller" if shape.xen else API], say)
             settle()
             with contextlib.suppress(OSError):  # nobody reads what we print: no reason to stop
                 announce(Running(directory, shape, endpoint_of(shape), credentials, api_url(directory)))
@@ -234,7 +236,9 @@ async def _supervise(
     stop.on_hangup = reload
     async with trio.open_nursery() as nursery:
         await nursery.start(
-            serve_control, directory.run_dir / f"{SUPERVISOR}.control", _operations(supervisor, directory, shape, stop)
+            serve_control,
+            directory.run_dir / f"{SUPERVISOR}.control",
+            control_operations(supervisor, partial(service_specs, directory, shape), stop),
         )
         nursery.start_soon(bring_up)
         nursery.start_soon(_follow_devices, supervisor, directory, shape)
@@ -242,7 +246,7 @@ async def _supervise(
         nursery.cancel_scope.cancel()
 
 
-async def _await_api(service: Supervised, say: Callable[[str], None]) -> None:
+async def await_api(service: Supervised, say: Callable[[str], None]) -> None:
     """Wait until the URL that is about to be printed works. If its service fails, say why and go on without."""
     while not service.deaths:
         with trio.move_on_after(FOLLOW_S):
@@ -279,7 +283,7 @@ def _signature(directory: DataDirectory) -> object:
 # ----------------------------------------------------------------------------------------------------- the first user
 
 
-async def _first_user(directory: DataDirectory, shape: Shape) -> dict[str, str]:
+async def first_user(directory: DataDirectory, shape: Shape) -> dict[str, str]:
     """The first user's credentials, from the file or made now."""
     path = directory.credentials_file
     unfinished = path.with_name(f".{path.name}.unfinished")
@@ -372,7 +376,7 @@ def parse_exports(text: str) -> dict[str, str]:
 
 
 @contextlib.contextmanager
-def _lock(directory: DataDirectory) -> Iterator[None]:
+def lock(directory: DataDirectory) -> Iterator[None]:
     """Hold the directory against a second supervisor. The kernel lets go of it when this process ends, however it ends."""
     try:
         directory.run_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -384,7 +388,10 @@ def _lock(directory: DataDirectory) -> Iterator[None]:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             owner = os.pread(descriptor, 32, 0).decode("ascii", "replace").strip()
-            raise AlreadyRunning(f"{directory.path} is in use: `ringstead up` runs there as process {owner}") from None
+            command = "node run" if directory.member_file.exists() else "up"
+            raise AlreadyRunning(
+                f"{directory.path} is in use: `ringstead {command}` runs there as process {owner}"
+            ) from None
         os.ftruncate(descriptor, 0)
         os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
         yield
@@ -416,8 +423,8 @@ def _check_port(shape: Shape) -> None:
 # -------------------------------------------------------------------------------------------------------------- control
 
 
-def _operations(
-    supervisor: Supervisor, directory: DataDirectory, shape: Shape, stop: Stop
+def control_operations(
+    supervisor: Supervisor, specs: Callable[[], list[ServiceSpec]], stop: Stop
 ) -> dict[str, Callable[[Mapping[str, Any]], Any]]:
     """What the supervisor's control socket offers."""
 
@@ -453,7 +460,7 @@ def _operations(
 
     async def refresh(request: Mapping[str, Any]) -> Answer:
         """Start services whose settings are there and that do not run yet; wait for them."""
-        await supervisor.adopt(service_specs(directory, shape))
+        await supervisor.adopt(specs())
         return await wait(request)
 
     return {"status": status, "wait": wait, "send": send, "hold": hold, "release": release, "refresh": refresh}

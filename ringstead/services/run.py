@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import Any
 
 from ringstead.errors import RingsteadError
@@ -31,6 +32,15 @@ Ready = Callable[[], None]
 
 def run_service(config: ServiceConfig, read_settings: Callable[[], ServiceConfig] | None = None) -> int:
     """Run one service until it is told to stop; -> the exit code. `read_settings` reads `config` again from its file."""
+    return run_process(config, partial(_SERVICES[config.service], config), read_settings)
+
+
+def run_process(
+    config: ServiceConfig,
+    main: Callable[[Stop, Ready], Awaitable[None]],
+    read_settings: Callable[[], ServiceConfig] | None = None,
+) -> int:
+    """Run `main` as a service, with the name and log of `config`; -> the exit code."""
     tie_to_supervisor()
     raise_file_limit()
     ready = take_ready_pipe()
@@ -39,7 +49,6 @@ def run_service(config: ServiceConfig, read_settings: Callable[[], ServiceConfig
 
     log = structlog.get_logger("ringstead.services")
     log.info("starting")
-    main = _SERVICES[config.service]
 
     def announce() -> None:
         settle()
@@ -48,7 +57,7 @@ def run_service(config: ServiceConfig, read_settings: Callable[[], ServiceConfig
 
     try:
         with one_failure():
-            run_until_stopped(lambda stop: main(config, stop, announce), read_settings or (lambda: config))
+            run_until_stopped(lambda stop: main(stop, announce), read_settings or (lambda: config))
     except RingsteadError as error:
         log.error("service ends", reason=str(error))
         print(f"ringstead: {error}", file=sys.stderr)

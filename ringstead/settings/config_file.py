@@ -15,6 +15,7 @@ import dataclasses
 import os
 import textwrap
 import typing
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -22,10 +23,14 @@ from ring.text import NotText, text_of, toml_document
 from ringstead.errors import ConfigError
 from ringstead.settings.config import ServiceConfig, config_class_of
 
+if typing.TYPE_CHECKING:
+    from _typeshed import DataclassInstance
+
 CONFIG_FILE_BYTES_MAX = 1024**2
 COMMENT_COLUMNS = 110
 
 C = TypeVar("C", bound=ServiceConfig)
+D = TypeVar("D", bound="DataclassInstance")
 
 
 def load(config_class: type[C], path: Path) -> C:
@@ -52,6 +57,16 @@ def parse(config_class: type[C], text: str, *, base: Path, source: str) -> C:
     service = document.pop("service", config_class.service)
     if service != config_class.service:
         raise ConfigError(f"{source}: these are settings for {service!r}, not for {config_class.service!r}")
+    return from_document(config_class, document, base=base, source=source)
+
+
+def read_document(path: Path) -> dict[str, Any]:
+    """What a file says, unchecked. Raises ConfigError."""
+    return _document(_read(path), str(path))
+
+
+def from_document(config_class: type[D], document: Mapping[str, Any], *, base: Path, source: str) -> D:
+    """Check a TOML table against a class whose fields are made by `setting`. Raises as `parse`."""
     hints = typing.get_type_hints(config_class)
     fields = {field.name: field for field in dataclasses.fields(config_class)}
     for name in document:

@@ -71,6 +71,8 @@ class Controller:
         from ringstead.one_machine.layout import DataDirectory, load_shape
 
         if self._config is None and not load_shape(DataDirectory(self._data.absolute())).xen:
+            if DataDirectory(self._data).member_file.exists():
+                raise ClusterDown("this node runs no controller; `ringstead node list` shows which ones do")
             raise ClusterDown("this cluster runs without a controller; `ringstead up --xen` runs one")
         settings = service_settings(self._data, self._config, CONTROLLER)
         self._path = control_path(settings.socket_dir, settings.title if settings.service == CONTROLLER else CONTROLLER)

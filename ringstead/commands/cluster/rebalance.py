@@ -155,6 +155,7 @@ def _planned(home: RingHome) -> tuple[MovePreview, int]:
     """What the next step copies, and how many replicas wait for a later one."""
     from ringstead.rings.change import next_step
 
+    home.require_topology_file()
     ring = home.generations().newest
     step = next_step(home.files, ring, int(time.time()) // 60)
     return step.preview(ring, held_bytes(home.settings)), step.waiting
@@ -453,6 +454,7 @@ def grow(
     from ringstead.commands.cluster.ring_growth import add_missing, not_in_force
     from ringstead.rings.change import MoveUnderWay
 
+    home.require_topology_file()
     if home.directory is None:
         raise UsageError(
             "`grow` is for a cluster on one machine; elsewhere: `ringstead ring add`, then `rebalance start`"

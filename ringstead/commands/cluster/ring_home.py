@@ -34,6 +34,13 @@ class RingHome:
     directory: DataDirectory | None
     """Of a one-machine cluster."""
 
+    def require_topology_file(self) -> None:
+        """Raises UsageError on a node, whose rings are made from the cluster's list of nodes."""
+        if DataDirectory(self.settings.ring_file.parent).member_file.exists():
+            raise UsageError(
+                "this cluster's ring follows its nodes; use `ringstead node plan` and `ringstead node apply`"
+            )
+
     def generations(self) -> Generations:
         """The rings in force here. Raises ConfigError."""
         return load_generations(self.settings.ring_file)
@@ -51,5 +58,7 @@ def open_home(data: Path, config: Path | None, file: Path | None) -> RingHome:
             raise UsageError("with --config name the topology file too: --file ring.toml")
         return RingHome(builder_files(path.absolute()), settings, None)
     directory = DataDirectory(data.absolute())
+    if directory.member_file.exists():
+        return RingHome(builder_files(directory.path / TOPOLOGY_NAME), settings, None)
     path = file.absolute() if file is not None else ensure_builder(directory)
     return RingHome(builder_files(path), settings, directory)

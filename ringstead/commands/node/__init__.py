@@ -1,0 +1,1 @@
+"""`ringstead node`: clusters of several machines."""

@@ -1,0 +1,294 @@
+"""`ringstead node plan|apply|drain|leave`: changes that move data. Each shows its plan and asks first.
+
+Invariant: what is stored is the plan that was shown. If nodes or ring have changed since, nothing is.
+"""
+
+from __future__ import annotations
+
+import json
+import sys
+import threading
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from typing import Any, Final, TypeVar
+
+import click
+
+from ring.builder.move_preview import preview
+from ring.moves import give_orders
+from ringstead.commands.cluster.rebalance import DEFAULT_RATES, progress_text
+from ringstead.commands.figures import age_text, parse_rate, size_text
+from ringstead.commands.node.session import Survey, change_record, connected, survey, this_node
+from ringstead.commands.options import RateCommand, json_option
+from ringstead.commands.output import count_text, print_table
+from ringstead.errors import ClusterDown, RingsteadError
+from ringstead.node.planning import Change, holders, plan_change, warnings
+from ringstead.node.record import Disk, Member, Record
+from ringstead.node.registry import put_in_force
+from ringstead.node.state import Node
+from ringstead.rings.change import now_us, progress
+from ringstead.rings.files import RingFiles
+from ringstead.rings.in_force import load_generations
+
+F = TypeVar("F", bound=Callable[..., Any])
+_LOOK_S: Final = 1.0
+_STARTING_LOOKS: Final = 10
+"""How often a new disk is looked for: its process starts some seconds after `add-disk`."""
+_NOTHING: Final = "Nothing to change: the ring has all nodes and disks."
+_disk_option = click.option("--disk", metavar="NAME", help="Only this disk of the node.")
+
+
+def _approval_options(function: F) -> F:
+    function = click.option("--wait", is_flag=True, help="Show progress until all data has moved.")(function)
+    function = click.option("--rate", metavar="RATE", help="Limit for the whole cluster, as 50MB/s.")(function)
+    return click.option("-y", "--yes", is_flag=True, help="Show the plan, but don't ask.")(function)
+
+
+@click.command()
+@json_option
+def plan(as_json: bool) -> None:
+    """Show what `node apply` would move; nothing changes."""
+    node = this_node()
+    found = survey(node)
+    change = plan_change(found.record.members, found.record.replicas, found.rings)
+    described = None if change is None else _describe(node, found, change, None)
+    if as_json:
+        click.echo(json.dumps({"plan": described}))
+    elif described is None:
+        click.echo(_NOTHING)
+    else:
+        _print(described)
+
+
+@click.command(cls=RateCommand)
+@_approval_options
+def apply(yes: bool, rate: str | None, wait: bool) -> None:
+    """Show the plan for new and replaced nodes and disks, and start moving data."""
+    node = this_node()
+    found = survey(node)
+    for _ in range(_STARTING_LOOKS):
+        if not any(member.number in found.reports for member, _ in _missing(found, found.record.members)):
+            break
+        threading.Event().wait(_LOOK_S)
+        found = survey(node)
+    _carry_out(node, found, found.record.members, yes, rate)
+    if wait:
+        _wait(node)
+
+
+@click.command(cls=RateCommand)
+@click.argument("name", metavar="NODE")
+@_disk_option
+@click.option("--undo", is_flag=True, help="Let it hold data again.")
+@_approval_options
+def drain(name: str, disk: str | None, undo: bool, yes: bool, rate: str | None, wait: bool) -> None:
+    """Move all data off a running NODE. It goes on serving clients."""
+    node = this_node()
+    found = survey(node)
+    member = found.record.member(name)
+    chosen = member.disks_named(disk)
+    if down := [each.name for each in chosen if each.id in found.devices and not found.devices[each.id] and not undo]:
+        raise RingsteadError(f"{down[0]} of {member} does not answer; start it, or use `ringstead node leave --dead`")
+    disks = tuple(replace(each, draining=not undo) if each in chosen else each for each in member.disks)
+    _carry_out(node, found, found.record.with_member(replace(member, disks=disks)).members, yes, rate)
+    if wait:
+        _wait(node)
+        while not undo and _holds_data(survey(node), chosen):
+            click.echo("the old copies are being removed")
+            threading.Event().wait(5 * _LOOK_S)
+    if not undo:
+        words = f"{member.name} --disk {disk}" if disk else member.name
+        click.echo(f"{'Now' if wait else 'When it is drained,'} `ringstead node leave {words}` takes it out.")
+
+
+@click.command(cls=RateCommand)
+@click.argument("name", metavar="NODE")
+@_disk_option
+@click.option("--dead", is_flag=True, help="It is lost for good: copy its data from the other replicas.")
+@_approval_options
+def leave(name: str, disk: str | None, dead: bool, yes: bool, rate: str | None, wait: bool) -> None:
+    """Take a drained or dead NODE out of the cluster. If it still runs, it stops."""
+    node = this_node()
+    found = survey(node)
+    member = found.record.member(name)
+    chosen = member.disks_named(disk)
+    what, words = (f"{disk} of {member}", f"{member.name} --disk {disk}") if disk else (str(member), member.name)
+    lost = [each for each in chosen if each.id in found.devices and not _works(found, each)]
+    if _holds_data(found, [each for each in chosen if each not in lost]):
+        raise RingsteadError(f"{what} still holds data; run `ringstead node drain {words} --wait` first")
+    if lost and not dead:
+        raise RingsteadError(f"{lost[0].name} of {member} is down or fenced; if it is lost for good, add --dead")
+    rest = replace(member, disks=tuple(each for each in member.disks if each not in chosen))
+    if disk and not rest.disks:
+        raise RingsteadError(f"{disk} is the last disk of {member}; add another, or let the whole node leave")
+    controllers = [number for number, report in found.reports.items() if report.controller]
+    if not disk and controllers == [member.number]:
+        click.echo(f"Warning: {member} runs the only controller; set run_controller = true on another node.")
+    wanted = found.record.with_member(rest) if disk else found.record.without(member.number)
+    _carry_out(node, found, wanted.members, yes, rate)
+    if wait:
+        _wait(node)
+    click.echo(f"{what} has left the cluster.")
+
+
+def _works(found: Survey, disk: Disk) -> bool:
+    figures = found.devices.get(disk.id)
+    return figures is not None and not figures.fenced
+
+
+def _holds_data(found: Survey, disks: Sequence[Disk]) -> bool:
+    """Whether any has partitions, or copies that their new places have not confirmed yet."""
+    figures = [found.devices.get(disk.id) for disk in disks]
+    placed = holders(found.rings).intersection(disk.id for disk in disks)
+    return bool(placed) or any(each.object_count or each.tombstone_count or each.row_count for each in figures if each)
+
+
+def _missing(found: Survey, members: Sequence[Member]) -> list[tuple[Member, Disk]]:
+    """New disks that do not answer. A move to one would never end."""
+    open_disks = {name for report in found.reports.values() for name in report.open_disks}
+    return [
+        (m, disk) for m in members for disk in m.disks if disk.id not in found.devices and disk.name not in open_disks
+    ]
+
+
+def _carry_out(node: Node, found: Survey, members: tuple[Member, ...], yes: bool, rate: str | None) -> None:
+    bytes_per_s = None if rate is None else parse_rate(rate)
+    in_ring = [member for member in found.record.members if any(disk.id in found.devices for disk in member.disks)]
+    only_newcomers_go = len(members) < len(found.record.members) and set(in_ring) <= set(members)
+    if only_newcomers_go and found.record.rollout is None:
+        change = None  # no ring knows them, and other new nodes need not be ready for this
+    else:
+        for member, disk in _missing(found, members):
+            raise RingsteadError(f"the new disk {disk.name} of {member} does not answer; start it, or `node leave` it")
+        change = plan_change(members, found.record.replicas, found.rings)
+    if change is None and members == found.record.members:
+        click.echo(_NOTHING)
+        return
+    if change is None:
+        click.echo("No data moves.")
+    else:
+        _print(_describe(node, found, change, bytes_per_s))
+    if not yes and not (sys.stdin.isatty() and click.confirm("Go ahead?")):
+        raise RingsteadError("nothing was changed; --yes approves the plan")
+
+    def approve(record: Record) -> Record:
+        if record.members != found.record.members or record.epoch > found.rings[0].epoch:
+            raise RingsteadError("the cluster has changed since this plan was made; nothing was changed, try again")
+        record = replace(record, members=members, rollout=None)
+        return record if change is None else change.approved(record)
+
+    record = change_record(node, approve)
+    if change is not None:
+        _order(node, found, change, bytes_per_s)
+        put_in_force(record, node.directory.ring_file)
+        when = "after the move that is under way" if change.now is change.before else "in the background"
+        click.echo(f"Approved. It is carried out {when}; `ringstead rebalance` shows how far it is.")
+
+
+def _order(node: Node, found: Survey, change: Change, bytes_per_s: float | None) -> None:
+    orders: dict[str, Any] = {"paused": False}
+    if bytes_per_s is not None:
+        orders["bytes_per_s"] = bytes_per_s
+    if change.now is not change.before:
+        size_bytes = preview(change.before, change.now, _held_bytes(found)).size_bytes
+        orders |= {"planned_epoch": change.now.epoch, "planned_bytes": size_bytes}
+    give_orders(node.directory.ring_file, now_us(), lambda before: replace(before, **orders))
+
+
+def _held_bytes(found: Survey) -> dict[int, float]:
+    return {number: float(each.log_live_bytes + each.blob_bytes) for number, each in found.devices.items() if each}
+
+
+def _describe(node: Node, found: Survey, change: Change, bytes_per_s: float | None) -> dict[str, Any]:
+    before, end = change.before, change.end
+    moved = preview(before, end, _held_bytes(found))
+    orders = RingFiles(node.directory.ring_file).state().orders
+    rate = bytes_per_s or orders.bytes_per_s or DEFAULT_RATES[0]
+    old, new = ({device.id: device for device in ring.disks} for ring in (before, end))
+    disks = [
+        {
+            "address": device.node,
+            "zone": f"r{device.region}z{device.zone}",
+            "disk": device.name,
+            "change": "added"
+            if number not in old
+            else "removed"
+            if number not in new
+            else ""
+            if device.weight
+            else "drained",
+            "partitions_before": int((before.table == number).sum()),
+            "partitions_after": int((end.table == number).sum()),
+            "receives_bytes": moved.into.get(number, 0.0),
+        }
+        for number, device in sorted((old | new).items())
+    ]
+    tight = [
+        f"{figures.name} has {size_text(figures.free_bytes)} free, less than it receives"
+        for number, figures in found.devices.items()
+        if figures and moved.into.get(number, 0.0) > figures.free_bytes
+    ]
+    tight += [
+        f"{new[number].name} is smaller than what it receives"
+        for number in new.keys() - old.keys()
+        if moved.into.get(number, 0.0) > new[number].weight * 1e9
+    ]
+    return {
+        "disks": disks,
+        "copies_before": before.replica_count,
+        "copies_after": end.replica_count,
+        "steps": change.step_count,
+        "bytes": moved.size_bytes,
+        "bytes_per_s": rate,
+        "duration_s": moved.duration_s(rate, orders.device_bytes_per_s or DEFAULT_RATES[1]),
+        "warnings": warnings(change) + tight,
+    }
+
+
+def _print(plan: dict[str, Any]) -> None:
+    names = ("address", "zone", "disk", "change")
+    rows = [
+        [
+            *(disk[name] for name in names),
+            f"{disk['partitions_before']:,} -> {disk['partitions_after']:,}",
+            size_text(disk["receives_bytes"]),
+        ]
+        for disk in plan["disks"]
+    ]
+    print_table((*names, "partitions", "receives"), rows, left=names)
+    if plan["copies_before"] != plan["copies_after"]:
+        click.echo(f"Copies of everything: {plan['copies_before']:g} -> {plan['copies_after']:g}.")
+    if plan["steps"]:
+        click.echo(
+            f"{size_text(plan['bytes'])} to copy in {count_text(plan['steps'], 'step')}: about "
+            f"{age_text(plan['duration_s'])} at {size_text(plan['bytes_per_s'])}/s, and a minute for each step."
+        )
+    else:
+        click.echo("No data moves.")
+    for warning in plan["warnings"]:
+        click.echo(f"Warning: {warning}.")
+
+
+def _wait(node: Node) -> None:
+    """Until the last step is done, or this node has left. Interrupting this does not stop the move."""
+    settings, generations = node.proxy(), load_generations(node.directory.ring_file)
+    said = ""
+    while not node.left_file.exists():
+        found = progress(settings, generations)
+        text = progress_text(found)
+        if not found.under_way:
+            try:
+                record = connected(node, lambda registry, _: registry.read())
+            except ClusterDown as error:
+                text = str(error)
+            else:
+                if record.rollout is None and found.epochs[0] >= record.epoch:
+                    click.echo("All data is in place.")
+                    return
+                text = said
+        if text != said:
+            click.echo(said := text)
+        threading.Event().wait(_LOOK_S)
+
+
+COMMANDS: Final = (plan, apply, drain, leave)

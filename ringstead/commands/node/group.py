@@ -1,0 +1,15 @@
+"""`ringstead node`: the group of commands."""
+
+from __future__ import annotations
+
+import click
+
+from ringstead.commands.node import changes, inspection, joining, running
+
+
+@click.group(commands=[*joining.COMMANDS, *running.COMMANDS, *inspection.COMMANDS, *changes.COMMANDS])
+def node() -> None:
+    """Build a cluster of several machines, and add, replace and remove machines and disks.
+
+    Settings are in /etc/ringstead/node.toml (for ordinary users in ~/.config/ringstead), or in $RINGSTEAD_NODE.
+    """

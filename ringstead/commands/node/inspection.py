@@ -1,0 +1,156 @@
+"""`ringstead node list|may-stop`: questions that change nothing."""
+
+from __future__ import annotations
+
+import json
+import threading
+import time
+from collections.abc import Mapping, Set
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from proxy.monitoring.health.asking import ask_statistics, states_of
+from proxy.store.model import StoreError
+from proxy.store.store import ObjectStore
+from ringstead.commands.access import cluster_settings, open_cluster, run_command
+from ringstead.commands.figures import size_text
+from ringstead.commands.node.session import Survey, survey, this_node
+from ringstead.commands.options import json_option
+from ringstead.commands.output import print_table
+from ringstead.errors import ClusterDown, UsageError
+from ringstead.node import maintenance
+from ringstead.node.planning import holders
+from ringstead.node.protocol import ask_reports
+from ringstead.node.record import Disk, Member, canonical
+from ringstead.node.registry import Registry
+from ringstead.processes.control import ask, control_path
+from ringstead.settings.config import ProxyConfig
+
+EXIT_NO: Final = 3
+_LOOK_S: Final = 2.0
+
+
+@click.command("list")
+@json_option
+def list_(as_json: bool) -> None:
+    """Show all nodes with their versions and disks."""
+    found = survey(this_node())
+    placed = holders(found.rings)
+    nodes = [_describe(found, member, placed) for member in found.record.members]
+    rollout = found.record.rollout
+    approved = [disk for member in rollout.members for disk in member.devices()] if rollout else found.rings[0].disks
+    pending = set(approved) != {disk for member in found.record.members for disk in member.devices()}
+    moving = rollout is not None or len(found.rings) > 1
+    if as_json:
+        click.echo(json.dumps({"nodes": nodes, "pending": pending, "moving": moving}))
+        return
+    own = ("node", "address", "zone", "state", "version")
+    rows = []
+    for node in nodes:
+        cells = [*(node[name] or "" for name in own), "yes" if node["controller"] else ""]
+        for disk in node["disks"]:
+            used = "" if disk["used_bytes"] is None else size_text(disk["used_bytes"])
+            rows.append([*cells, disk["name"], disk["state"], used, size_text(disk["size_bytes"])])
+            cells = [""] * len(cells)
+    left = (*own, "controller", "disk", "disk state")
+    print_table((*left, "used", "size"), rows, left=left)
+    if moving:
+        click.echo("Data is moving; `ringstead rebalance` shows how far it is.")
+    if pending:
+        click.echo("Changes wait for approval: `ringstead node apply`.")
+
+
+def _describe(found: Survey, member: Member, placed: Set[int]) -> dict[str, Any]:
+    report = found.reports.get(member.number)
+    return {
+        "node": member.name,
+        "address": member.place.address,
+        "zone": member.place.zone_name,
+        "state": "up" if report else "down",
+        "version": report and report.version,
+        "controller": report and report.controller,
+        "disks": [
+            {
+                "name": disk.name,
+                "state": _state(found, disk, placed),
+                "used_bytes": (figures := found.devices.get(disk.id)) and figures.log_live_bytes + figures.blob_bytes,
+                "size_bytes": round(disk.weight * 1e9),
+            }
+            for disk in member.disks
+        ],
+    }
+
+
+def _state(found: Survey, disk: Disk, placed: Set[int]) -> str:
+    figures = found.devices.get(disk.id)
+    if figures is None:
+        return "down" if disk.id in found.devices else "new"
+    if figures.fenced:
+        return "fenced"
+    if disk.draining:
+        return "draining" if disk.id in placed or figures.object_count or figures.row_count else "drained"
+    return "full" if figures.full else "filling" if figures.filling else "in use"
+
+
+@click.command("may-stop")
+@click.argument("name", metavar="[NODE]", required=False)
+@click.option(
+    "--wait", "wait_s", type=click.IntRange(0), default=0, metavar="SECONDS", help="Wait this long for a yes."
+)
+@click.option(
+    "--config",
+    type=click.Path(path_type=Path, dir_okay=False),
+    metavar="FILE",
+    help="Settings of a service, on a machine that runs `ringstead serve`.",
+)
+@json_option
+def may_stop(name: str | None, wait_s: int, config: Path | None, as_json: bool) -> None:
+    """Say whether NODE (by default this one) can be stopped now without harm to clients or data.
+
+    Exit codes: 0 yes, 3 no. It reserves nothing: ask for one node at a time.
+    """
+    settings = this_node().proxy() if config is None else cluster_settings(Path(), config)
+    name = canonical(name or settings.node)
+    deadline_s, said = time.monotonic() + wait_s, ""
+    while True:
+        answer = run_command(lambda: _permission(settings, name, has_record=config is None))
+        if answer.may_stop or time.monotonic() >= deadline_s:
+            break
+        if answer.reason != said:
+            click.echo(f"waiting: {(said := answer.reason)}", err=True)
+        threading.Event().wait(_LOOK_S)
+    if as_json:
+        click.echo(json.dumps({"node": name, "may_stop": answer.may_stop, "reason": answer.reason}))
+    else:
+        click.echo(f"{f'Yes, {name} may stop' if answer.may_stop else f'No, do not stop {name}'}: {answer.reason}.")
+    click.get_current_context().exit(0 if answer.may_stop else EXIT_NO)
+
+
+async def _permission(settings: ProxyConfig, name: str, *, has_record: bool) -> maintenance.Permission:
+    """Without a record, only this machine's replicator can be asked."""
+    replicators: dict[str, Mapping[str, Any]] = {settings.node: {}}
+    async with open_cluster(settings) as cluster:
+        if has_record:
+            try:
+                record = await Registry(ObjectStore(cluster)).read()
+            except StoreError:
+                return maintenance.Permission(False, "too few disks answer; see `ringstead status`")
+            name = record.member(name).place.address
+            reports = await ask_reports(record.members, settings.cluster_key_file)
+            for member in record.members:
+                replicators[member.place.address] = (
+                    reports[member.number].replicator if member.number in reports else {}
+                )
+        elif all(replica.device.node != name for replica in cluster.replicas.values()):
+            raise UsageError(f"the ring has no disk at {name}; name the machine by its address")
+        else:
+            with suppress(ClusterDown, KeyError):
+                status = ask(control_path(settings.socket_dir, "daemons"), "status")
+                replicators[settings.node] = status["daemons"]["replicator"]["statistics"]
+        return maintenance.may_stop(name, cluster.rings, states_of(cluster, await ask_statistics(cluster)), replicators)
+
+
+COMMANDS: Final = (list_, may_stop)

@@ -1,0 +1,267 @@
+"""`ringstead node init|join|token|replace|add-disk|replace-disk`: bringing machines and disks into a cluster."""
+
+from __future__ import annotations
+
+import ipaddress
+import json
+import re
+import sys
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+import click
+
+from ring.text import plain_utf8, toml_document
+from ring.topology import ZONE_MAX
+from ringstead.commands.access import run_command
+from ringstead.commands.node.running import start_and_say
+from ringstead.commands.node.session import change_record, survey, this_node
+from ringstead.commands.options import json_option
+from ringstead.errors import RingsteadError, UsageError
+from ringstead.node import creation, launch
+from ringstead.node.disks import check_disks, describe
+from ringstead.node.location import node_file
+from ringstead.node.record import DISKS_MAX, Place, Record, canonical
+from ringstead.node.settings import merged
+from ringstead.node.state import Node
+from ringstead.node.tokens import Token
+from ringstead.one_machine.layout import PART_POWER, DataDirectory
+
+F = TypeVar("F", bound=Callable[..., Any])
+_PATH: Final = click.Path(path_type=Path, resolve_path=True)
+_TOKEN_BYTES_MAX: Final = 4096
+_APPLY: Final = "`ringstead node apply` on any node shows the plan and moves data."
+_folders_option = click.option("--allow-folders", is_flag=True, help="Accept folders that are not disks of their own.")
+
+
+def _machine_options(function: F) -> F:
+    options = (
+        click.option("--address", required=True, metavar="IP", help="Where other nodes reach this machine."),
+        click.option("--zone", required=True, metavar="ZONE", help="What it fails together with: z1, or r2z1."),
+        click.option("--port", type=int, help="Port of S3 and Swift.  [8080]"),
+        click.option("--api-port", type=int, help="Port of the console and the OpenStack APIs.  [the next one]"),
+        click.option(
+            "--node-port",
+            type=click.IntRange(1, 65535 - DISKS_MAX),
+            default=6200,
+            show_default=True,
+            help="First port for other nodes; each disk takes one more.",
+        ),
+        click.option("--listen", metavar="IP", help="Address for clients.  [all]"),
+        click.option("--hostname", "hostnames", multiple=True, help="Another name for the HTTPS certificate."),
+        click.option("--workers", type=int, help="Processes that serve S3 and Swift.  [2]"),
+        click.option(
+            "--controller/--no-controller",
+            "run_controller",
+            default=None,
+            help="Run the controller of servers and volumes.  [on the first node]",
+        ),
+        click.option(
+            "--state", "state_dir", type=click.Path(resolve_path=True), help="Folder for keys, ring and logs."
+        ),
+        click.option("--set", "assignments", multiple=True, metavar="SERVICE.NAME=VALUE", help="A service's setting."),
+        _folders_option,
+        click.option("--no-start", is_flag=True, help="Only write the files."),
+        json_option,
+    )
+    for option in reversed(options):
+        function = option(function)
+    return function
+
+
+@click.command()
+@click.argument("disks", nargs=-1, type=_PATH, metavar="DISK...")
+@_machine_options
+@click.option("--from", "data", type=_PATH, metavar="DIR", help="Convert the stopped cluster of `ringstead up` in DIR.")
+@click.option("--replicas", type=click.IntRange(1, 9), default=3, show_default=True, help="Copies of everything.")
+@click.option("--part-power", type=click.IntRange(6, 14), help="2^N partitions; about 100 for each disk.  [12]")
+def init(
+    data: Path | None, replicas: int, part_power: int | None, no_start: bool, as_json: bool, **options: Any
+) -> None:
+    """Make this machine the first node of a cluster, and print the commands for the next machines.
+
+    Each DISK is the mount point of an empty local disk.
+    """
+    request = _request(**options)
+    if data is not None:
+        if request.disks or part_power or options["state_dir"]:
+            raise UsageError(
+                "--from keeps the cluster's folder, devices and partitions: no DISK, --state or --part-power"
+            )
+        node, tokens = creation.convert(request, DataDirectory(data), replicas)
+    elif request.disks:
+        node, tokens = creation.found(request, replicas, part_power or PART_POWER)
+    else:
+        raise UsageError("name at least one DISK: the mount point of an empty disk")
+    _start(node, no_start, as_json, tokens=[token.text() for token in tokens])
+    if not as_json:
+        click.echo(f"Keys of the user admin: {node.directory.credentials_file}")
+        click.echo("\nOn the next machines, within an hour (each token works once):\n")
+        for zone, token in enumerate(tokens, request.place.zone + 1):
+            click.echo(_join_command(token, f"z{zone}"))
+        click.echo(f"\nThen {_APPLY}")
+
+
+@click.command()
+@click.argument("token")
+@click.argument("disks", nargs=-1, required=True, type=_PATH, metavar="DISK...")
+@_machine_options
+def join(token: str, no_start: bool, as_json: bool, **options: Any) -> None:
+    """Make this machine a node of the cluster that printed TOKEN. With `-`, TOKEN is read from standard input."""
+    request = _request(**options)
+    if token == "-":
+        token = plain_utf8(sys.stdin.buffer.read(_TOKEN_BYTES_MAX)).decode(errors="replace")
+    parsed = Token.parse(token)
+    _start(run_command(lambda: creation.join(request, parsed)), no_start, as_json)
+    if not as_json:
+        click.echo(f"Its disks hold nothing yet. When all new machines have joined, {_APPLY}")
+
+
+@click.command()
+@json_option
+def token(as_json: bool) -> None:
+    """Print the command that lets one more machine join within an hour."""
+    made = _invite(this_node(), replaces=0)
+    click.echo(json.dumps({"token": made.text()}) if as_json else _join_command(made, "ZONE").strip())
+
+
+@click.command()
+@click.argument("name", metavar="NODE")
+@json_option
+def replace(name: str, as_json: bool) -> None:
+    """Print the command that lets a machine take the place of a dead NODE, at the same address or another."""
+    node = this_node()
+    found = survey(node)
+    dead = found.record.member(name)
+    if dead.number in found.reports or any(found.devices.get(disk.id) for disk in dead.disks):
+        raise RingsteadError(f"{dead} is running; join the new machine, then `ringstead node drain {dead.name}`")
+    if dead.number == node.member.number:
+        raise UsageError(f"{dead} is this node; run the command on one that works")
+    made = _invite(node, replaces=dead.number)
+    if as_json:
+        click.echo(json.dumps({"token": made.text()}))
+        return
+    click.echo(f"On the machine that replaces {dead}, within an hour:\n")
+    click.echo(_join_command(made, dead.place.zone_name))
+    click.echo(f"\nThen {_APPLY}")
+
+
+@click.command("add-disk")
+@click.argument("disks", nargs=-1, required=True, type=_PATH, metavar="DISK...")
+@_folders_option
+def add_disk(disks: Sequence[Path], allow_folders: bool) -> None:
+    """Give this node more disks."""
+    node = this_node(stay_root=True)
+    _take(node, disks, list(node.disk_paths().values()), allow_folders)
+
+    def add(record: Record) -> Record:
+        served = [disk.port for disk in node.member.disks]
+        return record.with_disks(record.member(node.member.name), describe(disks), served)
+
+    added = change_record(node, add).member(node.member.name).disks[-len(disks) :]
+    for disk, path in zip(added, disks, strict=True):
+        node.attach(disk.name, path)
+        click.echo(f"{path} is the disk {disk.name} of {node.member}.")
+    click.echo(_APPLY)
+
+
+@click.command("replace-disk")
+@click.argument("name")
+@click.argument("disk", type=_PATH)
+@_folders_option
+def replace_disk(name: str, disk: Path, allow_folders: bool) -> None:
+    """Put the empty DISK in the place of this node's failed disk NAME. It is filled from the other copies."""
+    node = this_node(stay_root=True)
+    node.member.disks_named(name)
+    others = node.disk_paths()
+    old = others.pop(name)
+    if old != disk and (old / "device.json").exists():
+        raise UsageError(f"{name} is still at {old}; unmount it first, or use `node add-disk` and `node drain --disk`")
+    _take(node, [disk], list(others.values()), allow_folders)
+    node.attach(name, disk)
+    click.echo(f"{disk} is now {name}. It is filled from the other copies; `ringstead status` shows when that is done.")
+
+
+def _take(node: Node, disks: Sequence[Path], in_use: Sequence[Path], allow_folders: bool) -> None:
+    check_disks(disks, in_use, allow_folders=allow_folders)
+    launch.hand_over(node, disks)
+    launch.become_owner(node)
+
+
+def _invite(node: Node, replaces: int) -> Token:
+    made = creation.new_token(node)
+    change_record(node, lambda record: record.invite(made.secret, time.time(), replaces))
+    return made
+
+
+def _join_command(token: Token, zone: str) -> str:
+    return f"  ringstead node join {token.text()} --address ADDRESS --zone {zone} DISK..."
+
+
+def _start(node: Node, no_start: bool, as_json: bool, **more: object) -> None:
+    if as_json:
+        if not no_start:
+            launch.start(node)
+        shown = {
+            "node": node.member.name,
+            "endpoint": node.url(node.settings.config.port),
+            "ca": str(node.tls.authority),
+        }
+        click.echo(json.dumps({**shown, "state": str(node.directory.path), **more}))
+        return
+    if no_start:
+        click.echo(f"{node.member} is set up; `ringstead node start` or `ringstead node run` starts it.")
+    else:
+        start_and_say(node)
+    click.echo(f"Settings: {node.settings.file}\nCA certificate for clients: {node.tls.authority}")
+
+
+def _request(
+    address: str,
+    zone: str,
+    node_port: int,
+    disks: Sequence[Path],
+    allow_folders: bool,
+    assignments: Sequence[str],
+    hostnames: Sequence[str],
+    **settings: Any,
+) -> creation.Request:
+    given = {
+        name: value for name, value in {**settings, "hostnames": list(hostnames) or None}.items() if value is not None
+    }
+    place = Place(_address(address), node_port, *_zone(zone))
+    return creation.Request(node_file(), place, disks, allow_folders, merged(given, *map(_assignment, assignments)))
+
+
+def _address(text: str) -> str:
+    try:
+        address = ipaddress.ip_address(canonical(text))
+    except ValueError:
+        raise UsageError(f"--address {text!r} is not an IP address; nodes don't look up names") from None
+    if address.is_unspecified or address.is_multicast or "%" in text:
+        raise UsageError(f"--address {text} is not an address at which other nodes can reach this machine")
+    return str(address)
+
+
+def _zone(text: str) -> tuple[int, int]:
+    match = re.fullmatch(r"(?:r([0-9]{1,5})z|z)?([0-9]{1,5})", text.strip().lower())
+    if match is None or max(int(match[1] or 1), int(match[2])) > ZONE_MAX:
+        raise UsageError(f"--zone {text!r}: zones have numbers up to {ZONE_MAX}; write z1, or r2z1 with a region")
+    return int(match[1] or 1), int(match[2])
+
+
+def _assignment(text: str) -> dict[str, Any]:
+    """SERVICE.NAME=VALUE. A value that is not TOML is a text."""
+    match = re.fullmatch(r"\s*(\w+)\.(\w+)\s*=(.*)", text)
+    if match is None:
+        raise UsageError(f"--set {text!r}: write it like proxy.s3_region=eu-1")
+    try:
+        value = toml_document(f"value = {match[3]}")["value"]
+    except ValueError:
+        value = match[3].strip()
+    return {match[1]: {match[2]: value}}
+
+
+COMMANDS: Final = (init, join, token, replace, add_disk, replace_disk)

@@ -1,0 +1,79 @@
+"""`ringstead node run|start|stop|restart`: the processes of this machine."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import click
+
+from ringstead.node import launch
+from ringstead.node.location import node_file
+from ringstead.node.state import AGENT, Node
+
+
+@click.command()
+def run() -> None:
+    """Run all services of this node in the foreground: for systemd and containers."""
+    from ringstead.node.run import run_node
+    from ringstead.services.run import LOADS
+
+    def say(line: str) -> None:
+        with suppress(OSError):  # nobody reads it: no reason to stop
+            click.echo(f"ringstead: {line}", err=True)
+
+    node = Node.load(node_file())
+    launch.become_owner(node)
+    run_node(node, LOADS, say)
+
+
+@click.command(hidden=True)
+@click.argument("file", type=click.Path(path_type=Path))
+def agent(file: Path) -> None:
+    """Run the agent of a node. `node run` does this."""
+    from ringstead.node.agent import run_agent
+    from ringstead.services.run import run_process
+    from ringstead.settings.config import ServiceConfig
+
+    node = Node.load(file)
+    config = ServiceConfig(name=AGENT, log_file=node.directory.logs_dir / f"{AGENT}.log")
+    click.get_current_context().exit(run_process(config, partial(run_agent, node)))
+
+
+@click.command()
+def start() -> None:
+    """Start this node, through systemd or else in the background, and wait until it serves."""
+    start_and_say(Node.load(node_file()))
+
+
+@click.command()
+def stop() -> None:
+    """Stop this node. Ask `node may-stop` first."""
+    node = Node.load(node_file())
+    launch.stop(node)
+    click.echo(f"{node.member} is stopped.")
+
+
+@click.command()
+def restart() -> None:
+    """Check node.toml, then stop and start this node."""
+    node = Node.load(node_file())
+    launch.stop(node)
+    start_and_say(node)
+
+
+def start_and_say(node: Node) -> None:
+    """Start it, and say where it serves."""
+    click.echo(f"Starting {node.member} ...", err=True)
+    launch.start(node)
+    config = node.settings.config
+    click.echo(
+        f"{node.member} serves S3 and Swift at {node.url(config.port)}, the console at {node.url(config.api_port)}"
+    )
+    if not launch.has_unit(node):
+        click.echo("It runs in the background. No systemd unit starts it after a reboot: `ringstead node start` does.")
+
+
+COMMANDS: Final = (run, agent, start, stop, restart)

@@ -1,0 +1,208 @@
+"""The agent: the process of each node that admits new nodes, reports on its own, and follows the cluster record.
+
+Following means: put an approved ring in force if its author died first, start the next step of a change when the last one
+is done, and note which disks this node has. All agents do the same; the conditional write decides whose step counts.
+
+It is not on the data path: without it the node still serves.
+
+Invariants:
+- Only a change that the operator has approved moves data.
+- Keys are sent only after the token's use was stored.
+"""
+
+from __future__ import annotations
+
+import hmac
+import ipaddress
+import ssl
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import asdict, replace
+from functools import partial
+from importlib.metadata import version
+from typing import Any, Final
+
+import structlog
+import trio
+
+from proxy.store.model import StoreError
+from proxy.store.replicas.cluster import Cluster
+from proxy.store.store import ObjectStore
+from ring.generations import TooManyMoves
+from ringstead.errors import ClusterDown, RingsteadError
+from ringstead.node import protocol
+from ringstead.node.planning import plan_change
+from ringstead.node.record import NewDisk, Place, Record
+from ringstead.node.registry import Registry, put_in_force
+from ringstead.node.settings import inheritable
+from ringstead.node.state import AGENT, Node
+from ringstead.processes.control import ask, control_path
+from ringstead.processes.life import Stop
+from ringstead.processes.sockets import listen, tcp_address
+from ringstead.rings.following import RingFollower
+from ringstead.rings.in_force import addresses
+from ringstead.rings.spread import sources_of
+from ringstead.settings.cluster_key import load_cluster_key, write_private
+from ringstead.settings.wire_tls import client_context, server_context
+from storage_node.timestamp import Clock
+
+FOLLOW_S: Final = 2.0
+CONNECTIONS_MAX: Final = 64
+_CONTROL_TIMEOUT_S: Final = 5.0
+
+log = structlog.get_logger("ringstead.agent")
+
+
+async def run_agent(node: Node, stop: Stop, ready: Callable[[], None]) -> None:
+    """Serve until told to stop. Raises RingsteadError where it cannot begin."""
+    config, key_file = node.proxy(), node.directory.key_file
+    follower = RingFollower(config)
+    cluster = Cluster(
+        follower.rings,
+        load_cluster_key(key_file),
+        Clock(node.writer(AGENT)),
+        addresses(config),
+        follower.local_devices(),
+        ssl_context=client_context(key_file),
+    )
+    sources = partial(sources_of, cluster.replicas)
+    registry = Registry(ObjectStore(cluster))
+    agent = Agent(node, registry, follower)
+    listener = trio.socket.from_stdlib_socket(listen(tcp_address(node.member.place.address, node.member.place.port)))
+    async with trio.open_nursery() as nursery:
+        await nursery.start(cluster.run)
+        await follower.catch_up((cluster,), sources)
+        nursery.start_soon(follower.run, (cluster,), sources)
+        if node.first_record_file.exists():
+            await registry.create(Record.loads(node.first_record_file.read_bytes()))
+            node.first_record_file.unlink()
+        nursery.start_soon(agent.follow)
+        serve = partial(agent.serve, server_context(key_file))
+        await nursery.start(trio.serve_listeners, serve, [trio.SocketListener(listener)])
+        ready()
+        await stop.wait()
+        nursery.cancel_scope.cancel()
+
+
+class Agent:
+    """Of one node."""
+
+    def __init__(self, node: Node, registry: Registry, follower: RingFollower) -> None:
+        self._node = node
+        self._registry = registry
+        self._follower = follower
+        self._proof = protocol.member_proof(node.directory.key_file)
+        self._version = version("ringstead")  # of the code that runs, even after the package was upgraded
+        self._connections = trio.CapacityLimiter(CONNECTIONS_MAX)
+
+    async def follow(self) -> None:
+        """Follow the record until cancelled."""
+        logged = ""
+        while True:
+            try:
+                record = await self._registry.read()
+                put_in_force(record, self._node.directory.ring_file)
+                self._note_own_entry(record)
+                await self._next_step(record)
+                logged = ""
+            except (StoreError, RingsteadError, TooManyMoves, OSError) as error:
+                if repr(error) != logged:
+                    logged = repr(error)
+                    log.warning("the cluster record is not followed", reason=logged)
+            await trio.sleep(FOLLOW_S)
+
+    def _note_own_entry(self, record: Record) -> None:
+        """A disk is served as long as the record or the newest ring has it."""
+        known = self._node.member
+        in_ring = {device.id for device in self._follower.rings[0].disks}
+        member = record.numbered(known.number)
+        if member is not None:
+            disks = {disk.id: disk for disk in known.disks if disk.id in in_ring} | {d.id: d for d in member.disks}
+            member = replace(member, disks=tuple(disks[number] for number in sorted(disks)))
+            if member != known:
+                changed = replace(self._node, member=member)
+                changed.write_member()
+                self._node = changed
+        elif record.has_removed(known) and not any(disk.id in in_ring for disk in known.disks):
+            write_private(self._node.left_file, "This node was taken out of its cluster.\n")
+
+    async def _next_step(self, record: Record) -> None:
+        rings, rollout = self._follower.rings, record.rollout
+        if rollout is None or len(rings) > 1 or rings[0].epoch < record.epoch:
+            return
+        change = None
+        if rollout.more:
+            change = await trio.to_thread.run_sync(plan_change, rollout.members, record.replicas, rings)
+
+        def advance(current: Record) -> Record:
+            if current.rollout != rollout:
+                return current
+            return replace(current, rollout=None) if change is None else change.approved(current)
+
+        put_in_force(await self._registry.change(advance), self._node.directory.ring_file)
+
+    async def serve(self, context: ssl.SSLContext | None, connection: trio.SocketStream) -> None:
+        """Answer one connection. Beyond CONNECTIONS_MAX it is closed at once."""
+        assert context is not None
+        if not self._connections.available_tokens:
+            return
+        async with self._connections:
+            stream = trio.SSLStream(connection, context, server_side=True)
+            with suppress(*protocol.BROKEN):
+                with trio.fail_after(protocol.CONNECT_TIMEOUT_S):
+                    request = await protocol.receive(stream, protocol.REQUEST_BYTES_MAX)
+                with trio.fail_after(protocol.ANSWER_TIMEOUT_S):
+                    await protocol.send(stream, await self._answer(request))
+
+    async def _answer(self, request: Mapping[str, Any]) -> Mapping[str, Any]:
+        try:
+            if request["do"] == "settings":
+                (await self._registry.read()).invitation(request["secret"], time.time())
+                return inheritable(self._node.settings)
+            if request["do"] == "join":
+                return await self._admit(request)
+            if request["do"] == "report" and hmac.compare_digest(request["proof"], self._proof):
+                return asdict(await trio.to_thread.run_sync(self._report))
+            return {"error": "this node does not answer that request"}
+        except RingsteadError as error:
+            return {"error": str(error)}
+        except StoreError as error:
+            return {"error": f"the cluster can't store its list of nodes ({error}); see `ringstead status` there"}
+        except (KeyError, TypeError, ValueError, OverflowError) as error:
+            return {"error": f"bad request: {error}"}
+
+    async def _admit(self, request: Mapping[str, Any]) -> Mapping[str, Any]:
+        at = request["place"]
+        place = Place(str(ipaddress.ip_address(at["address"])), int(at["port"]), int(at["region"]), int(at["zone"]))
+        disks = [NewDisk(str(disk["label"]), float(disk["weight"])) for disk in request["disks"]]
+
+        def admit(record: Record) -> Record:
+            admitted = record.admit(request["secret"], time.time(), place, disks)
+            admitted.members[-1].devices()  # what no ring can have is refused now
+            return admitted
+
+        key_file = self._node.directory.key_file
+        master_file = key_file.with_name("master.keys")
+        master_keys = master_file.read_bytes() if master_file.exists() else b""
+        member = (await self._registry.change(admit)).members[-1]
+        log.info("a node has joined", node=member.name, address=place.address)
+        return {
+            "member": asdict(member),
+            "key": load_cluster_key(key_file),
+            "master_keys": master_keys,
+            "rings": [ring.dumps() for ring in self._follower.rings],
+        }
+
+    def _report(self) -> protocol.Report:
+        open_disks = [
+            disk.name for disk in self._node.member.disks if self._status(f"storage-{disk.name}").get("devices")
+        ]
+        replicator = self._status("daemons").get("daemons", {}).get("replicator", {}).get("statistics", {})
+        return protocol.Report(self._version, self._node.settings.config.run_controller, open_disks, replicator)
+
+    def _status(self, service: str) -> Mapping[str, Any]:
+        try:
+            return ask(control_path(self._node.directory.run_dir, service), "status", _CONTROL_TIMEOUT_S)
+        except ClusterDown:
+            return {}

@@ -1,0 +1,137 @@
+"""The cluster's certificate authority, and the certificates that each node issues to itself.
+
+Problem: TLS must work without anybody running a CA, and after any machine is lost.
+
+Idea: the CA's private key is derived from the cluster key. Every node has that key and can read all data with it, so
+nothing is gained by hiding the CA from a node. There is nothing more to distribute or back up.
+
+The certificate for other nodes does not expire: a wrong clock must not split the cluster. Its key is derived too, so tokens
+that pin it stay valid across restarts. The one for clients has a random key and a lifetime that browsers accept.
+
+Rejected: a CA on the first node (lost with it); self-signed certificates (clients would have to trust each node).
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import ipaddress
+from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
+from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from ringstead.settings.cluster_key import load_cluster_key, write_private
+from ringstead.settings.wire_tls import TlsFiles
+
+PIN_BYTES: Final = 20
+HTTPS_LIFE: Final = timedelta(days=395)
+_ALWAYS: Final = (datetime(1970, 1, 2, tzinfo=UTC), datetime(2200, 1, 1, tzinfo=UTC))
+
+
+class Authority:
+    """The CA of the cluster with this key."""
+
+    def __init__(self, cluster_key: bytes) -> None:
+        self._cluster_key = cluster_key
+        self._key = self._derive("authority")
+        self._name = _name(f"Ringstead cluster {_pin(self._key.public_key()).hex()[:12]}")
+
+    def certificate(self) -> str:
+        """The CA certificate in PEM. Those of different nodes differ in serial number and signature only."""
+        return self._sign(self._builder(self._name, self._key, _ALWAYS, authority=True))
+
+    def for_node(self, address: str) -> str:
+        """Certificate and private key in PEM, for connections from other nodes."""
+        return self._issue(self._derive(f"node {address}"), [address], _ALWAYS)
+
+    def pin(self, address: str) -> bytes:
+        """What `pin_of` gives for that certificate."""
+        return _pin(self._derive(f"node {address}").public_key())
+
+    def for_clients(self, names: Iterable[str], now: datetime) -> str:
+        """Certificate and private key in PEM, for HTTPS."""
+        return self._issue(ec.generate_private_key(ec.SECP256R1()), names, (now - timedelta(days=1), now + HTTPS_LIFE))
+
+    def _derive(self, purpose: str) -> ec.EllipticCurvePrivateKey:
+        digest = hmac.digest(self._cluster_key, f"ringstead tls {purpose}".encode(), "sha256")
+        return ec.derive_private_key((int.from_bytes(digest) >> 1) + 1, ec.SECP256R1())  # below the curve's order
+
+    def _issue(self, key: ec.EllipticCurvePrivateKey, names: Iterable[str], valid: tuple[datetime, datetime]) -> str:
+        builder = (
+            self._builder(_name("Ringstead node"), key, valid, authority=False)
+            .add_extension(x509.SubjectAlternativeName(map(_general_name, dict.fromkeys(names))), critical=False)
+            .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
+        )
+        private = key.private_bytes(
+            serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+        )
+        return self._sign(builder) + private.decode()
+
+    def _builder(
+        self, subject: x509.Name, key: ec.EllipticCurvePrivateKey, valid: tuple[datetime, datetime], *, authority: bool
+    ) -> x509.CertificateBuilder:
+        """With the extensions that strict verification requires."""
+        usage = x509.KeyUsage(
+            digital_signature=True,
+            key_cert_sign=authority,
+            crl_sign=authority,
+            content_commitment=False,
+            key_encipherment=False,
+            data_encipherment=False,
+            key_agreement=False,
+            encipher_only=False,
+            decipher_only=False,
+        )
+        return (
+            x509.CertificateBuilder()
+            .issuer_name(self._name)
+            .subject_name(subject)
+            .public_key(key.public_key())
+            .serial_number(x509.random_serial_number())
+            .not_valid_before(valid[0])
+            .not_valid_after(valid[1])
+            .add_extension(x509.BasicConstraints(ca=authority, path_length=0 if authority else None), critical=True)
+            .add_extension(usage, critical=True)
+            .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
+            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
+        )
+
+    def _sign(self, builder: x509.CertificateBuilder) -> str:
+        return builder.sign(self._key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM).decode()
+
+
+def issue_all(files: TlsFiles, address: str, names: Iterable[str], now: datetime) -> None:
+    """Write a node's certificates anew. Raises ConfigError, OSError."""
+    authority = Authority(load_cluster_key(files.key_file))
+    files.folder.mkdir(exist_ok=True)
+    write_private(files.authority, authority.certificate())
+    files.authority.chmod(0o644)
+    write_private(files.https, authority.for_clients([address, *names], now))
+    write_private(files.node, authority.for_node(address))
+
+
+def pin_of(certificate_der: bytes) -> bytes:
+    """The hash of a certificate's public key."""
+    return _pin(x509.load_der_x509_certificate(certificate_der).public_key())
+
+
+def _pin(key: CertificatePublicKeyTypes) -> bytes:
+    encoded = key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+    return hashlib.sha256(encoded).digest()[:PIN_BYTES]
+
+
+def _name(text: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)])
+
+
+def _general_name(name: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(name))
+    except ValueError:
+        return x509.DNSName(name)

@@ -1,0 +1,232 @@
+"""Making a machine a node: the first of a new cluster, a further one, or the first from a cluster of `ringstead up`.
+
+Everything that can be refused is checked before a token is used or a disk is written. node.toml is written last: a machine
+without it is no node.
+
+A one-machine cluster is converted in place. Its devices keep their ids and partitions and get the machine's address and
+zone, so no data moves until other nodes have joined.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import ipaddress
+import os
+import secrets
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from ring.durable import replace_file
+from ring.generations import finish, install
+from ring.moves import locked
+from ring.ring import Ring, loads, save
+from ring.text import text_of
+from ringstead.errors import RingsteadError, UsageError
+from ringstead.node import disks, protocol
+from ringstead.node.certificates import Authority
+from ringstead.node.launch import hand_over
+from ringstead.node.location import default_state
+from ringstead.node.planning import first_ring
+from ringstead.node.record import Disk, Member, Place, Record
+from ringstead.node.run import check_port, first_user_file
+from ringstead.node.settings import ASSIGNED, WORKERS_MAX, NodeSettings, merged, settings_of
+from ringstead.node.state import Node
+from ringstead.node.tokens import SECRET_BYTES, Token
+from ringstead.one_machine import up
+from ringstead.one_machine.layout import NODE, DataDirectory, load_shape
+from ringstead.rings.in_force import load_generations
+from ringstead.settings.cluster_key import copy_file, is_copy, load_cluster_key, make_cluster_key, write_private
+from ringstead.settings.config import ApiConfig
+from ringstead.settings.config_file import load_any, read_document
+
+
+@dataclass(frozen=True)
+class Request:
+    """What the operator has typed. `document` is what node.toml is to say."""
+
+    file: Path
+    place: Place
+    disks: Sequence[Path]
+    allow_folders: bool
+    document: Mapping[str, Any]
+
+
+def new_token(node: Node) -> Token:
+    """A token that leads to this node. It is valid once the record has an invitation for its secret."""
+    at = node.member.place
+    pin = Authority(load_cluster_key(node.directory.key_file)).pin(at.address)
+    return Token(at.address, at.port, pin, secrets.token_bytes(SECRET_BYTES))
+
+
+def found(request: Request, replicas: int, part_power: int) -> tuple[Node, list[Token]]:
+    """Make the first node of a new cluster; -> it, and tokens for the next ones. Raises RingsteadError, OSError."""
+    settings = _check(request, {"run_controller": True})
+    record = Record(replicas).with_node(request.place, disks.describe(request.disks))
+    node = Node(settings, record.members[0])
+    _make_folders(settings)
+    make_cluster_key(node.directory.key_file)
+    install(node.directory.ring_file, first_ring(record, part_power, secrets.randbits(63)))
+    write_private(first_user_file(node), "")
+    tokens = _write_first_record(node, record)
+    _finish(node, request.disks)
+    return node, tokens
+
+
+async def join(request: Request, token: Token) -> Node:
+    """Make a node of the cluster that issued the token. Raises RingsteadError, OSError."""
+    _check(request, {})
+    settings = _check(request, await protocol.ask_with_token(token, {"do": "settings"}))
+    _make_folders(settings)
+    described = [asdict(disk) for disk in disks.describe(request.disks)]
+    answer = await protocol.ask_with_token(token, {"do": "join", "place": asdict(request.place), "disks": described})
+    node = Node(settings, Member.of(answer["member"]))
+    directory = node.directory
+    write_private(directory.key_file, answer["key"].hex() + "\n")
+    if answer["master_keys"]:
+        write_private(directory.key_file.with_name("master.keys"), text_of(answer["master_keys"]))
+    for data in reversed(answer["rings"]):
+        install(directory.ring_file, loads(data))
+    _finish(node, request.disks)
+    return node
+
+
+def convert(request: Request, directory: DataDirectory, replicas: int) -> tuple[Node, list[Token]]:
+    """Make a stopped cluster of `ringstead up` the first node. It may be repeated after a crash. Raises as `found`."""
+    _check_no_node(request.file)
+    settings = _settings(request, _settings_of_up(directory))
+    with up.lock(directory):
+        ring = _convertible_ring(directory)
+        old = list(ring.disks)
+        _check_ports(settings, request.place, len(old))
+        sizes = disks.describe([directory.devices_dir / device.name for device in old])
+        record = Record(replicas, ring.epoch + 1, next_device_id=len(ring.devices)).with_node(request.place, [])
+        own = tuple(
+            Disk(device.id, device.name, port, size.weight, draining=device.weight == 0)
+            for port, (device, size) in enumerate(zip(old, sizes, strict=True), request.place.port + 1)
+        )
+        node = Node(settings, replace(record.members[0], disks=own))
+        settings.file.parent.mkdir(parents=True, exist_ok=True)
+        tokens = _write_first_record(node, record.with_member(node.member))
+        node.write_member()  # from here on `ringstead up` refuses the folder
+        moved = {device.id: device for device in node.member.devices()}
+        devices = tuple(moved.get(number, device) for number, device in enumerate(ring.devices))
+        with locked(directory.ring_file):
+            save(
+                directory.ring_file,
+                Ring(part_power=ring.part_power, seed=ring.seed, epoch=record.epoch, devices=devices, table=ring.table),
+            )
+        finish(directory.ring_file, record.epoch)
+        for name in ("ring.toml", "ring.memory", "ring.ring"):  # the builder keeps copies in backups/
+            (directory.path / name).unlink(missing_ok=True)
+        _finish(node, ())
+    return node, tokens
+
+
+def _convertible_ring(directory: DataDirectory) -> Ring:
+    generations = load_generations(directory.ring_file)
+    interrupted = (directory.path / "node.first").exists()
+    if is_copy(directory.key_file):
+        raise UsageError(
+            f"{directory.path} is a copy; if it replaces its original, remove {copy_file(directory.key_file)}"
+        )
+    if not interrupted and (directory.member_file.exists() or any(d.node != NODE for d in generations.newest.disks)):
+        raise UsageError(f"{directory.path} is not a cluster of `ringstead up` on one machine")
+    if generations.moving or generations.newest.transition_power is not None:
+        raise RingsteadError(f"the ring of {directory.path} is being changed; run `ringstead up` until that is done")
+    return generations.newest
+
+
+def _settings_of_up(directory: DataDirectory) -> dict[str, Any]:
+    """A node.toml that says what the files in `config/` say. Of several files for one service the first counts."""
+    shape = load_shape(directory)
+    document: dict[str, Any] = {
+        "state_dir": str(directory.path),
+        "port": shape.port,
+        "workers": min(shape.workers, WORKERS_MAX),
+        "run_controller": shape.xen,
+    }
+    for path in sorted(directory.config_dir.glob("*.toml"), reverse=True):
+        config, written = load_any(path), read_document(path)
+        values = {field.name: getattr(config, field.name) for field in dataclasses.fields(config)}
+        document[config.service] = {
+            name: str(value) if isinstance(value, Path) else written[name]
+            for name, value in values.items()
+            if name in written and name not in ASSIGNED and value is not None
+        }
+        if isinstance(config, ApiConfig):
+            document["api_port"] = config.port
+    proxy = document.setdefault("proxy", {})
+    if shape.host not in (NODE, "::1", "localhost") and "tls_certificate_file" not in proxy:
+        proxy["plain_http_networks"] = ["0.0.0.0/0", "::/0"]  # other machines have used plain HTTP so far
+    return document
+
+
+def _settings(request: Request, inherited: Mapping[str, Any]) -> NodeSettings:
+    address = ipaddress.ip_address(request.place.address)
+    listen = str(address) if address.is_loopback else "::" if address.version == 6 else "0.0.0.0"
+    document = merged({"state_dir": str(default_state(request.file)), "listen": listen}, inherited, request.document)
+    settings = settings_of(request.file, document)
+    if "api_port" not in document:
+        settings = settings_of(request.file, {**document, "api_port": settings.config.port + 1})
+    return settings
+
+
+def _check(request: Request, inherited: Mapping[str, Any]) -> NodeSettings:
+    _check_no_node(request.file)
+    settings = _settings(request, inherited)
+    state = settings.config.state_dir
+    if any((state / name).exists() for name in ("cluster.key", "cluster.ring")):
+        raise UsageError(f"{state} holds the keys of a cluster; move its content away, or choose another --state")
+    for disk in request.disks:
+        if state.resolve().is_relative_to(disk):
+            raise UsageError(f"the state folder {state} can't be on the disk {disk}; choose another --state")
+    disks.check_disks(request.disks, (), allow_folders=request.allow_folders)
+    _check_ports(settings, request.place, len(request.disks))
+    return settings
+
+
+def _check_no_node(file: Path) -> None:
+    if file.exists():
+        raise UsageError(f"this machine is a node already ({file}); `ringstead node start` starts it")
+    nearest = next(folder for folder in file.parents if folder.exists())
+    if not os.access(nearest, os.W_OK):
+        raise UsageError(f"{file} can't be written; run this as root, or name another file in RINGSTEAD_NODE")
+
+
+def _check_ports(settings: NodeSettings, place: Place, disk_count: int) -> None:
+    config, inner = settings.config, range(place.port, place.port + disk_count + 1)
+    if len({config.port, config.api_port, *inner}) < len(inner) + 2:
+        raise UsageError(f"the ports {config.port}, {config.api_port} and {inner[0]} to {inner[-1]} must all differ")
+    for port in inner:
+        check_port(place.address, port, "--node-port")
+    check_port(config.listen, config.port, "--port")
+    check_port(config.listen, config.api_port, "--api-port")
+
+
+def _make_folders(settings: NodeSettings) -> None:
+    directory = DataDirectory(settings.config.state_dir)
+    settings.file.parent.mkdir(parents=True, exist_ok=True)
+    for folder in (directory.path, directory.logs_dir, directory.config_dir, directory.devices_dir):
+        folder.mkdir(parents=True, exist_ok=True, mode=0o750)
+    directory.run_dir.mkdir(exist_ok=True, mode=0o700)
+
+
+def _write_first_record(node: Node, record: Record) -> list[Token]:
+    tokens = [new_token(node) for _ in range(max(2, record.replicas - 1))]
+    for token in tokens:
+        record = record.invite(token.secret, time.time())
+    replace_file(node.first_record_file, record.dumps())
+    return tokens
+
+
+def _finish(node: Node, empty_disks: Sequence[Path]) -> None:
+    node.write_member()
+    for disk, path in zip(node.member.disks, empty_disks, strict=False):
+        node.attach(disk.name, path)
+    node.write_certificates()
+    write_private(node.settings.file, node.settings.render())
+    node.write_services()
+    hand_over(node, [node.settings.file, node.directory.path, *node.disk_paths().values()])

@@ -1,0 +1,103 @@
+"""Which folders may become devices.
+
+Problem: a mount point without its disk fills the system disk, a folder with files may be somebody's data, and network file
+systems break the locks and memory maps of the index. All of them work at first.
+
+Idea: look the folder up in the kernel's mount table before anything is written.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from ringstead.errors import UsageError
+from ringstead.node.record import NewDisk
+
+_NETWORK: Final = frozenset(
+    {"nfs", "nfs4", "cifs", "smb3", "9p", "afs", "ceph", "glusterfs", "lustre", "gpfs", "beegfs", "vboxsf", "fuse"}
+)
+_MEMORY: Final = frozenset({"tmpfs", "ramfs"})
+_FOR_A_TRIAL: Final = "for a trial, add --allow-folders"
+
+
+@dataclass(frozen=True)
+class Mount:
+    """A line of /proc/self/mountinfo."""
+
+    point: Path
+    kind: str
+    device: str
+    """Major and minor number: the same for all mounts of one file system."""
+
+
+def parse_mounts(text: str) -> list[Mount]:
+    """The mount table, whose paths have octal escapes for spaces."""
+    mounts = []
+    for line in filter(None, text.split("\n")):
+        fields = line.split(" ")
+        point = re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), fields[4])
+        mounts.append(Mount(Path(point), fields[fields.index("-") + 1], fields[2]))
+    return mounts
+
+
+def read_mounts() -> list[Mount]:
+    """This process's mount table."""
+    return parse_mounts(os.fsdecode(Path("/proc/self/mountinfo").read_bytes()))
+
+
+def check_mount(path: Path, others: Sequence[Path], mounts: Sequence[Mount], *, allow_folders: bool) -> None:
+    """Raises UsageError unless `path` is a local disk that none of `others` is on. Pure; paths are resolved."""
+    mount = _mount_of(path, mounts)
+    if mount.kind.partition(".")[0] in _NETWORK:
+        raise UsageError(
+            f"{path} is on {mount.kind}: network and FUSE file systems can't hold a device; use a local disk"
+        )
+    for other in others:
+        if path.is_relative_to(other) or other.is_relative_to(path):
+            raise UsageError(f"{path} overlaps with the disk {other}; name each disk once")
+    if allow_folders:
+        return
+    if mount.point != path:
+        raise UsageError(f"no disk is mounted at {path}; mount one, or, {_FOR_A_TRIAL}")
+    if mount.kind in _MEMORY:
+        raise UsageError(f"{path} is in memory ({mount.kind}) and is lost at a reboot; {_FOR_A_TRIAL}")
+    for other in others:
+        if _mount_of(other, mounts).device == mount.device:
+            raise UsageError(f"{path} and {other} are one file system and would fail together; {_FOR_A_TRIAL}")
+
+
+def check_disks(paths: Sequence[Path], in_use: Sequence[Path], *, allow_folders: bool) -> None:
+    """Raises UsageError unless all of `paths` (resolved) can become devices beside those `in_use`."""
+    mounts = read_mounts()
+    for index, path in enumerate(paths):
+        if path.is_block_device():
+            raise UsageError(f"{path} is a block device; make a file system on it, mount it, and name the mount point")
+        if not path.is_dir():
+            raise UsageError(f"{path} is not a folder; name the mount point of an empty disk")
+        check_mount(path, [*in_use, *paths[:index]], mounts, allow_folders=allow_folders)
+        if not os.access(path, os.R_OK | os.W_OK | os.X_OK):
+            raise UsageError(f"{path} can't be written: it is read-only, or belongs to another user")
+        if names := set(os.listdir(path)) - {"lost+found"}:
+            what = "a Ringstead device" if "device.json" in names else repr(min(names))
+            raise UsageError(f"{path} is not empty: it holds {what}; empty it, or name another disk")
+
+
+def describe(paths: Sequence[Path]) -> list[NewDisk]:
+    """Their labels and sizes. Folders on one file system share its size."""
+    systems = [path.stat().st_dev for path in paths]
+    disks = []
+    for path, system in zip(paths, systems, strict=True):
+        space = os.statvfs(path)
+        disks.append(NewDisk(path.name, round(space.f_blocks * space.f_frsize / systems.count(system) / 1e9, 3)))
+    return disks
+
+
+def _mount_of(path: Path, mounts: Sequence[Mount]) -> Mount:
+    """The deepest mount above a path; of two at one point the later. In a chroot the table may have none."""
+    above = (mount for mount in reversed(mounts) if path.is_relative_to(mount.point))
+    return max(above, key=lambda mount: len(mount.point.parts), default=Mount(Path("/"), "", ""))

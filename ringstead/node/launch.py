@@ -1,0 +1,112 @@
+"""Starting and stopping a node from a command, and acting as the user that owns it.
+
+The machine's own node is run by systemd where the unit is installed. Any other node runs in the background.
+"""
+
+from __future__ import annotations
+
+import os
+import pwd
+import select
+import signal
+import subprocess
+import sys
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from ringstead.errors import ClusterDown, ServiceFailed
+from ringstead.node.location import NODE_VARIABLE, SYSTEM_FILE, service_user
+from ringstead.node.state import Node
+from ringstead.one_machine.up import SUPERVISOR
+from ringstead.processes.control import Answer, ask, control_path
+
+UNIT: Final = "ringstead.service"
+_LOOK_S: Final = 0.2
+
+
+def hand_over(node: Node, paths: Iterable[Path]) -> None:
+    """Give what root has made for the machine's own node to the user `ringstead`, if there is one."""
+    user = service_user()
+    if user is None or os.geteuid() != 0 or node.settings.file != SYSTEM_FILE:
+        return
+    for path in paths:
+        os.chown(path, user.pw_uid, user.pw_gid)
+        for _, folders, files, descriptor in os.fwalk(path) if path.is_dir() else ():
+            for name in (*folders, *files):
+                os.chown(name, user.pw_uid, user.pw_gid, dir_fd=descriptor, follow_symlinks=False)
+
+
+def become_owner(node: Node) -> None:
+    """If this is root, go on as the owner of the cluster key, so that no file is left that the services can't write."""
+    owner = node.directory.key_file.stat()
+    if os.geteuid() == 0 and owner.st_uid != 0:
+        os.chdir("/")
+        os.setgroups([])
+        with suppress(KeyError):
+            os.initgroups(pwd.getpwuid(owner.st_uid).pw_name, owner.st_gid)
+        os.setgid(owner.st_gid)
+        os.setuid(owner.st_uid)
+
+
+def has_unit(node: Node) -> bool:
+    """Whether systemd runs this node."""
+    if node.settings.file != SYSTEM_FILE or not Path("/run/systemd/system").is_dir():
+        return False
+    return subprocess.run(["systemctl", "cat", UNIT], capture_output=True, check=False).returncode == 0
+
+
+def start(node: Node) -> None:
+    """Start it unless it runs, and wait until it is ready. Raises ServiceFailed."""
+    if has_unit(node):
+        _systemctl("enable", "--now")
+        return
+    if _supervisor(node).get("ready"):
+        return
+    node.directory.logs_dir.mkdir(exist_ok=True)
+    output = node.directory.logs_dir / "node.err"
+    output.unlink(missing_ok=True)
+    with output.open("xb") as file:
+        process = subprocess.Popen(
+            [sys.executable, "-m", "ringstead", "node", "run"],
+            stdin=subprocess.DEVNULL,
+            stdout=file,
+            stderr=file,
+            start_new_session=True,
+            env={**os.environ, NODE_VARIABLE: str(node.settings.file)},
+        )
+    while not _supervisor(node).get("ready"):
+        with suppress(subprocess.TimeoutExpired):
+            process.wait(_LOOK_S)
+            why = output.read_text(errors="replace").strip().rpartition("\n")[2].removeprefix("ringstead: ")
+            raise ServiceFailed(f"the node does not start: {why}")
+
+
+def stop(node: Node) -> None:
+    """Stop it in order if it runs, and wait for its end. Raises ServiceFailed."""
+    if has_unit(node):
+        _systemctl("stop")
+    if pid := _supervisor(node).get("pid"):
+        with suppress(ProcessLookupError):
+            handle = os.pidfd_open(pid)
+            try:
+                signal.pidfd_send_signal(handle, signal.SIGTERM)
+                select.select([handle], [], [])
+            finally:
+                os.close(handle)
+
+
+def _supervisor(node: Node) -> Answer:
+    try:
+        return ask(control_path(node.directory.run_dir, SUPERVISOR), "ready")
+    except ClusterDown as error:
+        if isinstance(error.__cause__, PermissionError):
+            raise
+        return {}
+
+
+def _systemctl(*words: str) -> None:
+    done = subprocess.run(["systemctl", *words, UNIT], capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise ServiceFailed(f"systemctl {' '.join(words)} {UNIT}: {done.stderr.strip()}")

@@ -1,0 +1,52 @@
+"""May this machine be stopped now? Pure.
+
+The health verdict says what clients would experience without it. That is not enough in a rolling restart: the machine that
+was restarted before answers again, but lacks the writes that it missed. So every replicator must also have finished a
+round that included all running devices, and have left nothing undone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from proxy.monitoring.health.availability import DOWN, DeviceState, Tables
+from proxy.monitoring.health.verdict import Level, judge
+from ring.ring import Ring
+
+
+@dataclass(frozen=True)
+class Permission:
+    """The answer, and why."""
+
+    may_stop: bool
+    reason: str
+
+
+def may_stop(
+    address: str, rings: Sequence[Ring], states: Mapping[int, DeviceState], replicators: Mapping[str, Mapping[str, Any]]
+) -> Permission:
+    """`replicators` has the statistics of nodes' replicators by address; empty ones for those that do not answer."""
+    running = {disk.id: disk.node for ring in rings for disk in ring.disks if states.get(disk.id, DOWN).up}
+    own = {number for number, node in running.items() if node == address}
+    if not own and running:
+        return Permission(True, "none of its disks is in use")
+    verdict = judge(rings, {**states, **dict.fromkeys(own, DOWN)})
+    if verdict.level == Level.FAILING:
+        return Permission(False, f"without it, {verdict.text}")
+    for node, figures in replicators.items():
+        if node in running.values() and (reason := _behind(figures, running)):
+            return Permission(False, f"the replicator of {node} {reason}")
+    left = int(Tables(rings).service(states, without=own).copies.min())
+    return Permission(True, f"clients are served without it, and all data keeps {left} of {verdict.wanted} copies")
+
+
+def _behind(figures: Mapping[str, Any], running: Mapping[int, str]) -> str:
+    if not figures:
+        return "does not answer"
+    if figures["paused"]:
+        return "is paused, so missed writes are not repaired"
+    if not figures["rounds"] or running.keys() & set(figures["silent"]):
+        return "has not yet compared the disks that came back"
+    return f"has partitions to bring up to date ({figures['backlog']:,})" if figures["backlog"] else ""

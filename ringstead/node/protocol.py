@@ -1,0 +1,121 @@
+"""Requests to a node's agent: one request and one answer on a TLS connection, each msgpack behind its length.
+
+A member verifies the agent by the cluster's CA. A joining machine has no CA yet, and compares the agent's public key with
+the pin in its token.
+
+Invariant: nothing is sent before the agent is verified.
+"""
+
+from __future__ import annotations
+
+import hmac
+import ssl
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+import msgpack
+import trio
+
+from ringstead.errors import ClusterDown, RingsteadError
+from ringstead.node.certificates import pin_of
+from ringstead.node.record import Member
+from ringstead.node.tokens import Token
+from ringstead.processes.sockets import tcp_address
+from ringstead.settings.cluster_key import load_cluster_key
+from ringstead.settings.wire_tls import client_context
+
+REQUEST_BYTES_MAX: Final = 64 * 1024
+ANSWER_BYTES_MAX: Final = 64 * 1024**2
+CONNECT_TIMEOUT_S: Final = 5.0
+ANSWER_TIMEOUT_S: Final = 60.0
+BROKEN: Final = (OSError, ValueError, trio.BrokenResourceError, trio.TooSlowError)
+"""What a peer or the network can cause."""
+
+
+@dataclass(frozen=True)
+class Report:
+    """What a node says of itself."""
+
+    version: str
+    controller: bool
+    open_disks: Sequence[str]
+    replicator: Mapping[str, Any]
+    """Its statistics; empty if it does not answer."""
+
+
+def member_proof(key_file: Path) -> bytes:
+    """What a member shows to an agent."""
+    return hmac.digest(load_cluster_key(key_file), b"ringstead node agent", "sha256")
+
+
+async def send(stream: trio.abc.Stream, message: Mapping[str, Any]) -> None:
+    """Send one message."""
+    data = msgpack.packb(message)
+    await stream.send_all(len(data).to_bytes(4) + data)
+
+
+async def receive(stream: trio.abc.Stream, bytes_max: int) -> dict[str, Any]:
+    """Receive one message. Raises one of BROKEN."""
+    data = bytearray()
+    while len(data) < 4 or len(data) < 4 + int.from_bytes(data[:4]):
+        piece = await stream.receive_some()
+        if not piece:
+            raise ValueError("the connection was closed")
+        data += piece
+        if int.from_bytes(data[:4]) > bytes_max:
+            raise ValueError(f"a message is longer than {bytes_max} bytes")
+    message = msgpack.unpackb(data[4:])
+    if not isinstance(message, dict):
+        raise ValueError("a message is not a map")
+    return message
+
+
+async def ask_with_token(token: Token, request: Mapping[str, Any]) -> dict[str, Any]:
+    """Ask the node that issued a token. Raises RingsteadError."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE  # the pin is checked instead
+    return await _ask(token.address, token.port, context, token.pin, {**request, "secret": token.secret})
+
+
+async def ask_reports(members: Sequence[Member], key_file: Path) -> dict[int, Report]:
+    """The reports of the members that answer, by their numbers."""
+    context = client_context(key_file)
+    assert context is not None
+    request = {"do": "report", "proof": member_proof(key_file)}
+    reports: dict[int, Report] = {}
+
+    async def ask(member: Member) -> None:
+        with suppress(RingsteadError):
+            said = await _ask(member.place.address, member.place.port, context, None, request)
+            reports[member.number] = Report(said["version"], said["controller"], said["open_disks"], said["replicator"])
+
+    async with trio.open_nursery() as nursery:
+        for member in members:
+            nursery.start_soon(ask, member)
+    return reports
+
+
+async def _ask(
+    address: str, port: int, context: ssl.SSLContext, pin: bytes | None, request: Mapping[str, Any]
+) -> dict[str, Any]:
+    where = tcp_address(address, port)
+    try:
+        with trio.fail_after(CONNECT_TIMEOUT_S) as scope:
+            async with await trio.open_tcp_stream(address, port) as connection:
+                stream = trio.SSLStream(connection, context, server_hostname=address)
+                await stream.do_handshake()
+                if pin is not None and pin_of(stream.getpeercert(binary_form=True)) != pin:
+                    raise RingsteadError(f"{where} is not the node that issued this token; nothing was sent to it")
+                scope.relative_deadline = ANSWER_TIMEOUT_S
+                await send(stream, request)
+                answer = await receive(stream, ANSWER_BYTES_MAX)
+    except BROKEN as error:
+        raise ClusterDown(f"{where} does not answer; is that node running, and the port open?") from error
+    if "error" in answer:
+        raise RingsteadError(str(answer["error"]))
+    return answer

@@ -1,0 +1,169 @@
+"""`ringstead node run`: all services of a node under one supervisor, in the foreground.
+
+It needs no other node to start. It tells systemd when it is ready, starts and stops services as disks come and go, renews
+the HTTPS certificate, and ends when the node has left the cluster.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import sys
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+import structlog
+import trio
+
+from ringstead.errors import ClusterBusy, ConfigError, RingsteadError
+from ringstead.node.state import AGENT, Node
+from ringstead.one_machine import up
+from ringstead.one_machine.http_service import api_url
+from ringstead.one_machine.layout import Shape, remove_stale_sockets
+from ringstead.processes import logs
+from ringstead.processes.control import Answer, control_path, serve_control
+from ringstead.processes.life import Stop, one_failure, run_until_stopped, settle
+from ringstead.processes.sockets import is_port_free
+from ringstead.processes.supervisor import ServiceSpec, Supervisor
+from ringstead.settings.cluster_key import write_private
+
+LOOK_S: Final = 1.0
+RENEW_S: Final = 30 * 86400.0
+
+log = structlog.get_logger("ringstead.node")
+
+
+def run_node(node: Node, loads: Mapping[str, Callable[[], None]], say: Callable[[str], None]) -> None:
+    """Run until told to stop. `loads` is as for `ringstead up`. Raises RingsteadError."""
+    if node.left_file.exists():
+        raise ConfigError(left_text(node))
+    directory = node.directory
+    notify_socket = os.environ.pop("NOTIFY_SOCKET", "")
+    with up.lock(directory), up.fork_servers(loads, say) as servers:
+        check_port(node.settings.config.listen, node.settings.config.port, "port")
+        remove_stale_sockets(directory)
+        node.write_certificates()
+        shape = node.write_services()
+        logs.set_up(up.SUPERVISOR, file=directory.logs_dir / f"{up.SUPERVISOR}.log")
+        supervisor = Supervisor(_specs(node, shape), {**servers, AGENT: servers["proxy"]} if "proxy" in servers else {})
+        with one_failure():
+            run_until_stopped(_Running(node, shape, supervisor, notify_socket, say).run)
+
+
+def left_text(node: Node) -> str:
+    """What to tell the operator of a node that is no member any more."""
+    return (
+        f"{node.member} has left its cluster; before it joins again, remove {node.settings.file} and empty "
+        f"{node.directory.path} and its disks"
+    )
+
+
+def first_user_file(node: Node) -> Path:
+    """There until the first node of a new cluster has made the user `admin`."""
+    return node.directory.path / ".first-user"
+
+
+def check_port(address: str, port: int, option: str) -> None:
+    """Raises ClusterBusy unless this machine can listen there. `option` is what changes the port."""
+    try:
+        free = is_port_free(address, port)
+    except OSError as error:
+        raise ClusterBusy(
+            f"cannot listen at {address} port {port}: {error.strerror or error}; is it an address of this machine?"
+        ) from error
+    if not free:
+        raise ClusterBusy(f"port {port} of {address} is in use by another program; {option} chooses another")
+
+
+def _specs(node: Node, shape: Shape) -> list[ServiceSpec]:
+    """Simulated pools run only where the node has inherited them from `ringstead up`."""
+    simulated = bool(shape.xen_port and node.settings.tables.get("controller", {}).get("simulator"))
+    specs = [spec for spec in up.service_specs(node.directory, shape) if simulated or spec.kind != "xensim"]
+    command = (sys.executable, "-m", "ringstead", "node", "agent", str(node.settings.file))
+    return [*specs, ServiceSpec(AGENT, AGENT, command, node.directory.logs_dir / f"{AGENT}.err")]
+
+
+class _Running:
+    def __init__(
+        self, node: Node, shape: Shape, supervisor: Supervisor, notify_socket: str, say: Callable[[str], None]
+    ) -> None:
+        self._node = node
+        self._shape = shape
+        self._supervisor = supervisor
+        self._notify_socket = notify_socket
+        self._say = say
+        self._ready = False
+
+    async def run(self, stop: Stop) -> None:
+        async def ready(_: Mapping[str, Any]) -> Answer:
+            return {"ready": self._ready and not stop.asked, "pid": os.getpid()}
+
+        stop.on_hangup = self._reload
+        operations = up.control_operations(self._supervisor, lambda: _specs(self._node, self._shape), stop)
+        path = control_path(self._node.directory.run_dir, up.SUPERVISOR)
+        async with trio.open_nursery() as nursery:
+            await nursery.start(serve_control, path, {**operations, "ready": ready})
+            nursery.start_soon(self._announce, stop)
+            nursery.start_soon(self._follow, stop)
+            await self._supervisor.run(stop)
+            nursery.cancel_scope.cancel()
+
+    async def _announce(self, stop: Stop) -> None:
+        node = self._node
+        await self._supervisor.started.wait()
+        if stop.asked:
+            return
+        if first_user_file(node).exists() or node.directory.credentials_file.exists():
+            await self._write_credentials()
+        await up.await_api(self._supervisor.services["controller" if self._shape.xen else "api"], self._say)
+        settle()
+        self._ready = True
+        self._notify("READY=1")
+        self._say(f"{node.member} serves at {node.url(node.settings.config.port)}; logs: {node.directory.logs_dir}")
+        await stop.wait()
+        self._notify("STOPPING=1")
+
+    async def _write_credentials(self) -> None:
+        """Those of `ringstead up`, with the addresses that other machines reach, and the CA."""
+        node, config = self._node, self._node.settings.config
+        values = await up.first_user(node.directory, self._shape)
+        for local, port in ((up.endpoint_of(self._shape), config.port), (api_url(node.directory), config.api_port)):
+            values |= {
+                name: node.url(port) + value.removeprefix(local)
+                for name, value in values.items()
+                if local.startswith("http:") and f"{value}/".startswith(f"{local}/")
+            }
+        if node.proxy().tls_certificate_file == node.tls.https:
+            values |= dict.fromkeys(("AWS_CA_BUNDLE", "OS_CACERT"), str(node.tls.authority))
+        write_private(node.directory.credentials_file, up.render_exports(values))
+        first_user_file(node).unlink(missing_ok=True)
+
+    async def _follow(self, stop: Stop) -> None:
+        await self._supervisor.started.wait()
+        renew_s = trio.current_time() + RENEW_S
+        while not self._node.left_file.exists():
+            await trio.sleep(LOOK_S)
+            try:
+                if (node := self._node.refreshed()) != self._node:
+                    await self._supervisor.adopt(_specs(node, node.write_services()))
+                    self._node = node
+                if trio.current_time() > renew_s:
+                    node.write_certificates()
+                    self._reload()
+                    renew_s += RENEW_S
+            except (RingsteadError, OSError) as error:
+                log.error("the state folder can't be kept up to date", reason=str(error))
+        self._say(left_text(self._node))
+        stop.set()
+
+    def _reload(self) -> None:
+        for kind in ("proxy", "api", "controller"):
+            self._supervisor.reload(kind)
+
+    def _notify(self, message: str) -> None:
+        """sd_notify(3): one datagram. `@` stands for the abstract namespace."""
+        if name := self._notify_socket:
+            with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sender, suppress(OSError):
+                sender.sendto(message.encode(), f"\0{name[1:]}" if name.startswith("@") else name)

@@ -1,0 +1,143 @@
+"""node.toml: the one file of a node that its operator edits.
+
+It has a few settings of the node, and a table for each service that takes that service's own settings. What must be unique
+in the cluster or agree between services (writer numbers, addresses, paths) is assigned, and refused here.
+
+Rejected: a file for each process (nine files for three machines, with numbers typed by hand).
+"""
+
+# ruff: noqa: RUF009 (`setting` makes dataclass fields, which is what the rule wants)
+
+from __future__ import annotations
+
+import dataclasses
+import ipaddress
+import re
+import textwrap
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final, TypeAlias, TypeVar
+
+from ringstead.errors import ConfigError
+from ringstead.node.location import SYSTEM_STATE
+from ringstead.settings.config import CONFIG_CLASSES, ServiceConfig, setting
+from ringstead.settings.config_file import COMMENT_COLUMNS, from_document, literal, read_document
+
+C = TypeVar("C", bound=ServiceConfig)
+Tables: TypeAlias = Mapping[str, Mapping[str, Any]]
+"""Settings by service, as TOML gives them."""
+
+WORKERS_MAX: Final = 28
+ASSIGNED: Final = frozenset(
+    {"name", "node", "writer", "listen", "port", "devices", "create_devices", "topology_file"}
+    | {"ring_file", "cluster_key_file", "socket_dir", "log_file", "devices_dir", "state_file", "api_file", "proxy_file"}
+)
+"""Settings of services that the node fills in."""
+_HOSTNAME: Final = re.compile(r"(\*\.)?[A-Za-z0-9-]{1,63}(\.[A-Za-z0-9-]{1,63}){0,16}")
+
+
+def check_hostnames(names: tuple[str, ...]) -> None:
+    """Raises ValueError for what a certificate can't name."""
+    for name in names:
+        try:
+            _HOSTNAME.fullmatch(name) or ipaddress.ip_address(name)
+        except ValueError:
+            raise ValueError(f"{name!r} is neither a host name in ASCII nor an IP address") from None
+
+
+@dataclass(frozen=True, kw_only=True)
+class NodeConfig:
+    """The settings of the node itself."""
+
+    state_dir: Path = setting(SYSTEM_STATE, "Keys, ring, certificates, sockets and logs. Objects are on the disks.")
+    listen: str = setting("0.0.0.0", "The IP address that clients connect to.", check=ipaddress.ip_address)
+    port: int = setting(8080, "The port of S3 and Swift.", minimum=1, maximum=65535)
+    api_port: int = setting(8081, "The port of the console and the OpenStack APIs.", minimum=1, maximum=65535)
+    hostnames: tuple[str, ...] = setting(
+        (), "More names and addresses for the HTTPS certificate, such as a load balancer's.", check=check_hostnames
+    )
+    workers: int = setting(2, "Processes that serve S3 and Swift.", minimum=1, maximum=WORKERS_MAX)
+    run_controller: bool = setting(
+        False, "Run the controller of servers and volumes: on one node, or on several that share a PostgreSQL database."
+    )
+
+
+@dataclass(frozen=True)
+class NodeSettings:
+    """A node.toml, checked."""
+
+    file: Path
+    config: NodeConfig
+    tables: Tables
+
+    def service(self, config_class: type[C], **assigned: Any) -> C:
+        """A service's settings: its table over `assigned` over the defaults. Raises ConfigError."""
+        table = self.tables.get(config_class.service, {})
+        source = f"{self.file}: [{config_class.service}]"
+        if refused := sorted(ASSIGNED.intersection(table)):
+            at_top = refused[0] in ("listen", "port")
+            why = "is set at the top of the file" if at_top else "is assigned by the node"
+            raise ConfigError(f"{source}: {refused[0]} {why}; remove it here")
+        config = from_document(config_class, table, base=self.file.resolve().parent, source=source)
+        fields = {field.name for field in dataclasses.fields(config)} - table.keys()
+        return dataclasses.replace(config, **{name: value for name, value in assigned.items() if name in fields})
+
+    def render(self) -> str:
+        """As a commented file."""
+        lines = ["# This machine's Ringstead node. After a change: ringstead node restart"]
+        for field in dataclasses.fields(self.config):
+            comment = textwrap.wrap(
+                field.metadata["text"], COMMENT_COLUMNS, initial_indent="# ", subsequent_indent="# "
+            )
+            lines += ["", *comment, f"{field.name} = {literal(getattr(self.config, field.name))}"]
+        lines += ["", "# A table for each service. `ringstead config show SERVICE` explains its settings."]
+        for service in sorted(CONFIG_CLASSES):
+            lines += ["", f"[{service}]"]
+            for name, value in self.tables.get(service, {}).items():
+                lines.append(f"{name} = {literal(tuple(value) if isinstance(value, list) else value)}")
+        return "\n".join(lines) + "\n"
+
+
+def settings_of(file: Path, document: Mapping[str, Any]) -> NodeSettings:
+    """Check what a node.toml says or is to say. Raises ConfigError."""
+    tables = {name: value for name, value in document.items() if name in CONFIG_CLASSES and isinstance(value, dict)}
+    own = {name: value for name, value in document.items() if name not in tables}
+    settings = NodeSettings(file, from_document(NodeConfig, own, base=file.resolve().parent, source=str(file)), tables)
+    for config_class in CONFIG_CLASSES.values():
+        settings.service(config_class)
+    return settings
+
+
+def load_settings(file: Path) -> NodeSettings:
+    """Read and check a node.toml. Raises ConfigError."""
+    if not file.exists():
+        raise ConfigError(f"{file} does not exist: `ringstead node init` or `ringstead node join` makes it")
+    return settings_of(file, read_document(file))
+
+
+def merged(*documents: Mapping[str, Any]) -> dict[str, Any]:
+    """Documents laid over each other, table by table; the last one wins."""
+    result: dict[str, Any] = {}
+    for document in documents:
+        for name, value in document.items():
+            both_tables = isinstance(value, dict) and isinstance(result.get(name), dict)
+            result[name] = {**result[name], **value} if both_tables else value
+    return result
+
+
+def inheritable(settings: NodeSettings) -> dict[str, Any]:
+    """What a joining node takes over: all but what names this machine's files and addresses, and the controller.
+
+    `master_key_file` is passed on, so that a node without that file refuses encrypted objects and says why.
+    """
+    tables = {
+        service: {
+            name: value
+            for name, value in table.items()
+            if name == "master_key_file" or not name.endswith(("_file", "_dir", "_listen"))
+        }
+        for service, table in settings.tables.items()
+        if service != "controller"
+    }
+    return {"hostnames": list(settings.config.hostnames), **tables}

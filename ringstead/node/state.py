@@ -1,0 +1,201 @@
+"""A node's state folder. It is laid out like the data directory of `ringstead up`, so all commands work on it.
+
+What differs:
+
+    node.json     this node's entry in the cluster record, as it was last seen: a node starts without asking anybody
+    node.first    the cluster's first record, until the first node has stored it
+    node.left     there once the node was taken out of the cluster
+    tls/          certificates
+    devices/NAME  symbolic links to the disks
+    config/       written from node.toml at every start
+
+Invariant: devices are made by commands only. A service never makes one, so it can't mistake the empty mount point of a
+missing disk for a new disk.
+"""
+
+from __future__ import annotations
+
+import json
+import socket
+from collections.abc import Iterator
+from dataclasses import asdict, dataclass, replace
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, Final
+
+from ring.durable import sync_directory
+from ringstead.errors import ConfigError
+from ringstead.node.certificates import issue_all
+from ringstead.node.record import Member
+from ringstead.node.settings import NodeSettings, load_settings
+from ringstead.one_machine.layout import DataDirectory, Shape, common_settings, load_shape, write_shape
+from ringstead.processes.sockets import tcp_address
+from ringstead.settings.cluster_key import write_private
+from ringstead.settings.config import (
+    ApiConfig,
+    ControllerConfig,
+    DaemonsConfig,
+    ProxyConfig,
+    ServiceConfig,
+    StorageConfig,
+)
+from ringstead.settings.config_file import render
+from ringstead.settings.wire_tls import TlsFiles
+from storage_node.device.device import Device
+
+AGENT: Final = "agent"
+_WRITERS: Final = {AGENT: -1, "daemons": -2, "controller": -3, "api": -4}
+"""Indexes into a member's writer numbers. Proxies count from the front."""
+
+
+@dataclass(frozen=True)
+class Node:
+    """This machine's node."""
+
+    settings: NodeSettings
+    member: Member
+
+    @classmethod
+    def load(cls, file: Path) -> Node:
+        """By its node.toml. Raises ConfigError, OSError."""
+        settings = load_settings(file)
+        return cls(settings, _read_member(DataDirectory(settings.config.state_dir)))
+
+    def refreshed(self) -> Node:
+        """With the same settings, and the disks that it has now."""
+        return replace(self, member=_read_member(self.directory))
+
+    @property
+    def directory(self) -> DataDirectory:
+        """The state folder."""
+        return DataDirectory(self.settings.config.state_dir)
+
+    @property
+    def tls(self) -> TlsFiles:
+        """Its certificates."""
+        return TlsFiles(self.directory.key_file)
+
+    @property
+    def first_record_file(self) -> Path:
+        """See the top of this file."""
+        return self.directory.path / "node.first"
+
+    @property
+    def left_file(self) -> Path:
+        """See the top of this file."""
+        return self.directory.path / "node.left"
+
+    def url(self, port: int) -> str:
+        """Where clients reach one of its ports."""
+        listen = self.settings.config.listen
+        host = self.member.place.address if listen in ("0.0.0.0", "::") else listen
+        return f"{'https' if self.proxy().tls_certificate_file else 'http'}://{tcp_address(host, port)}"
+
+    def writer(self, service: str) -> int:
+        """The writer number of a service other than the proxies."""
+        return self.member.writers[_WRITERS[service]]
+
+    def disk_paths(self) -> dict[str, Path]:
+        """Where its disks are mounted, by their names."""
+        return {disk.name: (self.directory.devices_dir / disk.name).resolve() for disk in self.member.disks}
+
+    def proxy(self, index: int = 0) -> ProxyConfig:
+        """The settings of one of its proxies."""
+        config = self.settings.config
+        return self.settings.service(
+            ProxyConfig,
+            **self._common(f"proxy-{index + 1}"),
+            writer=self.member.writers[index],
+            listen=config.listen,
+            port=config.port,
+            tls_certificate_file=self.tls.https,
+        )
+
+    def services(self) -> Iterator[ServiceConfig]:
+        """The settings of all its services."""
+        config, service, directory = self.settings.config, self.settings.service, self.directory
+        for disk in self.member.disks:
+            yield service(
+                StorageConfig,
+                **self._common(f"storage-{disk.name}"),
+                devices=(disk.name,),
+                listen=tcp_address(self.member.place.address, disk.port),
+                create_devices=False,
+            )
+        yield from map(self.proxy, range(config.workers))
+        yield service(DaemonsConfig, **self._common("daemons"), state_file=directory.path / "daemons.json")
+        yield service(
+            ApiConfig,
+            **self._common("api"),
+            listen=config.listen,
+            port=config.api_port,
+            proxy_file=directory.config_file("proxy-1"),
+        )
+        if config.run_controller:
+            yield service(
+                ControllerConfig,
+                **self._common("controller"),
+                data_dir=directory.path / "scheduler",
+                api_file=directory.config_file("api"),
+            )
+
+    def _common(self, name: str) -> dict[str, Any]:
+        return {
+            **common_settings(self.directory)(name),
+            "node": self.member.place.address,
+            "devices_dir": self.directory.devices_dir,
+            **({"writer": self.writer(name)} if name in _WRITERS else {}),
+        }
+
+    def write_member(self) -> None:
+        """Write node.json."""
+        write_private(self.directory.member_file, json.dumps(asdict(self.member), indent=1) + "\n")
+
+    def write_services(self) -> Shape:
+        """Write `config/` and cluster.toml; -> what the latter says."""
+        directory, config = self.directory, self.settings.config
+        wanted = {directory.config_file(service.name): service for service in self.services()}
+        for path, service in wanted.items():
+            text = render(service, base=directory.config_dir, defaults=False)
+            write_private(path, f"# Written from node.toml at every start. Changes here are lost.\n{text}")
+        for path in set(directory.config_dir.glob("*.toml")) - wanted.keys():
+            path.unlink()
+        before = load_shape(directory) if directory.exists else Shape()
+        shape = replace(before, host=config.listen, port=config.port, workers=config.workers, xen=config.run_controller)
+        write_shape(directory, shape)
+        return shape
+
+    def write_certificates(self) -> None:
+        """Issue them anew, for all names by which clients may ask for this machine."""
+        config, proxy = self.settings.config, self.proxy()
+        domains = (*proxy.s3_domains, *proxy.website_domains)
+        names = [*config.hostnames, socket.gethostname(), "localhost", "127.0.0.1", "::1", config.listen]
+        names += [*domains, *(f"*.{domain}" for domain in domains)]
+        usable = [name for name in names if name and name.isascii() and name not in ("0.0.0.0", "::")]
+        issue_all(self.tls, self.member.place.address, usable, datetime.now(UTC))
+
+    def attach(self, name: str, path: Path) -> None:
+        """Make an empty device on a disk and link to it. It counts as filling until it was compared with its peers."""
+        link = self.directory.devices_dir / name
+        draft = link.with_name(f".{name}.new")
+        draft.unlink(missing_ok=True)
+        draft.symlink_to(path)
+        if link.is_dir() and not link.is_symlink():  # a device of a cluster that `up` made
+            if link.resolve() == path:
+                draft.unlink()
+            else:
+                link.rename(link.with_name(f"{name}.replaced"))
+        if draft.is_symlink():
+            draft.replace(link)
+        sync_directory(link.parent)
+        Device.create(path, name, filling=True)
+
+
+def _read_member(directory: DataDirectory) -> Member:
+    try:
+        return Member.of(json.loads(directory.member_file.read_bytes()))
+    except (FileNotFoundError, ValueError, KeyError, TypeError) as error:
+        raise ConfigError(
+            f"{directory.member_file} is missing or damaged; check state_dir, or replace this node "
+            "(`ringstead node replace` on another one)"
+        ) from error
