@@ -227,6 +227,8 @@ class VmFacts:
     server, or a copy of it; the records may tell (`scheduler.lifecycle.observed.adoption`)."""
     cards: tuple[tuple[str, str], ...] = ()
     """MAC and network uuid of each interface, in the guest's order."""
+    addresses: tuple[tuple[str, str, str], ...] = field(default=(), compare=False)
+    """Network name, MAC and IP address, as a running guest reports them."""
 
 
 @dataclass(frozen=True, slots=True)

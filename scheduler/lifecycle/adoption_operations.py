@@ -7,6 +7,7 @@ survives its deletion. All records are written before the pool is touched; if th
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 from scheduler.first_boot.drive import DRIVE_BYTES
 from scheduler.hypervisor import DiskFacts, PoolInventory, VmFacts
@@ -79,7 +80,12 @@ def adopt_vm(
         if disk.name.endswith(" config drive") and disk.size_bytes <= DRIVE_BYTES and len(own) == 1:
             own[disk.uuid] = config_drive_id(server)  # it was ours before
             continue
-        place = {"sr_id": disk.sr, "pool_id": pool_id, "server_id": server.id, "device": attached.device}
+        place: dict[str, Any] = {
+            "sr_id": disk.sr,
+            "pool_id": pool_id,
+            "server_id": server.id,
+            "device": attached.device,
+        }
         called = f"{server.name[:55]}-disk{position}"
         store.add(
             connection,

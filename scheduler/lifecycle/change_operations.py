@@ -12,6 +12,8 @@ from sqlalchemy.exc import IntegrityError
 
 from scheduler.errors import RequestError
 from scheduler.first_boot.servers import FirstBoot, first_boot_with, record_pending
+from scheduler.hypervisor import PowerAction
+from scheduler.lifecycle.display_names import names_for
 from scheduler.lifecycle.operations import (
     InUse,
     TransactionContext,
@@ -40,7 +42,16 @@ Work = tuple[ServerRecord, TaskRecord]
 _ON_OR_OFF: Final = (ServerState.ACTIVE, ServerState.STOPPED)
 
 
-def resize_server(desk: TransactionContext, name: str, project: str, flavor_name: str, disk_bytes: int) -> Work:
+def resize_server(
+    desk: TransactionContext,
+    name: str,
+    project: str,
+    flavor_name: str,
+    disk_bytes: int,
+    *,
+    revertible: bool = False,
+    or_hard: bool = False,
+) -> Work:
     """To a flavor, a root disk size, or both. Without a size, the disk grows to the flavor's if that is larger."""
     server = idle_server(desk, name, project, _ON_OR_OFF)
     if not flavor_name and not disk_bytes:
@@ -51,7 +62,34 @@ def resize_server(desk: TransactionContext, name: str, project: str, flavor_name
         if check_disk_bytes(disk_bytes) < server.disk_bytes:
             raise RequestError(f"the root disk of {server.name} has {server.disk_bytes >> 20:,} MiB and cannot shrink")
         wanted["disk_bytes"] = disk_bytes
-    return server, _submit(desk, "resize", server, wanted=wanted)
+    before = {key: getattr(server, key) for key in wanted if key != "disk_bytes"}
+    wanted["resized_from"] = before if revertible else {}
+    return server, _submit(desk, "resize", server, wanted=wanted, or_hard=or_hard)
+
+
+def _resized(desk: TransactionContext, name: str, project: str) -> ServerRecord:
+    server = idle_server(desk, name, project, _ON_OR_OFF)
+    if not server.resized_from:
+        raise WrongStateForThis(f"server {server.name} has no resize that waits to be confirmed")
+    return server
+
+
+def confirm_resize(desk: TransactionContext, name: str, project: str) -> None:
+    """Forget the size before the last resize."""
+    store.change(desk.connection, ServerRecord, _resized(desk, name, project).id, resized_from={}, updated_s=desk.now_s)
+
+
+def revert_resize(desk: TransactionContext, name: str, project: str) -> Work:
+    """Go back to the flavor before the last resize. The root disk cannot shrink."""
+    server = _resized(desk, name, project)
+    return server, _submit(desk, "resize", server, wanted={**server.resized_from, "resized_from": {}}, or_hard=True)
+
+
+def shelve_server(desk: TransactionContext, name: str, project: str) -> Work:
+    """Stop it, and mark it as put away until its next start."""
+    server = idle_server(desk, name, project)
+    action = PowerAction.SHUT_DOWN if server.state is ServerState.ACTIVE else PowerAction.CUT
+    return server, desk.submit("power", server.id, server.project, action=action.name, or_hard=True, shelve=True)
 
 
 def _of_flavor(desk: TransactionContext, server: ServerRecord, name: str) -> dict[str, Any]:
@@ -72,11 +110,15 @@ def _of_flavor(desk: TransactionContext, server: ServerRecord, name: str) -> dic
     }
 
 
-def rename_server(desk: TransactionContext, name: str, project: str, new_name: str) -> Work:
-    """NameTaken."""
+def rename_server(desk: TransactionContext, name: str, project: str, new_name: str, *, any_name: bool = False) -> Work:
+    """NameTaken, unless it may have `any_name`."""
     server = idle_server(desk, name, project, rescued_too=True)
+    if any_name:
+        names = names_for(desk.connection, ServerRecord, server.id, new_name, project=server.project)
+    else:
+        names = {"name": check_name("server", new_name), "display_name": None}
     try:
-        store.change(desk.connection, ServerRecord, server.id, name=check_name("server", new_name))
+        store.change(desk.connection, ServerRecord, server.id, **names)
     except IntegrityError:
         raise store.NameTaken(f"there is a server {new_name!r} already") from None
     if store.find(desk.connection, RouterRecord, server.id) is not None:

@@ -37,6 +37,7 @@ from scheduler.lifecycle.observed.refresh import Refresher
 from scheduler.lifecycle.observed.watch import Watcher
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.pools import PoolLink
+from scheduler.lifecycle.summaries import Summaries
 from scheduler.lifecycle.tools import Tools
 from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO
 from scheduler.records import store
@@ -94,6 +95,7 @@ class Controller:
             thin_ratio=self._settings.thin_ratio,
         )
         self.watcher = Watcher(tools)
+        self.summaries = Summaries()
         self._scopes: dict[str, trio.CancelScope] = {}
         self._nursery: trio.Nursery | None = None
 

@@ -1,4 +1,4 @@
-"""Tags and metadata of servers. Pure. Both are text, and case matters."""
+"""Tags, metadata and descriptions. Pure. All are text, and case matters."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ TAGS_MAX: Final = 50
 TAG_CHARACTERS_MAX: Final = 60
 KEYS_MAX: Final = 128
 TEXT_BYTES_MAX: Final = 255
+DESCRIPTION_CHARACTERS_MAX: Final = 255
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,14 +36,28 @@ def labelled(server: ServerRecord, change: Labels) -> ServerRecord:
                 f"tag {tag[:70]!r} must have 1 to {TAG_CHARACTERS_MAX} printable characters, no comma or slash, "
                 "and no space at either end"
             )
+    tags = {tag for tag in server.tags if not change.clear_tags and tag not in change.remove_tags} | {*change.tags}
+    if len(tags) > TAGS_MAX:
+        raise RequestError(f"a server has at most {TAGS_MAX} tags")
+    return replace(server, tags=tuple(sorted(tags)), metadata=changed_metadata(server.metadata, change))
+
+
+def changed_metadata(present: Mapping[str, str], change: Labels) -> dict[str, str]:
+    """The metadata after the change. RequestError."""
     for key, value in change.metadata.items():
         if not key or not all(text.isprintable() and len(text.encode()) <= TEXT_BYTES_MAX for text in (key, value)):
             raise RequestError(
                 f"metadata {key[:60]!r} needs a key; key and value are printable and have at most {TEXT_BYTES_MAX} bytes"
             )
-    tags = {tag for tag in server.tags if not change.clear_tags and tag not in change.remove_tags} | {*change.tags}
-    before = {} if change.clear_metadata else server.metadata
+    before = {} if change.clear_metadata else present
     metadata = {key: value for key, value in before.items() if key not in change.remove_keys} | {**change.metadata}
-    if len(tags) > TAGS_MAX or len(metadata) > KEYS_MAX:
-        raise RequestError(f"a server has at most {TAGS_MAX} tags and {KEYS_MAX} metadata keys")
-    return replace(server, tags=tuple(sorted(tags)), metadata=metadata)
+    if len(metadata) > KEYS_MAX:
+        raise RequestError(f"there can be at most {KEYS_MAX} metadata keys")
+    return metadata
+
+
+def check_description(text: str) -> str:
+    """It may have several lines. RequestError."""
+    if len(text) > DESCRIPTION_CHARACTERS_MAX or not "".join(text.split()).isprintable():
+        raise RequestError(f"a description has at most {DESCRIPTION_CHARACTERS_MAX} characters, all printable")
+    return text

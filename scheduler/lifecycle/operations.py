@@ -14,7 +14,7 @@ whatever is open and comes after it.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from sqlalchemy import Connection, func, select
@@ -23,12 +23,13 @@ from scheduler.errors import RequestError, SchedulerError
 from scheduler.first_boot.servers import FirstBoot, forget_first_boot, record_first_boot
 from scheduler.hypervisor import PowerAction
 from scheduler.lifecycle import tasks
-from scheduler.lifecycle.labels import Labels, labelled
+from scheduler.lifecycle.display_names import names_for
+from scheduler.lifecycle.labels import Labels, check_description, labelled
 from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.pools import UUID
 from scheduler.lifecycle.requests import parse_zone
 from scheduler.networks import ports
-from scheduler.placement.request import LOCAL, SHARED, Policy
+from scheduler.placement.request import DISKS_MAX, LOCAL, SHARED, Policy
 from scheduler.placement.resources import Zone, zone_name
 from scheduler.records import store, tables
 from scheduler.records.templates import data_images
@@ -36,6 +37,7 @@ from scheduler.records.types import (
     Firmware,
     FlavorRecord,
     GroupRecord,
+    HostRecord,
     ImageRecord,
     ImageState,
     PoolRecord,
@@ -48,6 +50,7 @@ from scheduler.records.types import (
     VolumeRecord,
     VolumeState,
 )
+from scheduler.records.volume_types import VolumeTypeRecord
 
 NAME_CHARACTERS_MAX: Final = 63
 START_ORDER_MAX: Final = 1_000_000
@@ -89,10 +92,19 @@ class TransactionContext:
     now_s: float
     new_id: Callable[[], str]
     zones: frozenset[Zone] = frozenset()
+    user: str = ""
+    """Who asks, if it is somebody; tasks remember it."""
+    obeys_locks: bool = False
 
     def submit(self, kind: str, subject: str, project: str, **data: Any) -> TaskRecord:
         """A new task."""
+        data |= {"user": self.user} if self.user else {}
         return tasks.submit(self.connection, kind, subject, project, data, self.now_s)
+
+    def not_locked(self, server: ServerRecord) -> None:
+        """WrongStateForThis if the server is locked against whoever asks."""
+        if server.locked_by and self.obeys_locks:
+            raise WrongStateForThis(f"server {server.name} is locked; `openstack server unlock` unlocks it")
 
     def not_busy(self, noun: str, name: str, subject: str) -> None:
         """Busy while a task is at work on it."""
@@ -142,6 +154,20 @@ def known_zone(connection: Connection, text: str) -> str:
 # -------------------------------------------------------------------------------------------------------------- creating
 
 
+@dataclass(frozen=True, slots=True)
+class BlockDevice:
+    """A volume of a new server: the existing `volume`, or a new one from an `image`, from a volume's `snapshot` (an id), or
+    empty. `size_bytes` 0 is the size of the source. With `boot` it is the first disk."""
+
+    volume: str = ""
+    image: str = ""
+    snapshot: str = ""
+    size_bytes: int = 0
+    type: str = ""
+    boot: bool = False
+    delete_with_server: bool = False
+
+
 @dataclass(frozen=True)
 class NewServer:
     """What a server is asked with; names or ids where something is referred to."""
@@ -174,6 +200,13 @@ class NewServer:
     security_groups: Sequence[str] = ()
     boot_volume: str = ""
     """A volume that is its first disk, instead of an image or a template."""
+    block_devices: Sequence[BlockDevice] = ()
+    """Further volumes, attached in this order."""
+    description: str = ""
+    any_name: bool = False
+    """A name that is taken or not valid becomes its display name."""
+    host: str = ""
+    """The only host that it may be built on."""
 
     @property
     def all_volumes(self) -> Sequence[str]:
@@ -194,7 +227,7 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
     disk_bytes = wanted.disk_bytes or max(flavor.disk_bytes, image.disk_bytes if image and not image.is_iso else 0)
     if image is not None and not image.is_iso and disk_bytes < image.disk_bytes:
         raise RequestError(f"image {image.name} holds a disk of {image.disk_bytes} bytes; {disk_bytes} are too few")
-    check_disk_bytes(disk_bytes)
+    check_disk_bytes(boot.size_bytes if boot else disk_bytes)
     origin = store.find(connection, ImageRecord, boot.image_id) if boot else image
     group, index = _group(desk, wanted)
     others: dict[str, Any] = {
@@ -233,6 +266,8 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
         options={key: value for key, value in others.items() if value},
         firmware=wanted.firmware or (origin.firmware if origin else Firmware.DEFAULT),
         iso=image.name if image and image.is_iso else "",
+        description=check_description(wanted.description),
+        creator=desk.user,
     )
     return labelled(server, wanted.labels)
 
@@ -253,10 +288,16 @@ def check_own_root(server: ServerRecord, advice: str) -> None:
 
 def create_server(desk: TransactionContext, wanted: NewServer) -> tuple[ServerRecord, TaskRecord]:
     """Record the server and have it built. NameTaken, Busy, RequestError, NoSuchRecord."""
-    server = new_server(desk, wanted)
-    volumes = [
-        store.named(desk.connection, VolumeRecord, name, wanted.project, lock=True) for name in wanted.all_volumes
-    ]
+    names: dict[str, Any] = {}
+    if wanted.any_name:
+        server_id = wanted.id or desk.new_id()
+        names = names_for(desk.connection, ServerRecord, server_id, wanted.name, project=wanted.project)
+        wanted = replace(wanted, id=server_id, name=names["name"])
+    devices = _block_devices(desk, wanted)
+    boot = next((key for key, device in devices.items() if device.boot), wanted.boot_volume)
+    server = replace(new_server(desk, replace(wanted, boot_volume=boot)), **names)
+    existing = [*wanted.all_volumes, *(key for key, device in devices.items() if device.volume)]
+    volumes = [store.named(desk.connection, VolumeRecord, name, wanted.project, lock=True) for name in existing]
     store.add(desk.connection, server)
     record_first_boot(desk.connection, server, wanted.first_boot)
     for volume in volumes:
@@ -266,9 +307,78 @@ def create_server(desk: TransactionContext, wanted: NewServer) -> tuple[ServerRe
                 f"volume {volume.name} is {volume.state.value}; only an available one can be attached"
             )
         store.change(desk.connection, VolumeRecord, volume.id, server_id=server.id, state=VolumeState.IN_USE)
+    for key, device in devices.items():
+        store.change(
+            desk.connection, VolumeRecord, key, server_id=server.id, delete_with_server=device.delete_with_server
+        )
     cards = ports.wanted_cards(desk.connection, wanted.project, wanted.network, wanted.cards)
     ports.add_cards(desk.connection, desk.new_id, server, cards, wanted.security_groups)
-    return server, desk.submit("build", server.id, server.project, **({"stopped": True} if wanted.stopped else {}))
+    data = {"stopped": wanted.stopped, "volume_order": list(devices), "only_hosts": _only_hosts(desk, wanted)}
+    return server, desk.submit("build", server.id, server.project, **{key: data[key] for key in data if data[key]})
+
+
+def _block_devices(desk: TransactionContext, wanted: NewServer) -> dict[str, BlockDevice]:
+    """By volume id. New volumes are recorded (`scheduler.lifecycle.server_volumes`)."""
+    if len(wanted.block_devices) >= DISKS_MAX:
+        raise RequestError(f"a server has at most {DISKS_MAX} disks")
+    if sum(device.boot for device in wanted.block_devices) + bool(wanted.boot_volume) > 1:
+        raise RequestError("a server boots from one volume only")
+    found = {}
+    for index, device in enumerate(wanted.block_devices):
+        if device.volume:
+            volume = store.named(desk.connection, VolumeRecord, device.volume, wanted.project)
+        else:
+            volume = _new_volume(desk, f"{wanted.name}-{'root' if device.boot else index}", wanted.project, device)
+            store.add(desk.connection, volume)
+        found[volume.id] = device
+    return found
+
+
+def _new_volume(desk: TransactionContext, name: str, project: str, device: BlockDevice) -> VolumeRecord:
+    connection, volume_id = desk.connection, desk.new_id()
+    image = ready_image(connection, device.image) if device.image else None
+    snapshot = volume_snapshot(connection, device.snapshot, project)[0] if device.snapshot else None
+    if image and image.is_iso:
+        raise RequestError(f"image {image.name} is an ISO: create the server from it without a new volume")
+    needed = image.disk_bytes if image else snapshot.size_bytes if snapshot else 0
+    if 0 < device.size_bytes < needed:
+        raise RequestError(f"the source of a volume has {needed} bytes; {device.size_bytes} are too few")
+    kind = store.named(connection, VolumeTypeRecord, device.type) if device.type else None
+    return VolumeRecord(
+        volume_id,
+        names_for(connection, VolumeRecord, volume_id, name, project=project)["name"],
+        project,
+        VolumeState.CREATING,
+        check_disk_bytes(device.size_bytes or needed),
+        desk.now_s,
+        type=kind.name if kind else "",
+        type_id=kind.id if kind else "",
+        image_id=image.id if image else "",
+        source_snapshot_id=snapshot.id if snapshot else "",
+        bootable=device.boot or image is not None,
+        creator=desk.user,
+    )
+
+
+def volume_snapshot(connection: Connection, snapshot_id: str, project: str) -> tuple[SnapshotRecord, VolumeRecord]:
+    """A snapshot of one of the project's volumes, and that volume. NoSuchRecord."""
+    snapshot = store.find(connection, SnapshotRecord, snapshot_id) if snapshot_id.isprintable() else None
+    volume = store.find(connection, VolumeRecord, snapshot.volume_id, lock=True) if snapshot else None
+    if snapshot is None or volume is None or volume.project != project:
+        raise store.NoSuchRecord(f"there is no snapshot {snapshot_id[:60]!r}")
+    return snapshot, volume
+
+
+def _only_hosts(desk: TransactionContext, wanted: NewServer) -> list[str]:
+    """The named host, or those in the pool of the snapshots that are copied; empty for any."""
+    snapshots = [each.snapshot for each in wanted.block_devices if each.snapshot]
+    pools = {store.named(desk.connection, SnapshotRecord, each).pool_id for each in snapshots}
+    hosts = [store.named(desk.connection, HostRecord, wanted.host)] if wanted.host else []
+    if len(pools | {host.pool_id for host in hosts}) > 1:
+        raise RequestError("a server's host and the snapshots that it is made from must be in one pool")
+    if pools and not hosts:
+        hosts = store.all_of(desk.connection, HostRecord, pool_id=pools.pop())
+    return [host.id for host in hosts]
 
 
 def check_storage(text: str) -> str:
@@ -353,6 +463,7 @@ def idle_server(
 ) -> ServerRecord:
     """The server of that name, if nobody works on it and it is in one of these states. Busy, WrongStateForThis."""
     server = store.named(desk.connection, ServerRecord, name, project, lock=True)
+    desk.not_locked(server)
     desk.not_busy("server", server.name, server.id)
     if server.rescue_image and not rescued_too:
         raise WrongStateForThis(f"server {server.name} is in rescue; end that first with `ringstead server unrescue`")
@@ -363,12 +474,25 @@ def idle_server(
     return server
 
 
-def power(desk: TransactionContext, name: str, project: str, action: PowerAction) -> tuple[ServerRecord, TaskRecord]:
-    """Start, stop, reboot, pause, suspend, resume."""
+def power(
+    desk: TransactionContext, name: str, project: str, action: PowerAction, *, or_hard: bool = False
+) -> tuple[ServerRecord, TaskRecord]:
+    """Start, stop, reboot, pause, suspend, resume. A hard stop or reboot replaces a clean one that waits for the guest."""
+    if action in (PowerAction.CUT, PowerAction.RESET):
+        server = store.named(desk.connection, ServerRecord, name, project, lock=True)
+        task = tasks.open_task(desk.connection, server.id)
+        if (
+            task
+            and not task.cancelled
+            and task.data.get("action") in (PowerAction.SHUT_DOWN.name, PowerAction.REBOOT.name)
+        ):
+            desk.not_locked(server)
+            tasks.cancel_open(desk.connection, server.id)
+            return server, desk.submit("power", server.id, server.project, action=action.name)
     server = idle_server(desk, name, project, sorted(_MAY[action], key=lambda state: state.value), rescued_too=True)
     if action is PowerAction.RESUME and server.state is ServerState.PAUSED:
         action = PowerAction.UNPAUSE
-    return server, desk.submit("power", server.id, server.project, action=action.name)
+    return server, desk.submit("power", server.id, server.project, action=action.name, or_hard=or_hard)
 
 
 def set_server(
@@ -376,6 +500,7 @@ def set_server(
 ) -> ServerRecord:
     """When it is started without being asked to, and in which order; what is empty or None stays. RequestError."""
     server = store.named(desk.connection, ServerRecord, name, project, lock=True)
+    desk.not_locked(server)
     changes: dict[str, Any] = {}
     if restart:
         if restart not in {each.value for each in Restart}:
@@ -393,6 +518,7 @@ def set_server(
 def delete_server(desk: TransactionContext, name: str, project: str) -> tuple[ServerRecord, TaskRecord]:
     """Whatever is being done with it is given up first."""
     server = store.named(desk.connection, ServerRecord, name, project, lock=True)
+    desk.not_locked(server)
     task = tasks.open_task(desk.connection, server.id)
     if task is not None and task.kind == "delete":
         return server, task

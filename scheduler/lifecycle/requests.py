@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from typing import Final
 
 from scheduler.disk_ids import data_disk_id
@@ -52,7 +53,10 @@ def request_of(
     sizes = enumerate(server.options.get("data_disk_bytes", ()), 1)
     further = [Disk(data_disk_id(server.disk_id, number), size, storage=storage) for number, size in sizes]
     there = [
-        Disk(volume.id, volume.size_bytes, near=Nearness.HOST, volume=True, sr_id=volume.sr_id) for volume in volumes
+        Disk(volume.id, volume.size_bytes, near=Nearness.HOST, volume=True, sr_id=volume.sr_id)
+        if volume.sr_id
+        else replace(volume_request_of(volume).disk, near=Nearness.HOST)
+        for volume in volumes
     ]
     return _request(
         server,

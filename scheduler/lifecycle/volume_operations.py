@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
-from typing import Final
+import re
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass, field, replace
+from typing import Any, Final
 
 from scheduler.errors import RequestError
 from scheduler.lifecycle import tasks
+from scheduler.lifecycle.display_names import names_for
+from scheduler.lifecycle.labels import Labels, changed_metadata, check_description
 from scheduler.lifecycle.operations import (
     InUse,
     TransactionContext,
@@ -16,8 +20,10 @@ from scheduler.lifecycle.operations import (
     check_storage,
     check_zone,
     idle_server,
+    volume_snapshot,
 )
 from scheduler.placement.request import MEMORY_MIB_MAX, VCPUS_MAX
+from scheduler.placement.resources import Sr, zone_name
 from scheduler.records import store
 from scheduler.records.templates import Template
 from scheduler.records.types import (
@@ -41,6 +47,25 @@ FLAVOR_VCPUS_MAX: Final = 128
 """More than any guest of Xen can have."""
 
 
+@dataclass(frozen=True, slots=True)
+class Notes:
+    """What people write on a volume or snapshot; None stays as it is. `name` is any name (`display_names`)."""
+
+    name: str | None = None
+    description: str | None = None
+    labels: Labels = field(default_factory=Labels)
+
+    def fields_for(self, desk: TransactionContext, record: VolumeRecord | SnapshotRecord) -> dict[str, Any]:
+        """The record's fields that change. RequestError."""
+        found: dict[str, Any] = {"metadata": changed_metadata(record.metadata, self.labels)}
+        if self.description is not None:
+            found["description"] = check_description(self.description)
+        if self.name is not None:
+            scope = {"project": record.project} if isinstance(record, VolumeRecord) else {"volume_id": record.volume_id}
+            found |= names_for(desk.connection, type(record), record.id, self.name, **scope)
+        return found
+
+
 def create_volume(
     desk: TransactionContext,
     name: str,
@@ -54,20 +79,26 @@ def create_volume(
     near: str = "",
     storage: str = "",
     id_: str = "",
+    snapshot: str = "",
+    notes: Notes | None = None,
 ) -> tuple[VolumeRecord, TaskRecord]:
     """A volume; `near` names a server whose host must reach it, `storage` is `local`, `shared` or empty, `id_` the id
     that it is to have. `copied` names the volume that it is to be a copy of, which is attached to nothing and in whose
-    pool the copy will be."""
-    check_name("volume", name)
+    pool the copy will be; `snapshot` is the id of a snapshot to copy instead. A name in `notes` replaces `name`."""
     check_name("project", project)
-    source, original = None, None
+    if sum(map(bool, (image, copied, snapshot))) > 1:
+        raise RequestError("a volume has the content of an image or of another volume, not of both")
+    source, parent = None, None
+    original: VolumeRecord | SnapshotRecord | None = None
     if copied:
-        if image:
-            raise RequestError("a volume has the content of an image or of another volume, not of both")
-        original = idle_volume(desk, copied, project, VolumeState.AVAILABLE)
+        original = parent = idle_volume(desk, copied, project, VolumeState.AVAILABLE)
+    elif snapshot:
+        original, parent = volume_snapshot(desk.connection, snapshot, project)
+    if original is not None:
         size_bytes = size_bytes or original.size_bytes
         if size_bytes < original.size_bytes:
-            raise RequestError(f"volume {original.name} has {original.size_bytes} bytes; {size_bytes} are too few")
+            noun = store.NOUNS[type(original)]
+            raise RequestError(f"{noun} {original.name} has {original.size_bytes} bytes; {size_bytes} are too few")
     if image:
         source = store.named(desk.connection, ImageRecord, image)
         if source.state is not ImageState.READY:
@@ -90,7 +121,13 @@ def create_volume(
         type_id=type_id_of(desk, volume_type),
         zone=check_zone(desk, zone),
         image_id="" if source is None else source.id,
+        creator=desk.user,
+        bootable=parent.bootable if parent else source is not None,
+        source_volume_id=parent.id if parent and copied else "",
+        source_snapshot_id=snapshot,
     )
+    volume = replace(volume, **notes.fields_for(desk, volume)) if notes else volume
+    check_name("volume", volume.name)
     store.add(desk.connection, volume)
     copy = {} if original is None else {"copy_of": original.id, "copy_pool": original.pool_id}
     return volume, desk.submit(
@@ -113,7 +150,9 @@ def idle_volume(desk: TransactionContext, name: str, project: str, *states: Volu
     return volume
 
 
-def delete_volume(desk: TransactionContext, name: str, project: str) -> tuple[VolumeRecord, TaskRecord]:
+def delete_volume(
+    desk: TransactionContext, name: str, project: str, *, with_snapshots: bool = True
+) -> tuple[VolumeRecord, TaskRecord]:
     """One that is attached to nothing."""
     volume = store.named(desk.connection, VolumeRecord, name, project, lock=True)
     task = tasks.open_task(desk.connection, volume.id)
@@ -121,6 +160,8 @@ def delete_volume(desk: TransactionContext, name: str, project: str) -> tuple[Vo
         return volume, task
     if volume.server_id:
         raise InUse(f"volume {volume.name} is attached to server {volume.server_id}; detach it first")
+    if not with_snapshots and store.count_of(desk.connection, SnapshotRecord, volume_id=volume.id):
+        raise InUse(f"volume {volume.name} has snapshots; delete them first, or together with it")
     tasks.cancel_open(desk.connection, volume.id)
     store.change(desk.connection, VolumeRecord, volume.id, state=VolumeState.DELETING)
     pool = "" if task is None else str(task.data.get("pool", ""))
@@ -128,12 +169,26 @@ def delete_volume(desk: TransactionContext, name: str, project: str) -> tuple[Vo
 
 
 def attach_volume(
-    desk: TransactionContext, name: str, project: str, server_name: str, *, read_only: bool = False
+    desk: TransactionContext,
+    name: str,
+    project: str,
+    server_name: str,
+    *,
+    read_only: bool = False,
+    delete_with_server: bool = False,
+    srs: Sequence[Sr] = (),
 ) -> tuple[VolumeRecord, TaskRecord]:
-    """Into a server that runs or is stopped."""
+    """Into a server that runs or is stopped. From one of `srs` that the host does not reach, it moves first."""
     server = idle_server(desk, server_name, project, [ServerState.ACTIVE, ServerState.STOPPED])
     volume = idle_volume(desk, name, project, VolumeState.AVAILABLE)
-    data = {"server": server.id, "read_only": read_only}
+    if any(sr.sr_id == volume.sr_id and server.host_id not in sr.host_ids for sr in srs):
+        pool = store.named(desk.connection, PoolRecord, server.pool_id)
+        if volume.zone not in ("", zone_name((pool.region, pool.zone))):
+            raise RequestError(
+                f"volume {volume.name} was asked to be in zone {volume.zone}, and server {server.name} is not there"
+            )
+        move_volume(desk, volume.id, project, zone="", pool="", sr="", near=server.id, volume_type=None)
+    data = {"server": server.id, "read_only": read_only, "delete_with_server": delete_with_server}
     return volume, desk.submit("attach", volume.id, volume.project, **data)
 
 
@@ -142,6 +197,8 @@ def detach_volume(desk: TransactionContext, name: str, project: str) -> tuple[Vo
     volume = idle_volume(desk, name, project, VolumeState.IN_USE)
     for server in store.all_of(desk.connection, ServerRecord, disk_id=volume.id, id=volume.server_id):
         raise InUse(f"server {server.name} boots from volume {volume.name}; deleting the server frees it")
+    if holder := store.find(desk.connection, ServerRecord, volume.server_id):
+        desk.not_locked(holder)
     desk.not_busy("server", volume.server_id, volume.server_id)
     return volume, desk.submit("detach", volume.id, volume.project)
 
@@ -189,15 +246,17 @@ def move_volume(
 
 
 def snapshot_volume(
-    desk: TransactionContext, name: str, project: str, snapshot: str
+    desk: TransactionContext, name: str, project: str, snapshot: str, notes: Notes | None = None
 ) -> tuple[VolumeRecord, TaskRecord]:
-    """Keep it as it is now."""
+    """Keep it as it is now. A name in `notes` replaces `snapshot`."""
     volume = idle_volume(desk, name, project, VolumeState.AVAILABLE, VolumeState.IN_USE)
-    check_name("snapshot", snapshot)
+    record = SnapshotRecord(desk.new_id(), snapshot, "", volume.id, volume.size_bytes, volume.pool_id, desk.now_s)
+    fields = notes.fields_for(desk, record) if notes else {}
+    snapshot = check_name("snapshot", fields.pop("name", snapshot))
     if any(known.name == snapshot for known in store.all_of(desk.connection, SnapshotRecord, volume_id=volume.id)):
         raise store.NameTaken(f"volume {volume.name} has a snapshot {snapshot!r} already")
-    number = desk.new_id()
-    return volume, desk.submit("volume-snapshot", volume.id, volume.project, snapshot=number, name=snapshot)
+    data = {"snapshot": record.id, "name": snapshot, "fields": fields}
+    return volume, desk.submit("volume-snapshot", volume.id, volume.project, **data)
 
 
 def delete_snapshot(
@@ -207,6 +266,8 @@ def delete_snapshot(
     volume = idle_volume(desk, name, project, VolumeState.AVAILABLE, VolumeState.IN_USE)
     for known in store.all_of(desk.connection, SnapshotRecord, volume_id=volume.id):
         if snapshot in (known.name, known.id):
+            if store.count_of(desk.connection, VolumeRecord, source_snapshot_id=known.id, state=VolumeState.CREATING):
+                raise InUse(f"snapshot {known.name} is being copied to a new volume; wait until that is done")
             return volume, desk.submit("snapshot-delete", volume.id, volume.project, snapshot=known.id)
     raise store.NoSuchRecord(f"volume {volume.name} has no snapshot {snapshot!r}")
 
@@ -222,8 +283,15 @@ def create_flavor(
     disk_bytes: int,
     required_traits: tuple[str, ...] = (),
     forbidden_traits: tuple[str, ...] = (),
+    *,
+    id_: str = "",
+    description: str = "",
 ) -> FlavorRecord:
-    """A size that servers come in. RequestError, NameTaken."""
+    """A size that servers come in; with `disk_bytes` 0 their disk is as large as their image. RequestError, NameTaken."""
+    if not re.fullmatch(r"([A-Za-z0-9][A-Za-z0-9_.-]{0,63})?", id_):
+        raise RequestError("a flavor's id has at most 64 letters, digits, dots, dashes and underscores")
+    if any({each.id, each.name} & {id_, name} for each in store.all_of(desk.connection, FlavorRecord)):
+        raise store.NameTaken(f"there is a flavor {' or '.join(repr(each) for each in (name, id_) if each)} already")
     check_name("flavor", name)
     if not 1 <= memory_mib <= MEMORY_MIB_MAX:
         raise RequestError(f"memory of {memory_mib} MiB is outside 1..{MEMORY_MIB_MAX}")
@@ -234,7 +302,14 @@ def create_flavor(
     for trait in (*required_traits, *forbidden_traits):
         check_name("trait", trait)
     flavor = FlavorRecord(
-        desk.new_id(), name, memory_mib, vcpus, check_disk_bytes(disk_bytes), required_traits, forbidden_traits
+        id_ or desk.new_id(),
+        name,
+        memory_mib,
+        vcpus,
+        disk_bytes and check_disk_bytes(disk_bytes),
+        required_traits,
+        forbidden_traits,
+        description=check_description(description),
     )
     store.add(desk.connection, flavor)
     return flavor

@@ -20,6 +20,7 @@ from sqlalchemy import Connection, Row, Table, delete, func, insert, or_, select
 
 from scheduler.errors import SchedulerError
 from scheduler.records import first_boot, networks, tables
+from scheduler.records.aggregates import AGGREGATES, AggregateRecord
 from scheduler.records.backups import BACKUPS, SCHEDULES, BackupRecord, ScheduleRecord
 from scheduler.records.console_tokens import CONSOLE_TOKENS, ConsoleTokenRecord
 from scheduler.records.types import (
@@ -40,6 +41,7 @@ R = TypeVar("R")
 """One of the classes of `scheduler.records.types`."""
 
 TABLES: Final[Mapping[type[Any], Table]] = {
+    AggregateRecord: AGGREGATES,
     FlavorRecord: tables.FLAVORS,
     GroupRecord: tables.GROUPS,
     HostRecord: tables.HOSTS,
@@ -59,6 +61,7 @@ TABLES: Final[Mapping[type[Any], Table]] = {
     **networks.TABLES,
 }
 NOUNS: Final[Mapping[type[Any], str]] = {
+    AggregateRecord: "host aggregate",
     FlavorRecord: "flavor",
     GroupRecord: "server group",
     HostRecord: "host",
@@ -174,9 +177,19 @@ def named(connection: Connection, kind: type[R], name: str, project: str = "", *
     return found[0]
 
 
+def lock_name(connection: Connection, name: str) -> None:
+    """Keep others who lock this name waiting until the transaction ends; for rows that may not exist yet."""
+    if connection.dialect.name == "postgresql":
+        connection.execute(select(func.pg_advisory_xact_lock(func.hashtext(name))))
+
+
 def from_row(kind: type[R], row: Row[Any]) -> R:
     """The row as a value."""
-    values = dict(row._mapping)
+    return from_values(kind, dict(zip(row._fields, row, strict=True)))
+
+
+def from_values(kind: type[R], values: dict[str, Any]) -> R:
+    """The same from its columns by name."""
     for name, convert in _converters(typing.cast("Any", kind)):
         values[name] = convert(values[name])
     return kind(**values)

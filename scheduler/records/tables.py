@@ -20,6 +20,7 @@ from sqlalchemy import (
     Table,
     Text,
     UniqueConstraint,
+    false,
 )
 
 from scheduler.metadata import METADATA
@@ -38,6 +39,7 @@ FLAVORS = Table(
     Column("required_traits", JSON, nullable=False),
     Column("forbidden_traits", JSON, nullable=False),
     Column("required_tags", JSON, nullable=False),
+    Column("description", _NAME, nullable=False, server_default=""),
 )
 IMAGES = Table(
     "images",
@@ -137,6 +139,14 @@ SERVERS = Table(
     Column("firmware", String(16), nullable=False, server_default=""),
     Column("iso", _NAME, nullable=False, server_default=""),
     Column("rescue_image", _NAME, nullable=False, server_default=""),
+    Column("display_name", _NAME),
+    Column("description", _NAME, nullable=False, server_default=""),
+    Column("creator", _NAME, nullable=False, server_default=""),
+    Column("locked_by", _NAME, nullable=False, server_default=""),
+    Column("locked_reason", _NAME, nullable=False, server_default=""),
+    Column("shelved", Boolean, nullable=False, server_default=false()),
+    Column("resized_from", JSON, nullable=False, server_default="{}"),
+    Column("updated_s", Float, nullable=False, server_default="0"),
     UniqueConstraint("project", "name"),
 )
 SNAPSHOTS = Table(
@@ -150,6 +160,9 @@ SNAPSHOTS = Table(
     Column("pool_id", _ID, nullable=False),
     Column("created_s", Float, nullable=False),
     Column("disk_uuid", _ID, nullable=False, server_default=""),
+    Column("display_name", _NAME),
+    Column("description", _NAME, nullable=False, server_default=""),
+    Column("metadata", JSON, nullable=False, server_default="{}"),
 )
 VOLUMES = Table(
     "volumes",
@@ -170,6 +183,14 @@ VOLUMES = Table(
     Column("fault", Text, nullable=False),
     Column("disk_uuid", _ID, nullable=False, server_default=""),
     Column("type_id", _ID, nullable=False, server_default=""),
+    Column("display_name", _NAME),
+    Column("description", _NAME, nullable=False, server_default=""),
+    Column("creator", _NAME, nullable=False, server_default=""),
+    Column("metadata", JSON, nullable=False, server_default="{}"),
+    Column("bootable", Boolean, nullable=False, server_default=false()),
+    Column("delete_with_server", Boolean, nullable=False, server_default=false()),
+    Column("source_volume_id", _NAME, nullable=False, server_default=""),
+    Column("source_snapshot_id", _NAME, nullable=False, server_default=""),
     UniqueConstraint("project", "name"),
 )
 TASKS = Table(

@@ -90,6 +90,7 @@ class FlavorRecord:
     required_traits: tuple[str, ...] = ()
     forbidden_traits: tuple[str, ...] = ()
     required_tags: tuple[str, ...] = ()
+    description: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -213,6 +214,19 @@ class ServerRecord:
     """Name of the image in its CD drive."""
     rescue_image: str = ""
     """Name of the image that it boots from while it is in rescue."""
+    display_name: str | None = None
+    """See `scheduler.lifecycle.display_names`."""
+    description: str = ""
+    creator: str = ""
+    locked_by: str = ""
+    """`owner` or `admin`. Only administrators may change a locked server."""
+    locked_reason: str = ""
+    shelved: bool = False
+    """It was stopped to be put away. It keeps its claim."""
+    resized_from: Mapping[str, Any] = field(default_factory=dict)
+    """The fields that it had before a resize that is not confirmed yet."""
+    updated_s: float = field(default=0.0, compare=False)
+    """0 until its first change."""
 
     @property
     def boots_from_volume(self) -> bool:
@@ -233,6 +247,9 @@ class SnapshotRecord:
     created_s: float
     disk_uuid: str = ""
     """The pool's, of a volume's snapshot, once it is known."""
+    display_name: str | None = None
+    description: str = ""
+    metadata: Mapping[str, str] = field(default_factory=dict, hash=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -258,6 +275,15 @@ class VolumeRecord:
     """The pool's, of its disk, once it is known. It changes when the disk moves."""
     type_id: str = ""
     """Set if `type` is a recorded volume type, which holds when its server moves, too. A bare tag does not."""
+    display_name: str | None = None
+    description: str = ""
+    creator: str = ""
+    metadata: Mapping[str, str] = field(default_factory=dict, hash=False)
+    bootable: bool = False
+    """Tells clients which volumes to offer for booting."""
+    delete_with_server: bool = False
+    source_volume_id: str = ""
+    source_snapshot_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,13 +20,58 @@ class ResizeServer(InProject[ServerWork]):
     action: ClassVar[str] = "server.resize"
     flavor: str = ""
     disk_bytes: int = 0
+    revertible: bool = False
+    """Remember the old flavor until `ConfirmResize` or `RevertResize`."""
+    or_hard: bool = False
+    """As in `SwitchServer`."""
 
     async def perform(self, context: Context) -> ServerWork:
         work = await begin_work(
-            context, lambda d: changes.resize_server(d, self.name, self.project, self.flavor, self.disk_bytes)
+            context,
+            lambda d: changes.resize_server(
+                d,
+                self.name,
+                self.project,
+                self.flavor,
+                self.disk_bytes,
+                revertible=self.revertible,
+                or_hard=self.or_hard,
+            ),
         )
         await await_claim(context.controller, work.task_id, f"server {work.server.record.name} keeps its size")
         return work
+
+
+@dataclass(frozen=True)
+class ConfirmResize(InProject[None]):
+    """Keep the new flavor."""
+
+    action: ClassVar[str] = "server.resize-confirm"
+
+    async def perform(self, context: Context) -> None:
+        await context.request(lambda d: changes.confirm_resize(d, self.name, self.project))
+
+
+@dataclass(frozen=True)
+class RevertResize(InProject[ServerWork]):
+    """Go back to the old flavor. Its disks stay as they are."""
+
+    action: ClassVar[str] = "server.resize-revert"
+
+    async def perform(self, context: Context) -> ServerWork:
+        work = await begin_work(context, lambda d: changes.revert_resize(d, self.name, self.project))
+        await await_claim(context.controller, work.task_id, f"server {work.server.record.name} keeps its size")
+        return work
+
+
+@dataclass(frozen=True)
+class ShelveServer(InProject[ServerWork]):
+    """Stop it and mark it as put away. It keeps its place, and a start brings it back."""
+
+    action: ClassVar[str] = "server.shelve"
+
+    async def perform(self, context: Context) -> ServerWork:
+        return await begin_work(context, lambda d: changes.shelve_server(d, self.name, self.project))
 
 
 @dataclass(frozen=True)
@@ -35,9 +80,12 @@ class RenameServer(InProject[ServerWork]):
 
     action: ClassVar[str] = "server.rename"
     new_name: str
+    any_name: bool = False
 
     async def perform(self, context: Context) -> ServerWork:
-        return await begin_work(context, lambda d: changes.rename_server(d, self.name, self.project, self.new_name))
+        return await begin_work(
+            context, lambda d: changes.rename_server(d, self.name, self.project, self.new_name, any_name=self.any_name)
+        )
 
 
 @dataclass(frozen=True)

@@ -7,10 +7,10 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import ClassVar, Final
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, select
 
 from scheduler.errors import RequestError
-from scheduler.hypervisor import HypervisorError
+from scheduler.hypervisor import HostFacts, HypervisorError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions import level
 from scheduler.lifecycle.operations import Busy, TransactionContext, known_zone
@@ -18,6 +18,7 @@ from scheduler.lifecycle.pools import PoolLink
 from scheduler.placement.moves import MovePlan
 from scheduler.placement.resources import OVERCOMMIT_MAX, Host, zone_name
 from scheduler.records import store
+from scheduler.records.tables import SERVERS
 from scheduler.records.types import GroupRecord, HostRecord, PoolRecord, ServerRecord, ServerState, VolumeRecord
 from scheduler.service.pools import all_pools
 from scheduler.service.servers import ServerDetails, server_details
@@ -47,6 +48,9 @@ class HostDetails:
     vcpus: int
     vcpu_limit: int
     tags: tuple[str, ...]
+    facts: HostFacts | None = None
+    version: str = ""
+    """Of its pool."""
 
 
 @dataclass(frozen=True)
@@ -67,7 +71,9 @@ async def _all_hosts(context: Context) -> list[HostDetails]:
     usage, _ = await controller.tools.database.block(controller.tools.claims.usage)
     used = {each.limit.host_id: each for each in usage}
     records = await controller.read(lambda c: {host.id: host for host in store.all_of(c, HostRecord)})
-    servers = Counter(server.host_id for server in await controller.read(lambda c: store.all_of(c, ServerRecord)))
+    servers = await controller.read(lambda c: Counter(c.scalars(select(SERVERS.c.host_id))))
+    pools = [link.inventory for link in controller.tools.pools.links.values() if link.inventory]
+    facts = {host.uuid: host for pool in pools for host in pool.hosts}
     found = []
     for host in controller.chooser.hosts():
         record, taken = records.get(host.host_id), used.get(host.host_id)
@@ -89,6 +95,8 @@ async def _all_hosts(context: Context) -> list[HostDetails]:
                 vcpus=taken.vcpus if taken else 0,
                 vcpu_limit=host.vcpus_limit,
                 tags=tuple(sorted(host.tags)),
+                facts=facts.get(host.host_id),
+                version=link.inventory.version if link.inventory else "",
             )
         )
     return sorted(found, key=lambda host: (host.zone, host.pool, host.name))

@@ -24,6 +24,8 @@ class CreateFlavor(Request[FlavorRecord]):
     disk_bytes: int
     required_traits: tuple[str, ...] = ()
     forbidden_traits: tuple[str, ...] = ()
+    id: str = ""
+    description: str = ""
 
     async def perform(self, context: Context) -> FlavorRecord:
         return await context.controller.request(
@@ -35,6 +37,8 @@ class CreateFlavor(Request[FlavorRecord]):
                 self.disk_bytes,
                 self.required_traits,
                 self.forbidden_traits,
+                id_=self.id,
+                description=self.description,
             )
         )
 

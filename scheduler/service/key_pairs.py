@@ -19,6 +19,8 @@ class CreateKeyPair(InProject[KeyPairRecord]):
 
     action: ClassVar[str] = "keypair.create"
     public_key: str = field(repr=False)
+    verbatim: bool = False
+    """Keep the white space of an OpenSSH line, for clients that compare it with what they sent."""
 
     async def perform(self, context: Context) -> KeyPairRecord:
         check_name("key pair", self.name)
@@ -28,8 +30,9 @@ class CreateKeyPair(InProject[KeyPairRecord]):
             raise RequestError(f"a key pair has one public key, and these are {len(more) + 1}; create one for each")
 
         def work(transaction: TransactionContext) -> KeyPairRecord:
+            text = self.public_key if self.verbatim and self.public_key.split() == key.line.split() else key.line
             pair = KeyPairRecord(
-                transaction.new_id(), self.name, self.project, key.line, key.fingerprint, transaction.now_s
+                transaction.new_id(), self.name, self.project, text, key.fingerprint, transaction.now_s
             )
             store.add(transaction.connection, pair)
             return pair

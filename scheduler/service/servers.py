@@ -15,12 +15,13 @@ from sqlalchemy import Connection
 from scheduler.errors import RequestError
 from scheduler.hypervisor import PowerAction, VmFacts
 from scheduler.lifecycle import operations, tasks
-from scheduler.lifecycle.labels import Labels, labelled
+from scheduler.lifecycle.labels import Labels, check_description, labelled
 from scheduler.lifecycle.networking import hosts as network_hosts
 from scheduler.lifecycle.networking.status import ServerStatus, guests_of, status_of
 from scheduler.lifecycle.operations import NewServer, TransactionContext, known_zone
 from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.requests import request_of
+from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.networks.backend import GuestFacts
 from scheduler.networks.layout import read_layout
 from scheduler.placement.placement import Placement, Verdict
@@ -39,6 +40,7 @@ from scheduler.records.types import (
     TaskRecord,
     VolumeRecord,
 )
+from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.service import Context, InProject, Request, Resource
 from scheduler.service.tasks import await_adoption, await_claim
 
@@ -132,7 +134,7 @@ async def begin_work(
         current = store.find(transaction.connection, ServerRecord, server.id) or server
         return ServerWork(server_details(transaction.connection, current), task.id)
 
-    return await context.controller.request(carry_out)
+    return await context.request(carry_out)
 
 
 # -------------------------------------------------------------------------------------------------------------- creating
@@ -179,6 +181,8 @@ async def _checked(context: Context, wanted: NewServer) -> NewServer:
     if not wanted.flavor:
         raise RequestError("a server needs a flavor")
     operations.check_id(wanted.id)
+    if wanted.host:
+        context.require("host", wanted.host)
     if wanted.template and not wanted.image:
         for image in await context.controller.read(lambda c: store.all_of(c, ImageRecord)):
             if image.template and wanted.template in (image.name, image.id):
@@ -276,6 +280,21 @@ class ListServers(Request[tuple[ServerDetails, ...]]):
 
 
 @dataclass(frozen=True)
+class SummarizeServers(Request[tuple[ServerSummary, ...]]):
+    """All, those of a project, or the one with an id; newest first and without routers. Much cheaper than `ListServers`."""
+
+    action: ClassVar[str] = "server.summary-list"
+    project: str = ""
+    id: str = ""
+
+    async def perform(self, context: Context) -> tuple[ServerSummary, ...]:
+        controller = context.controller
+        pools = [link.inventory for link in controller.tools.pools.links.values() if link.inventory]
+        found = await controller.read(lambda c: controller.summaries.read(c, pools, self.project, self.id))
+        return tuple(each for each in found if context.sees("server", each.record.name, each.record.project))
+
+
+@dataclass(frozen=True)
 class ShowServer(Request[tuple[ServerDetails, tuple[SnapshotRecord, ...]]]):
     """One, with its snapshots."""
 
@@ -329,15 +348,40 @@ class SetServer(InProject[ServerDetails]):
     restart: str = ""
     start_order: int | None = None
     labels: Labels = field(default_factory=Labels)
+    description: str | None = None
 
     async def perform(self, context: Context) -> ServerDetails:
         def work(transaction: TransactionContext) -> ServerDetails:
             server = operations.set_server(transaction, self.name, self.project, self.restart, self.start_order)
             server = labelled(server, self.labels)
-            store.change(transaction.connection, ServerRecord, server.id, tags=server.tags, metadata=server.metadata)
+            if self.description is not None:
+                server = replace(server, description=check_description(self.description))
+            changes = {"tags": server.tags, "metadata": server.metadata, "description": server.description}
+            store.change(transaction.connection, ServerRecord, server.id, **changes, updated_s=transaction.now_s)
             return server_details(transaction.connection, server)
 
-        return await context.controller.request(work)
+        return await context.request(work)
+
+
+@dataclass(frozen=True)
+class LockServer(InProject[None]):
+    """Lock it against changes by all but administrators, or unlock it. Only they can change an administrator's lock."""
+
+    action: ClassVar[str] = "server.lock"
+    locked: bool = True
+    reason: str = ""
+
+    async def perform(self, context: Context) -> None:
+        who = "admin" if context.caller.admin else "owner"
+        changes = {"locked_by": who if self.locked else "", "locked_reason": check_description(self.reason)}
+
+        def work(transaction: TransactionContext) -> None:
+            server = store.named(transaction.connection, ServerRecord, self.name, self.project, lock=True)
+            if server.locked_by == "admin" and who != "admin":
+                raise ServiceError(ErrorKind.FORBIDDEN, f"an administrator has locked server {server.name}")
+            store.change(transaction.connection, ServerRecord, server.id, **changes, updated_s=transaction.now_s)
+
+        await context.request(work)
 
 
 @dataclass(frozen=True)
@@ -346,9 +390,13 @@ class SwitchServer(InProject[ServerWork]):
 
     action: ClassVar[str] = "server.power"
     power: PowerAction
+    or_hard: bool = False
+    """Cut the power of a guest that does not shut down or reboot in time, instead of failing."""
 
     async def perform(self, context: Context) -> ServerWork:
-        return await begin_work(context, lambda d: operations.power(d, self.name, self.project, self.power))
+        return await begin_work(
+            context, lambda d: operations.power(d, self.name, self.project, self.power, or_hard=self.or_hard)
+        )
 
 
 @dataclass(frozen=True)

@@ -17,11 +17,12 @@ means any, `may` is asked just that, and asked again about the project of each t
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import ClassVar, Generic, Protocol, TypeVar
 
 from scheduler.hypervisor import Hypervisor
 from scheduler.lifecycle.controller import Controller
+from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.tools import ImageLibrary
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord
@@ -83,6 +84,11 @@ class Context:
     may: May
     caller: Caller
     action: str
+
+    async def request(self, work: Callable[[TransactionContext], A]) -> A:
+        """One transaction in the caller's name: tasks record who asked, and locks of servers hold."""
+        user, obeys_locks = self.caller.user, not self.caller.admin
+        return await self.controller.request(lambda desk: work(replace(desk, user=user, obeys_locks=obeys_locks)))
 
     def require(self, kind: str, name: str, project: str = "") -> None:
         """Go on only if the caller may do this with that, too. ServiceError."""

@@ -41,10 +41,12 @@ class ListTasks(Request[tuple[TaskRecord, ...]]):
     action: ClassVar[str] = "task.list"
     ended: bool = False
     project: str = ""
+    subject: str = ""
 
     async def perform(self, context: Context) -> tuple[TaskRecord, ...]:
         where: dict[str, object] = {} if self.ended else {"state": TaskState.OPEN}
         where |= {"project": self.project} if self.project else {}
+        where |= {"subject": self.subject} if self.subject else {}
         found = await context.controller.read(lambda c: store.all_of(c, TaskRecord, **where))
         return tuple(task for task in found if context.sees("task", str(task.id), task.project))
 

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
 from typing import ClassVar, Final
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, select
 
 from scheduler.hypervisor import DiskFacts
 from scheduler.lifecycle import operations, tasks, volume_operations
 from scheduler.lifecycle.operations import TransactionContext, known_zone
+from scheduler.lifecycle.volume_operations import Notes
 from scheduler.placement.resources import zone_name
 from scheduler.records import store
-from scheduler.records.types import PoolRecord, ServerRecord, SnapshotRecord, TaskRecord, VolumeRecord
+from scheduler.records.tables import SERVERS, VOLUMES
+from scheduler.records.types import PoolRecord, ServerRecord, SnapshotRecord, TaskRecord, TaskState, VolumeRecord
 from scheduler.service.service import Context, InProject, Request
 from scheduler.service.tasks import await_adoption, await_claim
 
@@ -47,6 +49,27 @@ def volume_details(connection: Connection, volume: VolumeRecord) -> VolumeDetail
     )
 
 
+def _all_details(connection: Connection, volumes: Sequence[VolumeRecord]) -> list[VolumeDetails]:
+    """The same for many, with one query a table."""
+    pools = {each.id: (zone_name((each.region, each.zone)), each.name) for each in store.all_of(connection, PoolRecord)}
+    holders = select(SERVERS.c.id, SERVERS.c.name).where(SERVERS.c.id.in_(select(VOLUMES.c.server_id)))
+    servers = {row.id: row.name for row in connection.execute(holders)}
+    oldest = {task.subject: task for task in reversed(store.all_of(connection, TaskRecord, state=TaskState.OPEN))}
+    snapshots: dict[str, list[SnapshotRecord]] = {}
+    for snapshot in store.all_of(connection, SnapshotRecord, server_id=""):
+        snapshots.setdefault(snapshot.volume_id, []).append(snapshot)
+    return [
+        VolumeDetails(
+            each,
+            *pools.get(each.pool_id, ("", "")),
+            servers.get(each.server_id, ""),
+            tuple(snapshots.get(each.id, ())),
+            oldest.get(each.id),
+        )
+        for each in volumes
+    ]
+
+
 @dataclass(frozen=True, slots=True)
 class VolumeWork:
     """A volume, and the task that works on it now. `deletes`: the disk of that uuid had to be named
@@ -62,7 +85,7 @@ async def _begin(context: Context, work: Callable[[TransactionContext], tuple[Vo
         volume, task = work(transaction)
         return VolumeWork(volume_details(transaction.connection, volume), task.id)
 
-    return await context.controller.request(carry_out)
+    return await context.request(carry_out)
 
 
 @dataclass(frozen=True)
@@ -74,6 +97,7 @@ class CreateVolume(InProject[VolumeWork]):
     source       the volume that it is a copy of
     near         a server whose host must reach it
     storage      `local`, `shared`, or empty for either
+    snapshot     the id of the snapshot that it is a copy of
     """
 
     action: ClassVar[str] = "volume.create"
@@ -85,6 +109,8 @@ class CreateVolume(InProject[VolumeWork]):
     near: str = ""
     storage: str = ""
     id: str = ""
+    snapshot: str = ""
+    notes: Notes | None = None
 
     async def perform(self, context: Context) -> VolumeWork:
         operations.check_id(self.id)
@@ -107,6 +133,8 @@ class CreateVolume(InProject[VolumeWork]):
                 near=self.near,
                 storage=self.storage,
                 id_=self.id,
+                snapshot=self.snapshot,
+                notes=self.notes,
             )
 
         answer = await _begin(context, create)
@@ -127,7 +155,7 @@ class ListVolumes(Request[tuple[VolumeDetails, ...]]):
         def read(connection: Connection) -> tuple[VolumeDetails, ...]:
             zone = known_zone(connection, self.zone)
             records = store.all_of(connection, VolumeRecord, **({"project": self.project} if self.project else {}))
-            found = [volume_details(connection, volume) for volume in context.visible("volume", records)]
+            found = _all_details(connection, context.visible("volume", records))
             return tuple(each for each in found if zone in ("", each.zone))
 
         return await context.controller.read(read)
@@ -148,6 +176,42 @@ class ShowVolume(Request[VolumeDetails]):
             return volume_details(connection, volume)
 
         return await context.controller.read(read)
+
+
+@dataclass(frozen=True)
+class SetVolume(InProject[VolumeDetails]):
+    """Its name, description, metadata, and whether it is bootable. The disk keeps its name in the pool."""
+
+    action: ClassVar[str] = "volume.set"
+    notes: Notes = field(default_factory=Notes)
+    bootable: bool | None = None
+
+    async def perform(self, context: Context) -> VolumeDetails:
+        def work(desk: TransactionContext) -> VolumeDetails:
+            volume = store.named(desk.connection, VolumeRecord, self.name, self.project, lock=True)
+            changes = self.notes.fields_for(desk, volume)
+            changes["bootable"] = volume.bootable if self.bootable is None else self.bootable
+            store.change(desk.connection, VolumeRecord, volume.id, **changes)
+            return volume_details(desk.connection, store.named(desk.connection, VolumeRecord, volume.id))
+
+        return await context.request(work)
+
+
+@dataclass(frozen=True)
+class SetVolumeSnapshot(InProject[SnapshotRecord]):
+    """The name, description and metadata of the snapshot whose id is `name`."""
+
+    action: ClassVar[str] = "volume.snapshot-set"
+    notes: Notes
+
+    async def perform(self, context: Context) -> SnapshotRecord:
+        def work(desk: TransactionContext) -> SnapshotRecord:
+            operations.volume_snapshot(desk.connection, self.name, self.project)
+            snapshot = store.named(desk.connection, SnapshotRecord, self.name, lock=True)
+            store.change(desk.connection, SnapshotRecord, snapshot.id, **self.notes.fields_for(desk, snapshot))
+            return store.named(desk.connection, SnapshotRecord, snapshot.id)
+
+        return await context.request(work)
 
 
 @dataclass(frozen=True)
@@ -175,13 +239,23 @@ class AttachVolume(InProject[VolumeWork]):
     action: ClassVar[str] = "volume.attach"
     server: str
     read_only: bool = False
+    delete_with_server: bool = False
+    bring: bool = False
+    """Move it first if the server's host does not reach it."""
 
     async def perform(self, context: Context) -> VolumeWork:
         context.require("server", self.server, self.project)
+        srs = context.controller.chooser.srs() if self.bring else ()
         return await _begin(
             context,
             lambda d: volume_operations.attach_volume(
-                d, self.name, self.project, self.server, read_only=self.read_only
+                d,
+                self.name,
+                self.project,
+                self.server,
+                read_only=self.read_only,
+                delete_with_server=self.delete_with_server,
+                srs=srs,
             ),
         )
 
@@ -240,10 +314,11 @@ class SnapshotVolume(InProject[VolumeWork]):
 
     action: ClassVar[str] = "volume.snapshot"
     snapshot: str
+    notes: Notes | None = None
 
     async def perform(self, context: Context) -> VolumeWork:
         return await _begin(
-            context, lambda d: volume_operations.snapshot_volume(d, self.name, self.project, self.snapshot)
+            context, lambda d: volume_operations.snapshot_volume(d, self.name, self.project, self.snapshot, self.notes)
         )
 
 
@@ -262,9 +337,13 @@ class DeleteVolumeSnapshot(InProject[VolumeWork]):
 
 @dataclass(frozen=True)
 class DeleteVolume(InProject[VolumeWork]):
-    """With its snapshots."""
+    """Without `with_snapshots`, only one that has none."""
 
     action: ClassVar[str] = "volume.delete"
+    with_snapshots: bool = True
 
     async def perform(self, context: Context) -> VolumeWork:
-        return await _begin(context, lambda d: volume_operations.delete_volume(d, self.name, self.project))
+        return await _begin(
+            context,
+            lambda d: volume_operations.delete_volume(d, self.name, self.project, with_snapshots=self.with_snapshots),
+        )

@@ -16,7 +16,7 @@ from dataclasses import replace
 from scheduler.changes import change_verbs
 from scheduler.errors import Conflict
 from scheduler.hypervisor import Gone, HostFacts, PowerAction, Refused
-from scheduler.lifecycle.actions.servers import apply_size, read_server
+from scheduler.lifecycle.actions.servers import apply_size, read_server, switch
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.pools import MIB
 from scheduler.lifecycle.requests import memory_claim_mib, move_request_of
@@ -24,6 +24,7 @@ from scheduler.lifecycle.tools import CAPACITY, LACKS, Job, Outcome
 from scheduler.placement import reasons
 from scheduler.placement.claim import Size
 from scheduler.records import store
+from scheduler.records.aggregates import AggregateRecord, aggregate_tags
 from scheduler.records.types import ServerRecord, ServerState
 
 
@@ -50,6 +51,8 @@ async def claim_size(job: Job) -> Outcome:
     server, wanted = await _before_and_after(job)
     change_verbs(job.tools.pools.hypervisor(server.pool_id))
     host = job.tools.pools.host(server.host_id)
+    aggregates = await job.tools.database.transact(lambda c: store.all_of(c, AggregateRecord))
+    host = replace(host, tags=host.tags | aggregate_tags(host.uuid, aggregates))
     if wanted.flavor != server.flavor and not _suits(host, wanted):
         return await _elsewhere(job, wanted, f"host {host.name} lacks processors or traits for flavor {wanted.flavor}")
     try:
@@ -88,7 +91,7 @@ async def stop_for_resize(job: Job) -> Outcome:
     server, wanted = await _before_and_after(job)
     if _size(server) == _size(wanted):
         return Outcome()
-    await job.tools.pools.hypervisor(server.pool_id).power(server.id, PowerAction.SHUT_DOWN)
+    await switch(job, server, PowerAction.SHUT_DOWN)
     return Outcome(changes=[lambda c: store.change(c, ServerRecord, server.id, state=ServerState.STOPPED)])
 
 

@@ -6,6 +6,7 @@ cut off at any point. Where a server is, its claim says; the record repeats it f
 
 from __future__ import annotations
 
+import contextlib
 from dataclasses import replace
 from typing import Any, Final
 
@@ -13,11 +14,12 @@ import trio
 from sqlalchemy import Connection
 
 from scheduler.changes import can_change, change_verbs
-from scheduler.errors import RequestError
+from scheduler.errors import NoValidHost, RequestError
 from scheduler.first_boot.guest import GuestInterface
 from scheduler.first_boot.servers import drive_spec, forget_first_boot, guest_of
 from scheduler.hypervisor import (
     DiskFacts,
+    DiskSpec,
     Gone,
     Hypervisor,
     NextHost,
@@ -26,10 +28,11 @@ from scheduler.hypervisor import (
     PowerAction,
     Refused,
     ServerSpec,
+    TryAgain,
     VmFacts,
     WrongState,
 )
-from scheduler.lifecycle import from_image, tasks
+from scheduler.lifecycle import from_image, server_volumes, tasks
 from scheduler.lifecycle.actions.networks import put_cards, unfit_for
 from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.machine import Event
@@ -54,6 +57,9 @@ from scheduler.records.types import (
 )
 
 TURN_POLL_S: Final = 0.5
+GRACE_S: Final = 120.0
+"""How long a guest has to obey, if its power may be cut after that."""
+_HARD: Final = {PowerAction.SHUT_DOWN: PowerAction.CUT, PowerAction.REBOOT: PowerAction.RESET}
 
 
 async def read_server(job: Job) -> tuple[ServerRecord, list[VolumeRecord], GroupRecord | None]:
@@ -83,6 +89,10 @@ async def claim_server(job: Job) -> Outcome:
     if held is None:
         unfit = (await unfit_for(job.tools, [server.id]))[server.id]
         offering = hosts_offering(job.tools.pools, server.template, server.network, server.zone, unfit)
+        if only := frozenset(job.task.data.get("only_hosts", ())):
+            offering = only & (offering or only)
+            if not offering:
+                raise NoValidHost("the hosts that it is bound to lack its networks or its template", {})
         excluded = job.task.data.get("excluded", ())
         request = request_of(server, volumes, group, excluded=excluded, hosts=offering)
         await job.tools.database.block(lambda: job.tools.chooser.book(request, job.claim_key, guard=job.fenced))
@@ -92,8 +102,12 @@ async def claim_server(job: Job) -> Outcome:
     host = held.host.host_id
     pool = job.tools.pools.pool_of_host(host)
 
+    claims = [(await job.holds(volume.id))[0] for volume in server_volumes.unfinished(volumes)]
+
     def note(connection: Connection) -> None:
         store.change(connection, ServerRecord, server.id, host_id=host, pool_id=pool)
+        for claim in filter(None, claims):
+            store.change(connection, VolumeRecord, claim.owner, sr_id=claim.disks[0].sr_id, pool_id=pool)
 
     return Outcome(data={"host": host, "pool": pool}, changes=[note])
 
@@ -131,10 +145,19 @@ async def create_server(job: Job) -> Outcome:
         root_is_volume=server.boots_from_volume,
     )
     hypervisor = job.tools.pools.hypervisor(pool_id)
+    for volume in server_volumes.unfinished(volumes):
+        await hypervisor.create_disk(await _new_disk(job, volume), job.progress)
     vm = await hypervisor.create_server(spec, held.host.host_id, job.progress)
     if managed:
         await put_cards(job.tools, server.id, pool_id)
     return Outcome(changes=[lambda connection: store.change(connection, ServerRecord, server.id, vm_uuid=vm.uuid)])
+
+
+async def _new_disk(job: Job, volume: VolumeRecord) -> DiskSpec:
+    if not volume.image_id:
+        return DiskSpec(volume.id, volume.name, volume.size_bytes, volume.sr_id, copy_of=volume.source_snapshot_id)
+    image = await from_image.read_image(job, volume.image_id)
+    return from_image.disk_from(job.tools.images, image, volume.id, volume.name, volume.sr_id, volume.size_bytes)
 
 
 def _unmanaged_nics(job: Job, server: ServerRecord, pool_id: str, host: str, *, has_ports: bool) -> tuple[NicSpec, ...]:
@@ -162,14 +185,13 @@ async def attach_volumes(job: Job) -> Outcome:
     """The volumes that the server was asked with."""
     server, volumes, _ = await read_server(job)
     hypervisor = job.tools.pools.hypervisor(str(job.task.data["pool"]))
-    devices: dict[str, str] = {}
-    for volume in volumes:
-        attached = await hypervisor.attach_disk(server.id, volume.id)
-        devices[volume.id] = attached.device
+    order = {volume_id: index for index, volume_id in enumerate(job.task.data.get("volume_order", ()))}
+    volumes.sort(key=lambda volume: order.get(volume.id, 0))
+    attached = {volume.id: await hypervisor.attach_disk(server.id, volume.id) for volume in volumes}
 
     def note(connection: Connection) -> None:
-        for volume_id, device in devices.items():
-            store.change(connection, VolumeRecord, volume_id, state=VolumeState.IN_USE, device=device)
+        for volume_id, disk in attached.items():
+            store.change(connection, VolumeRecord, volume_id, device=disk.device, disk_uuid=disk.disk)
 
     return Outcome(changes=[note])
 
@@ -187,8 +209,8 @@ async def start_server(job: Job) -> Outcome:
     return Outcome(changes=[_state(server.id, STATES[vm.power])])
 
 
-def _state(server_id: str, state: ServerState) -> Any:
-    return lambda connection: store.change(connection, ServerRecord, server_id, state=state, fault="")
+def _state(server_id: str, state: ServerState, *, shelved: bool = False) -> Any:
+    return lambda connection: store.change(connection, ServerRecord, server_id, state=state, fault="", shelved=shelved)
 
 
 # ------------------------------------------------------------------------------------------------------------ destroying
@@ -204,9 +226,17 @@ async def destroy_server(job: Job) -> Outcome:
     elif server is not None and job.task.kind == "delete" and not job.task.data.get("vm"):
         for hypervisor in hypervisors:
             await _take_named(job, hypervisor, server)
+    new_volumes = await _new_volume_ids(job)
     for hypervisor in hypervisors:
         await hypervisor.destroy_server(job.task.subject)
+        for volume_id in new_volumes:
+            await hypervisor.delete_disk(volume_id)
     return Outcome()
+
+
+async def _new_volume_ids(job: Job) -> list[str]:
+    volumes = await job.tools.database.transact(lambda c: server_volumes.unfinished_of(c, job.task.subject))
+    return [volume.id for volume in volumes]
 
 
 async def _take_named(job: Job, hypervisor: Hypervisor, server: ServerRecord) -> None:
@@ -243,13 +273,16 @@ async def pools_of(job: Job) -> list[Hypervisor]:
 
 async def release_server(job: Job) -> Outcome:
     """Let go of all that it holds."""
-    await job.tools.database.block(lambda: job.tools.claims.release([job.task.subject], guard=job.fenced))
+    new_volumes = await _new_volume_ids(job)
+    await job.tools.database.block(lambda: job.tools.claims.release([job.task.subject, *new_volumes], guard=job.fenced))
     host = str(job.task.data.get("host", ""))
     if job.task.kind == "build" and host:
         job.tools.chooser.note_failure(host)
 
     def note(connection: Connection) -> None:
         store.change(connection, ServerRecord, job.task.subject, host_id="", pool_id="")
+        for volume_id in new_volumes:
+            store.change(connection, VolumeRecord, volume_id, sr_id="", pool_id="", disk_uuid="")
 
     return Outcome(changes=[note])
 
@@ -259,6 +292,7 @@ async def forget_server(job: Job) -> Outcome:
     subject = job.task.subject
 
     def forget(connection: Connection) -> None:
+        server_volumes.delete_with_server(connection, subject, job.tools.now_s())
         free_volumes(connection, subject)
         forget_first_boot(connection, subject)
         for snapshot in store.all_of(connection, SnapshotRecord, server_id=subject):
@@ -270,9 +304,19 @@ async def forget_server(job: Job) -> Outcome:
 
 
 def free_volumes(connection: Connection, server_id: str) -> None:
-    """Volumes of a server that is no more are attached to nothing."""
+    """Volumes of a server that is no more are attached to nothing. Those that its build was to create are gone."""
+    for volume in server_volumes.unfinished_of(connection, server_id):
+        store.remove(connection, VolumeRecord, volume.id)
     for volume in store.all_of(connection, VolumeRecord, server_id=server_id):
-        store.change(connection, VolumeRecord, volume.id, server_id="", device="", state=VolumeState.AVAILABLE)
+        store.change(
+            connection,
+            VolumeRecord,
+            volume.id,
+            server_id="",
+            device="",
+            state=VolumeState.AVAILABLE,
+            delete_with_server=False,
+        )
 
 
 # ------------------------------------------------------------------------------------------------- power and snapshots
@@ -285,9 +329,22 @@ async def power_server(job: Job) -> Outcome:
     held, _ = await job.holds(server.id)
     if held is None or held.host is None:
         raise RequestError(f"server {server.name} has no host; `ringstead reconcile` says why")
+    vm = await switch(job, server, action, held.host.host_id)
+    return Outcome(changes=[_state(server.id, STATES[vm.power], shelved=bool(job.task.data.get("shelve")))])
+
+
+async def switch(job: Job, server: ServerRecord, action: PowerAction, host: str = "") -> VmFacts:
+    """If the task has `or_hard`, a guest that does not shut down or reboot in time has its power cut."""
     hypervisor = job.tools.pools.hypervisor(server.pool_id)
-    vm = await hypervisor.power(server.id, action, held.host.host_id)
-    return Outcome(changes=[_state(server.id, STATES[vm.power])])
+    if job.task.data.get("or_hard") and action in _HARD:
+        with trio.move_on_after(GRACE_S), contextlib.suppress(WrongState):
+            try:
+                return await hypervisor.power(server.id, action, host)
+            except TryAgain:
+                if not job.task.attempt:  # the pool may just be busy
+                    raise
+        action = _HARD[action]
+    return await hypervisor.power(server.id, action, host)
 
 
 async def await_turn(job: Job) -> Outcome:

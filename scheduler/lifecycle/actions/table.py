@@ -7,6 +7,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
+from scheduler.lifecycle import server_volumes
 from scheduler.lifecycle.actions import (
     adopt,
     adopt_vm,
@@ -113,9 +114,13 @@ FAULT_AFTER: Final = 3
 def note(connection: Connection, task: TaskRecord) -> None:
     """What has become of a task, in the record that it is about: a failed build is a server in error, what fails otherwise
     or keeps failing is that record's fault, and what succeeds ends the fault."""
+    if task.state is not TaskState.OPEN:
+        store.change(connection, ServerRecord, task.subject, updated_s=task.finished_s)
     if task.state is TaskState.FAILED:
         _note_failure(connection, task)
     elif task.state is TaskState.DONE:
+        if task.kind == "build":
+            server_volumes.finish(connection, task.subject)
         _set_fault(connection, task.subject, "")
     elif task.attempt >= FAULT_AFTER:
         _set_fault(connection, task.subject, task.error)
@@ -123,6 +128,8 @@ def note(connection: Connection, task: TaskRecord) -> None:
 
 def _note_failure(connection: Connection, task: TaskRecord) -> None:
     if task.kind == "build":
+        if store.count_of(connection, ServerRecord, id=task.subject, state=ServerState.DELETING):
+            return  # the deletion removes what the build has made
         store.change(connection, ServerRecord, task.subject, state=ServerState.ERROR, fault=task.error)
         servers.free_volumes(connection, task.subject)
         return

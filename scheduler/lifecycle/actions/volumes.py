@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from sqlalchemy import Connection
 
 from scheduler.errors import Conflict, RequestError
@@ -138,6 +140,7 @@ async def attach_volume(job: Job) -> Outcome:
 
     def note(connection: Connection) -> None:
         values = {"state": VolumeState.IN_USE, "server_id": server.id, "device": attached.device}
+        values["delete_with_server"] = bool(job.task.data.get("delete_with_server"))
         store.change(connection, VolumeRecord, volume.id, **values)
 
     return Outcome(changes=[note])
@@ -151,7 +154,14 @@ async def detach_volume(job: Job) -> Outcome:
 
     def note(connection: Connection) -> None:
         store.change(
-            connection, VolumeRecord, volume.id, state=VolumeState.AVAILABLE, server_id="", device="", fault=""
+            connection,
+            VolumeRecord,
+            volume.id,
+            state=VolumeState.AVAILABLE,
+            server_id="",
+            device="",
+            fault="",
+            delete_with_server=False,
         )
 
     return Outcome(changes=[note])
@@ -184,4 +194,4 @@ async def snapshot_volume(job: Job) -> Outcome:
     record = SnapshotRecord(
         data["snapshot"], name, "", volume.id, volume.size_bytes, volume.pool_id, job.tools.now_s(), disk.uuid
     )
-    return Outcome(changes=[lambda connection: store.add(connection, record)])
+    return Outcome(changes=[lambda connection: store.add(connection, replace(record, **data.get("fields", {})))])

@@ -385,7 +385,8 @@ def _disks(picture: Picture) -> Iterable[Difference]:
 
 
 def _is_busy(picture: Picture, disk: DiskFacts) -> bool:
-    return bool({disk.disk_id, disk.server_id, disk.snapshot_of} & picture.busy)
+    volume = picture.volumes.get(disk.disk_id)
+    return bool({disk.disk_id, disk.server_id, disk.snapshot_of, volume.server_id if volume else ""} & picture.busy)
 
 
 def _claims(picture: Picture) -> Iterable[Difference]:

@@ -37,6 +37,7 @@ from scheduler.lifecycle.pools import (
 from scheduler.placement.claim import HostLimit, SrLimit
 from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO, Host, Sr
 from scheduler.records import store
+from scheduler.records.aggregates import AggregateRecord, aggregate_tags
 from scheduler.records.tables import POOLS
 from scheduler.records.types import HostRecord, PoolRecord, SrRecord
 from scheduler.records.volume_types import VolumeTypeRecord, offered_types
@@ -84,8 +85,8 @@ class Refresher:
     async def settle(self) -> None:
         """Bring what was seen into records, limits and placement."""
         links = list(self.pools.links.values())
-        host_records, sr_records, types = await self.database.transact(
-            lambda c: (*_register(c, links), store.all_of(c, VolumeTypeRecord))
+        host_records, sr_records, types, aggregates = await self.database.transact(
+            lambda c: (*_register(c, links), store.all_of(c, VolumeTypeRecord), store.all_of(c, AggregateRecord))
         )
         hosts: list[Host] = []
         srs: list[Sr] = []
@@ -99,7 +100,7 @@ class Refresher:
                 link.problem = f"what it says makes no sense: {error}"
                 log.warning("a pool makes no sense", pool=link.record.name, reason=str(error))
                 continue
-            hosts += its_hosts
+            hosts += [replace(host, tags=host.tags | aggregate_tags(host.host_id, aggregates)) for host in its_hosts]
             srs += [replace(sr, volume_types=offered_types(sr.sr_id, sr.volume_types, types)) for sr in its_srs]
         await self.database.block(lambda: self._set_limits(hosts, srs, host_records, sr_records))
         self.follower.follow(hosts, srs)

@@ -126,7 +126,7 @@ class Watcher:
             if tasks.open_task(connection, server.id) is not None:
                 return False
             changes = {"state": change.state, "pool_id": change.pool_id, "host_id": change.host_id}
-            store.change(connection, ServerRecord, server.id, **changes)
+            store.change(connection, ServerRecord, server.id, **changes, shelved=False, updated_s=tools.now_s())
             if returns(server, change, rebooted):
                 data = {"order": server.start_order}
                 tasks.submit(connection, "restart", server.id, server.project, data, tools.now_s())

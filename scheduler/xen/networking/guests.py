@@ -5,14 +5,12 @@ Guests write their own metrics, so addresses are parsed and text is cut and made
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
-from ipaddress import ip_address
 from typing import Final
 
 from scheduler.networks.backend import CardFacts, GuestDisk, GuestFacts
 from scheduler.xen.networking.cards import vifs_of
-from scheduler.xen.pool.facts import mapping, number, text, vbds_of
+from scheduler.xen.pool.facts import mapping, number, reported_addresses, text, vbds_of
 from scheduler.xen.pool.picture import Picture
 from scheduler.xen.pool.tags import Record
 
@@ -30,7 +28,7 @@ def guest_facts(picture: Picture, vm: Record, filter_problem: str) -> GuestFacts
             mac,
             text(picture.record("network", text(vif, "network")), "name_label"),
             vif.get("currently_attached") is True,
-            tuple(dict.fromkeys(_addresses(mapping(metrics, "networks"), text(vif, "device")))),
+            tuple(dict.fromkeys(reported_addresses(mapping(metrics, "networks"), text(vif, "device")))),
         )
         for mac, (_, vif) in vifs_of(picture, vm).items()
     )
@@ -53,18 +51,6 @@ def _disk(picture: Picture, vbd: Record) -> GuestDisk:
     vdi = picture.record("VDI", text(vbd, "VDI"))
     storage = text(picture.record("SR", text(vdi, "SR")), "name_label")
     return GuestDisk(text(vbd, "device"), text(vdi, "name_label"), number(vdi, "virtual_size"), storage)
-
-
-def _addresses(reported: Mapping[str, str], device: str) -> Iterator[str]:
-    """Keys are `0/ip`, `0/ipv4/0`, `0/ipv6/1`."""
-    for key, value in sorted(reported.items()):
-        if key.startswith(f"{device}/ip"):
-            try:
-                address = ip_address(value.partition("%")[0])
-            except ValueError:
-                continue
-            if not address.is_link_local:
-                yield str(address)
 
 
 def _printable(written: str, length_max: int) -> str:

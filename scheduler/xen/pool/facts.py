@@ -8,7 +8,8 @@ should not know is left out here: control domains, templates, SRs that hold no d
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from ipaddress import ip_address
 
 from scheduler.hypervisor import (
     AttachedDisk,
@@ -251,7 +252,29 @@ def vm_facts(picture: Picture, vm: Record, cluster: str, ref: str = "") -> VmFac
         cards=tuple((text(vif, "MAC").lower(), uuid_of(picture, "network", text(vif, "network"))) for vif in vifs),
         copy_of=claim.server_id,
         unnamed=claim.unnamed,
+        addresses=_addresses(picture, vm, vifs) if power in (PowerState.RUNNING, PowerState.PAUSED) else (),
     )
+
+
+def _addresses(picture: Picture, vm: Record, vifs: Sequence[Record]) -> tuple[tuple[str, str, str], ...]:
+    reported = mapping(picture.record("VM_guest_metrics", text(vm, "guest_metrics")), "networks")
+    return tuple(
+        (text(picture.record("network", text(vif, "network")), "name_label"), text(vif, "MAC").lower(), address)
+        for vif in vifs
+        for address in dict.fromkeys(reported_addresses(reported, text(vif, "device")))
+    )
+
+
+def reported_addresses(reported: Mapping[str, str], device: str) -> Iterator[str]:
+    """The valid addresses that a guest reports for a card. Keys are `0/ip`, `0/ipv4/0`, `0/ipv6/1`."""
+    for key, value in sorted(reported.items()):
+        if key.startswith(f"{device}/ip"):
+            try:
+                address = ip_address(value.partition("%")[0])
+            except ValueError:
+                continue
+            if not address.is_link_local:
+                yield str(address)
 
 
 def inventory(picture: Picture, cluster: str, hosts: tuple[HostFacts, ...]) -> PoolInventory:

@@ -1,6 +1,6 @@
 """Waiting for a guest's tools.
 
-A pool plugs nothing into a fully virtualised guest, and neither moves nor suspends it, before it has seen the drivers of
+A pool plugs nothing into a fully virtualised guest, and does not move, suspend, shut down or reboot it, before it has seen
 its tools: 10 to 60 seconds after a start (xapi, `xapi_vbd_helpers.ml` and `xapi_vm_lifecycle.ml`). What was asked for in
 that time is no fault of anybody, so it is asked again until it works. A guest that has no tools never gets there: after
 TOOLS_S_MAX it fails, and the message says what to do.

@@ -158,11 +158,19 @@ class Servers:
             case PowerAction.START:
                 await self._start(ref, state, host_ref)
             case PowerAction.SHUT_DOWN if state != "Halted":
-                await self._to(ref, "VM.clean_shutdown", "Halted", timeout_s=CLEAN_S_MAX)
+                await once_tools_run(
+                    lambda: self._to(ref, "VM.clean_shutdown", "Halted", timeout_s=CLEAN_S_MAX),
+                    self._context.name,
+                    "stop the server with --hard",
+                )
             case PowerAction.CUT if state != "Halted":
                 await self._to(ref, "VM.hard_shutdown", "Halted")
             case PowerAction.REBOOT:
-                await self._context.task("VM.clean_reboot", ref, timeout_s=CLEAN_S_MAX)
+                await once_tools_run(
+                    lambda: self._context.task("VM.clean_reboot", ref, timeout_s=CLEAN_S_MAX),
+                    self._context.name,
+                    "reboot the server with --hard",
+                )
             case PowerAction.RESET:
                 await self._context.task("VM.hard_reboot", ref)
             case PowerAction.PAUSE if state != "Paused":

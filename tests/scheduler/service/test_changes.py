@@ -87,7 +87,10 @@ async def test_a_resize_that_fails_changes_nothing(cloud: ServedCloud) -> None:
     await cloud.ask(images.CreateFlavor("vast", 1 << 20, 1, MIB))
     assert await refusal(cloud, changes.ResizeServer(*WEB, "", MIB), "cannot shrink") is ErrorKind.INVALID
     assert await refusal(cloud, changes.ResizeServer(*WEB, "vast"), "no other host") is ErrorKind.CAPACITY
-    for method, error in (("VM.clean_shutdown", ["VM_LACKS_FEATURE", "vm"]), ("VDI.resize", ["SR_FULL", "2", "1"])):
+    for method, error in (
+        ("VM.clean_shutdown", ["VM_OLD_PV_DRIVERS", "vm", "1", "0"]),
+        ("VDI.resize", ["SR_FULL", "2", "1"]),
+    ):
         cloud.sim.fault(method, error=error)
         assert (await cloud.attempt(changes.ResizeServer(*WEB, "big"))).error
         assert await size_of(cloud) == (256, 1, 8)

@@ -1,0 +1,193 @@
+"""Servers for lists that clients poll: one query a table, and no work twice.
+
+Problem: turning rows into values costs several times more than reading them, and between two polls few servers change.
+
+Idea: every list reads all its rows as plain tuples. A server whose rows equal those of the last list gets the same summary
+object again, so an API can also keep what it has rendered from it.
+
+Rejected: a cache that writers invalidate. Other controllers write too. Here nothing can be out of date.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import cache
+from typing import Any, Final
+
+import orjson
+from sqlalchemy import JSON, Connection, Select, Text, bindparam, cast, select
+
+from scheduler.hypervisor import PoolInventory
+from scheduler.placement.resources import zone_name
+from scheduler.records import networks, store
+from scheduler.records.first_boot import FIRST_BOOTS
+from scheduler.records.tables import FLAVORS, HOSTS, POOLS, SERVERS, TASKS, VOLUMES
+from scheduler.records.types import ServerRecord, TaskState
+
+Row = tuple[Any, ...]
+
+_COLUMNS: Final = tuple(SERVERS.c.keys())
+_JSON_COLUMNS: Final = tuple(column.name for column in SERVERS.c if isinstance(column.type, JSON))
+
+
+@dataclass(frozen=True, slots=True)
+class ServerAddress:
+    """An address of a card. On a pool's own network, it is what the guest reports."""
+
+    network: str
+    mac: str
+    address: str
+    floating: bool = False
+
+
+@dataclass(frozen=True, eq=False)
+class ServerSummary:
+    """A server. Compared by identity.
+
+    zone        where it is, or was asked to be
+    flavor_id   empty if its flavor was deleted, or it never had one
+    volumes     by id: whether it is deleted with the server
+    work        the kind of its open task, or the name of that task's `PowerAction`
+    """
+
+    record: ServerRecord
+    zone: str
+    host: str
+    flavor_id: str
+    key_pairs: tuple[str, ...]
+    config_drive: bool
+    addresses: tuple[ServerAddress, ...]
+    security_groups: tuple[str, ...]
+    volumes: Mapping[str, bool]
+    work: str
+    progress: float
+
+
+class Summaries:
+    """The summaries of one controller. Threads may share it: an entry is only used if its rows are equal."""
+
+    def __init__(self) -> None:
+        self._last: dict[str, dict[str, tuple[Row, ServerSummary]]] = {}
+        """By the project that was listed, then by server id."""
+
+    def read(
+        self, connection: Connection, pools: Sequence[PoolInventory], project: str, server_id: str
+    ) -> list[ServerSummary]:
+        """Newest first, without routers. An empty `project` or `server_id` means any."""
+        where = {name: value for name, value in (("project", project), ("id", server_id)) if value}
+        servers, *related = (_rows(connection, query, where) for query in _queries(*where))
+        cards, volumes, tasks = (_by_server(rows) for rows in related)
+        groups = _group_names(connection, related[0])
+        reported = {vm.server_id: vm.addresses for pool in pools for vm in pool.vms if vm.addresses}
+        last, found = self._last.get(project, {}), {}
+        for row in servers:
+            key = row[0]
+            its_cards = cards.get(key, ())
+            its_groups = [name for card in its_cards for name in groups[card[-1]]]
+            rows = (row, its_cards, its_groups, reported.get(key, ()), volumes.get(key, ()), tasks.get(key, ()))
+            known = last.get(key)
+            found[key] = known if known is not None and known[0] == rows else (rows, _summary(rows))
+        if not server_id and (found or last):
+            self._last[project] = found
+        summaries = [summary for _, summary in found.values()]
+        summaries.sort(key=lambda each: (each.record.created_s, each.record.id), reverse=True)
+        return summaries
+
+
+def _rows(connection: Connection, query: Select[Any], values: Mapping[str, str]) -> Sequence[Row]:
+    with connection.execute(query, values) as result:
+        return result.cursor.fetchall()
+
+
+def _by_server(rows: Sequence[Row]) -> dict[str, list[Row]]:
+    found: dict[str, list[Row]] = {}
+    for row in rows:
+        found.setdefault(row[0], []).append(row)
+    return found
+
+
+def _group_names(connection: Connection, cards: Sequence[Row]) -> dict[str, list[str]]:
+    """For each list of security group ids that a card has, as JSON."""
+    lists = {text: orjson.loads(text) for text in {card[-1] for card in cards}}
+    ids, groups = {each for listed in lists.values() for each in listed}, networks.TABLES[networks.SecurityGroupRecord]
+    names: dict[str, str] = (
+        dict(_rows(connection, select(groups.c.id, groups.c.name).where(groups.c.id.in_(ids)), {})) if ids else {}
+    )
+    return {text: [names[each] for each in listed if each in names] for text, listed in lists.items()}
+
+
+@cache
+def _queries(*filters: str) -> tuple[Select[Any], ...]:
+    """For servers, cards, volumes and open tasks. Each row begins with its server's id."""
+    ports, nets, fixed, floating, routers = (
+        networks.TABLES[kind]
+        for kind in (
+            networks.PortRecord,
+            networks.NetworkRecord,
+            networks.AddressRecord,
+            networks.FloatingIpRecord,
+            networks.RouterRecord,
+        )
+    )
+    own = [cast(column, Text) if column.name in _JSON_COLUMNS else column for column in SERVERS.c]
+    servers = (
+        select(*own, POOLS.c.region, POOLS.c.zone, HOSTS.c.name, FLAVORS.c.id, cast(FIRST_BOOTS.c.key_pairs, Text))
+        .outerjoin_from(SERVERS, POOLS, POOLS.c.id == SERVERS.c.pool_id)
+        .outerjoin(HOSTS, HOSTS.c.id == SERVERS.c.host_id)
+        .outerjoin(FLAVORS, FLAVORS.c.name == SERVERS.c.flavor)
+        .outerjoin(FIRST_BOOTS, FIRST_BOOTS.c.id == SERVERS.c.id)
+        .where(SERVERS.c.id.not_in(select(routers.c.id)))
+    )
+    cards = (
+        select(ports.c.server_id, ports.c.position, nets.c.name, ports.c.mac, fixed.c.address, floating.c.name)
+        .add_columns(cast(ports.c.group_ids, Text))
+        .join_from(ports, nets, nets.c.id == ports.c.network_id)
+        .outerjoin(fixed, fixed.c.owner_id == ports.c.id)
+        .outerjoin(floating, floating.c.port_id == ports.c.id)
+    )
+    volumes = select(VOLUMES.c.server_id, VOLUMES.c.device, VOLUMES.c.id, VOLUMES.c.delete_with_server)
+    tasks = select(TASKS.c.subject, TASKS.c.id, TASKS.c.kind, TASKS.c.data["action"].as_string(), TASKS.c.progress)
+
+    def filtered(query: Any) -> Any:
+        first = query.selected_columns[0]
+        columns = {"id": first, "project": first.table.c.project}
+        return query.where(*(columns[name] == bindparam(name) for name in filters))
+
+    return tuple(map(filtered, (servers, cards, volumes, tasks.where(TASKS.c.state == TaskState.OPEN.value))))
+
+
+def _summary(rows: Row) -> ServerSummary:
+    row, cards, groups, reported, volumes, tasks = rows
+    values = dict(zip(_COLUMNS, row, strict=False))
+    values |= {name: orjson.loads(values[name]) for name in _JSON_COLUMNS}
+    record = store.from_values(ServerRecord, values | {"shelved": bool(values["shelved"])})
+    region, zone, host, flavor_id, key_pairs = row[len(_COLUMNS) :]
+    _, _, kind, action, progress = max(tasks, default=("", 0, "", "", 0.0))
+    allocated = _allocated(cards)
+    macs, names = {each.mac for each in allocated}, {mac: network for _, _, network, mac, *_ in cards}
+    others = [ServerAddress(names.get(mac, net), mac, address) for net, mac, address in reported if mac not in macs]
+    return ServerSummary(
+        record,
+        zone=record.zone if region is None else zone_name((region, zone)),
+        host=host or "",
+        flavor_id=flavor_id or "",
+        key_pairs=tuple(orjson.loads(key_pairs or "[]")),
+        config_drive=key_pairs is not None or bool(allocated) or len(names) > 1,
+        addresses=(*allocated, *others),
+        security_groups=tuple(dict.fromkeys(groups)),
+        volumes={volume_id: bool(deleted) for _, _, volume_id, deleted in sorted(volumes)},
+        work=action or kind,
+        progress=progress,
+    )
+
+
+def _allocated(cards: Sequence[Row]) -> list[ServerAddress]:
+    """By card: IPv4, IPv6, floating."""
+    found = {
+        (position, is_floating, ":" in address, network, mac, address)
+        for _, position, network, mac, fixed, floating, _ in cards
+        for address, is_floating in ((fixed, False), (floating, True))
+        if address
+    }
+    return [ServerAddress(network, mac, address, floating) for _, floating, _, network, mac, address in sorted(found)]

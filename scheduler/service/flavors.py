@@ -1,0 +1,51 @@
+"""Changes of flavors. Sizes never change, and existing servers keep what their flavor required when they got it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import ClassVar
+
+from scheduler.errors import RequestError
+from scheduler.lifecycle.labels import KEYS_MAX, check_description
+from scheduler.lifecycle.operations import TransactionContext, check_name
+from scheduler.records import store
+from scheduler.records.types import FlavorRecord
+from scheduler.service.service import Context, Request
+
+
+@dataclass(frozen=True)
+class SetFlavor(Request[FlavorRecord]):
+    """Change what is named.
+
+    traits               True: hosts must have it; False: they must not; None: no longer either
+    aggregate_metadata   hosts must be in an aggregate with this value; None: no longer
+    """
+
+    action: ClassVar[str] = "flavor.set"
+    name: str
+    description: str | None = None
+    traits: Mapping[str, bool | None] = field(default_factory=dict)
+    aggregate_metadata: Mapping[str, str | None] = field(default_factory=dict)
+
+    async def perform(self, context: Context) -> FlavorRecord:
+        def change(desk: TransactionContext) -> FlavorRecord:
+            flavor = store.named(desk.connection, FlavorRecord, self.name, lock=True)
+            before = dict.fromkeys(flavor.required_traits, True) | dict.fromkeys(flavor.forbidden_traits, False)
+            traits = before | {check_name("trait", name): wanted for name, wanted in self.traits.items()}
+            tags = [tag for tag in flavor.required_tags if tag.partition("=")[0] not in self.aggregate_metadata]
+            tags += [check_name("tag", f"{k}={v}") for k, v in self.aggregate_metadata.items() if v is not None]
+            if len(traits) + len(tags) > KEYS_MAX:
+                raise RequestError(f"a flavor has at most {KEYS_MAX} requirements")
+            store.change(
+                desk.connection,
+                FlavorRecord,
+                flavor.id,
+                description=flavor.description if self.description is None else check_description(self.description),
+                required_traits=sorted(name for name, wanted in traits.items() if wanted),
+                forbidden_traits=sorted(name for name, wanted in traits.items() if wanted is False),
+                required_tags=sorted(tags),
+            )
+            return store.named(desk.connection, FlavorRecord, flavor.id)
+
+        return await context.controller.request(change)
