@@ -33,7 +33,7 @@ INSIDE: dict[str, frozenset[str]] = {
     "processes": frozenset(),
     "rings": frozenset({"settings", "processes"}),
     "one_machine": frozenset({"settings", "processes", "rings"}),
-    "api": frozenset({"settings", "processes", "rings", "one_machine"}),
+    "api": frozenset({"node", "settings", "processes", "rings", "one_machine"}),
     "control_data": frozenset({"settings", "processes", "rings", "one_machine"}),
     "services": frozenset({"settings", "processes", "rings", "one_machine"}),
     "services/controller": frozenset({"control_data", "settings", "processes", "rings", "one_machine", "api"}),

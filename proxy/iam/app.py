@@ -15,9 +15,10 @@ import hashlib
 import os
 import time
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Final
+from urllib.parse import urlencode
 
 import trio
 
@@ -104,6 +105,11 @@ class IamApp:
             return Refusal(error.status, str(cause), headers, document, close=body is None)
         content: Result = {f"{name}Result": result, "ResponseMetadata": {"RequestId": request.transaction_id}}
         return Response(200, [*headers, (b"cache-control", b"no-store")], render(f"{name}Response", service, content))
+
+    async def run_for(self, user: User, name: str, values: Mapping[str, str], facts: RequestFacts) -> Result | None:
+        """Run an operation of IAM for a user whom the caller has authenticated. Raises IamError."""
+        context = Context(f"iam:{name}", user, facts, self._clock())._replace(account=user.account)
+        return await self._run(self.operations[name], user, Parameters(b"", urlencode(values).encode()), context)
 
     async def _answer(
         self, request: Request, body: bytes, service: str, name: str, parameters: Parameters

@@ -27,6 +27,7 @@ import click
 from ringstead.commands.figures import age_text, parse_rate, size_text
 from ringstead.commands.options import RateCommand, config_option, data_option, json_option
 from ringstead.errors import RingsteadError, UsageError
+from ringstead.rings.progress_text import DEFAULT_RATES, progress_text
 
 if TYPE_CHECKING:
     from ring.builder.move_preview import MovePreview
@@ -39,8 +40,6 @@ if TYPE_CHECKING:
 F = TypeVar("F", bound=Callable[..., Any])
 WATCH_S: Final = 0.5
 """How often `watch` looks."""
-DEFAULT_RATES: Final = (256.0 * 1024**2, 128.0 * 1024**2)
-"""What replicators do unless told otherwise: all together, and to one device."""
 DONE_EXIT, NOTHING_EXIT = 0, 3
 
 
@@ -176,18 +175,10 @@ def _begin(home: RingHome, rate: str | None, device_rate: str | None) -> int:
 
 def _give_services(home: RingHome) -> None:
     """On one machine: have the services of new devices up before anybody writes to them."""
-    from ringstead.errors import ClusterDown
-    from ringstead.one_machine.growth import follow_rings
-    from ringstead.processes.control import ask, control_path
+    from ringstead.one_machine.device_changes import start_new_services
 
-    if home.directory is None:
-        return
-    came, _ = follow_rings(home.directory)
-    if came:
-        try:
-            ask(control_path(home.directory.run_dir, "supervisor"), "refresh", timeout_s=60.0, within_s=50.0)
-        except ClusterDown:
-            return  # nothing runs: `up` starts them with all others
+    if home.directory is not None:
+        start_new_services(home.directory)
 
 
 def held_bytes(settings: ProxyConfig) -> dict[int, float]:
@@ -341,30 +332,6 @@ def _require_cluster(home: RingHome) -> None:
     from ringstead.commands.cluster.device_status import require_one_up
 
     require_one_up(_devices(home.settings))
-
-
-def progress_text(found: Progress) -> str:
-    """A line about a move."""
-    if found.problem:
-        return f"the rings here are not followed: {found.problem}"
-    if not found.under_way and not found.answering:
-        return f"the ring with epoch {found.epochs[0]} is the only one in force; the replicator here does not answer"
-    if not found.under_way:
-        return f"nothing moves; the ring has epoch {found.epochs[0]}"
-    line = f"epoch {', '.join(map(str, reversed(found.epochs[1:])))} -> {found.epochs[0]}: "
-    if not found.answering:
-        return line + "the replicator does not answer"
-    if found.nothing_to_copy:
-        return line + "no data to copy; until every node follows"
-    if not found.moving:
-        return line + ("paused before it began" if found.paused else "about to begin")
-    if found.share == 1.0:
-        return line + "all has moved; until every node follows"
-    line += f"{'paused at ' if found.paused else ''}{100 * found.share:.1f} %"
-    if found.planned_bytes:
-        line += f", {size_text(found.left_bytes)} of {size_text(found.planned_bytes)} left"
-    left_s = found.left_s()
-    return line + (f", about {age_text(left_s)}" if left_s is not None else "")
 
 
 @command("status")

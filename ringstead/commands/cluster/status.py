@@ -165,7 +165,7 @@ def _ask_process(settings: ProxyConfig, name: str, operation: str) -> dict[str, 
 def _print(found: ClusterStatus) -> None:
     from rich.console import Console
 
-    from ringstead.commands.cluster.rebalance import progress_text
+    from ringstead.rings.progress_text import progress_text
 
     console = Console(soft_wrap=True, highlight=False)
     verdict = found.verdict

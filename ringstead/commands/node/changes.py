@@ -1,7 +1,4 @@
-"""`ringstead node plan|apply|drain|leave`: changes that move data. Each shows its plan and asks first.
-
-Invariant: what is stored is the plan that was shown. If nodes or ring have changed since, nothing is.
-"""
+"""`ringstead node plan|apply|drain|leave`: changes that move data. Each shows its plan and asks first."""
 
 from __future__ import annotations
 
@@ -14,21 +11,19 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from ring.builder.move_preview import preview
-from ring.moves import give_orders
-from ringstead.commands.cluster.rebalance import DEFAULT_RATES, progress_text
 from ringstead.commands.figures import age_text, parse_rate, size_text
-from ringstead.commands.node.session import Survey, change_record, connected, survey, this_node
+from ringstead.commands.node.session import change_record, connected, survey, this_node
 from ringstead.commands.options import RateCommand, json_option
 from ringstead.commands.output import count_text, print_table
 from ringstead.errors import ClusterDown, RingsteadError
+from ringstead.node.approval import Survey
 from ringstead.node.planning import Change, holders, plan_change, warnings
-from ringstead.node.record import Disk, Member, Record
-from ringstead.node.registry import put_in_force
+from ringstead.node.record import Disk, Member
 from ringstead.node.state import Node
-from ringstead.rings.change import now_us, progress
+from ringstead.rings.change import progress
 from ringstead.rings.files import RingFiles
 from ringstead.rings.in_force import load_generations
+from ringstead.rings.progress_text import DEFAULT_RATES, progress_text
 
 F = TypeVar("F", bound=Callable[..., Any])
 _LOOK_S: Final = 1.0
@@ -67,7 +62,7 @@ def apply(yes: bool, rate: str | None, wait: bool) -> None:
     node = this_node()
     found = survey(node)
     for _ in range(_STARTING_LOOKS):
-        if not any(member.number in found.reports for member, _ in _missing(found, found.record.members)):
+        if not any(member.number in found.reports for member, _ in found.missing(found.record.members)):
             break
         threading.Event().wait(_LOOK_S)
         found = survey(node)
@@ -87,10 +82,7 @@ def drain(name: str, disk: str | None, undo: bool, yes: bool, rate: str | None, 
     found = survey(node)
     member = found.record.member(name)
     chosen = member.disks_named(disk)
-    if down := [each.name for each in chosen if each.id in found.devices and not found.devices[each.id] and not undo]:
-        raise RingsteadError(f"{down[0]} of {member} does not answer; start it, or use `ringstead node leave --dead`")
-    disks = tuple(replace(each, draining=not undo) if each in chosen else each for each in member.disks)
-    _carry_out(node, found, found.record.with_member(replace(member, disks=disks)).members, yes, rate)
+    _carry_out(node, found, found.drained(member, chosen, undo=undo), yes, rate)
     if wait:
         _wait(node)
         while not undo and _holds_data(survey(node), chosen):
@@ -143,14 +135,6 @@ def _holds_data(found: Survey, disks: Sequence[Disk]) -> bool:
     return bool(placed) or any(each.object_count or each.tombstone_count or each.row_count for each in figures if each)
 
 
-def _missing(found: Survey, members: Sequence[Member]) -> list[tuple[Member, Disk]]:
-    """New disks that do not answer. A move to one would never end."""
-    open_disks = {name for report in found.reports.values() for name in report.open_disks}
-    return [
-        (m, disk) for m in members for disk in m.disks if disk.id not in found.devices and disk.name not in open_disks
-    ]
-
-
 def _carry_out(node: Node, found: Survey, members: tuple[Member, ...], yes: bool, rate: str | None) -> None:
     bytes_per_s = None if rate is None else parse_rate(rate)
     in_ring = [member for member in found.record.members if any(disk.id in found.devices for disk in member.disks)]
@@ -158,9 +142,7 @@ def _carry_out(node: Node, found: Survey, members: tuple[Member, ...], yes: bool
     if only_newcomers_go and found.record.rollout is None:
         change = None  # no ring knows them, and other new nodes need not be ready for this
     else:
-        for member, disk in _missing(found, members):
-            raise RingsteadError(f"the new disk {disk.name} of {member} does not answer; start it, or `node leave` it")
-        change = plan_change(members, found.record.replicas, found.rings)
+        change = found.plan(members)
     if change is None and members == found.record.members:
         click.echo(_NOTHING)
         return
@@ -170,38 +152,16 @@ def _carry_out(node: Node, found: Survey, members: tuple[Member, ...], yes: bool
         _print(_describe(node, found, change, bytes_per_s))
     if not yes and not (sys.stdin.isatty() and click.confirm("Go ahead?")):
         raise RingsteadError("nothing was changed; --yes approves the plan")
-
-    def approve(record: Record) -> Record:
-        if record.members != found.record.members or record.epoch > found.rings[0].epoch:
-            raise RingsteadError("the cluster has changed since this plan was made; nothing was changed, try again")
-        record = replace(record, members=members, rollout=None)
-        return record if change is None else change.approved(record)
-
-    record = change_record(node, approve)
+    record = change_record(node, lambda stored: found.approved(stored, members, change))
     if change is not None:
-        _order(node, found, change, bytes_per_s)
-        put_in_force(record, node.directory.ring_file)
+        found.begin(record, change, node.directory.ring_file, bytes_per_s)
         when = "after the move that is under way" if change.now is change.before else "in the background"
         click.echo(f"Approved. It is carried out {when}; `ringstead rebalance` shows how far it is.")
 
 
-def _order(node: Node, found: Survey, change: Change, bytes_per_s: float | None) -> None:
-    orders: dict[str, Any] = {"paused": False}
-    if bytes_per_s is not None:
-        orders["bytes_per_s"] = bytes_per_s
-    if change.now is not change.before:
-        size_bytes = preview(change.before, change.now, _held_bytes(found)).size_bytes
-        orders |= {"planned_epoch": change.now.epoch, "planned_bytes": size_bytes}
-    give_orders(node.directory.ring_file, now_us(), lambda before: replace(before, **orders))
-
-
-def _held_bytes(found: Survey) -> dict[int, float]:
-    return {number: float(each.log_live_bytes + each.blob_bytes) for number, each in found.devices.items() if each}
-
-
 def _describe(node: Node, found: Survey, change: Change, bytes_per_s: float | None) -> dict[str, Any]:
     before, end = change.before, change.end
-    moved = preview(before, end, _held_bytes(found))
+    moved = found.moves(end)
     orders = RingFiles(node.directory.ring_file).state().orders
     rate = bytes_per_s or orders.bytes_per_s or DEFAULT_RATES[0]
     old, new = ({device.id: device for device in ring.disks} for ring in (before, end))
@@ -223,16 +183,6 @@ def _describe(node: Node, found: Survey, change: Change, bytes_per_s: float | No
         }
         for number, device in sorted((old | new).items())
     ]
-    tight = [
-        f"{figures.name} has {size_text(figures.free_bytes)} free, less than it receives"
-        for number, figures in found.devices.items()
-        if figures and moved.into.get(number, 0.0) > figures.free_bytes
-    ]
-    tight += [
-        f"{new[number].name} is smaller than what it receives"
-        for number in new.keys() - old.keys()
-        if moved.into.get(number, 0.0) > new[number].weight * 1e9
-    ]
     return {
         "disks": disks,
         "copies_before": before.replica_count,
@@ -241,7 +191,7 @@ def _describe(node: Node, found: Survey, change: Change, bytes_per_s: float | No
         "bytes": moved.size_bytes,
         "bytes_per_s": rate,
         "duration_s": moved.duration_s(rate, orders.device_bytes_per_s or DEFAULT_RATES[1]),
-        "warnings": warnings(change) + tight,
+        "warnings": warnings(change) + found.too_small(change, moved),
     }
 
 

@@ -17,11 +17,12 @@ from proxy.store.model import StoreError
 from proxy.store.store import ObjectStore
 from ringstead.commands.access import cluster_settings, open_cluster, run_command
 from ringstead.commands.figures import size_text
-from ringstead.commands.node.session import Survey, survey, this_node
+from ringstead.commands.node.session import survey, this_node
 from ringstead.commands.options import json_option
 from ringstead.commands.output import print_table
 from ringstead.errors import ClusterDown, UsageError
 from ringstead.node import maintenance
+from ringstead.node.approval import Survey
 from ringstead.node.planning import holders
 from ringstead.node.protocol import ask_reports
 from ringstead.node.record import Disk, Member, canonical

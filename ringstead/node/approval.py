@@ -1,0 +1,104 @@
+"""From a look at all nodes to an approved ring change, for the command line and the web console.
+
+Invariant: what is stored is the plan that was shown. If nodes or ring have changed since, nothing is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from proxy.monitoring.health.asking import ask_statistics
+from proxy.store.replicas.cluster import Cluster
+from ring.builder.move_preview import MovePreview, preview
+from ring.moves import give_orders
+from ring.ring import Ring
+from ringstead.errors import RingsteadError
+from ringstead.node.planning import Change, plan_change
+from ringstead.node.protocol import Report, ask_reports
+from ringstead.node.record import Disk, Member, Record
+from ringstead.node.registry import Registry, put_in_force
+from ringstead.rings.change import now_us
+from ringstead.settings.figures import size_text
+from storage_node.wire.operations import Statistics
+
+
+@dataclass(frozen=True)
+class Survey:
+    """The cluster at one moment."""
+
+    record: Record
+    rings: tuple[Ring, ...]
+    devices: dict[int, Statistics | None]
+    """By id, for all devices of the rings in force; None where one does not answer."""
+    reports: dict[int, Report]
+    """By number, for the members that answer."""
+
+    def missing(self, members: Sequence[Member]) -> list[tuple[Member, Disk]]:
+        """New disks that do not answer. A move to one would never end."""
+        open_disks = {name for report in self.reports.values() for name in report.open_disks}
+        return [
+            (m, disk)
+            for m in members
+            for disk in m.disks
+            if disk.id not in self.devices and disk.name not in open_disks
+        ]
+
+    def drained(self, member: Member, chosen: Sequence[Disk], *, undo: bool) -> tuple[Member, ...]:
+        """All members, with these disks to be emptied or filled again. Raises RingsteadError."""
+        if down := [each.name for each in chosen if each.id in self.devices and not self.devices[each.id] and not undo]:
+            raise RingsteadError(
+                f"{down[0]} of {member} does not answer; start it, or use `ringstead node leave --dead`"
+            )
+        disks = tuple(replace(each, draining=not undo) if each in chosen else each for each in member.disks)
+        return self.record.with_member(replace(member, disks=disks)).members
+
+    def plan(self, members: tuple[Member, ...]) -> Change | None:
+        """How the ring gets to these members; None if it is there. Raises RingsteadError."""
+        for member, disk in self.missing(members):
+            raise RingsteadError(f"the new disk {disk.name} of {member} does not answer; start it, or `node leave` it")
+        return plan_change(members, self.record.replicas, self.rings)
+
+    def moves(self, after: Ring) -> MovePreview:
+        """What is copied on the way to a ring."""
+        held = {number: float(each.log_live_bytes + each.blob_bytes) for number, each in self.devices.items() if each}
+        return preview(self.rings[0], after, held)
+
+    def too_small(self, change: Change, moved: MovePreview) -> list[str]:
+        """A warning for each disk that has no room for what it receives."""
+        old = {device.id for device in change.before.disks}
+        return [
+            f"{figures.name} has {size_text(figures.free_bytes)} free, less than it receives"
+            for number, figures in self.devices.items()
+            if figures and moved.into.get(number, 0.0) > figures.free_bytes
+        ] + [
+            f"{device.name} is smaller than what it receives"
+            for device in change.end.disks
+            if device.id not in old and moved.into.get(device.id, 0.0) > device.weight * 1e9
+        ]
+
+    def approved(self, record: Record, members: tuple[Member, ...], change: Change | None) -> Record:
+        """The stored record with a plan that was made from this survey. Raises RingsteadError."""
+        if record.members != self.record.members or record.epoch > self.rings[0].epoch:
+            raise RingsteadError("the cluster has changed since this plan was made; nothing was changed, try again")
+        record = replace(record, members=members, rollout=None)
+        return record if change is None else change.approved(record)
+
+    def begin(self, record: Record, change: Change, ring_file: Path, bytes_per_s: float | None) -> None:
+        """Start moving, once the approved record is stored. Blocks."""
+        orders: dict[str, Any] = {"paused": False}
+        if bytes_per_s is not None:
+            orders["bytes_per_s"] = bytes_per_s
+        if change.now is not change.before:
+            orders |= {"planned_epoch": change.now.epoch, "planned_bytes": self.moves(change.now).size_bytes}
+        give_orders(ring_file, now_us(), lambda before: replace(before, **orders))
+        put_in_force(record, ring_file)
+
+
+async def take_survey(registry: Registry, cluster: Cluster, key_file: Path) -> Survey:
+    """Ask every node and device. Raises StoreError."""
+    record = await registry.read()
+    reports = await ask_reports(record.members, key_file)
+    return Survey(record, cluster.rings, await ask_statistics(cluster), reports)

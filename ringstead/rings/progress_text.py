@@ -1,0 +1,37 @@
+"""How fast a move goes and how far it is, for people. Importing this loads no ring, so commands start quickly."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from ringstead.settings.figures import age_text, size_text
+
+if TYPE_CHECKING:
+    from ringstead.rings.change import Progress
+
+DEFAULT_RATES: Final = (256.0 * 1024**2, 128.0 * 1024**2)
+"""What replicators do unless told otherwise: all together, and to one device."""
+
+
+def progress_text(found: Progress) -> str:
+    """A line about a move."""
+    if found.problem:
+        return f"the rings here are not followed: {found.problem}"
+    if not found.under_way and not found.answering:
+        return f"the ring with epoch {found.epochs[0]} is the only one in force; the replicator here does not answer"
+    if not found.under_way:
+        return f"nothing moves; the ring has epoch {found.epochs[0]}"
+    line = f"epoch {', '.join(map(str, reversed(found.epochs[1:])))} -> {found.epochs[0]}: "
+    if not found.answering:
+        return line + "the replicator does not answer"
+    if found.nothing_to_copy:
+        return line + "no data to copy; until every node follows"
+    if not found.moving:
+        return line + ("paused before it began" if found.paused else "about to begin")
+    if found.share == 1.0:
+        return line + "all has moved; until every node follows"
+    line += f"{'paused at ' if found.paused else ''}{100 * found.share:.1f} %"
+    if found.planned_bytes:
+        line += f", {size_text(found.left_bytes)} of {size_text(found.planned_bytes)} left"
+    left_s = found.left_s()
+    return line + (f", about {age_text(left_s)}" if left_s is not None else "")
