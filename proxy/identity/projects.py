@@ -84,21 +84,26 @@ class Projects:
         await self.get(name)
         await self._identity.change_registry(lambda registry: _with(registry, registry.project(name)))
 
-    async def delete(self, name: str) -> None:
-        """Delete an empty project with its assignments, keys and credentials. The caller checks the cloud's resources."""
-        identity = self._identity
-        if name == DEFAULT_PROJECT:
+    async def check_deletable(self, name: str) -> None:
+        """Raises Conflict while the object store holds something of the project."""
+        store = self._identity.store
+        if (await self.get(name)).name == DEFAULT_PROJECT:
             raise Conflict(f"the project {name} is built in and can't be deleted")
-        await self.register(name)
-        if (await read_directory(identity.store, name)).entities:
+        if (await read_directory(store, name)).entities:
             raise Conflict(f"project {name} still has IAM users, roles or policies; delete them first")
         with suppress(NoSuchAccount, AccountDeleted):
-            listing = await identity.store.list_containers(f"AUTH_{name}", ListQuery(limit=1))
-            if listing.items:
+            if (await store.list_containers(f"AUTH_{name}", ListQuery(limit=1))).items:
                 raise Conflict(f"project {name} still has buckets; delete them first")
-            # The metadata include the keys of temporary URLs.
-            if cleared := {key: "" for key in listing.account.metadata if key.startswith("meta:")}:
-                await identity.store.update_account(f"AUTH_{name}", cleared)
+
+    async def delete(self, name: str) -> None:
+        """Delete an empty project with its assignments, keys and credentials. The caller checks the cloud's resources."""
+        store = self._identity.store
+        await self.check_deletable(name)
+        await self.register(name)
+        with suppress(NoSuchAccount, AccountDeleted):
+            metadata = (await store.head_account(f"AUTH_{name}")).metadata  # has the keys of temporary URLs
+            if cleared := {key: "" for key in metadata if key.startswith("meta:")}:
+                await store.update_account(f"AUTH_{name}", cleared)
         await self._change_users(partial(_without_project, name))
 
         def remove(registry: Registry) -> Registry:

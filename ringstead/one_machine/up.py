@@ -40,6 +40,7 @@ from ringstead.one_machine.layout import (
     remove_stale_sockets,
     service_names,
 )
+from ringstead.one_machine.openrc import with_openstack
 from ringstead.processes import logs
 from ringstead.processes.control import Answer, serve_control
 from ringstead.processes.fork_server import ForkServer
@@ -291,7 +292,7 @@ async def first_user(directory: DataDirectory, shape: Shape) -> dict[str, str]:
         credentials = parse_exports(path.read_text())
         if not set(credentials) >= {"AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "ST_KEY"}:
             raise RingsteadError(f"{path} is not what it was; remove it, and the next start makes new credentials")
-        fresh = credentials_for(shape, credentials)
+        fresh = with_openstack(directory, credentials_for(shape, credentials))
         if fresh != credentials:
             write_private(path, render_exports(fresh))
         return fresh
@@ -301,6 +302,7 @@ async def first_user(directory: DataDirectory, shape: Shape) -> dict[str, str]:
         credentials = credentials_for(shape, _make_secrets())
         write_private(unfinished, render_exports(credentials))
     await _make_user(directory, credentials)
+    credentials = with_openstack(directory, credentials)
     write_private(path, render_exports(credentials))
     unfinished.unlink()
     return credentials

@@ -16,7 +16,7 @@ from __future__ import annotations
 import re
 import uuid
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 from functools import partialmethod
 from typing import Final, TypeVar
@@ -156,7 +156,7 @@ class Api:
             raise ApiError(405, message, headers={"allow": ", ".join(routes)}) if routes else ApiError(404, message)
         if route.rule is not Rule.PUBLIC:
             if token := request.headers.get("x-auth-token"):
-                call.authenticated = await call.backend.identity.by_token(token)
+                call.authenticated = await _bearer(call.backend, token, route.rule)
             if not route.rule.admits(call.user):
                 raise ApiError(
                     403, f"this request needs the role {route.rule.value}, which {call.user.name} lacks here"
@@ -187,6 +187,14 @@ class Api:
             offered = f"Minimum is {dotted(lowest)} and maximum is {dotted(highest)}."
             raise ApiError(406, f"Version {asked} is not supported by the API. {offered}")
         return version
+
+
+async def _bearer(backend: Backend, token: str, rule: Rule) -> User:
+    """Whose token it is. An unscoped one passes only `Rule.USER`, as a user without project or role."""
+    if rule is not Rule.USER:
+        return await backend.identity.by_token(token)
+    login = await backend.identity.login(token)
+    return login.user or replace(login.record.user, project="", admin=False)
 
 
 def refusal_for(call: Call, error: Exception, quota_status: int = 403) -> ApiError:

@@ -1,0 +1,177 @@
+"""Projects and domains. Users see their own; administrators see and change all."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from proxy.identity.members import Members
+from proxy.identity.profiles import DEFAULT_DOMAIN
+from proxy.identity.projects import Projects
+from proxy.identity.registry import Domain, Project
+from proxy.identity.scopes import assignments_of
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.fields import Fields
+from ringstead.api.core.routes import Routes, Rule
+from ringstead.api.identity.forms import collection, common_fields, entity, one_of, self_or_admin, unchanged
+from scheduler.service.projects import ClearProject
+
+routes = Routes("/v3")
+_DOMAIN_FIELDS: Final = ("name", "description", "enabled", "options")
+
+
+def _project(call: Call, one: Project) -> Json:
+    place = {"domain_id": one.domain, "parent_id": one.domain, "is_domain": False}
+    shown = entity(call, "projects", one.name, name=one.name, description=one.description, enabled=one.enabled)
+    return shown | place | {"tags": list(one.tags), "options": {}}
+
+
+def _projects(call: Call, projects: list[Project]) -> Json:
+    for name in ("tags", "tags-any", "not-tags", "not-tags-any"):
+        if tags := call.query.text(name, ""):
+            has, wanted = any if name.endswith("-any") else all, not name.startswith("not-")
+            projects = [one for one in projects if has(tag in one.tags for tag in tags.split(",")) is wanted]
+    shown = (_project(call, one) for one in projects)
+    return collection(call, "projects", shown, "name", "enabled", "domain_id", "parent_id", "is_domain")
+
+
+async def _project_fields(call: Call) -> tuple[Fields, dict[str, Any]]:
+    fields = (await call.body("project")).only(*_DOMAIN_FIELDS, "domain_id", "parent_id", "tags", is_domain=False)
+    tags = {"tags": tuple(dict.fromkeys(fields.texts("tags")))} if "tags" in fields else {}
+    return fields, common_fields(fields) | tags
+
+
+async def _own_projects(call: Call) -> list[Project]:
+    registry = await call.backend.identity.registry()
+    return [registry.project(name) for name in await call.backend.logins.projects(call.user.full_name)]
+
+
+@routes.get("/auth/projects", Rule.USER)
+async def list_own_projects(call: Call) -> Json:
+    return _projects(call, await _own_projects(call))
+
+
+@routes.get("/projects", Rule.USER)
+async def list_projects(call: Call) -> Json:
+    return _projects(call, await (Projects(call.backend.identity).all() if call.admin else _own_projects(call)))
+
+
+@routes.get("/users/{user}/projects", Rule.USER)
+async def list_projects_of_user(call: Call) -> Json:
+    record = await Members(call.backend.identity).user(self_or_admin(call, call.path("user")))
+    registry = await call.backend.identity.registry(fresh=True)
+    names = sorted({one.project for one in assignments_of(record, registry)})
+    return _projects(call, [registry.project(name) for name in names])
+
+
+@routes.get("/projects/{project}", Rule.USER)
+async def show_project(call: Call) -> Json:
+    name = call.path("project")
+    found = [await Projects(call.backend.identity).get(name)] if call.admin else await _own_projects(call)
+    return one_of((_project(call, one) for one in found), name, "project")
+
+
+@routes.post("/projects", Rule.ADMIN, 201)
+async def create_project(call: Call) -> Json:
+    fields, details = await _project_fields(call)
+    domain = fields.text("domain_id", "") or DEFAULT_DOMAIN
+    if fields.text("parent_id", "") not in ("", domain):
+        raise fields.wrong("parent_id", "is not supported: projects can't be nested")
+    made = await Projects(call.backend.identity).create(Project(fields.text("name"), domain=domain, **details))
+    return {"project": _project(call, made)}
+
+
+@routes.patch("/projects/{project}", Rule.ADMIN)
+async def update_project(call: Call) -> Json:
+    projects = Projects(call.backend.identity)
+    old, (fields, changes) = await projects.get(call.path("project")), await _project_fields(call)
+    unchanged(fields, name=old.name, domain_id=old.domain, parent_id=old.domain)
+    if changes.get("enabled") is False:
+        _refuse_own(call, old.name)
+    return {"project": _project(call, await projects.update(old.name, **changes))}
+
+
+@routes.delete("/projects/{project}", Rule.ADMIN, 204)
+async def delete_project(call: Call) -> None:
+    await require_no_resources(call, call.path("project"))
+    await Projects(call.backend.identity).delete(call.path("project"))
+
+
+async def require_no_resources(call: Call, project: str) -> None:
+    """Refuse unless the project can be deleted, and remove what the cloud made for it by itself."""
+    _refuse_own(call, project)
+    await Projects(call.backend.identity).check_deletable(project)
+    if call.backend.cloud is not None:
+        await call.ask(ClearProject(project))
+
+
+def _refuse_own(call: Call, project: str) -> None:
+    if project == call.project:
+        raise ApiError(409, f"you are logged in to project {project} and would lock yourself out; log in to another")
+
+
+@routes.get("/projects/{project}/tags", Rule.USER)
+async def list_tags(call: Call) -> Json:
+    return {"tags": (await show_project(call))["project"]["tags"]}
+
+
+@routes.put("/projects/{project}/tags", Rule.ADMIN)
+async def replace_tags(call: Call) -> Json:
+    tags = tuple(dict.fromkeys((await call.body()).only("tags").texts("tags")))
+    return {"tags": (await Projects(call.backend.identity).update(call.path("project"), tags=tags)).tags}
+
+
+@routes.delete("/projects/{project}/tags", Rule.ADMIN, 204)
+async def delete_tags(call: Call) -> None:
+    await Projects(call.backend.identity).update(call.path("project"), tags=())
+
+
+def _domain(call: Call, one: Domain) -> Json:
+    return entity(call, "domains", one.id, name=one.name, description=one.description, enabled=one.enabled, options={})
+
+
+async def _domains(call: Call) -> list[Json]:
+    identity = call.backend.identity
+    registry = await identity.registry(fresh=True)
+    own = ((await identity.record(call.user.full_name)).profile.domain, registry.project(call.project).domain)
+    return [_domain(call, one) for one in registry.domains.values() if call.admin or one.id in own]
+
+
+@routes.get("/domains", Rule.USER)
+async def list_domains(call: Call) -> Json:
+    return collection(call, "domains", await _domains(call), "name", "enabled")
+
+
+@routes.get("/domains/{domain}", Rule.USER)
+async def show_domain(call: Call) -> Json:
+    return one_of(await _domains(call), call.path("domain"), "domain")
+
+
+@routes.post("/domains", Rule.ADMIN, 201)
+async def create_domain(call: Call) -> Json:
+    fields = (await call.body("domain")).only(*_DOMAIN_FIELDS, tags=[])
+    made = await Projects(call.backend.identity).create_domain(fields.text("name"), **common_fields(fields))
+    return {"domain": _domain(call, made)}
+
+
+@routes.patch("/domains/{domain}", Rule.ADMIN)
+async def update_domain(call: Call) -> Json:
+    old, fields = (await show_domain(call))["domain"], (await call.body("domain")).only(*_DOMAIN_FIELDS, tags=[])
+    changes = common_fields(fields) | {"name": fields.text("name", old["name"])}
+    return {"domain": _domain(call, await Projects(call.backend.identity).update_domain(old["id"], **changes))}
+
+
+@routes.delete("/domains/{domain}", Rule.ADMIN, 204)
+async def delete_domain(call: Call) -> None:
+    await Projects(call.backend.identity).delete_domain(call.path("domain"))
+
+
+@routes.get("/auth/domains", Rule.USER)
+async def list_domain_scopes(call: Call) -> Json:
+    """Roles are given in projects only, so nobody has this scope or the next. Horizon asks at each login."""
+    return collection(call, "domains", [])
+
+
+@routes.get("/auth/system", Rule.USER)
+async def list_system_scopes(call: Call) -> Json:
+    return collection(call, "system", [])

@@ -1,0 +1,130 @@
+"""Issuing, validating and revoking tokens, and changing one's password."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from starlette.responses import Response
+
+from proxy.identity.identity import TOKEN_LIFE_S
+from proxy.identity.scopes import Login
+from proxy.identity.users import BadCredentials, NotFound
+from ringstead.api.core.call import Call, Json, json_response, time_us
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.fields import Fields
+from ringstead.api.core.routes import Routes, Rule
+from ringstead.api.identity.catalog import catalog
+from ringstead.api.identity.forms import LONG_TEXT_CHARS_MAX, reference, role_references, self_or_admin
+
+routes = Routes("/v3")
+_TOKEN_CHARS_MAX: Final = 8192
+
+
+@routes.post("/auth/tokens", Rule.PUBLIC, 201)
+async def issue_token(call: Call) -> Response:
+    auth, logins = await call.body("auth"), call.backend.logins
+    proof, project = auth.part("identity"), _project(auth)
+    match proof.texts("methods"):
+        case ("password",):
+            user = proof.part("password").part("user")
+            password = user.text("password", chars_max=LONG_TEXT_CHARS_MAX)
+            login = await logins.by_password(
+                _id_or_name(user), password, client=_client(call), domain=_domain(user), project=project
+            )
+        case ("token",):
+            login = await logins.by_token(proof.part("token").text("id", chars_max=_TOKEN_CHARS_MAX), project)
+        case ("application_credential",):
+            named = proof.part("application_credential")
+            key = named.text("id", "", chars_max=LONG_TEXT_CHARS_MAX) or await _credential_id(call, named)
+            secret = named.text("secret", chars_max=LONG_TEXT_CHARS_MAX)
+            login = await logins.by_credential(key, secret, client=_client(call))
+            if project not in (None, login.token.project):
+                raise ApiError(401, f"this application credential is for project {login.token.project}")
+        case _:
+            raise ApiError(401, "auth.identity.methods must be one of password, token and application_credential")
+    return json_response(await _shown(call, login), 201, {"X-Subject-Token": logins.text(login)})
+
+
+@routes.get("/auth/tokens", Rule.USER)
+async def validate_token(call: Call) -> Response:
+    shown = await _shown(call, await _subject(call))
+    return json_response(shown, 200, {"X-Subject-Token": call.request.headers["x-subject-token"]})
+
+
+@routes.delete("/auth/tokens", Rule.USER, 204)
+async def revoke_token(call: Call) -> None:
+    await call.backend.logins.revoke((await _subject(call)).token)
+
+
+@routes.post("/users/{user}/password", Rule.PUBLIC, 204)
+async def change_password(call: Call) -> None:
+    """The old password is the proof. keystoneclient sends no token."""
+    fields = (await call.body("user")).only("original_password", "password")
+    old, new = (fields.text(name, chars_max=LONG_TEXT_CHARS_MAX) for name in ("original_password", "password"))
+    login = await call.backend.logins.by_password(call.path("user"), old, client=_client(call), project="")
+    call.authenticated = login.record.user  # for the audit log
+    await call.backend.identity.set_password(login.token.user_id, new)
+
+
+def _client(call: Call) -> str:
+    return call.request.client.host if call.request.client else ""
+
+
+def _id_or_name(fields: Fields) -> str:
+    return fields.text("id", "") or fields.text("name")
+
+
+def _domain(user: Fields) -> str | None:
+    return _id_or_name(user.part("domain")) if user.values.get("domain") else None
+
+
+def _project(auth: Fields) -> str | None:
+    """The scope as `Logins` takes it. A project's name is unique, so its domain is not needed."""
+    if auth.values.get("scope") == "unscoped":
+        return ""
+    scope = auth.part("scope", required=False)
+    if set(scope.values) - {"project"}:
+        raise ApiError(401, "tokens are for a project or unscoped; there are no domain, system or trust scopes")
+    return _id_or_name(scope.part("project")) if scope.values else None
+
+
+async def _credential_id(call: Call, named: Fields) -> str:
+    """The ID of a credential that is given by its name and user. If there is none, a text that is no ID."""
+    identity, name, user = call.backend.identity, named.text("name"), named.part("user")
+    record = None
+    with suppress(NotFound):
+        domain = (await identity.registry()).domain(_domain(user) or "default")
+        record = await identity.users.named(_id_or_name(user), domain.id)
+    credentials = record.profile.credentials if record else ()
+    return next((one.id for one in credentials if one.name == name), f"{_id_or_name(user)} {name}")
+
+
+async def _subject(call: Call) -> Login:
+    """The token that a request is about."""
+    try:
+        login = await call.backend.identity.login(call.request.headers.get("x-subject-token", ""), fresh=True)
+    except BadCredentials:
+        raise ApiError(404, "the token in X-Subject-Token is not valid") from None
+    self_or_admin(call, login.token.user_id)
+    return login
+
+
+async def _shown(call: Call, login: Login) -> Json:
+    token, record, registry = login.token, login.record, await call.backend.identity.registry()
+    user = reference(registry, token.user_id, record.user.name, record.profile.domain)
+    shown: Json = {
+        "methods": token.methods,
+        "user": user | {"password_expires_at": None},
+        "audit_ids": list(filter(None, (token.id, token.first_id))),
+        "issued_at": time_us(token.issued_s or token.expires_s - TOKEN_LIFE_S) + "Z",
+        "expires_at": time_us(token.expires_s) + "Z",
+    }
+    if login.user is not None and login.user.role is not None:
+        shown["project"] = reference(registry, token.project, token.project, registry.project(token.project).domain)
+        shown |= {"is_domain": False, "roles": role_references(login.user.role)}
+        if "nocatalog" not in call.query:
+            shown["catalog"] = catalog(call, token.project)
+    if used := login.credential:
+        shown["application_credential"] = {"id": used.id, "name": used.name, "restricted": not used.unrestricted}
+    return {"token": shown}
