@@ -260,6 +260,9 @@ class Identity:
             if user.reader and session.role_id:
                 raise UnknownAccessKey("a reader can't assume a role")
             ends_s.append(self._keys[origin.access_key][0])
+        elif origin.login:
+            user = await self.by_token(origin.login)
+            ends_s.append(self._tokens[origin.login.encode()][0])
         else:
             await self._directory_with(origin.project, origin.fingerprint)
             ends_s.append(self._directories.fresh_until_s(origin.project))

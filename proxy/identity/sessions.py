@@ -40,6 +40,8 @@ class Origin:
     """Of the key's user and secret, or the provider's id: a later one of the same name revives no session."""
     project: str = ""
     """The provider's."""
+    login: str = field(default="", repr=False)
+    """A user's token, for the sessions of the web console: its users need no access key."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -56,6 +58,8 @@ class Session:
     policy_arns: Sequence[str] = ()
     claims: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """Of a web identity, by condition key in lower case."""
+    page_origin: str = ""
+    """The web console's, for CORS (`proxy.s3.console_origin`)."""
 
     @property
     def is_narrowed(self) -> bool:

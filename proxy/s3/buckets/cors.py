@@ -32,6 +32,7 @@ from proxy.identity.users import IdentityError
 from proxy.s3.authentication import claimed_access_key
 from proxy.s3.buckets.changes import change_settings
 from proxy.s3.call import Call, Operation
+from proxy.s3.console_origin import console_rules
 from proxy.s3.errors import S3Error
 from proxy.s3.settings import CORS_BYTES_MAX, CORS_RULE_COUNT_MAX, CORS_RULE_ID_CHARS_MAX, XML_BODY_BYTES_MAX
 from proxy.s3.xml import CONTENT_TYPE, document, element, local_name
@@ -130,6 +131,8 @@ class BucketCors:
         """The rules of the bucket that a request means, which `access` finds in the same order. Raises Unavailable."""
         if not bucket:
             return ()
+        if of_console := console_rules(self._identity.session_tokens, request):
+            return of_console
         account = await self._account_of_key(request)
         if account is not None:
             rules = await self._rules_in(account, bucket, fresh=fresh)
