@@ -7,6 +7,7 @@ from typing import Final
 from starlette.responses import RedirectResponse
 from starlette.routing import BaseRoute, Route
 
+from ringstead.api.console.buckets import pages as buckets
 from ringstead.api.console.cluster import overview
 from ringstead.api.console.frame.site import Site
 from ringstead.api.console.frame.view import ROOT, url
@@ -17,6 +18,7 @@ ROUTES: Final = (
     *sign_in.routes,
     *account.routes,
     *overview.routes,
+    *buckets.routes,
 )
 
 

@@ -78,6 +78,8 @@ class Route:
     form: FormSource | None = None
     danger: bool = False
     bulk: bool = False
+    takes_file: bool = False
+    """The body is the form's file, which the handler streams. The other fields are in the query."""
 
     def allows(self, visit: Visit) -> bool:
         """Whether the visitor may use it."""
@@ -105,12 +107,13 @@ class Routes(list[Route]):
         form: FormSource | None = None,
         danger: bool = False,
         bulk: bool = False,
+        takes_file: bool = False,
     ) -> Callable[[A], A]:
         """POST: a change, recorded in the audit log. GET gives its form; without one it runs at a click."""
         asked = Form(intro="This can't be undone.") if danger and form is None else form
 
         def add(handler: A) -> A:
-            self.append(Route("action", path, title, rule, handler, None, asked, danger, bulk))
+            self.append(Route("action", path, title, rule, handler, None, asked, danger, bulk, takes_file))
             return handler
 
         return add

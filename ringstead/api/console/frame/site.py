@@ -25,6 +25,7 @@ from starlette.types import Receive, Scope, Send
 
 from proxy.iam.protocol import IamError
 from proxy.identity.users import IdentityError
+from proxy.s3.errors import S3Error
 from proxy.store.model import StoreError
 from ringstead.api.console.frame import assets
 from ringstead.api.console.frame.inputs import decode
@@ -107,7 +108,8 @@ class Site:
             raise Refused("Sign in first.", 401)
         if method == "POST":
             _check_origin(visit)
-            visit.extend(decode(await read_body(visit.request)))
+            if not route.takes_file:
+                visit.extend(decode(await read_body(visit.request)))
             if route.kind == "action":
                 return self._response(visit, await _audited(route, visit))
         _check_rule(route, visit)
@@ -151,7 +153,7 @@ def explained(error: Exception) -> Refused:
         return error
     if known := api_error(error):
         return Refused(str(known), known.status)
-    if isinstance(error, IamError):
+    if isinstance(error, IamError | S3Error):
         return Refused(error.message, error.status)
     if isinstance(error, RingsteadError | IdentityError | StoreError | ClientDisconnect):
         return Refused(str(error) or type(error).__name__, 503 if isinstance(error, ClusterDown) else 409)

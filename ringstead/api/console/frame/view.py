@@ -203,7 +203,7 @@ class Page:
 # ---------------------------------------------------------------------------------------------------------------- forms
 
 FieldKind: TypeAlias = Literal[
-    "text", "password", "number", "date", "textarea", "select", "checkbox", "checkboxes", "hidden"
+    "text", "password", "number", "date", "textarea", "select", "checkbox", "checkboxes", "hidden", "file"
 ]
 
 
@@ -247,7 +247,7 @@ class Done:
     go         the address (see `url`) to open next; else the page is refreshed
     task_id    a task of the cloud, whose progress and outcome are shown
     show       stays in the dialog until it is closed: a new secret, a share link
-    data       for a script that posted the action
+    data       for a script that posted the action. With `again`, the browser posts it once more with those values
     """
 
     message: str

@@ -203,6 +203,17 @@ export async function finish(done) {
   await conclude(done.message, done.task_id === null ? [] : [{ id: done.task_id }], done.go);
 }
 
+/** Post an action. Long work comes in rounds, whose messages go to `onProgress`. */
+async function perform(address, values, onProgress) {
+  if (values.has?.("file")) return (await import("./send-file.js")).sendFile(address, values, tokenOf(document));
+  let done = await post(address, values);
+  while (done.again) {
+    onProgress(`${done.message} so far`);
+    done = await post(address, [...Object.entries(done.again), ...new URLSearchParams(values)]);
+  }
+  return done;
+}
+
 async function runAll(title, targets, values) {
   dialog.close();
   const shown = toast(title, "busy");
@@ -214,7 +225,7 @@ async function runAll(title, targets, values) {
     shown.firstChild.textContent = `${title}: ${index + 1} of ${targets.length}`;
     try {
       if (!address) throw new Error("This action does not apply to it.");
-      const done = await post(address, values);
+      const done = await perform(address, values, (text) => (shown.firstChild.textContent = text));
       if (done.task_id !== null) tasks.push({ id: done.task_id, subject });
       box.checked = false;
     } catch (error) {
@@ -285,7 +296,12 @@ function act(button) {
   const { action, subject } = button.dataset; // A live update may change the button while the form is open.
   return begin(button, [subject ?? ""], async (values) => {
     await beforePost.get(action)?.(values);
-    await finish(await post(action, values));
+    const note = dialog.querySelector(".preview");
+    const onProgress = (text) => {
+      if (note && !note.isConnected) throw new Error(`Stopped. ${text}.`);
+      note?.replaceChildren(text);
+    };
+    await finish(await perform(action, values, onProgress));
   });
 }
 

@@ -1,0 +1,279 @@
+"""The list of buckets, and the folders of one. `key` in a query is a folder if it is empty or ends with a slash."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+import trio
+from starlette.responses import Response, StreamingResponse
+
+from proxy.access.actions import Action
+from proxy.s3.errors import S3Error
+from proxy.store.model import ListedContainer, ListQuery, NoSuchAccount, NoSuchContainer
+from proxy.store.settings import ENABLED, ContainerSettings
+from ringstead.api.console.buckets import archive
+from ringstead.api.console.buckets.access import readers
+from ringstead.api.console.buckets.bucket import Bucket, bucket_of, client_of
+from ringstead.api.console.buckets.copies import of_version
+from ringstead.api.console.buckets.listing import PAGE_NAMES, Entry, list_page
+from ringstead.api.console.buckets.objects import OBJECT_ACTIONS, offers, query_of, version_badge
+from ringstead.api.console.buckets.previews import disposition
+from ringstead.api.console.buckets.settings import set_versioning
+from ringstead.api.console.frame.routes import MEMBER, SIGNED_IN, Menu, Routes
+from ringstead.api.console.frame.view import (
+    Badge,
+    Block,
+    Button,
+    Cell,
+    Custom,
+    Done,
+    Field,
+    Form,
+    Link,
+    Page,
+    Refused,
+    Size,
+    Table,
+    Time,
+    url,
+)
+from ringstead.api.console.frame.visit import Visit
+from storage_node.timestamp import microseconds
+
+routes = Routes()
+
+ROUND_KEYS: Final = 200
+"""A folder is deleted in rounds, one request each, so that the browser can show progress."""
+_CONCURRENCY: Final = 16
+_NAME_RULE: Final = "3 to 63 lower-case letters, digits, hyphens and dots."
+
+
+@routes.page("/buckets", "Buckets", SIGNED_IN, menu=Menu("Storage", "archive-box", 10))
+async def buckets(visit: Visit) -> Page:
+    account = Bucket(visit, ContainerSettings(visit.user.account))
+    items, marker, may_list = list[ListedContainer](), "", account.may(Action.LIST_ALL_MY_BUCKETS)
+    query = ListQuery(visit.text("q", "").encode(), marker=visit.exact("marker", "").encode(), limit=PAGE_NAMES)
+    if may_list:
+        with suppress(NoSuchAccount):
+            listing = await visit.backend.store.list_containers(visit.user.account, query)
+            items = [item for item in listing.items if isinstance(item, ListedContainer)]
+            marker = items[-1].name.decode() if listing.truncated else ""
+    badges: dict[bytes, Cell] = {}
+
+    async def look_at(name: bytes) -> None:
+        with suppress(NoSuchContainer):
+            badges[name] = await _badges(Bucket(visit, await visit.backend.store.settings(visit.user.account, name)))
+
+    async with trio.open_nursery() as nursery:
+        for item in items:
+            nursery.start_soon(look_at, item.name)
+    table = Table(
+        items,
+        {
+            "Name": lambda one: Link(
+                one.name.decode(), "/buckets/browse", {"bucket": one.name.decode()}, "archive-box"
+            ),
+            "Properties": lambda one: badges.get(one.name, ""),
+            "Objects": lambda one: one.object_count,
+            "Size": lambda one: Size(one.size_bytes),
+            "Created": lambda one: Time(microseconds(one.timestamp) / 1e6),
+        },
+        empty="This project has no buckets yet." if may_list else "You may not list the buckets. Open one by its name.",
+        key=lambda one: {"bucket": one.name.decode()},
+        actions=["/buckets/access", "/buckets/settings", "/buckets/delete"] if visit.user.iam is None else [],
+        marker=marker,
+        filter_label="Name begins with",
+    )
+    buttons = [*account.button(Action.CREATE_BUCKET, "/buckets/create", primary=True), Button("/buckets/open")]
+    return Page("Buckets", [table], subtitle=f"S3 endpoint: {visit.backend.store_url(visit.request)}", buttons=buttons)
+
+
+async def _badges(bucket: Bucket) -> Cell:
+    settings, found = bucket.settings, await readers(bucket)
+    features = {
+        "versioned": settings.versioning == ENABLED and bucket.may(Action.GET_BUCKET_VERSIONING),
+        "object lock": settings.object_lock and bucket.may(Action.GET_BUCKET_OBJECT_LOCK_CONFIGURATION),
+        "encrypted": settings.encryption and bucket.may(Action.GET_ENCRYPTION_CONFIGURATION),
+    }
+    access = "" if found is None else Badge("public", "warn") if found.public else Badge("not public")
+    return (access, *(Badge(name) for name, on in features.items() if on))
+
+
+_CREATE: Final = Form(
+    [
+        Field("name", "Name", required=True, help=_NAME_RULE),
+        Field("versioning", "Keep versions", "checkbox", help="What is overwritten or deleted can be restored."),
+        Field("lock", "Allow object lock", "checkbox", help="Versions can be protected from deletion. This stays on."),
+    ]
+)
+
+
+@routes.action("/buckets/create", "Create bucket", MEMBER, form=_CREATE)
+async def create(visit: Visit) -> Done:
+    s3 = client_of(visit, visit.text("name"))
+    with suppress(S3Error):  # CreateBucket succeeds for a bucket that one has
+        await s3.ask("HEAD")
+        raise Refused(f"There is a bucket {s3.name} already.", 409, field="name")
+    try:
+        await s3.ask("PUT", "", {"x-amz-bucket-object-lock-enabled": "true"} if visit.flag("lock") else {})
+    except S3Error as error:
+        message = f"A name has {_NAME_RULE}" if error.code == "InvalidBucketName" else error.message
+        raise Refused(message, error.status, field="name") from None
+    if visit.flag("versioning"):
+        try:
+            await set_versioning(s3, True)
+        except S3Error as error:
+            raise Refused(f"The bucket was created, but keeps no versions: {error.message}", error.status) from None
+    return Done(f"Created bucket {s3.name}", go=url("/buckets/browse", {"bucket": s3.name}))
+
+
+_OPEN: Final = Form(
+    [Field("place", "Bucket", required=True, help="A name, or bucket/folder.")],
+    "For buckets and folders that others have shared with you.",
+    submit="Open",
+)
+
+
+@routes.action("/buckets/open", "Open by name", SIGNED_IN, form=_OPEN)
+async def open_by_name(visit: Visit) -> Done:
+    name, _, folder = visit.text("place").removeprefix("s3://").strip("/").partition("/")
+    prefix = folder and f"{folder}/"
+    await list_page(client_of(visit, name), prefix, limit=1)
+    return Done(f"Opened bucket {name}", go=url("/buckets/browse", {"bucket": name, "key": prefix}))
+
+
+@routes.action("/buckets/delete", "Delete bucket", MEMBER, danger=True, bulk=True)
+async def delete(visit: Visit) -> Done:
+    s3 = client_of(visit)
+    try:
+        await s3.ask("DELETE")
+    except S3Error as error:
+        if error.code != "BucketNotEmpty":
+            raise
+        raise Refused("The bucket still has objects or old versions. Empty it under Settings first.", 409) from None
+    return Done(f"Deleted bucket {s3.name}", go=url("/buckets"))
+
+
+@routes.page("/buckets/browse", "Objects", SIGNED_IN)
+async def browse(visit: Visit) -> Page:
+    s3, prefix, versions = client_of(visit), visit.exact("key", ""), visit.flag("versions")
+    entries, marker = await list_page(s3, prefix + visit.exact("q", ""), visit.exact("marker", ""), versions=versions)
+    bucket = await bucket_of(visit)
+    here, found = {**bucket.query, "key": prefix}, await readers(bucket)
+    buttons = [Button("/buckets/zip", here)] if entries and bucket.may(Action.GET_OBJECT, prefix) else []
+    if bucket.settings.versioning and bucket.may(Action.LIST_BUCKET_VERSIONS):
+        label = "Hide versions" if versions else "Show versions"
+        buttons.insert(0, Button("/buckets/browse", {**here, "versions": "" if versions else "1"}, label))
+    blocks: list[Block] = [_folder_table(bucket, prefix, entries, marker)]
+    if bucket.may(Action.PUT_OBJECT, prefix):
+        buttons.insert(0, Button("/buckets/folder/create", here))
+        blocks.insert(0, Custom("uploader.html"))
+    return Page(
+        prefix.removesuffix("/").rpartition("/")[2] or prefix or bucket.name,
+        blocks,
+        subtitle=(Badge("public", "warn") if found.public else "", found.sentence) if found else "",
+        buttons=buttons,
+        crumbs=bucket.crumbs(prefix),
+        tabs=bucket.tabs(),
+        scripts=["uploader.js"],
+        styles=["buckets.css"],
+        origins=[s3.endpoint],
+    )
+
+
+def _folder_table(bucket: Bucket, prefix: str, entries: list[Entry], marker: str) -> Table[Entry]:
+    versions = bucket.visit.exact("versions", "")
+
+    def name(entry: Entry) -> Cell:
+        text, query = entry.key.removeprefix(prefix) or "/", query_of(bucket, entry)
+        if entry.kind == "folder":
+            return Link(text, "/buckets/browse", {**query, "versions": versions}, "folder")
+        return Link(text, "/buckets/object", query, "document") if entry.kind == "object" else text
+
+    shown = [entry for entry in entries if entry.key != prefix or entry.size_bytes or versions]
+    return Table(
+        sorted(shown, key=lambda entry: entry.kind != "folder"),
+        {
+            "Name": name,
+            **({"Version": version_badge} if versions else {}),
+            "Size": lambda entry: Size(entry.size_bytes) if entry.kind == "object" else "",
+            "Modified": lambda entry: Time(entry.modified_s) if entry.modified_s else "",
+        },
+        empty="This folder is empty." if prefix else "This bucket is empty.",
+        key=lambda entry: query_of(bucket, entry),
+        actions=[path for path in OBJECT_ACTIONS if any(offers(bucket, entry, path) for entry in shown)],
+        offers=lambda entry, path: offers(bucket, entry, path),
+        marker=marker,
+        filter_label="Name begins with",
+    )
+
+
+@routes.action("/buckets/folder/create", "New folder", MEMBER, form=Form([Field("name", "Name", required=True)]))
+async def create_folder(visit: Visit) -> Done:
+    s3, key = client_of(visit), f"{visit.exact('key', '')}{visit.text('name').strip('/')}/"
+    await s3.ask("PUT", key)
+    return Done(f"Created folder {key}", go=url("/buckets/browse", {"bucket": s3.name, "key": key}))
+
+
+@routes.page("/buckets/zip", "Download as ZIP", SIGNED_IN)
+async def download_folder(visit: Visit) -> Response:
+    s3, prefix = client_of(visit), visit.exact("key", "")
+    entries = await archive.entries_of(s3, prefix)
+    if entries:
+        await s3.ask("HEAD", entries[0].key)  # a refusal can still be a page
+    headers = {"Content-Disposition": disposition(f"{prefix.rstrip('/') or s3.name}.zip")}
+    return StreamingResponse(archive.zipped(s3, prefix, entries), 200, headers, "application/zip")
+
+
+async def _delete_form(visit: Visit) -> Form:
+    bucket = await bucket_of(visit)
+    kept = bucket.settings.versioning == ENABLED and bucket.may(Action.GET_BUCKET_VERSIONING)
+    outcome = "You can restore objects under “Show versions”." if kept else "This can't be undone."
+    return Form(intro=f"A folder is deleted with everything in it. {outcome}")
+
+
+@routes.action("/buckets/object/delete", "Delete", MEMBER, form=_delete_form, danger=True, bulk=True)
+async def delete_entry(visit: Visit) -> Done:
+    s3, key = client_of(visit), visit.exact("key")
+    if visit.flag("folder") and key.endswith("/"):
+        return await _delete_round(visit, key, versions=False)
+    await s3.ask("DELETE", key)
+    folder = url("/buckets/browse", {"bucket": s3.name, "key": key[: key.rfind("/") + 1]})
+    return Done(f"Deleted {key}", go=folder if visit.flag("leave") else "")
+
+
+_EMPTY: Final = Form(
+    [Field("confirm", "Type the bucket's name to confirm", required=True)],
+    "This deletes all objects and all their versions. It can't be undone.",
+)
+
+
+@routes.action("/buckets/empty", "Empty bucket", MEMBER, form=_EMPTY, danger=True)
+async def empty(visit: Visit) -> Done:
+    if visit.text("confirm") != visit.exact("bucket").strip():
+        raise Refused("This is not the bucket's name.", field="confirm")
+    return await _delete_round(visit, "", versions=bool((await bucket_of(visit)).settings.versioning))
+
+
+async def _delete_round(visit: Visit, prefix: str, *, versions: bool) -> Done:
+    """One DELETE for each key: the XML of DeleteObjects cannot hold every name."""
+    s3, limiter, failures = client_of(visit), trio.CapacityLimiter(_CONCURRENCY), list[tuple[Entry, S3Error]]()
+    entries, more = await list_page(s3, prefix, versions=versions, recursive=True, limit=ROUND_KEYS)
+
+    async def delete_one(entry: Entry) -> None:
+        async with limiter:
+            try:
+                await s3.ask("DELETE", entry.key, of_version(entry.version))
+            except S3Error as error:
+                failures.append((entry, error))
+
+    async with trio.open_nursery() as nursery:
+        for entry in entries:
+            nursery.start_soon(delete_one, entry)
+    count = visit.integer("count", 0) + len(entries) - len(failures)
+    message = f"Deleted {count:,} {'version' if versions else 'object'}{'s' * (count != 1)} in {prefix or s3.name}"
+    if failures:
+        entry, error = failures[0]
+        raise Refused(f"{message}, then stopped at {entry.key}: {error.message}", error.status)
+    return Done(message, data={"again": {"count": count}} if more else {})

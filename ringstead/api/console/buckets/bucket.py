@@ -1,0 +1,152 @@
+"""The bucket that a visit is about: the S3 client for it, its settings, and what its pages have in common.
+
+Changes go through the S3 and Swift APIs, which decide. `Bucket.may` asks the same function as they do, to choose the buttons
+and settings that a page shows.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+from urllib.parse import quote
+
+from proxy.access.authorization import Action, RequestFacts, Resource, Who, may
+from proxy.http.message import Request
+from proxy.identity.sessions import Origin, Session, TemporaryCredentials
+from proxy.reports.activity import Activity
+from proxy.s3.app import S3App
+from proxy.s3.errors import S3Error
+from proxy.s3.request.names import check_bucket
+from proxy.s3.settings import S3Settings
+from proxy.store.bucket_names import BucketNames
+from proxy.store.model import NoSuchAccount, NoSuchContainer
+from proxy.store.settings import ContainerSettings
+from proxy.store.streams import EMPTY_BODY
+from proxy.swift.app import SwiftApp
+from ringstead.api.console.buckets.client import BucketClient
+from ringstead.api.console.frame.view import Block, Button, Link, Page, Refused
+from ringstead.api.console.frame.visit import Visit
+from ringstead.api.core.backend import Backend
+
+_LOG_INTERVAL_S_MAX: Final = 10.0
+_TABS: Final = (
+    ("Access", "/buckets/access", Action.GET_BUCKET_POLICY),
+    ("Lifecycle", "/buckets/lifecycle", Action.GET_LIFECYCLE_CONFIGURATION),
+    ("CORS", "/buckets/cors", Action.GET_BUCKET_CORS),
+    ("Unfinished uploads", "/buckets/uploads", Action.LIST_BUCKET_MULTIPART_UPLOADS),
+    ("Settings", "/buckets/settings", Action.LIST_BUCKET),
+)
+
+
+class _Dialects:
+    """S3 and Swift on this process's store, with events and access logs."""
+
+    def __init__(self, backend: Backend) -> None:
+        settings = S3Settings(region=backend.proxy.s3_region, lifecycle_day_s=backend.proxy.lifecycle_day_s)
+        activity = Activity(backend.store, settings)
+        self.s3 = activity.of_s3(S3App(backend.store, backend.identity, settings).handle)
+        self.swift = activity.of_swift(SwiftApp(backend.store, backend.identity).handle)
+        if backend.cluster.background is not None:
+            interval_s = min(backend.proxy.bucket_log_interval_s, _LOG_INTERVAL_S_MAX)
+            backend.cluster.background.start_soon(activity.logs.run, interval_s)
+
+
+def client_of(visit: Visit, name: str = "") -> BucketClient:
+    """For the bucket that the visit names, or another."""
+    backend = visit.backend
+
+    def credentials(life_s: int, page_origin: str) -> TemporaryCredentials:
+        now_s, login = int(backend.clock()), backend.identity.issue_token(visit.user, life_s=life_s)[0]
+        session = Session(Origin(login=login), now_s, now_s + life_s, page_origin=page_origin)
+        return backend.identity.session_tokens.issue(session)
+
+    return BucketClient(
+        name=name or visit.exact("bucket"),
+        handle=visit.shared(_Dialects).s3,
+        credentials=credentials,
+        endpoint=backend.store_url(visit.request),
+        address=visit.client,
+        scheme=visit.request.url.scheme,
+        request_id=f"console{secrets.token_hex(8)}",
+        now_s=backend.clock,
+    )
+
+
+@dataclass(frozen=True)
+class Bucket:
+    """`settings` are not for everybody's eyes: ask `may` or `require` before showing one."""
+
+    visit: Visit
+    settings: ContainerSettings
+
+    @property
+    def name(self) -> str:
+        """Empty for the account itself."""
+        return self.settings.container.decode()
+
+    @property
+    def query(self) -> dict[str, str]:
+        """What names it in links."""
+        return {"bucket": self.name}
+
+    def may(self, action: Action, key: str = "") -> bool:
+        """Whether the visitor may do this here."""
+        facts = RequestFacts(self.visit.client, self.visit.request.url.is_secure, {}, {})
+        who = Who(self.visit.user, facts=facts)
+        return may(who, action, Resource(self.settings, key.encode()), self.visit.backend.clock()).allowed
+
+    def require(self, *actions: Action) -> Bucket:
+        """Itself, if the visitor may do all of these. Raises Refused."""
+        for action in actions:
+            if not self.may(action):
+                raise Refused(f"You lack the permission s3:{action.value} for this bucket.", 403)
+        return self
+
+    def button(self, action: Action, path: str, label: str = "", *, primary: bool = False) -> list[Button]:
+        """One button, or none if the visitor may not."""
+        return [Button(path, self.query, label, primary)] if self.may(action) else []
+
+    def tabs(self) -> list[Link]:
+        """Its pages."""
+        allowed = [Link(text, path, self.query) for text, path, action in _TABS if self.may(action)]
+        return [Link("Objects", "/buckets/browse", self.query), *allowed]
+
+    def crumbs(self, key: str = "") -> list[Link]:
+        """The way to the bucket, or to a folder or object in it."""
+        links, prefix = [Link("Buckets", "/buckets"), *[Link(self.name, "/buckets/browse", self.query)] * bool(key)], ""
+        for folder in key.removesuffix("/").split("/")[:-1]:
+            prefix += f"{folder}/"
+            links.append(Link(folder or "/", "/buckets/browse", {**self.query, "key": prefix}))
+        return links
+
+    def page(self, blocks: Sequence[Block], buttons: Sequence[Button] = ()) -> Page:
+        """One of its tabs."""
+        return Page(self.name, blocks, buttons=buttons, crumbs=self.crumbs(), tabs=self.tabs())
+
+    async def post_to_swift(self, headers: Mapping[str, str]) -> None:
+        """Change what S3 has no operation for: the quota and Swift's ACLs. Raises Refused."""
+        visit, s3 = self.visit, client_of(self.visit)
+        if not all(value.isprintable() for value in headers.values()):
+            raise Refused("Remove the control characters.")
+        token = visit.backend.identity.issue_token(visit.user, life_s=300)[0]
+        sent = {name.encode(): value.encode() for name, value in {**headers, "x-auth-token": token}.items()}
+        target = f"/v1/{quote(self.settings.account)}/{quote(self.name)}".encode()
+        request = Request("POST", target, sent, EMPTY_BODY, s3.address, s3.request_id, s3.scheme)
+        response = await visit.shared(_Dialects).swift(request)
+        if response.status >= 300:
+            assert isinstance(response.body, bytes)
+            raise Refused(response.body.decode(errors="replace").strip(), response.status)
+
+
+async def bucket_of(visit: Visit) -> Bucket:
+    """Found as S3 finds it: in the visitor's project first. Raises S3Error."""
+    store, name = visit.backend.store, check_bucket(visit.exact("bucket").encode())
+    with suppress(NoSuchContainer, NoSuchAccount):
+        return Bucket(visit, await store.settings(visit.user.account, name))
+    with suppress(NoSuchContainer, NoSuchAccount):
+        if owner := await BucketNames(store, store.now_us).owner(name):
+            return Bucket(visit, await store.settings(owner, name))
+    raise S3Error("NoSuchBucket")

@@ -1,0 +1,5 @@
+"""All routes of buckets and objects."""
+
+from ringstead.api.console.buckets import access, browser, objects, rules, settings, uploads
+
+routes = (*browser.routes, *objects.routes, *uploads.routes, *access.routes, *rules.routes, *settings.routes)

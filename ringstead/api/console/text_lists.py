@@ -1,0 +1,43 @@
+"""Lists and mappings as people type them into one field."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+
+from ringstead.api.console.frame.inputs import Inputs
+from ringstead.api.console.frame.view import Field, Refused
+
+
+def words(inputs: Inputs, name: str) -> tuple[str, ...]:
+    """What commas or line breaks separate."""
+    return tuple(filter(None, map(str.strip, re.split(r"[,\n]", inputs.text(name, "")))))
+
+
+def pairs_field(name: str, label: str, shown: Mapping[str, str], *, advanced: bool = False) -> Field:
+    """The field that `pairs` reads."""
+    text = "\n".join(f"{key} = {value}" for key, value in shown.items())
+    return Field(name, label, "textarea", value=text, help="One name = value on each line.", advanced=advanced)
+
+
+def pairs(inputs: Inputs, name: str) -> dict[str, str]:
+    """Lines of `name = value`. An equals sign with spaces around it goes first, so that names can have one too."""
+    found: dict[str, str] = {}
+    for number, line in enumerate(inputs.text(name, "").split("\n"), 1):
+        key, equals, value = map(str.strip, f"{line} ".partition(" = " if " = " in f"{line} " else "="))
+        if not line.strip():
+            continue
+        if not key or not equals:
+            raise Refused(f"Write line {number} as name = value.", field=name)
+        if key in found:
+            raise Refused(f"Line {number} repeats the name {key[:60]}.", field=name)
+        found[key] = value
+    return found
+
+
+def exact_size(size_bytes: int | None) -> str:
+    """A size that `Inputs.size_bytes` reads back unchanged; empty for None."""
+    if size_bytes is None:
+        return ""
+    power = next(power for power in (4, 3, 2, 1, 0) if size_bytes % 1024**power == 0)
+    return f"{size_bytes // 1024**power} {('B', 'KiB', 'MiB', 'GiB', 'TiB')[power]}"

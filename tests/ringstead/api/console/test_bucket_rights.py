@@ -1,0 +1,122 @@
+"""Whose rights the bucket pages use, and the parts of them that need no cluster of processes."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import replace
+from urllib.parse import parse_qsl, urlsplit
+
+import pytest
+from starlette.requests import Request
+
+from proxy.identity.profiles import ProjectRole
+from proxy.identity.users import BadCredentials
+from proxy.store.grants import EVERYBODY, READ, Grant
+from proxy.store.settings import ContainerSettings
+from ringstead.api.console.buckets import pages
+from ringstead.api.console.buckets.access import grant_statements
+from ringstead.api.console.buckets.bucket import client_of
+from ringstead.api.console.buckets.copies import copy_object
+from ringstead.api.console.buckets.multipart import PART_BYTES
+from ringstead.api.console.buckets.previews import as_text
+from ringstead.api.console.buckets.readers import readers_of
+from ringstead.api.console.frame.visit import Visit
+from tests.ringstead.api.console.visitor import new_visitor
+from tests.ringstead.api.support import served_api
+
+ABOUT = {"bucket": "photos", "key": "a"}
+_FORM = ABOUT | {"name": "photos", "confirm": "photos", "place": "photos", "to": "b", "version": "null", "life": "900"}
+_FORM |= {"size": "0", "upload": "1", "parts": "a:b", "rule": "r", "AllowedMethod": "GET", "acl": "private"}
+
+
+async def alices_client(api):
+    """With her bucket `photos`."""
+    scope = {"type": "http", "scheme": "http", "path": "/", "headers": [(b"host", b"localhost")]}
+    visit = Visit(Request(scope), api.backend, {})
+    visit.authenticated = await api.backend.identity.show_user("demo:alice")
+    s3 = client_of(visit, "photos")
+    await s3.ask("PUT")
+    return s3
+
+
+async def test_strangers_and_readers_get_what_s3_gives_them(tmp_path):
+    """Every route refuses another project until it is granted access, and readers see no way to change anything."""
+    async with served_api(tmp_path, with_cloud=False) as api:
+        alice, stranger = await new_visitor(api), await new_visitor(api, "other", "eve")
+        reader = await new_visitor(api, "demo", "rita", role=ProjectRole.READER)
+        await (await alices_client(api)).ask("PUT", "a", body=b"secret text")
+        harmless = ("/buckets", "/buckets/create", "/buckets/upload/begin", "/buckets/upload/sign")  # S3 decides later
+        for route in pages.routes:
+            send = stranger.get if route.kind == "page" else stranger.post
+            assert route.path in harmless or (await send(route.path, **_FORM)).status_code == 403, route.path
+            if route.kind != "page" and not route.path.endswith(("/share", "/open")):
+                assert (await reader.post(route.path, **_FORM)).status_code == 403, route.path
+        assert "secret text" in (await reader.get("/buckets/object", **ABOUT)).text
+        assert "Upload files" not in (await reader.get("/buckets/browse", bucket="photos")).text
+
+        await alice.do("/buckets/access/grant", **ABOUT, who="project", project="other", level="list")
+        await stranger.do("/buckets/open", place="s3://photos/")
+        page = (await stranger.get("/buckets/browse", bucket="photos")).text
+        assert [word for word in ("Download", "Delete", "Upload files", "can read") if word in page] == ["Download"]
+
+
+async def test_a_share_link_needs_no_key_and_ends_with_the_password(tmp_path):
+    """Its session stands for the login."""
+    async with served_api(tmp_path, with_cloud=False) as api:
+        alice, identity = await new_visitor(api), api.backend.identity
+        await identity.remove_access_key("demo:alice", (await identity.show_user("demo:alice")).access_keys[0])
+        await (await alices_client(api)).ask("PUT", "a")
+        query = dict(parse_qsl(urlsplit((await alice.do("/buckets/object/share", **ABOUT, life="900"))["link"]).query))
+        credentials = (query["X-Amz-Credential"].partition("/")[0], query["X-Amz-Security-Token"].encode())
+        assert (await identity.by_access_key(*credentials))[0].full_name == "demo:alice"
+        await identity.set_password("demo:alice", "another long password")
+        with pytest.raises(BadCredentials):
+            await identity.by_access_key(*credentials)
+
+
+async def test_a_large_object_is_copied_in_parts(tmp_path):
+    """Beyond the limit of CopyObject, bytes, metadata and tags arrive all the same."""
+    async with served_api(tmp_path, with_cloud=False) as api:
+        await new_visitor(api)
+        s3, data = await alices_client(api), bytes(PART_BYTES) + b"end"
+        await s3.ask("PUT", "a", {"x-amz-meta-by": "ada", "x-amz-tagging": "k=v"}, data)
+        await copy_object(s3, "a", "b", whole_bytes_max=1)
+        head = (await s3.ask("HEAD", "b")).headers
+        assert (head["etag"][-3:], head["x-amz-meta-by"], head["x-amz-tagging-count"]) == ('-2"', "ada", "1")
+        assert b"".join([piece async for piece in await s3.read("b", {})]) == data
+
+
+def _policy(project: str, prefix: str = "", **changes: object) -> dict[str, str]:
+    statement = grant_statements("b", project, "read", prefix)[0] | changes
+    return {"policy": json.dumps({"Version": "2012-10-17", "Statement": [statement]})}
+
+
+@pytest.mark.parametrize(
+    ("settings", "ending", "public"),
+    [
+        ({"read_acl": "demo:*,.rlistings"}, "Only project demo and administrators can read this bucket.", False),
+        ({"read_acl": ".r:*,art:ada"}, "Anyone can read this bucket, without signing in.", True),
+        ({"read_acl": ".r:a.example"}, "can read all objects by sending a.example as the referrer.", True),
+        (
+            {"read_acl": "a,b,c,d,*:*"},
+            "user of this cluster, project a, project b and 2 more can read all objects.",
+            True,
+        ),
+        ({"grants": (Grant(EVERYBODY, READ),)}, "anyone, without signing in, can list the names.", True),
+        (_policy("art", "x/"), "administrators, project art can read x/*.", False),
+        (_policy("", Effect="Deny"), "administrators can read this bucket, except where the policy denies it.", False),
+        (_policy("", Action="s3:PutObject"), "administrators can read this bucket.", False),
+        (_policy("", Condition={"Bool": {"aws:SecureTransport": "true"}}), "under the policy's conditions.", True),
+    ],
+)
+def test_the_sentence_on_readers(settings, ending, public):
+    """It names everybody whom a setting lets in."""
+    found = readers_of(replace(ContainerSettings("AUTH_demo", b"b"), **settings), {})
+    assert found.sentence.endswith(ending)
+    assert found.public is public
+
+
+def test_text_is_previewed_as_it_was_saved():
+    """Byte order marks, UTF-16 and a character that is cut off do no harm; binary data is no text."""
+    assert {as_text("a\r\nü東".encode(encoding)[:-1]) for encoding in ("utf-8", "utf-8-sig", "utf-16")} == {"a\nü"}
+    assert as_text(bytes(range(256))) is None

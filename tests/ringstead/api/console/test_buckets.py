@@ -1,0 +1,247 @@
+"""The bucket pages without a browser, against a real S3 endpoint."""
+
+from __future__ import annotations
+
+import base64
+import html
+import io
+import json
+import re
+import zipfile
+import zlib
+from functools import partial
+from urllib.parse import urlencode
+
+import boto3
+import httpx
+import pytest
+from botocore.exceptions import ClientError
+
+from ringstead.api.console.buckets.browser import ROUND_KEYS
+
+pytestmark = pytest.mark.cluster
+
+PASSWORD = "correct horse battery"
+ODD_KEYS = ["<b>&amp;\"'.txt", "a+b %41?#.txt", "line\nbreak\x01\r.txt", "東京.txt", "up/../x.txt", "two//slashes"]
+
+
+class Console:
+    """A signed-in user. Queries are given as a mapping, form fields as keywords."""
+
+    def __init__(self, cluster, user: str, password: str = PASSWORD) -> None:
+        headers = {"X-CSRF-Token": "none", "Origin": cluster.api_url}
+        self.client = httpx.Client(base_url=f"{cluster.api_url}/console", headers=headers, timeout=300, trust_env=False)
+        self.do("/session", {}, user=user, password=password)
+        self.client.headers["X-CSRF-Token"] = re.search(r'csrf-token" content="(\w+)', self.page("/account", {}))[1]
+
+    def get(self, path: str, query: dict) -> httpx.Response:
+        return self.client.get(path, params=query, follow_redirects=True)
+
+    def page(self, path: str, query: dict) -> str:
+        answer = self.get(path, query)
+        assert answer.status_code == 200, answer.text
+        return answer.text
+
+    def post(self, path: str, query: dict, /, **form) -> httpx.Response:
+        return self.client.post(f"{path}?{urlencode(query)}", data=form)
+
+    def do(self, path: str, query: dict, /, **form) -> dict:
+        if not path.endswith(("/sign", "/preview")):
+            self.page(path, query)  # its form
+        answer = self.post(path, query, **form)
+        assert answer.status_code == 200, answer.text
+        return answer.json()
+
+    def upload_url(self, query: dict, data: bytes, **more) -> str:
+        crc32 = base64.b64encode(zlib.crc32(data).to_bytes(4)).decode()
+        return self.do("/buckets/upload/sign", query, crc32=crc32, **more)["url"]
+
+
+anybody = partial(httpx.request, timeout=300, trust_env=False, verify=False)
+
+
+@pytest.fixture(scope="module")
+def owner(console_cluster) -> Console:
+    return Console(console_cluster, console_cluster.credentials["ST_USER"], console_cluster.credentials["ST_KEY"])
+
+
+@pytest.fixture(scope="module")
+def s3(console_cluster):
+    keys = {name.lower(): console_cluster.credentials[name] for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")}
+    return boto3.client("s3", "us-east-1", endpoint_url=console_cluster.endpoint, **keys)
+
+
+@pytest.fixture
+def bucket(owner, request) -> str:
+    name = f"b{zlib.crc32(request.node.name.encode())}"
+    owner.do("/buckets/create", {}, name=name, lock="version" in request.node.name)
+    return name
+
+
+def test_odd_keys_are_listed_downloaded_zipped_and_deleted(owner, s3, bucket):
+    """No key is mangled on its way, and none leaves the folder of a ZIP file."""
+    for key in ODD_KEYS:
+        query = {"bucket": bucket, "key": f"odd/{key}"}
+        assert anybody("PUT", owner.upload_url(query, key.encode()), content=key.encode()).status_code == 200
+        assert owner.get("/buckets/object/download", query).content == key.encode()
+        assert "<b>" not in owner.page("/buckets/object", query)
+    folder = {"bucket": bucket, "key": "odd/", "folder": "1"}
+    assert "line␊break␁␍.txt" in owner.page("/buckets/browse", folder)
+    archive = zipfile.ZipFile(io.BytesIO(owner.get("/buckets/zip", folder).content))
+    assert {archive.read(name).decode() for name in archive.namelist()} == {*ODD_KEYS}
+    assert "up/_../x.txt" in archive.namelist()
+    s3.put_object(Bucket=bucket, Key="oddly")
+    owner.do("/buckets/object/delete", folder)
+    assert [one["Key"] for one in s3.list_objects_v2(Bucket=bucket)["Contents"]] == ["oddly"]
+
+
+def test_a_large_folder_is_paged_and_emptied_in_rounds(owner, s3, bucket):
+    """Following Next shows each name once, and a bucket can be deleted after the last round."""
+    keys, query = [f"k{number:04}" for number in range(ROUND_KEYS + 3)], {"bucket": bucket}
+    for key in keys:
+        s3.put_object(Bucket=bucket, Key=key)
+    seen, links = [], [f"/browse?bucket={bucket}"]
+    while links:
+        page = owner.client.get("/buckets" + html.unescape(links[0])).text
+        seen += re.findall(r'data-select="(\w+)"', page)
+        links = re.findall(r'data-key="next" href="/console/buckets([^"]+)', page)
+    assert seen == keys
+    assert "Empty it" in owner.post("/buckets/delete", query).json()["error"]
+    assert owner.post("/buckets/empty", query, confirm="another").status_code == 400
+    last = owner.do(
+        "/buckets/empty", query, confirm=bucket, **owner.do("/buckets/empty", query, confirm=bucket)["again"]
+    )
+    assert (last["message"], last.get("again")) == (f"Deleted {len(keys)} objects in {bucket}", None)
+    owner.do("/buckets/delete", query)
+
+
+def test_an_upload_url_is_for_one_origin_one_content_and_a_free_name(owner, console_cluster, s3, bucket):
+    """The bucket needs no CORS rule and gets none, and other pages gain nothing."""
+    query, origin = {"bucket": bucket, "key": "a"}, console_cluster.api_url
+    url = owner.upload_url(query, b"one")
+
+    def preflight(address: str, page: str) -> int:
+        return anybody("OPTIONS", address, headers={"Origin": page, "Access-Control-Request-Method": "PUT"}).status_code
+
+    assert preflight(url, origin) == 200
+    assert preflight(url, "http://other.example") == preflight(url.replace("Token=", "Token=x"), origin) == 403
+    wrong = anybody("PUT", url, content=b"two", headers={"Origin": origin})
+    assert (wrong.status_code, wrong.headers["access-control-allow-origin"]) == (400, origin)
+    assert [anybody("PUT", url, content=b"one").status_code for _ in range(2)] == [200, 412]
+    assert anybody("PUT", owner.upload_url(query, b"two", replace=True), content=b"two").status_code == 200
+    with pytest.raises(ClientError, match="NoSuchCORSConfiguration"):
+        s3.get_bucket_cors(Bucket=bucket)
+
+
+@pytest.mark.parametrize(
+    ("stored", "how"), [("text/html", "attachment"), ("image/svg+xml", "attachment"), ("image/png", "inline")]
+)
+def test_links_open_nothing_that_runs_scripts(owner, s3, bucket, stored, how):
+    """A page that somebody has stored is saved, not shown."""
+    s3.put_object(Bucket=bucket, Key="a", Body=b"<script>1</script>", ContentType=stored, ContentDisposition="inline")
+    query = {"bucket": bucket, "key": "a"}
+    shared = anybody("GET", owner.do("/buckets/object/share", query, life="900")["link"])
+    for answer in (shared, owner.get("/buckets/object/view", query)):
+        assert answer.headers["content-disposition"].startswith(how)
+    assert "<script>1" not in owner.page("/buckets/object", query)
+
+
+def test_edits_keep_what_they_do_not_name(owner, s3, bucket):
+    """Tags, ACL, encryption and other headers survive new metadata and a new name, which replaces no object."""
+    kept = {"ServerSideEncryption": "AES256", "WebsiteRedirectLocation": "/x"}
+    s3.put_object(Bucket=bucket, Key="a", Body=b"data", ACL="public-read", Expires="2040-01-01", **kept)
+    s3.put_object(Bucket=bucket, Key="taken")
+    query = {"bucket": bucket, "key": "a"}
+    owner.do("/buckets/object/tags", query, tags="a=b = c\r\n\r\nteam=web")
+    owner.do("/buckets/object/metadata", query, metadata="Owner = Ada", **{"content-type": "text/csv"})
+    assert owner.post("/buckets/object/rename", query, to="taken").status_code == 409
+    owner.do("/buckets/object/rename", query, to="moved/")
+    moved = {"Bucket": bucket, "Key": "moved/a"}
+    head = s3.head_object(**moved)
+    assert head.items() >= (kept | {"ContentType": "text/csv", "Metadata": {"owner": "Ada"}}).items()
+    assert head["Expires"].year == 2040
+    assert {tag["Key"]: tag["Value"] for tag in s3.get_object_tagging(**moved)["TagSet"]} == {"a=b": "c", "team": "web"}
+    assert len(s3.get_object_acl(**moved)["Grants"]) == 2
+    assert owner.get("/buckets/object", query).status_code == 404
+
+
+def test_versions_are_undeleted_and_locked(owner, s3, bucket):
+    """Undelete removes all covering markers, and locks refuse the console as they refuse any client."""
+    version = s3.put_object(Bucket=bucket, Key="a", Body=b"one")["VersionId"]
+    query = {"bucket": bucket, "key": "a"}
+    for verb in ("delete", "delete", "undelete"):
+        owner.do(f"/buckets/object/{verb}", query)
+    owner.do("/buckets/object/retention", query, mode="GOVERNANCE", until="2090-01-01")
+    owner.do("/buckets/object/hold", query, hold=True)
+    assert "governance" in owner.page("/buckets/object", query)
+    assert "object lock" in owner.post("/buckets/empty", query, confirm=bucket).json()["error"]
+    assert owner.post("/buckets/object/delete-version", query, version=version, bypass=True).status_code == 403
+    owner.do("/buckets/object/hold", query)
+    owner.do("/buckets/object/delete-version", query, version=version, bypass=True)
+    assert "Versions" not in s3.list_object_versions(Bucket=bucket)
+    owner.do("/buckets/lock", query, mode="GOVERNANCE", period="3", unit="Days")
+    assert "governance, 3 days" in owner.page("/buckets/settings", query)
+
+
+def test_settings_are_those_of_the_s3_api(owner, s3, bucket):
+    """An edit leaves other rules alone, a stale one is refused, and S3's validation speaks."""
+    query = {"bucket": bucket}
+    scope = {"And": {"Prefix": "a<", "Tags": [{"Key": "k", "Value": "v"}], "ObjectSizeLessThan": 1025}}
+    theirs = {"ID": "theirs", "Status": "Enabled", "Filter": scope, "Expiration": {"Days": 9}}
+    s3.put_bucket_lifecycle_configuration(Bucket=bucket, LifecycleConfiguration={"Rules": [theirs]})
+    assert "must be from 1" in owner.post("/buckets/lifecycle/add", query, Days="0").json()["error"]
+    owner.do("/buckets/lifecycle/add", query, Date="2090-01-01", on=True)
+    rule = {**query, "rule": re.findall(r"rule=(\w+)", owner.page("/buckets/lifecycle", query))[-1]}
+    owner.do(
+        "/buckets/lifecycle/edit", rule, ID="x", Prefix="a<", tags="k=v", ObjectSizeLessThan="1025 B", Days="9", on=1
+    )
+    assert owner.post("/buckets/lifecycle/remove", rule).status_code == 409
+    assert s3.get_bucket_lifecycle_configuration(Bucket=bucket)["Rules"] == [theirs, theirs | {"ID": "x"}]
+
+    owner.do("/buckets/cors/add", query, AllowedOrigin="https://a.example/, http://b.example", AllowedMethod=["GET"])
+    assert s3.get_bucket_cors(Bucket=bucket)["CORSRules"][0]["AllowedOrigins"] == [
+        "https://a.example",
+        "http://b.example",
+    ]
+    owner.do("/buckets/cors/remove", query, rule=re.search(r"rule=(\w+)", owner.page("/buckets/cors", query))[1])
+    assert "No rules" in owner.page("/buckets/cors", query)
+
+    owner.do("/buckets/tags", query, tags="cost = research")
+    owner.do("/buckets/encryption", query, mode="AES256")
+    owner.do("/buckets/quota", query, size="1 GiB", objects="0")
+    assert all(word in owner.page("/buckets/settings", query) for word in ("research", "SSE-S3", "0 of 0"))
+    assert "quota" in owner.post("/buckets/folder/create", query, name="more").json()["error"].lower()
+
+
+def test_access_is_explained_as_it_is(owner, console_cluster, s3, bucket):
+    """The sentence follows policy, public access block and ACLs, and a folder's name is no wildcard."""
+    query = {"bucket": bucket}
+    for key in ("p*/a", "private/a"):
+        s3.put_object(Bucket=bucket, Key=key)
+    assert "Only project admin and administrators" in owner.page("/buckets/access", query)
+    assert "Anyone can read" in owner.do("/buckets/access/preview", query, who="anyone", level="read")["html"]
+    owner.do("/buckets/access/grant", query, who="anyone", level="list", folder="p*")
+    assert "without signing in, can read p" in owner.page("/buckets/access", query)
+    statuses = [anybody("GET", f"{s3.meta.endpoint_url}/{bucket}/{key}").status_code for key in ("p*/a", "private/a")]
+    assert statuses == [200, 403]
+    owner.do("/buckets/access/block", query, on=["RestrictPublicBuckets", "BlockPublicAcls"])
+    assert owner.post("/buckets/access/swift", query, read=".r:*").status_code == 403
+    assert owner.post("/buckets/access/acl", query, acl="public-read").status_code == 403
+    owner.do("/buckets/access/swift", query, read="art:ada")
+    page = owner.page("/buckets/access", query)
+    assert "administrators, user art:ada can read all objects." in page
+    for statement in re.findall(r"statement=(\w+)", page):
+        owner.do("/buckets/access/revoke", query, statement=statement)
+    assert "has no policy" in owner.page("/buckets/access", query)
+
+
+def test_a_policy_sees_the_browser_and_binds_the_owner(owner, s3, bucket):
+    """A Deny with a condition on the address refuses the request and hides its button."""
+    s3.put_object(Bucket=bucket, Key="a")
+    query = {"bucket": bucket, "key": "a"}
+    deny = {"Effect": "Deny", "Principal": "*", "Action": "s3:DeleteObject", "Resource": f"arn:aws:s3:::{bucket}/*"}
+    deny["Condition"] = {"IpAddress": {"aws:SourceIp": "127.0.0.0/8"}}
+    assert "/object/delete" in owner.page("/buckets/object", query)
+    owner.do("/buckets/access/policy", query, policy=json.dumps({"Version": "2012-10-17", "Statement": deny}))
+    assert "/object/delete" not in owner.page("/buckets/object", query)
+    assert owner.post("/buckets/object/delete", query).status_code == 403
