@@ -16,7 +16,8 @@ what moves, and nothing else, and cap the rates while something does.
 
 A device that was made anew is told when it has all that it should (filling.py).
 
-Invariants: nothing is removed anywhere but what every primary of all rings in force has confirmed to hold.
+Invariants: nothing is removed anywhere but what every primary of all rings in force has confirmed to hold,
+except for silent ones that were given up.
 """
 
 from __future__ import annotations

@@ -223,8 +223,9 @@ class Rounds:
         outcome = Outcome()
         cell = Cell(space, difference.range.prefix)
         self._alike.add(cell)
-        async for within, concerned in self._narrow(space, difference.range, difference.concerned, leaf_bits):
+        async for within, found in self._narrow(space, difference.range, difference.concerned, leaf_bits):
             self._alike.discard(cell)
+            concerned = self._without_given_up(found)
             if space == Space.OBJECT:
                 expected = self._answering.intersection(concerned.everyone)
                 outcome += await self._objects.settle(within, concerned, manner, expected)
@@ -234,6 +235,17 @@ class Rounds:
             self._alike.discard(cell)
             return outcome + Outcome(left=1)
         return outcome
+
+    def _without_given_up(self, concerned: Concerned) -> Concerned:
+        """Without primaries that are silent and no longer in the newest ring.
+
+        Such a device will never confirm anything. Waiting for it would keep the copies on its handoffs, and these would keep
+        the old ring in force for ever.
+        """
+        if not self.silent:
+            return concerned
+        given_up = self.silent.difference(device.id for device in self._peers.ring.disks)
+        return concerned._replace(primaries=tuple(device for device in concerned.primaries if device not in given_up))
 
     async def _narrow(
         self, space: int, within: HashRange, concerned: Concerned, leaf_bits: int

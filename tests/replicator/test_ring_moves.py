@@ -202,6 +202,25 @@ async def test_a_device_that_was_removed_for_good_is_not_waited_for():
         assert all(fleet.data(number, key) == key for key in KEYS[1:] for number in fleet.primaries(key, new))
 
 
+async def test_copies_on_the_handoffs_of_a_removed_device_do_not_hold_up_the_move():
+    """What was written in the dead device's place goes to the new primaries, and the move ends."""
+    async with fleet_of(6) as fleet:
+        fill(fleet)
+        old = fleet.ring
+        new = build_ring([device for device in old.disks if device.id != 5], old.part_power, 3, seed=old.seed, epoch=2)
+        keys = [key for key in KEYS if 5 in fleet.primaries(key)]
+        for key in keys:
+            fleet.apply(fleet.others(key)[0], PutObject(fleet.hash(key), key, at(3), b"m", b"newer"))
+        moved: list[int] = []
+        fleet.replicator._on_moved = moved.append
+        await fleet.stop(5)
+        fleet.peers.adopt((new, old), fleet.local_devices())
+        for _ in range(3):
+            await fleet.replicator.run_round()
+        assert set(moved) == {2}
+        assert all(fleet.data(number, key) == b"newer" for key in keys for number in fleet.primaries(key, new))
+
+
 async def test_a_move_does_not_end_while_another_node_has_cells_to_settle():
     """A node whose devices are not concerned sees that others are not done, and goes by that."""
     async with fleet_of(6) as fleet:
