@@ -80,6 +80,10 @@ COUNT_MAX = (1 << 63) - 1
 
 _APPLIED = Written(Status.APPLIED)
 _MISSING = Written(Status.MISSING)
+CLUSTER_RECORD_KEY = b"/.ringstead/\x00nodes/record"
+"""The cluster's list of nodes. Like a deletion it may use the reserve: a full cluster must be able to get more disks."""
+_CLUSTER_RECORD_ROW = CLUSTER_RECORD_KEY.rpartition(b"/")[2]
+"""A client's row of this name gains nothing: its object is refused first."""
 _FULL = Written(Status.FULL)
 
 
@@ -218,7 +222,9 @@ class Decider(Applier):
     def _put(self, operation: PutObject | PutBlob, kind: int, size: int, data: bytes, checksum: int = 0) -> Written:
         """`data` and `checksum` as the record has them: for a blob its id, and its table's."""
         hash_, key, timestamp, meta, _, manifest, lock, meta_timestamp = operation
-        refused = self._refuses(hash_, key, timestamp, meta, lock, ROOM_FOR_ALL)
+        refused = self._refuses(
+            hash_, key, timestamp, meta, lock, ROOM_FOR_DELETES if key == CLUSTER_RECORD_KEY else ROOM_FOR_ALL
+        )
         if refused is not None:
             return refused
         batch = self.batch
@@ -444,7 +450,7 @@ class Decider(Applier):
             return Written(Status.REFUSED, detail="a row's space, name, timestamps, counts or payload are out of range")
         batch = self.batch
         room = batch.room
-        if room < ROOM_FOR_ALL and (room < ROOM_FOR_DELETES or not deleted):
+        if room < ROOM_FOR_ALL and (room < ROOM_FOR_DELETES or not (deleted or name == _CLUSTER_RECORD_ROW)):
             return _FULL
         loaded = self.load_catalog(space, hash_)
         if loaded is None:
