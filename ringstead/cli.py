@@ -50,6 +50,7 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "user": ("ringstead.commands.cluster.users", "Add, list, show and remove users."),
     "key": ("ringstead.commands.cluster.keys", "Keys that encrypt objects."),
     "node": ("ringstead.commands.node.group", "Clusters of several machines: join, list, replace, remove."),
+    "upgrade": ("ringstead.commands.cluster.upgrade", "Finish an upgrade, or prepare going back."),
     "ring": ("ringstead.commands.ring.group", "Make and change rings."),
     "rebalance": ("ringstead.commands.cluster.rebalance", "Move data to where a changed ring wants it."),
     "import": ("ringstead.commands.imports.group", "Copy buckets from another S3 server."),
@@ -59,7 +60,7 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
 }
 """Commands in modules of their own, with the help that `ringstead --help` shows without importing them."""
 _LOGGING = frozenset(
-    {"bucket", "node", "notify", "device", "key", "rebalance", "serve", "status", "up", "user", "xensim"}
+    {"bucket", "node", "notify", "device", "key", "rebalance", "serve", "status", "up", "upgrade", "user", "xensim"}
 )
 """Commands whose code logs."""
 
@@ -205,10 +206,16 @@ def config_show(service: str, config_path: Path | None) -> None:
 @config_group.command(name="check")
 @click.argument("files", nargs=-1, required=True, type=click.Path(path_type=Path), metavar="FILE...")
 def config_check(files: tuple[Path, ...]) -> None:
-    """Check settings files (each with a line `service = "…"`), and the certificates that they name."""
-    from ringstead.settings.config_file import load_any
+    """Check settings files (node.toml, or with a line `service = "…"`), and the certificates that they name."""
+    from ringstead.settings.config_file import load_any, read_document
 
     for path in files:
+        if "state_dir" in read_document(path):
+            from ringstead.node.settings import load_settings
+
+            load_settings(path).check_certificate()
+            click.echo(f"{path}: good settings for a node")
+            continue
         config = load_any(path)
         if isinstance(config, ProxyConfig) and (config.tls_certificate_file or config.tls_key_file):
             from ringstead.services.proxy import check_https

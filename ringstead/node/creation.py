@@ -101,6 +101,11 @@ def convert(request: Request, directory: DataDirectory, replicas: int) -> tuple[
         ring = _convertible_ring(directory)
         old = list(ring.disks)
         _check_ports(settings, request.place, len(old))
+        for device in old:
+            if not (directory.devices_dir / device.name).is_dir():
+                raise UsageError(
+                    f"{directory.devices_dir / device.name} is missing; run `ringstead up` once, which refills it"
+                )
         sizes = disks.describe([directory.devices_dir / device.name for device in old])
         record = Record(replicas, ring.epoch + 1, next_device_id=len(ring.devices)).with_node(request.place, [])
         own = tuple(
@@ -171,6 +176,7 @@ def _settings(request: Request, inherited: Mapping[str, Any]) -> NodeSettings:
     settings = settings_of(request.file, document)
     if "api_port" not in document:
         settings = settings_of(request.file, {**document, "api_port": settings.config.port + 1})
+    settings.check_certificate()
     return settings
 
 

@@ -115,8 +115,11 @@ class _Running:
         await self._supervisor.started.wait()
         if stop.asked:
             return
-        if first_user_file(node).exists() or node.directory.credentials_file.exists():
+        if first_user_file(node).exists():
             await self._write_credentials()
+        elif node.directory.credentials_file.exists():
+            with suppress(RingsteadError, UnicodeError):  # the operator has rewritten it: the node does not need it
+                await self._write_credentials()
         await up.await_api(self._supervisor.services["controller" if self._shape.xen else "api"], self._say)
         settle()
         self._ready = True

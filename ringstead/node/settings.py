@@ -21,7 +21,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from ringstead.errors import ConfigError
 from ringstead.node.location import SYSTEM_STATE
-from ringstead.settings.config import CONFIG_CLASSES, ServiceConfig, setting
+from ringstead.settings.config import CONFIG_CLASSES, ProxyConfig, ServiceConfig, setting
 from ringstead.settings.config_file import COMMENT_COLUMNS, from_document, literal, read_document
 
 C = TypeVar("C", bound=ServiceConfig)
@@ -82,6 +82,20 @@ class NodeSettings:
         config = from_document(config_class, table, base=self.file.resolve().parent, source=source)
         fields = {field.name for field in dataclasses.fields(config)} - table.keys()
         return dataclasses.replace(config, **{name: value for name, value in assigned.items() if name in fields})
+
+    def check_certificate(self) -> None:
+        """Raises ConfigError if the operator's own certificate for HTTPS can't be loaded."""
+        from proxy.certificates import CertificateError, load_certificate
+
+        proxy = self.service(ProxyConfig)
+        if proxy.tls_certificate_file is None:
+            if proxy.tls_key_file is not None:
+                raise ConfigError(f"{self.file}: tls_key_file is set and tls_certificate_file is not")
+            return
+        try:
+            load_certificate(proxy.tls_certificate_file, proxy.tls_key_file)
+        except CertificateError as error:
+            raise ConfigError(str(error)) from error
 
     def render(self) -> str:
         """As a commented file."""

@@ -8,8 +8,9 @@ later version of Ringstead is refused rather than guessed at.
 from __future__ import annotations
 
 import os
+import sqlite3
+from contextlib import closing
 from pathlib import Path
-from typing import Final
 
 from sqlalchemy import Connection, Engine, text
 from sqlalchemy.exc import DBAPIError
@@ -17,7 +18,8 @@ from sqlalchemy.exc import DBAPIError
 from scheduler.database import open_engine
 from scheduler.errors import SchedulerError
 
-ADVISORY_LOCK: Final = 0x52494E47
+_MIGRATIONS = str(Path(__file__).resolve().parent.parent / "migrations")
+ADVISORY_LOCK = 0x52494E47
 """`RING`: the number of the lock that migrations hold on PostgreSQL."""
 
 
@@ -40,8 +42,11 @@ def open_database(url: str) -> Engine:
         try:
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600))
+            _copy_if_outdated(path)
         except OSError as error:
             raise DatabaseUnusable(f"{path}: {error.strerror}") from error
+        except sqlite3.Error as error:
+            raise DatabaseUnusable(f"{path} cannot be copied before its schema is upgraded: {error}") from error
     try:
         engine = open_engine(url)
         with engine.begin() as connection:
@@ -54,6 +59,23 @@ def open_database(url: str) -> Engine:
     return engine
 
 
+def _copy_if_outdated(path: Path) -> None:
+    """Migrations go one way only, so an earlier release needs the file as it was. Raises OSError, sqlite3.Error."""
+    from alembic.script import ScriptDirectory
+
+    with closing(sqlite3.connect(path)) as database:
+        try:
+            ((revision,),) = database.execute("SELECT version_num FROM alembic_version").fetchall()
+        except (sqlite3.Error, ValueError):
+            return  # new, or unusable for a reason that the migration reports
+        if revision not in {script.down_revision for script in ScriptDirectory(_MIGRATIONS).walk_revisions()}:
+            return
+        copy = path.with_name(f"{path.name}.schema-{revision}")
+        copy.touch(0o600)
+        with closing(sqlite3.connect(copy)) as target:
+            database.backup(target)
+
+
 def migrate(connection: Connection) -> None:
     """Bring the schema to the present version, in the caller's transaction."""
     from alembic import command
@@ -62,6 +84,6 @@ def migrate(connection: Connection) -> None:
     if connection.dialect.name == "postgresql":
         connection.execute(text("SELECT pg_advisory_xact_lock(:number)"), {"number": ADVISORY_LOCK})
     config = Config()
-    config.set_main_option("script_location", str(Path(__file__).resolve().parent.parent / "migrations"))
+    config.set_main_option("script_location", _MIGRATIONS)
     config.attributes["connection"] = connection
     command.upgrade(config, "head")

@@ -315,6 +315,7 @@ class ServerHandshake:
         busy: str = "",
         filling: Callable[[str], bool] = lambda _: False,
         old_copy: Callable[[str], bool] = lambda _: False,
+        version_max: Callable[[str], int | None] = lambda _: None,
     ) -> None:
         if len(nonce) != NONCE_BYTES:
             raise ValueError(f"a nonce of {len(nonce)} bytes")
@@ -326,6 +327,8 @@ class ServerHandshake:
         self._busy = busy
         self._filling = filling
         self._old_copy = old_copy
+        self._version_max = version_max
+        """Where a device speaks less than its server does."""
         self._reader = FrameReader(HANDSHAKE_BYTES_MAX)
         self._hello: _Hello | None = None
         self._hello_bytes = b""
@@ -358,6 +361,7 @@ class ServerHandshake:
         self._hello, self._hello_bytes = hello, payload
         low, high = self._versions
         best = min(high, hello.version_max)
+        best = min(best, self._version_max(hello.device_name) or best)
         self._version = best if best >= max(low, hello.version_min) else 0
         self._challenge_bytes = pack(_Challenge(low, high, self._version, self._nonce, self._ring_epoch))
         if not self._version:

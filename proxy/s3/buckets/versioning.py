@@ -103,7 +103,7 @@ def check_devices(store: ObjectStore, feature: str = "Versions can be kept") -> 
         if replica.client.connected and replica.client.version < ROUTES[GetNewest].since:
             raise S3Error(
                 "InvalidRequest",
-                f"{feature} once all nodes are upgraded; {replica.device.node} is not yet.",
+                f"{feature} once all nodes are upgraded; {replica.device.node} is not yet (see `ringstead upgrade finish`).",
             )
 
 

@@ -155,7 +155,9 @@ class KeyService:
         for replica in self._containers.cluster.replicas.values():
             if replica.client.connected and replica.client.version < PROTOCOL_MIN:
                 node = replica.device.node
-                raise EncryptionRefused(f"Objects can be encrypted once all nodes are upgraded; {node} is not yet.")
+                raise EncryptionRefused(
+                    f"Objects can be encrypted once all nodes are upgraded; {node} is not yet (ringstead upgrade finish)."
+                )
 
     async def _find(self, pick: Callable[[Keyring], Secret]) -> Secret:
         cached = await self._cache.get("", self._load)

@@ -55,7 +55,9 @@ class Migrations:
             check_devices(self._store)
             user, _ = await self._identity.by_access_key(access_key)
         except S3Error as error:
-            raise UsageError("--read-through works once all nodes are upgraded") from error
+            raise UsageError(
+                "--read-through works once all nodes are upgraded (see `ringstead upgrade finish`)"
+            ) from error
         except IdentityError as error:
             raise UsageError("the keys in --to are not of the cluster in --data or --config") from error
         return user.account

@@ -60,6 +60,7 @@ def stop() -> None:
 def restart() -> None:
     """Check node.toml, then stop and start this node."""
     node = Node.load(node_file())
+    node.settings.check_certificate()
     launch.stop(node)
     start_and_say(node)
 

@@ -50,7 +50,9 @@ class StoreBackups:
     async def _object(self, name: str) -> AsyncIterator[ObjectName]:
         for replica in self._store.cluster.replicas.values():
             if replica.client.connected and replica.client.version < ROUTES[GetNewest].since:
-                raise Refused(f"backups work once all nodes are upgraded; {replica.device.node} is not yet")
+                raise Refused(
+                    f"backups work once all nodes are upgraded; {replica.device.node} is not yet (ringstead upgrade finish)"
+                )
         try:
             if not self._created:
                 await self._store.create_account(RESERVED_ACCOUNT, {})

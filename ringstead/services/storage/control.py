@@ -38,6 +38,7 @@ import trio
 from ringstead.errors import RingsteadError
 from ringstead.processes.control import Answer, Operation, Refused
 from storage_node.device.device import NO_ROOM_TO_PUBLISH, Device
+from storage_node.device.files.old_format import enable_format_2
 from storage_node.device.files.suspects import take_disk_error
 from storage_node.errors import DeviceFenced
 from storage_node.wire.remembered import is_old_copy
@@ -166,7 +167,17 @@ class DeviceControl:
         async def release(request: Mapping[str, Any]) -> Answer:
             return await self.release(str(request["name"]))
 
-        return {"status": status, "fence": fence, "release": release}
+        async def enable_format(request: Mapping[str, Any]) -> Answer:
+            name = str(request["name"])
+            async with self._turn:
+                try:
+                    enable_format_2(self._device(name).path)
+                except OSError as error:
+                    raise Refused(f"{name}: {error}") from error
+                self._server.add_device(name, await self._server.remove_device(name))  # clients agree on a version anew
+            return self.describe(name)
+
+        return {"status": status, "fence": fence, "release": release, "enable_format": enable_format}
 
     def describe(self, name: str) -> dict[str, Any]:
         """One device, fit for JSON."""

@@ -39,6 +39,7 @@ from ringstead.settings.wire_tls import client_context, server_context
 from storage_node.device.device import Device
 from storage_node.device.files.disk import RealDisk
 from storage_node.device.files.identity import is_vacant
+from storage_node.device.files.old_format import PROTOCOL_OF_FORMAT_1, is_format_1, mark_if_format_1
 from storage_node.device.settings import DeviceSettings
 from storage_node.errors import DeviceError
 from storage_node.server.server import StorageServer
@@ -74,6 +75,9 @@ async def run_storage(config: StorageConfig, stop: Stop, ready: Callable[[], Non
             ssl_context=server_context(config.cluster_key_file),
             ring_epoch=files.epoch,
             rings=files.answer,
+            version_max=lambda name: (
+                PROTOCOL_OF_FORMAT_1 if name in devices and is_format_1(devices[name].path) else None
+            ),
             on_peer_epoch=(lambda _: None) if following is None else following.hear,
         )
         async with trio.open_nursery() as nursery:
@@ -288,9 +292,14 @@ def open_device(config: StorageConfig, name: str) -> Device:
         )
         if is_vacant(RealDisk(), str(path)):
             if not config.create_devices:
-                raise RingsteadError(f"{path} is empty (not mounted?), and create_devices is off: it is left alone")
+                on_node = config.cluster_key_file.with_name("node.json").exists()
+                advice = f"; for a new disk run `ringstead node replace-disk {name} DISK`" if on_node else ""
+                raise RingsteadError(
+                    f"{path} is empty (not mounted?), and create_devices is off: it is left alone{advice}"
+                )
             # Whether one of this name held data before, nobody here knows: it is filled once the replicator says so.
             Device.create(path, name, filling=True)
+        mark_if_format_1(path)
         return Device.open(path, settings=settings)
     except RingsteadError:
         raise

@@ -7,6 +7,7 @@ recent.json   for which boot and which file `recent` is valid
 filling.json  there while the device may lack what it once acknowledged: made anew, put back to an older state, or its log
               was damaged
 openings.json when it was opened, and where its log stood (progress.py)
+format-1      there while release 0.1 can have the device back (old_format.py)
 """
 
 from __future__ import annotations
@@ -34,12 +35,14 @@ FILLING_BYTES = 8
 UNREADABLE = "unreadable"
 """What a filling is called whose mark has rotted."""
 
+FORMAT_1_NAME = "format-1"
 LOST_AND_FOUND = "lost+found"
 """In the root of an ext4 file system."""
 _DATA_DIRECTORIES = frozenset({"log", "blobs", "incoming", "index", "recent"})
 _NOTES = frozenset(
     {
         "lock",
+        FORMAT_1_NAME,
         "fence.json",
         "filling.json",
         "recent.json",

@@ -1,0 +1,130 @@
+"""`ringstead upgrade`: how far an upgrade is, and its two ends: enabling the new data format, or going back.
+
+A device's protocol version tells both its release and its format (`storage_node.device.files.old_format`).
+"""
+
+from __future__ import annotations
+
+import json
+import threading
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from ringstead.commands.access import cluster_settings, open_cluster, run_command, service_settings
+from ringstead.commands.options import data_option, json_option, service_option
+from ringstead.commands.output import print_table
+from ringstead.errors import ClusterDown, RingsteadError
+from ringstead.processes.control import ask
+from ringstead.rings.in_force import devices_of_node, load_generations
+from storage_node.device.files import old_format
+from storage_node.errors import DeviceError
+
+_RECONNECT_S: Final = 1.0
+"""Clients are back at one device by then, before the next one closes its connections."""
+
+
+@click.group()
+def upgrade() -> None:
+    """Finish an upgrade, or prepare going back."""
+
+
+@upgrade.command()
+@data_option
+@service_option
+@json_option
+def status(data: Path, config: Path | None, as_json: bool) -> None:
+    """Show which devices run this release, and their data format."""
+    devices = _devices(data, config)
+    if as_json:
+        click.echo(json.dumps({"devices": devices}))
+        return
+    columns = ("node", "device", "state", "format")
+    print_table(columns, [[device[name] or "" for name in columns] for device in devices], left=columns)
+    click.echo(f"Next: {_obstacle(devices)}." if _obstacle(devices) else _progress(devices))
+
+
+@upgrade.command()
+@data_option
+@service_option
+def finish(data: Path, config: Path | None) -> None:
+    """Enable the new data format on this machine's devices. There is no way back after that."""
+    settings, devices = cluster_settings(data, config), _devices(data, config)
+    if obstacle := _obstacle(devices):
+        raise RingsteadError(f"nothing was changed: first {obstacle}")
+    for device in devices:
+        if device["node"] == settings.node and device["format"] == 1:
+            answer = ask(
+                _server_of(device["device"], settings.socket_dir), "enable_format", 60.0, name=device["device"]
+            )
+            if "error" in answer:
+                raise RingsteadError(str(answer["error"]))
+            threading.Event().wait(_RECONNECT_S)
+            click.echo(f"{device['device']} has format 2.")
+    click.echo(_progress(_devices(data, config)))
+
+
+@upgrade.command()
+@data_option
+@service_option
+def rollback(data: Path, config: Path | None) -> None:
+    """Prepare this machine's devices for release 0.1. Stop its services first."""
+    settings: Any = service_settings(data, config, "proxy-1")
+    paths = devices_of_node(load_generations(settings.ring_file).rings, settings.node, settings.devices_dir).values()
+    if not paths:
+        raise RingsteadError(f"the ring has no device at {settings.node}")
+    try:
+        for path in paths:
+            old_format.check_stopped(path)
+            old_format.mark_if_format_1(path)
+            if not old_format.is_format_1(path):
+                raise RingsteadError(f"{path} has format 2, which release 0.1 can't read; nothing was changed")
+        for path in paths:
+            old_format.remove_index(path)
+            click.echo(f"{path} is ready for release 0.1, which builds its index again at the first start.")
+    except DeviceError as error:
+        raise RingsteadError(f"{error}; stop this machine's services and mount all its disks first") from error
+    for copy in sorted(data.glob("scheduler/controller.db.schema-*"))[:1] if config is None else ():
+        click.echo(f"The controller of 0.1 needs its database as it was before the upgrade: {copy} (docs/upgrade.md).")
+
+
+def _devices(data: Path, config: Path | None) -> list[dict[str, Any]]:
+    async def look() -> list[dict[str, Any]]:
+        async with open_cluster(cluster_settings(data, config)) as cluster:
+            versions = {r.device: r.client.version if r.client.connected else 0 for r in cluster.replicas.values()}
+        return [
+            {
+                "node": device.node,
+                "device": device.name,
+                "state": {0: "down", 1: "not upgraded"}.get(version, "upgraded"),
+                "format": None if not version else 1 if version <= old_format.PROTOCOL_OF_FORMAT_1 else 2,
+            }
+            for device, version in versions.items()
+        ]
+
+    return run_command(look)
+
+
+def _obstacle(devices: list[dict[str, Any]]) -> str:
+    for state, verb in (("down", "start the devices of"), ("not upgraded", "upgrade")):
+        if nodes := sorted({device["node"] for device in devices if device["state"] == state}):
+            return f"{verb} {', '.join(nodes)}"
+    return ""
+
+
+def _progress(devices: list[dict[str, Any]]) -> str:
+    if nodes := sorted({device["node"] for device in devices if device["format"] != 2}):
+        return f"Versioning, locks and encryption work after `ringstead upgrade finish` on {', '.join(nodes)}."
+    return "The upgrade is finished: all devices have format 2."
+
+
+def _server_of(name: str, socket_dir: Path) -> Path:
+    """The control socket of the process that serves a device."""
+    for path in sorted(socket_dir.glob("*.control")):
+        try:
+            if name in ask(path, "status").get("devices", ()):
+                return path
+        except ClusterDown:
+            continue  # left by a process that was killed
+    raise ClusterDown(f"no process with a socket in {socket_dir} serves {name}")
