@@ -22,6 +22,7 @@ from typing import Any, Final
 import click
 
 from ringstead.cli import cli
+from ringstead.node.settings import NodeConfig
 from ringstead.settings.config import CONFIG_CLASSES, ServiceConfig
 from ringstead.settings.config_file import literal
 
@@ -31,14 +32,17 @@ COMMAND: Final = "make docs"
 CONFIGURATION: Final = """\
 # Configuration
 
-Each service reads one TOML file, named by `ringstead serve SERVICE --config FILE`. `ringstead up` writes these files to
+On a [node](cluster.md#settings), all settings are in `node.toml`, with a table for each service.
+
+Elsewhere each service reads one TOML file, named by `ringstead serve SERVICE --config FILE`.
+`ringstead up` writes these files to
 `config/` in the cluster's folder when it makes the cluster, and keeps what you change there. A change takes effect when the
 service starts again; a proxy takes [another certificate](reverse-proxy.md#https-without-a-reverse-proxy) on SIGHUP.
 
     ringstead config show proxy > proxy.toml        # all settings with their explanations
     ringstead config check proxy.toml               # names, types and ranges
 
-- A file needs only `service = "…"` and what differs from the defaults. [Cluster](cluster.md#3-settings) has examples.
+- A file needs only `service = "…"` and what differs from the defaults. [Services](services.md#settings) has examples.
 - An unknown name, a wrong type or a value out of range stops the start with one line that names it.
 - Relative paths start at the file's own folder.
 - Sizes are bytes and times are seconds. Write numbers without quotes or units: `idle_timeout_s = 90`.
@@ -51,7 +55,7 @@ COMMAND_LINE: Final = """\
 
 | option of most commands | |
 | --- | --- |
-| `--data DIR` | the folder of a cluster that `ringstead up` runs (`./data`, or `$RINGSTEAD_DATA`) |
+| `--data DIR` | the folder of a cluster that `ringstead up` runs (`./data`, or `$RINGSTEAD_DATA`); else this node |
 | `--config FILE` | instead of `--data`: settings of a proxy on this machine; for `device` and `daemon`, of any service |
 | `--json` | print JSON |
 | `--project NAME` | for servers, volumes and images: the project that they belong to (`default`, or `$RINGSTEAD_PROJECT`) |
@@ -71,6 +75,7 @@ Other codes are named with their command.
 
 SUBJECTS: Final[dict[str, tuple[str, ...]]] = {
     "Cluster": ("up", "status", "user", "bucket", "notify", "device", "daemon", "serve", "config", "fsck", "version"),
+    "Several machines": ("node", "upgrade"),
     "Ring": ("ring", "rebalance"),
     "Servers and volumes": ("server", "volume", "backup", "image", "flavor", "quota", "task"),
     "Pools and hosts": ("pool", "host", "az", "zone", "reconcile"),
@@ -105,7 +110,8 @@ SERVICE_TEXT: Final = {
 def configuration() -> str:
     """The text of configuration.md."""
     common = [field.name for field in dataclasses.fields(ServiceConfig)]
-    parts = [CONFIGURATION, "## Every service\n", _settings(ServiceConfig, lambda name: name in common)]
+    parts = [CONFIGURATION, "## node\n", "At the top of `node.toml`.\n", _settings(NodeConfig, lambda _: True)]
+    parts += ["## Every service\n", _settings(ServiceConfig, lambda name: name in common)]
     for service in sorted(
         CONFIG_CLASSES, key=lambda name: list(SERVICE_TEXT).index(name) if name in SERVICE_TEXT else 99
     ):
@@ -132,7 +138,7 @@ def command_line() -> str:
     return "\n".join([*parts, _note()])
 
 
-def _settings(config_class: type[ServiceConfig], wanted: Callable[[str], bool]) -> str:
+def _settings(config_class: type[ServiceConfig | NodeConfig], wanted: Callable[[str], bool]) -> str:
     rows = [
         (f"`{field.name}`", _default(field), _meaning(field))
         for field in dataclasses.fields(config_class)
