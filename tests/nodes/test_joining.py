@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 import time
 from pathlib import Path
 
@@ -53,3 +55,15 @@ def test_four_commands_with_the_defaults(tmp_path: Path) -> None:
         one.run("flavor", "list")
         assert "runs no controller" in others[0].run("flavor", "list", code=1)
         assert "node apply" in one.run("rebalance", "start", code=2)
+
+
+@long
+def test_the_trial_in_the_manual_works_when_copied(tmp_path: Path) -> None:
+    """Its lines, given to a shell, make three nodes that hold data."""
+    page = (Path(__file__).parents[2] / "docs" / "cluster.md").read_text()
+    section = page.partition("## Try it on one machine")[2].partition("\n## ")[0]
+    *lines, stop = (line for line in section.splitlines() if line.startswith("    "))
+    script = "\n".join([f"PATH={Path(sys.executable).parent}:$PATH", f"trap '{stop}' EXIT", *lines])
+    done = subprocess.run(["sh", "-ec", script], cwd=tmp_path, capture_output=True, text=True, check=False)
+    print(done.stdout)
+    assert (done.returncode, done.stdout.count(" up ")) == (0, 3), done.stderr

@@ -1,0 +1,127 @@
+"""Release 0.1 and this version in one cluster, under load: forward, back, and forward for good."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+import textwrap
+from collections.abc import Iterator
+from contextlib import ExitStack
+from pathlib import Path
+
+import pytest
+from botocore.exceptions import ClientError
+
+from ringstead.processes.life import READY_LINE, READY_VARIABLE
+from ringstead.settings.cluster_key import write_private
+from tests.nodes.checker import BUCKET, Checker
+from tests.nodes.site import Host, long, open_site
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, long]
+NEW = Path(__file__).parents[2]
+RELEASE = "e4adeb6"
+CONFIG = ("--config", "proxy.toml")
+
+
+@pytest.fixture
+def old(tmp_path: Path) -> Path:
+    """The source of the release."""
+    archive = subprocess.run(["git", "archive", RELEASE], cwd=NEW, capture_output=True, check=False)
+    if archive.returncode:
+        pytest.skip(f"this checkout does not have commit {RELEASE}")
+    (tmp_path / "old").mkdir()
+    subprocess.run(["tar", "-x", "-C", tmp_path / "old"], input=archive.stdout, check=True)
+    return tmp_path / "old"
+
+
+def documented_files() -> Iterator[tuple[str, str]]:
+    """The settings files of the manual, by name."""
+    page = (NEW / "docs" / "services.md").read_text()
+    for name, text in re.findall(r"^    # (\w+\.toml)\n((?:    .+\n)+)", page, re.MULTILINE):
+        yield name, textwrap.dedent(text)
+
+
+def command(host: Host, tree: Path, *words: str) -> list[str]:
+    """`ringstead WORDS` of the version in `tree`."""
+    inside = ["nsenter", f"--net=/run/netns/{host.namespace}", "env", "-C", str(host.folder), f"PYTHONPATH={tree}"]
+    return [*inside, sys.executable, "-m", "ringstead", *words]
+
+
+def serve(host: Host, tree: Path, stack: ExitStack) -> None:
+    """Start a machine's three services; closing the stack stops them."""
+    for service in ("storage", "daemons", "proxy"):
+        ready, passed = os.pipe()
+        with (host.folder / f"{service}.log").open("ab") as log, os.fdopen(ready, "rb") as pipe:
+            words = command(host, tree, "serve", service, "--config", f"{service}.toml")
+            process = subprocess.Popen(
+                words, pass_fds=[passed], env={**os.environ, READY_VARIABLE: str(passed)}, stderr=log
+            )
+            stack.enter_context(process)
+            stack.callback(process.terminate)
+            os.close(passed)
+            assert pipe.readline() == READY_LINE, Path(log.name).read_text()
+
+
+def set_up(hosts: list[Host], old: Path) -> None:
+    """Key, ring and settings, as the manual has them."""
+    devices = [word for zone, host in enumerate(hosts, 1) for word in (f"r1z{zone}-{host.address}:6200/sdb", "100")]
+    for words in (["create", "8", "3", "1"], ["add", *devices], ["rebalance"]):
+        subprocess.run(command(hosts[0], old, "ring", "--file", "ring.toml", *words), check=True)
+    for number, host in enumerate(hosts, 1):
+        write_private(host.folder / "cluster.key", "5a" * 32)
+        (host.folder / "cluster.ring").write_bytes((hosts[0].folder / "ring.ring").read_bytes())
+        for name, text in documented_files():
+            own = text.replace("192.0.2.11", host.address).replace("/srv/ringstead", "devices")
+            (host.folder / name).write_text(re.sub(r"(writer = \d*)1\n", rf"\g<1>{number}\n", own))
+
+
+def test_rolling_upgrade_and_downgrade_under_load(old: Path, tmp_path: Path) -> None:
+    """No acknowledged write is lost in either direction, and versioning waits for `upgrade finish`."""
+    with open_site(tmp_path, 3) as site, ExitStack() as stack:
+        hosts, first = site.hosts, site.hosts[0]
+        set_up(hosts, old)
+        running = {host: stack.enter_context(ExitStack()) for host in hosts}
+        for host in hosts:
+            serve(host, old, running[host])
+        keys = {"AWS_ACCESS_KEY_ID": "A" * 20, "AWS_SECRET_ACCESS_KEY": "s" * 40}
+        add = command(first, old, "user", "add", "photos:alice", "--access-key", "A" * 20, *CONFIG)
+        first.run("node", "may-stop", "--wait", "300", *CONFIG)
+        subprocess.run(add, env={**os.environ, "RINGSTEAD_SECRET_KEY": "s" * 40}, check=True)
+        endpoints = {host: f"http://{host.address}:8080" for host in hosts}
+        checker = Checker(site.client, keys, list(endpoints.values()))
+        checker.store_first()
+
+        def enable_versioning() -> None:
+            wanted = {"Bucket": BUCKET, "VersioningConfiguration": {"Status": "Enabled"}}
+            checker.call(endpoints[first], lambda s3: s3.put_bucket_versioning(**wanted))
+
+        def roll(tree: Path) -> None:
+            for host in hosts:
+                host.run("node", "may-stop", "--wait", "300", *CONFIG)
+                checker.endpoints = [endpoints[other] for other in hosts if other is not host]
+                checker.until_written(10)
+                running[host].close()
+                if tree == old:
+                    host.run("upgrade", "rollback", *CONFIG)
+                serve(host, tree, running[host])
+                checker.endpoints = list(endpoints.values())
+                checker.until_written()
+            states = {device["state"] for device in first.json("upgrade", "status", *CONFIG)["devices"]}
+            assert states == {"not upgraded" if tree == old else "upgraded"}
+
+        with checker.load():
+            roll(NEW)
+            with pytest.raises(ClientError, match="ringstead upgrade finish"):
+                enable_versioning()
+            roll(old)
+            assert "first upgrade" in first.run("upgrade", "finish", *CONFIG, code=1)
+            roll(NEW)
+            for host in hosts:
+                host.run("upgrade", "finish", *CONFIG)
+            enable_versioning()
+            checker.until_written()
+        running[first].close()
+        assert "has format 2" in first.run("upgrade", "rollback", *CONFIG, code=1)
+        checker.verify(endpoints[hosts[1]])
