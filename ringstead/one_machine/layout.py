@@ -354,6 +354,10 @@ def _write_controller(directory: DataDirectory, shape: Shape, common: Any) -> No
                 devices_dir=directory.devices_dir,
                 topology_file=directory.path / "ring.toml",
                 simulator=url,
+                # Simulated pools carry every VLAN and boot any template.
+                project_vlan_first=3000,
+                router_image="Other install media",
+                router_flavor="tiny",
             ),
         )
 

@@ -441,6 +441,28 @@ class ControllerConfig(ServiceConfig):
         minimum=0.0,
         maximum=1_000_000.0,
     )
+    project_vlan_first: int = setting(
+        0,
+        "The first VLAN for networks that projects create themselves. Your switches must carry these VLANs between all "
+        "hosts, and use them for nothing else. 0: only administrators create networks.",
+        minimum=0,
+        maximum=4094,
+    )
+    project_vlan_count: int = setting(100, "How many VLANs there are for that.", minimum=1, maximum=4094)
+    project_vlan_device: str = setting("eth0", "The hosts' interface that carries them.")
+    project_protection: str = setting(
+        "security-groups",
+        "What hosts enforce on networks that are created with port security through the Network API.",
+        choices=("security-groups", "anti-spoofing"),
+    )
+    project_images_gib: int = setting(
+        100, "What the images of one project may take before its uploads are refused. GiB.", minimum=0, maximum=1 << 20
+    )
+    router_image: str = setting(
+        "",
+        "The public image, or else the pools' template, for routers that name none. Empty: the Network API creates none.",
+    )
+    router_flavor: str = setting("small", "The flavor of those routers.")
     topology_file: Path | None = setting(
         None,
         "The ring's topology file, in which this controller enters hosts and SRs. Empty on all controllers but one.",

@@ -62,16 +62,16 @@ def prepare(path: Path, folder: Path, expected: str = "auto", progress: Progress
 
     RequestError, OSError.
     """
-    found, head = _identify(path)
+    found, head = identify(path)
     compressed = found in _DECOMPRESSORS
     if compressed:
         path = _decompress(path, found, folder / "decompressed", partial(progress, "decompressing"))
-        found, head = _identify(path)
+        found, head = identify(path)
     if found in _DECOMPRESSORS:
         raise BadImage("it is compressed twice; decompress it first")
     size_bytes = path.stat().st_size
     as_it_is = DiskFile(path, -(-size_bytes // SECTOR_BYTES) * SECTOR_BYTES)
-    if expected == "raw" and found in ("raw", "iso", "vhd") and not head.startswith(formats.VHD_COOKIE):
+    if expected == "raw" and may_be_raw(found, head):
         return Prepared("raw", (as_it_is,))
     if expected not in ("auto", found):
         raise BadImage(f"it is no {expected.upper()} image: by its content it is {found}; leave out the format")
@@ -98,7 +98,13 @@ def prepare(path: Path, folder: Path, expected: str = "auto", progress: Progress
     return _dynamic_vhd(target)
 
 
-def _identify(path: Path) -> tuple[str, bytes]:
+def may_be_raw(found: str, head: bytes) -> bool:
+    """Whether a file is a disk byte for byte, as a hybrid ISO and a fixed VHD are too."""
+    return found in ("raw", "iso", "vhd") and not head.startswith(formats.VHD_COOKIE)
+
+
+def identify(path: Path) -> tuple[str, bytes]:
+    """A file's format and its first bytes. BadImage if it is empty."""
     with path.open("rb") as file:
         head = file.read(HEAD_BYTES)
         if not head:

@@ -101,9 +101,13 @@ def _write_vhd(source: str, target: Path, progress: Callable[[float], None]) -> 
     words = ["qemu-img", "convert", "-p", "-O", "vpc", "-o", "force_size=on", source, str(target.absolute())]
     with tempfile.TemporaryFile() as errors:
         with subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=errors, text=True) as run:
-            for line in run.stdout or ():
-                if percent := re.search(r"([0-9.]+)/100%", line):
-                    progress(float(percent[1]) / 100)
+            try:
+                for line in run.stdout or ():
+                    if percent := re.search(r"([0-9.]+)/100%", line):
+                        progress(float(percent[1]) / 100)
+            except BaseException:
+                run.kill()
+                raise
         if run.returncode:
             errors.seek(0)
             raise _failure(errors.read(HEAD_BYTES), source)

@@ -14,6 +14,7 @@ from scheduler.errors import RequestError
 from scheduler.first_boot.servers import FirstBoot, first_boot_with, record_pending
 from scheduler.hypervisor import PowerAction
 from scheduler.lifecycle.display_names import names_for
+from scheduler.lifecycle.image_catalog import check_minimums
 from scheduler.lifecycle.operations import (
     InUse,
     TransactionContext,
@@ -122,7 +123,7 @@ def rename_server(desk: TransactionContext, name: str, project: str, new_name: s
     except IntegrityError:
         raise store.NameTaken(f"there is a server {new_name!r} already") from None
     if store.find(desk.connection, RouterRecord, server.id) is not None:
-        store.change(desk.connection, RouterRecord, server.id, name=check_name("router", new_name))
+        store.change(desk.connection, RouterRecord, server.id, **names)
     return server, desk.submit("rename", server.id, server.project)
 
 
@@ -139,6 +140,7 @@ def rebuild_server(
         raise RequestError(
             f"image {image.name} needs a root disk of {-(-image.disk_bytes >> 20):,} MiB; resize {server.name} first"
         )
+    check_minimums(image, server.disk_bytes, server.memory_mib)
     if data_images(image) and image.id != server.image_id:
         raise RequestError(f"template {image.name} has several disks, and a rebuild replaces one; create a new server")
     if store.count_of(desk.connection, SnapshotRecord, server_id=server.id):
@@ -181,7 +183,7 @@ def eject_iso(desk: TransactionContext, name: str, project: str) -> Work:
 def _image_for(desk: TransactionContext, server: ServerRecord, name: str) -> ImageRecord:
     if not name and store.find(desk.connection, ImageRecord, server.image_id) is None:
         raise RequestError(f"server {server.name} was not made from an image that still exists; name one")
-    return ready_image(desk.connection, name or server.image_id, lock=True)
+    return ready_image(desk.connection, name or server.image_id, server.project, lock=True)
 
 
 def _submit(desk: TransactionContext, kind: str, server: ServerRecord, **data: Any) -> TaskRecord:

@@ -37,6 +37,7 @@ from scheduler.lifecycle.observed.refresh import Refresher
 from scheduler.lifecycle.observed.watch import Watcher
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.pools import PoolLink
+from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.summaries import Summaries
 from scheduler.lifecycle.tools import Tools
 from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO
@@ -63,6 +64,7 @@ class ControllerSettings:
     executor: ExecutorSettings = field(default_factory=ExecutorSettings)
     vcpu_ratio: float = VCPU_RATIO
     thin_ratio: float = THIN_RATIO
+    self_service: SelfService = field(default_factory=SelfService)
 
 
 class Controller:
@@ -84,6 +86,7 @@ class Controller:
         self.chooser = chooser
         self._connect = connect
         self._settings = settings or ControllerSettings()
+        self.self_service = self._settings.self_service
         self.executor = Executor(tools, name, self._settings.executor)
         self.refresher = Refresher(
             tools.database,

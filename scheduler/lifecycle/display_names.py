@@ -17,13 +17,14 @@ from sqlalchemy import Connection
 
 from scheduler.errors import RequestError
 from scheduler.records import store
-from scheduler.records.types import ServerRecord, SnapshotRecord, VolumeRecord
+from scheduler.records.networks import NetworkRecord, RouterRecord, SubnetRecord
+from scheduler.records.types import ImageRecord, ServerRecord, SnapshotRecord, VolumeRecord
 
 DISPLAY_CHARACTERS_MAX: Final = 255
 STEM_CHARACTERS_MAX: Final = 54
 """Leaves room in a name for a dash and eight characters of the id."""
 
-Displayed = ServerRecord | VolumeRecord | SnapshotRecord
+Displayed = ServerRecord | VolumeRecord | SnapshotRecord | ImageRecord | NetworkRecord | SubnetRecord | RouterRecord
 
 
 def displayed(record: Displayed) -> str:

@@ -24,6 +24,7 @@ from scheduler.first_boot.servers import FirstBoot, forget_first_boot, record_fi
 from scheduler.hypervisor import PowerAction
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.display_names import names_for
+from scheduler.lifecycle.image_catalog import check_minimums, find_image
 from scheduler.lifecycle.labels import Labels, check_description, labelled
 from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.pools import UUID
@@ -47,6 +48,7 @@ from scheduler.records.types import (
     SnapshotRecord,
     TaskRecord,
     TaskState,
+    Visibility,
     VolumeRecord,
     VolumeState,
 )
@@ -220,7 +222,7 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
     check_name("server", wanted.name)
     check_name("project", wanted.project)
     flavor = store.named(connection, FlavorRecord, wanted.flavor)
-    image = ready_image(connection, wanted.image) if wanted.image else None
+    image = ready_image(connection, wanted.image, wanted.project) if wanted.image else None
     boot = _boot_volume(connection, wanted)
     if boot is None and (image is None) == (not wanted.template):
         raise RequestError("a server is made from an image or from a template: name one of the two")
@@ -229,6 +231,8 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
         raise RequestError(f"image {image.name} holds a disk of {image.disk_bytes} bytes; {disk_bytes} are too few")
     check_disk_bytes(boot.size_bytes if boot else disk_bytes)
     origin = store.find(connection, ImageRecord, boot.image_id) if boot else image
+    if origin is not None:
+        check_minimums(origin, boot.size_bytes if boot else disk_bytes, flavor.memory_mib)
     group, index = _group(desk, wanted)
     others: dict[str, Any] = {
         "same_host_as": [
@@ -336,11 +340,11 @@ def _block_devices(desk: TransactionContext, wanted: NewServer) -> dict[str, Blo
 
 def _new_volume(desk: TransactionContext, name: str, project: str, device: BlockDevice) -> VolumeRecord:
     connection, volume_id = desk.connection, desk.new_id()
-    image = ready_image(connection, device.image) if device.image else None
+    image = ready_image(connection, device.image, project) if device.image else None
     snapshot = volume_snapshot(connection, device.snapshot, project)[0] if device.snapshot else None
     if image and image.is_iso:
         raise RequestError(f"image {image.name} is an ISO: create the server from it without a new volume")
-    needed = image.disk_bytes if image else snapshot.size_bytes if snapshot else 0
+    needed = max(image.disk_bytes, image.min_disk_bytes) if image else snapshot.size_bytes if snapshot else 0
     if 0 < device.size_bytes < needed:
         raise RequestError(f"the source of a volume has {needed} bytes; {device.size_bytes} are too few")
     kind = store.named(connection, VolumeTypeRecord, device.type) if device.type else None
@@ -418,9 +422,9 @@ def withdraw(desk: TransactionContext, task: TaskRecord) -> None:
         store.remove(desk.connection, VolumeRecord, volume.id)
 
 
-def ready_image(connection: Connection, name: str, *, lock: bool = False) -> ImageRecord:
-    """The image of that name, if it can be used. NoSuchRecord, WrongStateForThis."""
-    image = store.named(connection, ImageRecord, name, lock=lock)
+def ready_image(connection: Connection, name: str, project: str = "", *, lock: bool = False) -> ImageRecord:
+    """The image of that name, if the project can use it. NoSuchRecord, WrongStateForThis."""
+    image = find_image(connection, name, project, lock=lock)
     if image.state is not ImageState.READY:
         raise WrongStateForThis(f"image {image.name} is {image.state.value}{f': {image.fault}' if image.fault else ''}")
     return image
@@ -671,11 +675,17 @@ def delete_snapshot(
 
 
 def capture_image(
-    desk: TransactionContext, name: str, project: str, image_name: str, image_format: str, object_name: str
+    desk: TransactionContext,
+    name: str,
+    project: str,
+    image_name: str,
+    image_format: str,
+    object_name: str,
+    *,
+    private: bool = False,
 ) -> tuple[ImageRecord, TaskRecord]:
-    """An image from a server's disk; its record is there at once, `saving`."""
+    """An image from a server's disk; its record is there at once, `saving`. It is the cloud's unless `private`."""
     server = idle_server(desk, name, project)
-    check_name("image", image_name)
     image = ImageRecord(
         desk.new_id(),
         image_name,
@@ -687,7 +697,12 @@ def capture_image(
         "",
         desk.now_s,
         firmware=server.firmware,
+        project=project if private else "",
+        visibility=Visibility.PRIVATE if private else Visibility.PUBLIC,
     )
+    if private:
+        image = replace(image, **names_for(desk.connection, ImageRecord, image.id, image_name, project=project))
+    check_name("image", image.name)
     store.add(desk.connection, image)
     task = desk.submit(
         "capture",

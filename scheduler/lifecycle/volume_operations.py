@@ -10,6 +10,7 @@ from typing import Any, Final
 from scheduler.errors import RequestError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.display_names import names_for
+from scheduler.lifecycle.image_catalog import check_minimums, find_image
 from scheduler.lifecycle.labels import Labels, changed_metadata, check_description
 from scheduler.lifecycle.operations import (
     InUse,
@@ -100,10 +101,11 @@ def create_volume(
             noun = store.NOUNS[type(original)]
             raise RequestError(f"{noun} {original.name} has {original.size_bytes} bytes; {size_bytes} are too few")
     if image:
-        source = store.named(desk.connection, ImageRecord, image)
+        source = find_image(desk.connection, image, project)
         if source.state is not ImageState.READY:
             raise WrongStateForThis(f"image {source.name} is {source.state.value}")
-        size_bytes = size_bytes or source.disk_bytes
+        size_bytes = size_bytes or max(source.disk_bytes, source.min_disk_bytes)
+        check_minimums(source, size_bytes)
         if size_bytes < source.disk_bytes:
             raise RequestError(
                 f"image {source.name} holds a disk of {source.disk_bytes} bytes; {size_bytes} are too few"
@@ -350,7 +352,7 @@ def register_image(
 
 def remove_image(desk: TransactionContext, name: str) -> ImageRecord:
     """Its record; the object is the caller's to remove. InUse while a server is being built from it."""
-    image = store.named(desk.connection, ImageRecord, name, lock=True)
+    image = find_image(desk.connection, name, None, lock=True)
     building = store.count_of(desk.connection, ServerRecord, image_id=image.id, state=ServerState.BUILDING)
     building += store.count_of(desk.connection, VolumeRecord, image_id=image.id, state=VolumeState.CREATING)
     open_tasks = store.all_of(desk.connection, TaskRecord, state=TaskState.OPEN)

@@ -9,6 +9,10 @@ class AddressTaken(SchedulerError):
     """The caller's: something else has this address. Choose another, or let the subnet choose."""
 
 
+class PortInUse(SchedulerError):
+    """The caller's: another server has this port. Detach it there first."""
+
+
 class SubnetExhausted(SchedulerError):
     """The cloud's: no address is free. Add a subnet, or delete something."""
 

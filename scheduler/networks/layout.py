@@ -70,15 +70,25 @@ class Port:
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """`ports` by server id and in their order, `rules` by group id, `routers` by id."""
+    """`ports` by server id and in their order (those without a server under ""), `rules` by group id, `routers` by id."""
 
     ports: Mapping[str, Sequence[Port]]
     rules: Mapping[str, Sequence[RuleRecord]]
     routers: Mapping[str, RouterRecord]
 
     def all_ports(self) -> list[Port]:
-        """Of all servers."""
+        """With and without a server."""
         return [port for ports in self.ports.values() for port in ports]
+
+    def outside(self, router_id: str) -> Port | None:
+        """A router's port on its external network."""
+        external = self.routers[router_id].network_id
+        return next((port for port in self.ports.get(router_id, ()) if port.network.id == external), None)
+
+    def inside(self, router_id: str) -> list[Port]:
+        """A router's ports that are the gateways of subnets."""
+        external = self.routers[router_id].network_id
+        return [port for port in self.ports.get(router_id, ()) if port.network.id != external]
 
     def translations(self, router_id: str) -> dict[str, str]:
         """Floating address -> fixed address, for one router."""
@@ -125,7 +135,7 @@ def _member(port: Port) -> Member:
 
 def read_layout(connection: Connection) -> Layout:
     """The layout as it is now."""
-    if not store.count_of(connection, PortRecord):
+    if not any(store.count_of(connection, kind) for kind in (PortRecord, RouterRecord)):
         return Layout({}, {}, {})
     lock(connection)  # or PostgreSQL would show each table at another moment
     networks = {each.id: each for each in store.all_of(connection, NetworkRecord)}

@@ -3,7 +3,8 @@
 Problem: two controllers must never hand out one address twice, and a refused or deleted server must not keep one.
 
 Idea: a server's ports are written in the transaction that records the server, and removed in the one that removes it. A
-subnet spans all pools, so the address does not depend on the host and survives moves and retries.
+subnet spans all pools, so the address does not depend on the host and survives moves and retries. A standalone port
+is taken and given back in these transactions instead.
 
 Every change of networking records takes one lock (`lock`). Row locks were rejected: a rule, a port and a floating address
 each depend on several tables, and these transactions are rare and short. Lock a server's row before this lock, never after.
@@ -11,20 +12,23 @@ each depend on several tables, and these transactions are rare and short. Lock a
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from ipaddress import ip_network
 from typing import Final
 
 from sqlalchemy import Connection, text
 
 from scheduler.errors import RequestError
+from scheduler.networks import quotas
 from scheduler.networks.addresses import first_free, host_address, mac_of_port, parse_address, version_of
-from scheduler.networks.errors import AddressTaken, SubnetExhausted, Unenforceable
+from scheduler.networks.errors import AddressTaken, PortInUse, SubnetExhausted, Unenforceable
 from scheduler.networks.flows import check_enforceable
 from scheduler.records import store
 from scheduler.records.networks import (
     AddressRecord,
+    Direction,
     FloatingIpRecord,
     NetworkRecord,
     NetworkState,
@@ -41,14 +45,29 @@ CARDS_MAX: Final = 7
 """What a pool gives one VM."""
 ADVISORY_LOCK: Final = 0x4E455453
 """`NETS`."""
+DEFAULT_GROUP: Final = "default"
 
 
 @dataclass(frozen=True, slots=True)
 class NewCard:
-    """A network by name or id, and fixed addresses on it: at most one of each IP version."""
+    """A network by name or id, and fixed addresses on it: at most one of each IP version.
+
+    port            a standalone port instead, which brings its network, addresses and security groups
+    default_group   if the network filters and no security group is named, the card is in the project's default group
+    """
 
     network: str
     addresses: tuple[str, ...] = ()
+    port: str = ""
+    default_group: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class WantedAddress:
+    """This address, or else any of this subnet."""
+
+    subnet_id: str = ""
+    address: str = ""
 
 
 def lock(connection: Connection) -> None:
@@ -79,6 +98,12 @@ def joinable_network(connection: Connection, name: str, project: str) -> Network
     return network
 
 
+def network_of(connection: Connection, card: NewCard, project: str) -> NetworkRecord:
+    """The network that a card would be on. As `joinable_network`."""
+    name = store.named(connection, PortRecord, card.port, project).network_id if card.port else card.network
+    return joinable_network(connection, name, project)
+
+
 def wanted_cards(connection: Connection, project: str, network: str, cards: Sequence[NewCard]) -> tuple[NewCard, ...]:
     """The cards of a new server. None if `network` alone is given and names a pool's network that has no record."""
     if not network:
@@ -104,32 +129,65 @@ def add_cards(
     cards: Sequence[NewCard],
     groups: Sequence[str],
 ) -> list[PortRecord]:
-    """Ports with addresses. The security groups go to those whose network has that protection."""
+    """Ports with addresses. The security groups go to the new ones whose network has that protection."""
     if not cards and not groups:
         return []
     lock(connection)
-    networks = [joinable_network(connection, card.network, server.project) for card in cards]
+    networks = [network_of(connection, card, server.project) for card in cards]
     group_ids = checked_groups(connection, server.project, groups, networks)
     ports = []
     for card, network in zip(cards, networks, strict=True):
-        filtered = network.protection is Protection.SECURITY_GROUPS
-        ports.append(add_port(connection, new_id(), server, network, group_ids if filtered else ()))
-        if (
-            not allocate(connection, network, ports[-1].id, card.addresses)
-            and network.protection is not Protection.NONE
-        ):
-            raise Unenforceable(
-                f"network {network.name} has no subnet, and {network.protection.value} needs the server's address:"
-                " add one with `ringstead subnet create`"
-            )
+        if card.port:
+            ports.append(_attach(connection, server, card))
+            continue
+        own = group_ids if network.protection is Protection.SECURITY_GROUPS else ()
+        if card.default_group and not groups:
+            own = checked_groups(connection, server.project, default_groups(network), [network])
+        ports.append(add_port(connection, new_id(), server, network, own))
+        _require_address(network, allocate(connection, network, ports[-1].id, card.addresses))
     return ports
+
+
+def _attach(connection: Connection, server: ServerRecord, card: NewCard) -> PortRecord:
+    port = store.named(connection, PortRecord, card.port, server.project)
+    if card.addresses:
+        raise RequestError("a port has its addresses already: name a port or an address, not both")
+    if port.server_id:
+        raise PortInUse(f"port {port.name or port.id} is in server {port.server_id}; detach it first")
+    position = _next_position(connection, server)
+    store.change(connection, PortRecord, port.id, server_id=server.id, position=position)
+    return replace(port, server_id=server.id, position=position)
+
+
+def _require_address(network: NetworkRecord, addresses: Sequence[AddressRecord]) -> None:
+    if not addresses and network.protection is not Protection.NONE:
+        raise Unenforceable(
+            f"network {network.name} has no subnet, and {network.protection.value} needs the server's address:"
+            " add one with `ringstead subnet create`"
+        )
+
+
+def default_groups(network: NetworkRecord) -> tuple[str, ...]:
+    """The default group's name, if the network filters."""
+    return (DEFAULT_GROUP,) if network.protection is Protection.SECURITY_GROUPS else ()
+
+
+def find_group(connection: Connection, name: str, project: str) -> SecurityGroupRecord:
+    """A security group. The default group is made at its first use, and lets its members reach each other. NoSuchRecord."""
+    if name == DEFAULT_GROUP:
+        lock(connection)
+        if not store.count_of(connection, SecurityGroupRecord, name=name, project=project):
+            group, rule = (str(uuid.uuid5(uuid.NAMESPACE_OID, f"{kind}/{project}")) for kind in ("group", "rule"))
+            store.add(connection, SecurityGroupRecord(group, name, project, "Default security group"))
+            store.add(connection, RuleRecord(rule, group, Direction.INGRESS, "any", 0, 0, "", group))
+    return store.named(connection, SecurityGroupRecord, name, project)
 
 
 def checked_groups(
     connection: Connection, project: str, names: Iterable[str], networks: Iterable[NetworkRecord]
 ) -> tuple[str, ...]:
     """The ids of security groups, if a server on these networks can have them all. Unenforceable, NoSuchRecord."""
-    ids = tuple(dict.fromkeys(store.named(connection, SecurityGroupRecord, name, project).id for name in names))
+    ids = tuple(dict.fromkeys(find_group(connection, name, project).id for name in names))
     if ids and all(network.protection is not Protection.SECURITY_GROUPS for network in networks):
         raise Unenforceable(
             "security groups need a card on a network that was created with --protection security-groups"
@@ -146,16 +204,52 @@ def check_groups(connection: Connection, group_ids: Iterable[str]) -> None:
 def add_port(
     connection: Connection, port_id: str, server: ServerRecord, network: NetworkRecord, group_ids: tuple[str, ...] = ()
 ) -> PortRecord:
-    """A port without addresses, after the server's other ports. RequestError."""
+    """A port without addresses, after the server's other ports. RequestError, QuotaExceeded."""
+    position = _next_position(connection, server)
+    port = PortRecord(port_id, server.project, network.id, server.id, position, mac_of_port(port_id), group_ids)
+    return _add(connection, network, port)
+
+
+def add_standalone_port(
+    connection: Connection, port_id: str, project: str, network: NetworkRecord, group_ids: tuple[str, ...]
+) -> PortRecord:
+    """A port without addresses and without a server. RequestError, QuotaExceeded."""
+    port = PortRecord(port_id, project, network.id, "", 0, mac_of_port(port_id), group_ids, standalone=True)
+    return _add(connection, network, port)
+
+
+def _add(connection: Connection, network: NetworkRecord, port: PortRecord) -> PortRecord:
     if network.state is not NetworkState.ACTIVE:
         raise RequestError(f"network {network.name} is {network.state.value}; `ringstead task list` shows the work")
+    store.add(connection, port)
+    quotas.check(connection, port.project, "ports")
+    return port
+
+
+def _next_position(connection: Connection, server: ServerRecord) -> int:
     others = ports_of(connection, server.id)
     if len(others) >= CARDS_MAX:
         raise RequestError(f"a server has at most {CARDS_MAX} network cards")
-    position = others[-1].position + 1 if others else 0
-    port = PortRecord(port_id, server.project, network.id, server.id, position, mac_of_port(port_id), group_ids)
-    store.add(connection, port)
-    return port
+    return others[-1].position + 1 if others else 0
+
+
+def assign(connection: Connection, network: NetworkRecord, port_id: str, wanted: Sequence[WantedAddress]) -> None:
+    """Give a port exactly these addresses; without any, one of each IP version."""
+    fixed = [choose(connection, network, each) for each in wanted]
+    versions = [parse_address(each).version for each in fixed] or [4, 6]
+    _require_address(network, allocate(connection, network, port_id, fixed, versions))
+
+
+def choose(connection: Connection, network: NetworkRecord, wanted: WantedAddress) -> str:
+    """The address that is meant; empty if neither address nor subnet is named. RequestError, SubnetExhausted."""
+    if not wanted.subnet_id:
+        return wanted.address
+    subnets = [s for s in store.all_of(connection, SubnetRecord, network_id=network.id) if s.id == wanted.subnet_id]
+    if not subnets:
+        raise RequestError(f"network {network.name} has no subnet {wanted.subnet_id[:60]!r}")
+    if wanted.address:
+        return str(host_address(wanted.address, ip_network(subnets[0].cidr)))
+    return _free(connection, network, subnets)[1]
 
 
 def allocate(
@@ -217,8 +311,21 @@ def release_addresses(connection: Connection, owner_id: str) -> None:
 
 
 def release_port(connection: Connection, port_id: str) -> None:
-    """Remove a port whose card is gone. Its floating address stays with the project."""
+    """Take a port whose card is gone from its server. Only a standalone one stays."""
     lock(connection)
+    port = store.find(connection, PortRecord, port_id)
+    if port is None:
+        return
+    if store.count_of(connection, RouterRecord, id=port.server_id, network_id=port.network_id):
+        store.change(connection, RouterRecord, port.server_id, network_id="")
+    if port.standalone:
+        store.change(connection, PortRecord, port_id, server_id="", position=0)
+    else:
+        remove_port(connection, port_id)
+
+
+def remove_port(connection: Connection, port_id: str) -> None:
+    """Remove a port without a card. Its floating address stays with the project."""
     _detach_floating(connection, port_id=port_id)
     release_addresses(connection, port_id)
     store.remove(connection, PortRecord, port_id)

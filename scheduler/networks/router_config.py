@@ -20,10 +20,11 @@ from importlib import resources
 from ipaddress import IPv4Interface
 from typing import Final
 
-from scheduler.networks.layout import Layout
+from scheduler.networks.layout import Layout, Port
 
 PART_CHARACTERS: Final = 1024
 """XenStore takes no large values."""
+UNCONFIRMED: Final = "its agent has not confirmed the configuration yet"
 AGENT_PATH: Final = "/usr/local/sbin/ringstead-router"
 _UNIT: Final = f"""[Unit]
 Description=Ringstead router
@@ -51,27 +52,34 @@ class Leg:
 class RouterPlan:
     """`gateway` is the next hop outside, if there is one; `floating` maps floating to fixed addresses."""
 
-    outside: Leg
+    outside: Leg | None
     gateway: str
     inside: tuple[Leg, ...]
     floating: Mapping[str, str]
 
 
 def plan_of(layout: Layout, router_id: str) -> RouterPlan:
-    """What the records say of a router. Its first port is the external one."""
-    ports = layout.ports[router_id]
-    outside, *inside = (Leg(port.record.mac, port.fixed[0].with_prefix) for port in ports)
-    return RouterPlan(outside, ports[0].fixed[0].subnet.gateway, tuple(inside), layout.translations(router_id))
+    """What the records say of a router."""
+    outside, inside = layout.outside(router_id), tuple(map(_leg, layout.inside(router_id)))
+    if outside is None:
+        return RouterPlan(None, "", inside, {})
+    return RouterPlan(_leg(outside), outside.fixed[0].subnet.gateway, inside, layout.translations(router_id))
+
+
+def _leg(port: Port) -> Leg:
+    return Leg(port.record.mac, port.fixed[0].with_prefix)
 
 
 def ruleset(plan: RouterPlan) -> str:
-    """An nftables script that replaces the router's table atomically. The agent defines `$card0` (outside), `$card1`, ..."""
+    """An nftables script that replaces the router's table atomically.
+
+    The agent defines `$card0`, `$card1` and so on. The outside card, if there is one, is the first.
+    """
     pairs = sorted(plan.floating.items())
     inside = [
         f"iifname $card{index} ip saddr {IPv4Interface(leg.address).network}"
-        for index, leg in enumerate(plan.inside, 1)
+        for index, leg in enumerate(plan.inside, 1 if plan.outside else 0)
     ]
-    own = IPv4Interface(plan.outside.address).ip
     chains = {
         "input": [
             "type filter hook input priority 0; policy drop;",
@@ -88,18 +96,22 @@ def ruleset(plan: RouterPlan) -> str:
             "ct state established,related accept",
             *(f"{each} accept" for each in inside),
         ],
-        "prerouting": [
-            "type nat hook prerouting priority -100;",
-            *(f"ip daddr {floating} dnat ip to {fixed}" for floating, fixed in pairs),
-        ],
-        "postrouting": [
-            "type nat hook postrouting priority 100;",
-            "oifname $card0 jump outward",
-            # A neighbour that uses a floating address must get its answers through the router too.
-            "iifname != $card0 ct status dnat jump outward",
-        ],
-        "outward": [*(f"ip saddr {fixed} snat ip to {floating}" for floating, fixed in pairs), f"snat ip to {own}"],
     }
+    if plan.outside:
+        own = IPv4Interface(plan.outside.address).ip
+        chains |= {
+            "prerouting": [
+                "type nat hook prerouting priority -100;",
+                *(f"ip daddr {floating} dnat ip to {fixed}" for floating, fixed in pairs),
+            ],
+            "postrouting": [
+                "type nat hook postrouting priority 100;",
+                "oifname $card0 jump outward",
+                # A neighbour that uses a floating address must get its answers through the router too.
+                "iifname != $card0 ct status dnat jump outward",
+            ],
+            "outward": [*(f"ip saddr {fixed} snat ip to {floating}" for floating, fixed in pairs), f"snat ip to {own}"],
+        }
     lines = ["add table inet ringstead", "delete table inet ringstead", "table inet ringstead {"]
     for name, rules in chains.items():
         lines += [f"  chain {name} {{", *(f"    {rule}" for rule in rules), "  }"]
@@ -108,8 +120,8 @@ def ruleset(plan: RouterPlan) -> str:
 
 def guest_data(plan: RouterPlan) -> dict[str, str]:
     """The configuration as XenStore values: `config` is its digest and the number of parts."""
-    outside = [plan.outside.address, *(f"{each}/32" for each in sorted(plan.floating))]
-    cards = [{"mac": plan.outside.mac, "addresses": outside}]
+    floating = [f"{each}/32" for each in sorted(plan.floating)]
+    cards = [{"mac": plan.outside.mac, "addresses": [plan.outside.address, *floating]}] if plan.outside else []
     cards += [{"mac": leg.mac, "addresses": [leg.address]} for leg in plan.inside]
     document = json.dumps({"version": 1, "cards": cards, "gateway": plan.gateway, "ruleset": ruleset(plan)}).encode()
     packed = base64.b64encode(zlib.compress(document)).decode()
@@ -122,7 +134,7 @@ def problem(plan: RouterPlan, data: Mapping[str, str]) -> str:
     """Why a running router with these XenStore values does not do what the plan says; empty if it does."""
     digest, _, result = data.get("status", "").partition(" ")
     if digest != guest_data(plan)["config"].partition(" ")[0]:
-        return "its agent has not confirmed the configuration yet"
+        return UNCONFIRMED
     return "" if result == "ok" else f"its agent reports: {result}"
 
 

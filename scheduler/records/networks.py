@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any, Final
 
-from sqlalchemy import JSON, Boolean, Column, Integer, String, Table, UniqueConstraint
+from sqlalchemy import JSON, Boolean, Column, Integer, String, Table, UniqueConstraint, false
 
 from scheduler.metadata import METADATA
 
@@ -59,6 +59,9 @@ class NetworkRecord:
     external: bool = False
     vlan: int = 0
     device: str = ""
+    display_name: str | None = None
+    description: str = ""
+    tags: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,11 +77,19 @@ class SubnetRecord:
     range_start: str
     range_end: str
     dns: tuple[str, ...] = ()
+    dhcp_asked: bool = False
+    """Kept for clients that compare it. Guests are configured by their config drive either way."""
+    display_name: str | None = None
+    description: str = ""
+    tags: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class PortRecord:
-    """A server's place on a network: one network card. `position` orders the cards of a server."""
+    """A server's place on a network: one network card. `position` orders the cards of a server.
+
+    A `standalone` port was created by itself and outlives its servers; between them, `server_id` is empty.
+    """
 
     id: str
     project: str
@@ -87,6 +98,10 @@ class PortRecord:
     position: int
     mac: str
     group_ids: tuple[str, ...] = ()
+    standalone: bool = False
+    name: str = ""
+    description: str = ""
+    tags: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +121,8 @@ class SecurityGroupRecord:
     id: str
     name: str
     project: str
+    description: str = ""
+    tags: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,16 +137,20 @@ class RuleRecord:
     port_max: int
     remote_cidr: str
     remote_group_id: str = ""
+    description: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class RouterRecord:
-    """A router. `id` is also its server's; `network_id` is the external network."""
+    """A router. `id` is also its server's; `network_id` is the external network, if it has one."""
 
     id: str
     name: str
     project: str
     network_id: str
+    display_name: str | None = None
+    description: str = ""
+    tags: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,11 +163,28 @@ class FloatingIpRecord:
     network_id: str
     port_id: str = ""
     router_id: str = ""
+    description: str = ""
+    tags: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkQuotaRecord:
+    """The limits of the project `id`, by the kinds of `scheduler.networks.quotas`."""
+
+    id: str
+    limits: Mapping[str, int]
 
 
 _ID = String(64)
 _NAME = String(255)
 _ADDRESS = String(64)
+
+
+def _notes() -> list[Column[Any]]:
+    return [
+        Column("description", _NAME, nullable=False, server_default=""),
+        Column("tags", JSON, nullable=False, server_default="[]"),
+    ]
 
 
 def _named(table: str, *columns: Column[Any] | UniqueConstraint) -> Table:
@@ -157,6 +195,7 @@ def _named(table: str, *columns: Column[Any] | UniqueConstraint) -> Table:
         Column("name", _NAME, nullable=False),
         Column("project", _NAME, nullable=False),
         *columns,
+        *_notes(),
     )
 
 
@@ -170,6 +209,7 @@ TABLES: Final[Mapping[type[Any], Table]] = {
         Column("external", Boolean, nullable=False),
         Column("vlan", Integer, nullable=False),
         Column("device", String(16), nullable=False),
+        Column("display_name", _NAME),
         UniqueConstraint("project", "name"),
     ),
     SubnetRecord: _named(
@@ -180,6 +220,8 @@ TABLES: Final[Mapping[type[Any], Table]] = {
         Column("range_start", _ADDRESS, nullable=False),
         Column("range_end", _ADDRESS, nullable=False),
         Column("dns", JSON, nullable=False),
+        Column("dhcp_asked", Boolean, nullable=False, server_default=false()),
+        Column("display_name", _NAME),
         UniqueConstraint("project", "name"),
     ),
     PortRecord: Table(
@@ -192,6 +234,9 @@ TABLES: Final[Mapping[type[Any], Table]] = {
         Column("position", Integer, nullable=False),
         Column("mac", String(17), nullable=False, unique=True),
         Column("group_ids", JSON, nullable=False),
+        Column("standalone", Boolean, nullable=False, server_default=false()),
+        Column("name", _NAME, nullable=False, server_default=""),
+        *_notes(),
     ),
     AddressRecord: Table(
         "addresses",
@@ -213,19 +258,29 @@ TABLES: Final[Mapping[type[Any], Table]] = {
         Column("port_max", Integer, nullable=False),
         Column("remote_cidr", _ADDRESS, nullable=False),
         Column("remote_group_id", _ID, nullable=False),
+        Column("description", _NAME, nullable=False, server_default=""),
     ),
-    RouterRecord: _named("routers", Column("network_id", _ID, nullable=False), UniqueConstraint("project", "name")),
+    RouterRecord: _named(
+        "routers",
+        Column("network_id", _ID, nullable=False),
+        Column("display_name", _NAME),
+        UniqueConstraint("project", "name"),
+    ),
     FloatingIpRecord: _named(
         "floating_ips",
         Column("network_id", _ID, nullable=False),
         Column("port_id", _ID, nullable=False, index=True),
         Column("router_id", _ID, nullable=False),
     ),
+    NetworkQuotaRecord: Table(
+        "network_quotas", METADATA, Column("id", _NAME, primary_key=True), Column("limits", JSON, nullable=False)
+    ),
 }
 NOUNS: Final[Mapping[type[Any], str]] = {
     NetworkRecord: "network",
     SubnetRecord: "subnet",
-    PortRecord: "network card",
+    PortRecord: "port",
+    NetworkQuotaRecord: "network quota",
     AddressRecord: "address",
     SecurityGroupRecord: "security group",
     RuleRecord: "rule",

@@ -13,7 +13,7 @@ Units: times are seconds since 1970 (UTC), sizes bytes, except memory of flavors
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum, StrEnum
 from typing import Any
 
@@ -64,9 +64,18 @@ class VolumeState(Enum):
 class ImageState(Enum):
     """Whether an image can be used."""
 
+    QUEUED = "queued"
+    """It waits for its file."""
     SAVING = "saving"
     READY = "ready"
     ERROR = "error"
+
+
+class Visibility(Enum):
+    """Who can use an image: every project, or only its own."""
+
+    PUBLIC = "public"
+    PRIVATE = "private"
 
 
 class TaskState(Enum):
@@ -113,6 +122,38 @@ class ImageRecord:
     firmware: Firmware = Firmware.DEFAULT
     template: Mapping[str, Any] = field(default_factory=dict)
     """Of an exported VM: a `scheduler.records.templates.Template`."""
+    project: str = ""
+    """Its owner; empty for the cloud itself."""
+    visibility: Visibility = Visibility.PUBLIC
+    protected: bool = False
+    """Against deletion."""
+    hidden: bool = False
+    """Usable, but left out of the lists of the Image API."""
+    min_disk_bytes: int = 0
+    min_ram_mib: int = 0
+    tags: tuple[str, ...] = ()
+    properties: Mapping[str, str] = field(default_factory=dict)
+    updated_s: float = 0.0
+    display_name: str | None = None
+    upload_format: str = ""
+    """`upload_*` describe the file that was uploaded through the service: another object, if it was converted."""
+    upload_object: str = ""
+    upload_bytes: int = 0
+    upload_md5: str = ""
+    upload_sha512: str = ""
+
+    @property
+    def as_uploaded(self) -> ImageRecord:
+        """With the format, object, size and checksum that its owner knows."""
+        if not self.upload_format:
+            return self
+        return replace(
+            self,
+            format=self.upload_format,
+            object_name=self.upload_object,
+            size_bytes=self.upload_bytes,
+            checksum=self.upload_md5,
+        )
 
     @property
     def is_iso(self) -> bool:

@@ -1,15 +1,20 @@
-"""Images and flavors: what servers are made from, in sizes that they come in. Both belong to the whole cloud."""
+"""Images and flavors: what servers are made from, in sizes that they come in."""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
 from typing import ClassVar
 
+from sqlalchemy import Connection
+
 from scheduler.lifecycle import operations, volume_operations
+from scheduler.lifecycle.image_catalog import check_labels, find_image
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.records import store
 from scheduler.records.templates import Template, data_images
-from scheduler.records.types import Firmware, FlavorRecord, ImageRecord
+from scheduler.records.types import Firmware, FlavorRecord, ImageRecord, Visibility
+from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.service import Context, InProject, Request
 
 
@@ -69,6 +74,27 @@ class DeleteFlavor(Request[FlavorRecord]):
         return await context.controller.request(work)
 
 
+def visible_image(context: Context, connection: Connection, name: str, project: str) -> ImageRecord:
+    """An image that the project can use; without a project, any that the caller may see."""
+    image = find_image(connection, name, project or None)
+    if not _sees(context, image):
+        raise store.NoSuchRecord(f"there is no image {name!r}")
+    return image
+
+
+def _sees(context: Context, image: ImageRecord) -> bool:
+    """A private image of the cloud itself is for those who may see its pools."""
+    kind = "image" if image.project else "pool"
+    return image.visibility is Visibility.PUBLIC or context.sees(kind, image.name, image.project)
+
+
+def own_image(context: Context, connection: Connection, name: str, project: str) -> ImageRecord:
+    """An image that the caller may change, locked."""
+    image = find_image(connection, name, project or None, lock=True)
+    context.require("image", image.name, image.project)
+    return image
+
+
 @dataclass(frozen=True)
 class RegisterImage(Request[ImageRecord]):
     """An image whose object is in the store already. `checksum` is the object's MD5 in hex, `disk_bytes` the disk's size."""
@@ -101,12 +127,17 @@ class RegisterImage(Request[ImageRecord]):
 
 @dataclass(frozen=True)
 class ListImages(Request[tuple[ImageRecord, ...]]):
-    """All."""
+    """All, or those that a project can use."""
 
     action: ClassVar[str] = "image.list"
+    project: str = ""
 
     async def perform(self, context: Context) -> tuple[ImageRecord, ...]:
-        return context.visible("image", await context.controller.read(lambda c: store.all_of(c, ImageRecord)))
+        return tuple(
+            each
+            for each in await context.controller.read(lambda c: store.all_of(c, ImageRecord))
+            if each.visibility is Visibility.PUBLIC or (self.project in ("", each.project) and _sees(context, each))
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,9 +154,10 @@ class ShowImage(Request[ImageDetails]):
 
     action: ClassVar[str] = "image.show"
     name: str
+    project: str = ""
 
     async def perform(self, context: Context) -> ImageDetails:
-        image = await context.controller.read(lambda c: store.named(c, ImageRecord, self.name))
+        image = await context.controller.read(lambda c: visible_image(context, c, self.name, self.project))
         links, srs = context.controller.tools.pools.links, context.controller.chooser.srs()
         places = [
             (links[sr.pool_id].record.name, sr.name) for sr in srs if image.id in sr.image_ids and sr.pool_id in links
@@ -139,13 +171,21 @@ class DeleteImage(Request[ImageRecord]):
 
     action: ClassVar[str] = "image.delete"
     name: str
+    project: str = ""
 
     async def perform(self, context: Context) -> ImageRecord:
-        image = await context.controller.request(
-            lambda transaction: volume_operations.remove_image(transaction, self.name)
-        )
-        for each in (image, *data_images(image)):
-            await context.images.delete(each.object_name)
+        def remove(transaction: TransactionContext) -> ImageRecord:
+            image = own_image(context, transaction.connection, self.name, self.project)
+            if image.protected:
+                raise ServiceError(
+                    ErrorKind.FORBIDDEN,
+                    f"image {image.name} is protected; `openstack image set --unprotected` ends that",
+                )
+            return volume_operations.remove_image(transaction, image.id)
+
+        image = await context.controller.request(remove)
+        for name in sorted({each.object_name for each in (image, image.as_uploaded, *data_images(image))} - {""}):
+            await context.images.delete(name)
         return image
 
 
@@ -159,20 +199,26 @@ class ImageWork:
 
 @dataclass(frozen=True)
 class CaptureImage(InProject[ImageWork]):
-    """An image from the disk of `server`, which is in `project`."""
+    """An image from the disk of `server`, which is in `project`. It is the project's, or with `public` the cloud's."""
 
     action: ClassVar[str] = "image.capture"
     server: str
     format: str
+    properties: Mapping[str, str] = field(default_factory=dict)
+    public: bool = False
 
     async def perform(self, context: Context) -> ImageWork:
         context.require("server", self.server, self.project)
+        if self.public:
+            context.require("image", self.name)
+        check_labels(self.properties)
         object_name = f"image-{context.controller.tools.new_id()}"
 
         def work(transaction: TransactionContext) -> ImageWork:
             image, task = operations.capture_image(
-                transaction, self.server, self.project, self.name, self.format, object_name
+                transaction, self.server, self.project, self.name, self.format, object_name, private=not self.public
             )
-            return ImageWork(image, task.id)
+            store.change(transaction.connection, ImageRecord, image.id, properties=self.properties)
+            return ImageWork(replace(image, properties=self.properties), task.id)
 
         return await context.controller.request(work)

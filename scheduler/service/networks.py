@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from ipaddress import ip_address
 from typing import ClassVar
 
@@ -10,12 +10,14 @@ from sqlalchemy import Connection
 
 from scheduler.errors import RequestError
 from scheduler.hypervisor import Unreachable
+from scheduler.lifecycle.display_names import names_for
 from scheduler.lifecycle.networking import hosts, subnets
+from scheduler.lifecycle.networking.notes import Notes, annotate, rename
 from scheduler.lifecycle.networking.status import guests_of, status_of
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.lifecycle.operations import InUse, TransactionContext, idle_server
 from scheduler.lifecycle.pools import Pools
-from scheduler.networks import ports
+from scheduler.networks import ports, quotas
 from scheduler.networks.addresses import free_count
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.layout import read_layout
@@ -25,10 +27,12 @@ from scheduler.records.networks import (
     FloatingIpRecord,
     NetworkRecord,
     PortRecord,
+    Protection,
     RouterRecord,
     SubnetRecord,
 )
 from scheduler.records.types import ServerRecord, ServerState
+from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.servers import ServerDetails, server_details
 from scheduler.service.service import Context, InProject, Request
 
@@ -99,29 +103,81 @@ class CreateNetwork(InProject[NetworkDetails]):
     action: ClassVar[str] = "network.create"
     wanted: NewNetwork = field(default_factory=NewNetwork)
     subnet: NewSubnet | None = None
+    notes: Notes = field(default_factory=Notes)
+    usual_protection: bool = False
+    """That of projects' networks, instead of the one in `wanted`."""
+    any_name: bool = False
 
     async def perform(self, context: Context) -> NetworkDetails:
         context.require("pool", "")  # wires and VLANs belong to no project
-        tools = context.controller.tools
-        network = subnets.new_network(tools.new_id(), self.name, self.project, self.wanted)
-        data = _vlan_task(tools.pools)
-        await _check_usable(tools.pools, network)
+        protection = context.controller.self_service.protection if self.usual_protection else self.wanted.protection
+        return await _create(context, self, replace(self.wanted, protection=protection))
 
-        def create(transaction: TransactionContext) -> NetworkDetails:
-            connection = transaction.connection
-            ports.lock(connection)
-            others = store.all_of(connection, NetworkRecord)
-            store.add(connection, network)
-            for other in others:
-                same_vlan = network.vlan and (other.vlan, other.device) == (network.vlan, network.device)
-                if same_vlan or hosts.same_network(tools.pools, other.pool_network, network.pool_network):
-                    raise InUse(f"network {other.name} of project {other.project} is that network of the pools already")
-            if self.subnet is not None:
-                subnets.create_subnet(transaction, self.name, network, self.subnet)
-            task = transaction.submit("network-create", network.id, self.project, **data).id if network.vlan else None
-            return NetworkDetails(network, _subnets(connection, network), task_id=task)
 
-        return await context.controller.request(create)
+@dataclass(frozen=True)
+class CreateProjectNetwork(InProject[NetworkDetails]):
+    """A network on the lowest free VLAN of those that the operator has set aside for projects."""
+
+    action: ClassVar[str] = "network.allocate"
+    subnet: NewSubnet | None = None
+    protected: bool = True
+    shared: bool = False
+    external: bool = False
+    notes: Notes = field(default_factory=Notes)
+    any_name: bool = False
+
+    async def perform(self, context: Context) -> NetworkDetails:
+        if self.shared or self.external:
+            context.require("pool", "")
+        offer = context.controller.self_service
+        if not offer.vlans:
+            raise RequestError(
+                "this cloud has no VLANs for projects: use a shared network, or have project_vlans set in the"
+                " controller's settings"
+            )
+        protection = offer.protection if self.protected else Protection.NONE
+        wanted = NewNetwork("", offer.vlans[0], offer.device, protection, self.shared, self.external)
+        return await _create(context, self, wanted, offer.vlans)
+
+
+async def _create(
+    context: Context, request: CreateNetwork | CreateProjectNetwork, wanted: NewNetwork, vlans: range | None = None
+) -> NetworkDetails:
+    """With `vlans`, the tag is chosen from them in the transaction that records it."""
+    tools, project = context.controller.tools, request.project
+    network_id = tools.new_id()
+    draft = subnets.new_network(network_id, network_id if request.any_name else request.name, project, wanted)
+    data = _vlan_task(tools.pools)
+    await _check_usable(tools.pools, draft)
+
+    def create(transaction: TransactionContext) -> NetworkDetails:
+        connection = transaction.connection
+        ports.lock(connection)
+        others = store.all_of(connection, NetworkRecord)
+        names = (
+            names_for(connection, NetworkRecord, draft.id, request.name, project=project) if request.any_name else {}
+        )
+        chosen = wanted if vlans is None else replace(wanted, vlan=_free_tag(vlans, others))
+        network = replace(subnets.new_network(draft.id, names.get("name", draft.name), project, chosen), **names)
+        store.add(connection, network)
+        quotas.check(connection, project, "networks")
+        for other in others:
+            same_vlan = network.vlan and (other.vlan, other.device) == (network.vlan, network.device)
+            if same_vlan or hosts.same_network(tools.pools, other.pool_network, network.pool_network):
+                raise InUse(f"network {other.name} of project {other.project} is that network of the pools already")
+        if request.subnet is not None:
+            subnets.create_subnet(transaction, network.name, network, request.subnet)
+        task = transaction.submit("network-create", network.id, project, **data).id if network.vlan else None
+        return NetworkDetails(annotate(connection, network, request.notes), _subnets(connection, network), task_id=task)
+
+    return await context.request(create)
+
+
+def _free_tag(vlans: range, networks: list[NetworkRecord]) -> int:
+    free = set(vlans) - {each.vlan for each in networks}
+    if not free:
+        raise ServiceError(ErrorKind.CAPACITY, "all VLANs for projects are in use; delete a network")
+    return min(free)
 
 
 async def _check_usable(pools: Pools, network: NetworkRecord) -> None:
@@ -166,7 +222,7 @@ class ExtendNetwork(InProject[NetworkDetails]):
                 network, task_id=transaction.submit("network-extend", network.id, self.project, **data).id
             )
 
-        return await context.controller.request(extend)
+        return await context.request(extend)
 
 
 @dataclass(frozen=True)
@@ -210,9 +266,34 @@ def _users(connection: Connection, network: NetworkRecord) -> list[NetworkUser]:
     found = [NetworkUser(f.name, f.project) for f in store.all_of(connection, FloatingIpRecord, network_id=network.id)]
     for port in store.all_of(connection, PortRecord, network_id=network.id):
         addresses = [each.address for each in store.all_of(connection, AddressRecord, owner_id=port.id)]
-        server = names.get(port.server_id, port.server_id)
+        server = names.get(port.server_id, port.server_id) or f"port {port.name or port.id}"
         found += [NetworkUser(address, port.project, server, port.mac) for address in addresses or [""]]
     return sorted(found, key=lambda user: int(ip_address(user.address or 0)))
+
+
+@dataclass(frozen=True)
+class UpdateNetwork(InProject[NetworkRecord]):
+    """None stays as it is. The network keeps its name in the pools."""
+
+    action: ClassVar[str] = "network.update"
+    new_name: str | None = None
+    shared: bool | None = None
+    external: bool | None = None
+    notes: Notes = field(default_factory=Notes)
+
+    async def perform(self, context: Context) -> NetworkRecord:
+        def update(transaction: TransactionContext) -> NetworkRecord:
+            connection = transaction.connection
+            ports.lock(connection)
+            network = store.named(connection, NetworkRecord, self.name, self.project)
+            if self.shared not in (None, network.shared) or self.external not in (None, network.external):
+                context.require("pool", "")
+                network = subnets.set_access(connection, network, self.shared, self.external)
+            network = rename(connection, network, self.new_name)
+            subnets.check_network_name(network.name)
+            return annotate(connection, network, self.notes)
+
+        return await context.request(update)
 
 
 @dataclass(frozen=True)
@@ -222,7 +303,7 @@ class DeleteNetwork(InProject[NetworkDetails]):
     action: ClassVar[str] = "network.delete"
 
     async def perform(self, context: Context) -> NetworkDetails:
-        network, task = await context.controller.request(lambda t: subnets.delete_network(t, self.name, self.project))
+        network, task = await context.request(lambda t: subnets.delete_network(t, self.name, self.project))
         return NetworkDetails(network, task_id=task)
 
 
@@ -233,15 +314,20 @@ class CreateSubnet(InProject[SubnetDetails]):
     action: ClassVar[str] = "subnet.create"
     network: str
     wanted: NewSubnet
+    notes: Notes = field(default_factory=Notes)
+    any_name: bool = False
 
     async def perform(self, context: Context) -> SubnetDetails:
         def create(transaction: TransactionContext) -> SubnetDetails:
             ports.lock(transaction.connection)
             network = store.named(transaction.connection, NetworkRecord, self.network, self.project)
-            subnet = subnets.create_subnet(transaction, self.name, network, self.wanted)
+            name = transaction.new_id() if self.any_name else self.name
+            subnet = subnets.create_subnet(transaction, name, network, self.wanted)
+            subnet = rename(transaction.connection, subnet, self.name if self.any_name else None)
+            subnet = annotate(transaction.connection, subnet, self.notes)
             return SubnetDetails(subnet, network.name, 0, free_count(subnet, ()))
 
-        return await context.controller.request(create)
+        return await context.request(create)
 
 
 @dataclass(frozen=True)
@@ -258,13 +344,32 @@ class ListSubnets(Request[tuple[SubnetDetails, ...]]):
 
 
 @dataclass(frozen=True)
+class UpdateSubnet(InProject[SubnetRecord]):
+    """Anything but its network and its block of addresses."""
+
+    action: ClassVar[str] = "subnet.update"
+    new_name: str | None = None
+    change: subnets.SubnetChange = field(default_factory=subnets.SubnetChange)
+    notes: Notes = field(default_factory=Notes)
+
+    async def perform(self, context: Context) -> SubnetRecord:
+        def update(transaction: TransactionContext) -> SubnetRecord:
+            connection = transaction.connection
+            ports.lock(connection)
+            subnet = rename(connection, store.named(connection, SubnetRecord, self.name, self.project), self.new_name)
+            return annotate(connection, subnets.change_subnet(connection, subnet, self.change), self.notes)
+
+        return await context.request(update)
+
+
+@dataclass(frozen=True)
 class DeleteSubnet(InProject[SubnetRecord]):
     """An unused one."""
 
     action: ClassVar[str] = "subnet.delete"
 
     async def perform(self, context: Context) -> SubnetRecord:
-        return await context.controller.request(lambda t: subnets.delete_subnet(t.connection, self.name, self.project))
+        return await context.request(lambda t: subnets.delete_subnet(t.connection, self.name, self.project))
 
 
 # ----------------------------------------------------------------------------------------------------------------- cards
@@ -313,7 +418,7 @@ class AddCard(InProject[CardWork]):
 
     async def perform(self, context: Context) -> CardWork:
         controller = context.controller
-        network = await controller.read(lambda c: ports.joinable_network(c, self.card.network, self.project))
+        network = await controller.read(lambda c: ports.network_of(c, self.card, self.project))
         unfit = await hosts.unfit_hosts(controller.tools.pools, [network])
 
         def add(transaction: TransactionContext) -> CardWork:
@@ -324,12 +429,12 @@ class AddCard(InProject[CardWork]):
             )
             return card_task(transaction, "nic-add", server, port.mac)
 
-        return await controller.request(add)
+        return await context.request(add)
 
 
 @dataclass(frozen=True)
 class RemoveCard(InProject[CardWork]):
-    """Remove the card with this MAC, address, network or port id, and free its addresses."""
+    """Remove the card with this MAC, address, network or port id, and free its addresses unless the port is standalone."""
 
     action: ClassVar[str] = "server.nic-remove"
     card: str
@@ -354,4 +459,4 @@ class RemoveCard(InProject[CardWork]):
                 raise store.AmbiguousName(f"server {server.name} has several such cards; name one: {', '.join(macs)}")
             return card_task(transaction, "nic-remove", server, macs[0])
 
-        return await context.controller.request(remove)
+        return await context.request(remove)

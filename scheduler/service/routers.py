@@ -6,14 +6,18 @@ Neither is called active until the agent in the router has confirmed the current
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from typing import ClassVar
 
 from sqlalchemy import Connection
 
+from scheduler.errors import RequestError
 from scheduler.first_boot.servers import FirstBoot
-from scheduler.lifecycle import operations
+from scheduler.lifecycle import change_operations, operations
+from scheduler.lifecycle.display_names import displayed
+from scheduler.lifecycle.image_catalog import find_image
 from scheduler.lifecycle.networking import hosts, keeper, routers
+from scheduler.lifecycle.networking.notes import Notes, annotate
 from scheduler.lifecycle.networking.status import guests_of
 from scheduler.lifecycle.operations import InUse, NewServer, TransactionContext
 from scheduler.networks import ports, router_config
@@ -21,7 +25,7 @@ from scheduler.networks.backend import GuestFacts
 from scheduler.networks.layout import read_layout
 from scheduler.records import store
 from scheduler.records.networks import FloatingIpRecord, NetworkRecord, RouterRecord, SubnetRecord
-from scheduler.records.types import Restart, ServerRecord, ServerState
+from scheduler.records.types import Restart, ServerRecord, ServerState, TaskRecord
 from scheduler.service.networks import card_task, pluggable_server, require_fit
 from scheduler.service.servers import server_details, with_silence
 from scheduler.service.service import Context, InProject, Request
@@ -30,13 +34,18 @@ from scheduler.service.tasks import await_claim
 
 @dataclass(frozen=True, slots=True)
 class RouterDetails:
-    """A router with its external network and address, and the subnets whose gateway it is."""
+    """A router with its external network and address, and the subnets whose gateway it is.
+
+    `starting` says that its server is being built or has not reported its guest tools: it cannot take another card yet.
+    """
 
     record: RouterRecord
     network: str
     address: str
     subnets: tuple[SubnetRecord, ...]
     problem: str
+    external_subnet_id: str = ""
+    starting: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,9 +82,13 @@ async def _routers(context: Context) -> dict[str, RouterDetails]:
                 problem = f"its server is {server.record.state.value}"
             else:
                 problem = router_config.problem(router_config.plan_of(layout, key), guests.get(key, GuestFacts()).data)
-            outside, *inside = layout.ports[key]
-            subnets = tuple(port.fixed[0].subnet for port in inside)
-            found[key] = RouterDetails(router, outside.network.name, outside.fixed[0].address, subnets, problem)
+            state, subnets = server.record.state, tuple(port.fixed[0].subnet for port in layout.inside(key))
+            booting = state is ServerState.ACTIVE and not server.silence and not guests.get(key, GuestFacts()).tools
+            details = RouterDetails(router, "", "", subnets, problem, starting=booting or state is ServerState.BUILDING)
+            if outside := layout.outside(key):
+                address, subnet_id = outside.fixed[0].address, outside.fixed[0].subnet.id
+                details = replace(details, network=outside.network.name, address=address, external_subnet_id=subnet_id)
+            found[key] = details
         return found
 
     return await context.controller.read(read)
@@ -83,7 +96,10 @@ async def _routers(context: Context) -> dict[str, RouterDetails]:
 
 @dataclass(frozen=True)
 class CreateRouter(InProject[RouterWork]):
-    """A router between an external network and some subnets, and a server of the same name that runs it."""
+    """A router between an external network and some subnets, and a server of the same name that runs it.
+
+    `external` may be empty. An empty `flavor` or `image` is the one that the operator has set for routers.
+    """
 
     action: ClassVar[str] = "router.create"
     external: str
@@ -92,23 +108,96 @@ class CreateRouter(InProject[RouterWork]):
     subnets: tuple[str, ...] = ()
     address: str = ""
     zone: str = ""
+    external_subnet_id: str = ""
+    notes: Notes = field(default_factory=Notes)
+    any_name: bool = False
 
     async def perform(self, context: Context) -> RouterWork:
         context.require("server", self.name, self.project)
         first_boot = FirstBoot(user_data=router_config.user_data().encode())
-        wanted = NewServer(self.name, self.project, self.flavor, self.image, zone=self.zone, first_boot=first_boot)
+        offer = context.controller.self_service
+        wanted = NewServer(
+            self.name,
+            self.project,
+            self.flavor or offer.router_flavor,
+            self.image,
+            zone=self.zone,
+            any_name=self.any_name,
+            first_boot=first_boot,
+        )
 
         def create(transaction: TransactionContext) -> RouterWork:
-            server, task = operations.create_server(transaction, wanted)
-            store.change(transaction.connection, ServerRecord, server.id, restart=Restart.ALWAYS, start_order=-1)
-            router = routers.make_router(transaction, server, self.external, self.address)
+            connection = transaction.connection
+            server, task = operations.create_server(transaction, _with_image(connection, wanted, offer.router_image))
+            store.change(connection, ServerRecord, server.id, restart=Restart.ALWAYS, start_order=-1)
+            # A server without ports would join its pool's first network.
+            store.change(connection, TaskRecord, task.id, data={**task.data, "plain_cards": []})
+            address = ports.WantedAddress(self.external_subnet_id, self.address)
+            router = routers.make_router(transaction, server, self.external, address)
             for subnet in self.subnets:
                 routers.add_subnet(transaction, server, subnet)
-            return RouterWork(router, task.id)
+            return RouterWork(annotate(connection, router, self.notes), task.id)
 
-        answer = await context.controller.request(create)
+        answer = await context.request(create)
         await await_claim(context.controller, answer.task_id, f"router {self.name} is not created")
         return answer
+
+
+def _with_image(connection: Connection, wanted: NewServer, configured: str) -> NewServer:
+    if wanted.image:
+        return wanted
+    if not configured:
+        raise RequestError("this cloud has no image for routers: have router_image set in the controller's settings")
+    try:
+        return replace(wanted, image=find_image(connection, configured, "").id)
+    except store.NoSuchRecord:
+        return replace(wanted, template=configured)
+
+
+@dataclass(frozen=True, slots=True)
+class Gateway:
+    """A router's place on an external network. An empty `network` is none."""
+
+    network: str = ""
+    address: ports.WantedAddress = field(default_factory=ports.WantedAddress)
+
+
+@dataclass(frozen=True)
+class UpdateRouter(InProject[tuple[int, ...]]):
+    """Rename or describe a router, give it an external gateway or take that away. Answers with the tasks that do it."""
+
+    action: ClassVar[str] = "router.update"
+    new_name: str | None = None
+    gateway: Gateway | None = None
+    notes: Notes = field(default_factory=Notes)
+
+    async def perform(self, context: Context) -> tuple[int, ...]:
+        gateway, unfit = self.gateway, dict[str, str]()
+        if gateway and gateway.network:
+            network = await context.controller.read(lambda c: ports.find_network(c, gateway.network, self.project))
+            unfit = await hosts.unfit_hosts(context.controller.tools.pools, [network])
+
+        def update(transaction: TransactionContext) -> tuple[int, ...]:
+            connection, begun = transaction.connection, []
+            router = store.named(connection, RouterRecord, self.name, self.project)
+            server = pluggable_server(transaction, router.id, self.project) if gateway else None
+            if self.new_name is not None and self.new_name != displayed(router):
+                _, task = change_operations.rename_server(
+                    transaction, router.id, self.project, self.new_name, any_name=True
+                )
+                begun.append(task.id)
+            if server and gateway and gateway.network:
+                require_fit(server, unfit)
+                port = routers.add_gateway(transaction, server, gateway.network, gateway.address)
+                begun.append(card_task(transaction, "nic-add", server, port.mac).task_id)
+            elif server:
+                port = routers.removable_gateway(connection, router)
+                begun.append(card_task(transaction, "nic-remove", server, port.mac).task_id)
+            ports.lock(connection)
+            annotate(connection, store.named(connection, RouterRecord, router.id), self.notes)
+            return tuple(begun)
+
+        return await context.request(update)
 
 
 @dataclass(frozen=True)
@@ -144,7 +233,7 @@ class AddRouterSubnet(InProject[RouterWork]):
             port = routers.add_subnet(transaction, server, self.subnet)
             return RouterWork(router, card_task(transaction, "nic-add", server, port.mac).task_id)
 
-        return await context.controller.request(add)
+        return await context.request(add)
 
 
 @dataclass(frozen=True)
@@ -161,7 +250,7 @@ class RemoveRouterSubnet(InProject[RouterWork]):
             port = routers.removable_port(transaction.connection, router, self.subnet)
             return RouterWork(router, card_task(transaction, "nic-remove", server, port.mac).task_id)
 
-        return await context.controller.request(remove)
+        return await context.request(remove)
 
 
 @dataclass(frozen=True)
@@ -173,11 +262,10 @@ class DeleteRouter(InProject[RouterWork]):
     async def perform(self, context: Context) -> RouterWork:
         def delete(transaction: TransactionContext) -> RouterWork:
             router = store.named(transaction.connection, RouterRecord, self.name, self.project)
-            if attached := store.all_of(transaction.connection, FloatingIpRecord, router_id=router.id):
-                raise InUse(f"floating address {attached[0].name} needs router {router.name}; detach it first")
+            routers.check_no_floating(transaction.connection, router)
             return RouterWork(router, operations.delete_server(transaction, router.id, self.project)[1].id)
 
-        return await context.controller.request(delete)
+        return await context.request(delete)
 
 
 # ---------------------------------------------------------------------------------------------------- floating addresses
@@ -194,7 +282,8 @@ async def _floating(context: Context, **where: str) -> tuple[FloatingIpDetails, 
             if port is None or router is None:
                 found.append(FloatingIpDetails(each, network))
             else:
-                server, fixed = store.named(connection, ServerRecord, port.record.server_id).name, port.fixed[0].address
+                owner, fixed = store.find(connection, ServerRecord, port.record.server_id), port.fixed[0].address
+                server = owner.name if owner else f"port {port.record.name or port.record.id}"
                 found.append(FloatingIpDetails(each, network, server, fixed, router.record.name, router.problem))
         return tuple(found)
 
@@ -212,22 +301,53 @@ async def _change(
         change(transaction, before)
         return before, store.find(transaction.connection, FloatingIpRecord, before.id) or before
 
-    before, after = await context.controller.request(work)
+    before, after = await context.request(work)
     await keeper.apply_for(context.controller.tools, {before.router_id, after.router_id})
     return after
 
 
 @dataclass(frozen=True)
 class CreateFloatingIp(InProject[FloatingIpRecord]):
-    """Reserve the address `name` of an external network, or any if that is empty."""
+    """Reserve the address `name` of an external network, or any if that is empty. With `port`, also attach it."""
 
     action: ClassVar[str] = "floating-ip.create"
     network: str
+    subnet_id: str = ""
+    port: str = ""
+    fixed_address: str = ""
+    notes: Notes = field(default_factory=Notes)
 
     async def perform(self, context: Context) -> FloatingIpRecord:
-        return await context.controller.request(
-            lambda t: routers.create_floating(t, self.network, self.project, self.name)
-        )
+        def create(transaction: TransactionContext) -> FloatingIpRecord:
+            connection, address = transaction.connection, ports.WantedAddress(self.subnet_id, self.name)
+            floating = routers.create_floating(transaction, self.network, self.project, address)
+            if self.port:
+                routers.attach_to_port(transaction, floating, self.port, self.fixed_address)
+            return annotate(connection, store.named(connection, FloatingIpRecord, floating.id), self.notes)
+
+        floating = await context.request(create)
+        await keeper.apply_for(context.controller.tools, {floating.router_id})
+        return floating
+
+
+@dataclass(frozen=True)
+class UpdateFloatingIp(InProject[FloatingIpRecord]):
+    """Describe it, or point it at a port. An empty `port` detaches it, and None leaves it where it is."""
+
+    action: ClassVar[str] = "floating-ip.update"
+    port: str | None = None
+    fixed_address: str = ""
+    notes: Notes = field(default_factory=Notes)
+
+    async def perform(self, context: Context) -> FloatingIpRecord:
+        def update(transaction: TransactionContext, floating: FloatingIpRecord) -> None:
+            annotate(transaction.connection, floating, self.notes)
+            if self.port:
+                routers.attach_to_port(transaction, floating, self.port, self.fixed_address)
+            elif self.port is not None:
+                store.change(transaction.connection, FloatingIpRecord, floating.id, port_id="", router_id="")
+
+        return await _change(context, self.name, self.project, update)
 
 
 @dataclass(frozen=True)
@@ -274,13 +394,14 @@ class DetachFloatingIp(InProject[FloatingIpRecord]):
 
 @dataclass(frozen=True)
 class DeleteFloatingIp(InProject[FloatingIpRecord]):
-    """Give back an address that is not attached."""
+    """Give back an address that is not attached; with `detach`, any."""
 
     action: ClassVar[str] = "floating-ip.delete"
+    detach: bool = False
 
     async def perform(self, context: Context) -> FloatingIpRecord:
         def delete(transaction: TransactionContext, floating: FloatingIpRecord) -> None:
-            if floating.port_id:
+            if floating.port_id and not self.detach:
                 raise InUse(f"floating address {floating.name} is attached; detach it first")
             ports.release_addresses(transaction.connection, floating.id)
             store.remove(transaction.connection, FloatingIpRecord, floating.id)

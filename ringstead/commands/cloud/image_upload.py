@@ -48,7 +48,7 @@ class Upload:
 def upload(wanted: Upload, data: Path, config: Path | None, *, quiet: bool) -> dict[str, Any]:
     """The controller's answer. RingsteadError."""
     controller, checksum = Controller(data, config), _check(wanted)
-    if any(each["name"] == wanted.name for each in controller.ask("image.list")["images"]):
+    if any(each["name"] == wanted.name and not each.get("project") for each in controller.ask("image.list")["images"]):
         raise RingsteadError(f"there is an image {wanted.name!r} already")
     settings, progress = cluster_settings(data, config), _Steps(quiet)
     shown = public_part(wanted.source) if is_url(wanted.source) else wanted.source

@@ -264,7 +264,8 @@ def _images_and_flavors(serve: Serve) -> dict[str, Operation]:
         "image.show": serve(lambda m: images.ShowImage(m["name"]), answers.shown_image),
         "image.delete": serve(lambda m: images.DeleteImage(m["name"]), lambda image: {"image": answers.image(image)}),
         "image.capture": serve(
-            lambda m: images.CaptureImage(m["name"], project(m), m["server"], m["format"]), answers.image_work
+            lambda m: images.CaptureImage(m["name"], project(m), m["server"], m["format"], public=True),
+            answers.image_work,
         ),
     }
 

@@ -46,10 +46,13 @@ from scheduler.hypervisor import Hypervisor
 from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.controller import Controller, ControllerSettings
 from scheduler.lifecycle.executor import ExecutorSettings
+from scheduler.lifecycle.networking.subnets import VLAN_MAX
 from scheduler.lifecycle.pools import Pools
+from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.tasks import database_clock
 from scheduler.lifecycle.tools import Tools
 from scheduler.placement.settings import PlacementSettings
+from scheduler.records.networks import Protection
 from scheduler.records.schema import open_database, sqlite_url
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord
@@ -91,8 +94,21 @@ def placement_settings(config: ControllerConfig) -> PlacementSettings:
 def controller_settings(config: ControllerConfig) -> ControllerSettings:
     """How a controller works, as the settings say."""
     executor = ExecutorSettings(lease_s=config.lease_s)
+    first = config.project_vlan_first
+    self_service = SelfService(
+        vlans=range(first, min(first + config.project_vlan_count, VLAN_MAX + 1) if first else 0),
+        device=config.project_vlan_device,
+        protection=Protection(config.project_protection),
+        router_image=config.router_image,
+        router_flavor=config.router_flavor,
+        image_bytes_max=config.project_images_gib << 30,
+    )
     return ControllerSettings(
-        look_s=config.look_s, executor=executor, vcpu_ratio=config.vcpu_ratio, thin_ratio=config.thin_ratio
+        look_s=config.look_s,
+        executor=executor,
+        vcpu_ratio=config.vcpu_ratio,
+        thin_ratio=config.thin_ratio,
+        self_service=self_service,
     )
 
 

@@ -112,4 +112,4 @@ def networks_wanted(connection: Connection, pools: Pools, wanted: NewServer) -> 
             f"the pools' network {wanted.network!r} is managed by Ringstead: name one from"
             f" `ringstead network list --project {wanted.project}`"
         )
-    return [ports.joinable_network(connection, card.network, wanted.project) for card in cards]
+    return [ports.network_of(connection, card, wanted.project) for card in cards]

@@ -1,11 +1,13 @@
 """Requests about routers and floating addresses, each validated and recorded in one transaction.
 
-A router is a server, so it is placed, moved and restarted like any other. Its first port is on an external network; each
+A router is a server, so it is placed, moved and restarted like any other. One port may be on an external network; each
 other port holds the gateway address of a subnet. That address can be taken once, so a subnet has at most one router.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from dataclasses import replace
 from ipaddress import ip_network
 from typing import Final
 
@@ -14,12 +16,19 @@ from sqlalchemy import Connection
 from scheduler.errors import RequestError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
-from scheduler.networks import ports
+from scheduler.networks import ports, quotas
 from scheduler.networks.addresses import parse_address, version_of
 from scheduler.networks.errors import AddressTaken
-from scheduler.networks.layout import Port, read_layout
+from scheduler.networks.layout import Layout, Port, read_layout
 from scheduler.records import store
-from scheduler.records.networks import FloatingIpRecord, NetworkRecord, PortRecord, RouterRecord, SubnetRecord
+from scheduler.records.networks import (
+    AddressRecord,
+    FloatingIpRecord,
+    NetworkRecord,
+    PortRecord,
+    RouterRecord,
+    SubnetRecord,
+)
 from scheduler.records.types import ServerRecord
 
 FLOATING_MAX: Final = 250
@@ -34,35 +43,75 @@ def _external(connection: Connection, name: str, project: str) -> NetworkRecord:
     return network
 
 
-def _allocate(connection: Connection, network: NetworkRecord, owner_id: str, address: str) -> str:
+def _allocate(
+    connection: Connection, network: NetworkRecord, owner_id: str, wanted: ports.WantedAddress
+) -> AddressRecord:
+    address = ports.choose(connection, network, wanted)
     found = ports.allocate(connection, network, owner_id, [address] if address else [], versions=[4])
     if not found:
         raise RequestError(f"network {network.name} has no IPv4 subnet; add one with `ringstead subnet create`")
-    return found[0].address
+    return found[0]
 
 
-def make_router(transaction: TransactionContext, server: ServerRecord, external: str, address: str) -> RouterRecord:
-    """Make a new server without ports a router of the same name."""
+def make_router(
+    transaction: TransactionContext, server: ServerRecord, external: str, address: ports.WantedAddress
+) -> RouterRecord:
+    """Make a new server without ports a router of the same name. Without `external` it only connects its subnets."""
+    router = RouterRecord(server.id, server.name, server.project, "", server.display_name)
+    ports.lock(transaction.connection)
+    store.add(transaction.connection, router)
+    quotas.check(transaction.connection, server.project, "routers")
+    if not external:
+        return router
+    return replace(router, network_id=add_gateway(transaction, server, external, address).network_id)
+
+
+def add_gateway(
+    transaction: TransactionContext, server: ServerRecord, external: str, address: ports.WantedAddress
+) -> PortRecord:
+    """Give a router's server its port on an external network. RequestError, InUse."""
     connection = transaction.connection
-    network = _external(connection, external, server.project)
-    router = RouterRecord(server.id, server.name, server.project, network.id)
-    store.add(connection, router)
-    _allocate(connection, network, ports.add_port(connection, transaction.new_id(), server, network).id, address)
-    return router
+    network, layout = _external(connection, external, server.project), read_layout(connection)
+    if layout.outside(server.id):
+        raise InUse(f"router {server.name} has an external gateway already; remove that first")
+    port = ports.add_port(connection, transaction.new_id(), server, network)
+    subnet_id = _allocate(connection, network, port.id, address).subnet_id
+    _check_apart(store.named(connection, SubnetRecord, subnet_id), layout.inside(server.id))
+    store.change(connection, RouterRecord, server.id, network_id=network.id)
+    return port
 
 
-def add_subnet(transaction: TransactionContext, server: ServerRecord, name: str) -> PortRecord:
-    """Give a router's server a port with the subnet's gateway address. RequestError, InUse."""
-    connection = transaction.connection
-    own = read_layout(connection).ports[server.id]
-    subnet = store.named(connection, SubnetRecord, name, server.project)
-    if version_of(subnet) != 4 or not subnet.gateway:
-        raise RequestError(f"a router needs an IPv4 subnet with a gateway, and {subnet.name} is none")
+def removable_gateway(connection: Connection, router: RouterRecord) -> PortRecord:
+    """The router's port on its external network, if no floating address needs it. RequestError, InUse."""
+    port = read_layout(connection).outside(router.id)
+    if port is None:
+        raise RequestError(f"router {router.name} has no external gateway")
+    check_no_floating(connection, router)
+    return port.record
+
+
+def check_no_floating(connection: Connection, router: RouterRecord) -> None:
+    """InUse if the router translates a floating address."""
+    if attached := store.all_of(connection, FloatingIpRecord, router_id=router.id):
+        raise InUse(f"floating address {attached[0].name} needs router {router.name}; detach it first")
+
+
+def _check_apart(subnet: SubnetRecord, own: Sequence[Port]) -> None:
     for other in (port.fixed[0].subnet for port in own):
         if other.network_id == subnet.network_id:
             raise InUse(f"the router is on that network already, with subnet {other.name}")
         if ip_network(other.cidr).overlaps(ip_network(subnet.cidr)):
             raise InUse(f"subnet {subnet.name} overlaps {other.name} ({other.cidr}), which the router has already")
+
+
+def add_subnet(transaction: TransactionContext, server: ServerRecord, name: str) -> PortRecord:
+    """Give a router's server a port with the subnet's gateway address. RequestError, InUse."""
+    connection = transaction.connection
+    own = read_layout(connection).ports.get(server.id, ())
+    subnet = store.named(connection, SubnetRecord, name, server.project)
+    if version_of(subnet) != 4 or not subnet.gateway:
+        raise RequestError(f"a router needs an IPv4 subnet with a gateway, and {subnet.name} is none")
+    _check_apart(subnet, own)
     network = store.named(connection, NetworkRecord, subnet.network_id)
     if network.external:
         raise RequestError(f"subnet {subnet.name} is on an external network, whose gateway is not Ringstead's")
@@ -78,7 +127,7 @@ def removable_port(connection: Connection, router: RouterRecord, subnet_name: st
     """The router's port on a subnet, if no floating address needs it. RequestError, InUse."""
     layout = read_layout(connection)
     subnet = store.named(connection, SubnetRecord, subnet_name, router.project)
-    port = next((each for each in layout.ports[router.id][1:] if each.fixed[0].subnet == subnet), None)
+    port = next((each for each in layout.inside(router.id) if each.fixed[0].subnet == subnet), None)
     if port is None:
         raise RequestError(f"router {router.name} is not the gateway of subnet {subnet.name}")
     for other in layout.all_ports():
@@ -87,12 +136,17 @@ def removable_port(connection: Connection, router: RouterRecord, subnet_name: st
     return port.record
 
 
-def create_floating(transaction: TransactionContext, external: str, project: str, address: str) -> FloatingIpRecord:
+def create_floating(
+    transaction: TransactionContext, external: str, project: str, address: ports.WantedAddress
+) -> FloatingIpRecord:
     """Reserve an address of an external network for a project."""
     connection, floating_id = transaction.connection, transaction.new_id()
     network = _external(connection, external, check_name("project", project))
-    floating = FloatingIpRecord(floating_id, _allocate(connection, network, floating_id, address), project, network.id)
+    floating = FloatingIpRecord(
+        floating_id, _allocate(connection, network, floating_id, address).address, project, network.id
+    )
     store.add(connection, floating)
+    quotas.check(connection, project, "floating_ips")
     return floating
 
 
@@ -100,13 +154,33 @@ def attach_floating(
     transaction: TransactionContext, floating: FloatingIpRecord, server: ServerRecord, fixed: str
 ) -> None:
     """Point a floating address at the server's first card that a router reaches, or at the one with the `fixed` address."""
+    layout = read_layout(transaction.connection)
+    if server.id in layout.routers:
+        raise RequestError(f"{server.name} is a router; attach the address to a server behind it")
+    owner = f"server {server.name}"
+    _attach(transaction, floating, owner, *_route(layout, floating, owner, layout.ports.get(server.id, ()), fixed))
+
+
+def attach_to_port(transaction: TransactionContext, floating: FloatingIpRecord, name: str, fixed: str) -> None:
+    """Point a floating address at a port of its project, with or without a server."""
+    layout = read_layout(transaction.connection)
+    record = store.named(transaction.connection, PortRecord, name, floating.project)
+    owner = f"port {record.name or record.id}"
+    if record.server_id in layout.routers:
+        raise RequestError(f"{owner} is a router's; attach the address to a server behind it")
+    own = [port for port in layout.all_ports() if port.record.id == record.id]
+    _attach(transaction, floating, owner, *_route(layout, floating, owner, own, fixed))
+
+
+def _attach(
+    transaction: TransactionContext, floating: FloatingIpRecord, owner: str, port: Port, router: RouterRecord
+) -> None:
     connection = transaction.connection
-    port, router = _route(connection, floating, server, fixed and str(parse_address(fixed)))
     task = tasks.open_task(connection, router.id)
     if task is not None and task.kind in ("nic-add", "nic-remove", "delete"):  # the route may be about to go
         transaction.not_busy("router", router.name, router.id)
     if port.floating and port.floating[0].id != floating.id:
-        raise InUse(f"server {server.name} has floating address {port.floating[0].name} there; detach it first")
+        raise InUse(f"{owner} has floating address {port.floating[0].name} there; detach it first")
     if (
         floating.router_id != router.id
         and store.count_of(connection, FloatingIpRecord, router_id=router.id) >= FLOATING_MAX
@@ -116,23 +190,21 @@ def attach_floating(
 
 
 def _route(
-    connection: Connection, floating: FloatingIpRecord, server: ServerRecord, fixed: str
+    layout: Layout, floating: FloatingIpRecord, owner: str, candidates: Sequence[Port], fixed: str
 ) -> tuple[Port, RouterRecord]:
-    layout = read_layout(connection)
-    if server.id in layout.routers:
-        raise RequestError(f"{server.name} is a router; attach the address to a server behind it")
+    fixed = fixed and str(parse_address(fixed))
     routers = {
         port.fixed[0].subnet.id: router
         for router in layout.routers.values()
         if router.network_id == floating.network_id
-        for port in layout.ports[router.id][1:]
+        for port in layout.inside(router.id)
     }
-    own = [port for port in layout.ports.get(server.id, ()) if port.fixed and fixed in ("", port.fixed[0].address)]
+    own = [port for port in candidates if port.fixed and fixed in ("", port.fixed[0].address)]
     if fixed and not own:
-        raise RequestError(f"server {server.name} does not have the IPv4 address {fixed}")
+        raise RequestError(f"{owner} does not have the IPv4 address {fixed}")
     for port in own:
         if port.fixed[0].subnet.id in routers:
             return port, routers[port.fixed[0].subnet.id]
     raise RequestError(
-        f"no router connects server {server.name} to the network of {floating.name}; `ringstead router create` makes one"
+        f"no router connects {owner} to the network of {floating.name}; `ringstead router create` makes one"
     )

@@ -7,14 +7,16 @@ compatible.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
 from sqlalchemy import Connection
 
 from scheduler.errors import RequestError
+from scheduler.lifecycle.networking.notes import check_text
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
+from scheduler.networks import quotas
 from scheduler.networks.addresses import parse_cidr
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.flows import ANYWHERE
@@ -39,6 +41,7 @@ class NewRule:
     ports: tuple[int, int] | None = None
     remote_cidr: str = ""
     remote_group: str = ""
+    description: str = ""
 
 
 def create_group(transaction: TransactionContext, name: str, project: str) -> SecurityGroupRecord:
@@ -46,7 +49,9 @@ def create_group(transaction: TransactionContext, name: str, project: str) -> Se
     group = SecurityGroupRecord(
         transaction.new_id(), check_name("security group", name), check_name("project", project)
     )
+    lock(transaction.connection)
     store.add(transaction.connection, group)
+    quotas.check(transaction.connection, project, "security_groups")
     return group
 
 
@@ -71,19 +76,32 @@ def members(connection: Connection, group: SecurityGroupRecord) -> list[PortReco
     return [port for port in store.all_of(connection, PortRecord, project=group.project) if group.id in port.group_ids]
 
 
+def servers_in(connection: Connection, group_id: str) -> set[str]:
+    """The ids of the servers with a port in a group."""
+    return {port.server_id for port in members(connection, store.named(connection, SecurityGroupRecord, group_id))}
+
+
+def referring_servers(connection: Connection, group_ids: Iterable[str]) -> set[str]:
+    """The ids of the servers whose rules depend on who is in these groups."""
+    rules = [rule for each in group_ids for rule in store.all_of(connection, RuleRecord, remote_group_id=each)]
+    return {server for rule in rules for server in servers_in(connection, rule.group_id)}
+
+
 def add_rule(transaction: TransactionContext, name: str, project: str, wanted: NewRule) -> RuleRecord:
     """Allow more traffic. RequestError, NameTaken, Unenforceable."""
     connection = transaction.connection
     lock(connection)
     group = store.named(connection, SecurityGroupRecord, name, project)
     ports, remote = _ports(wanted), _remote(connection, project, wanted)
-    rule = RuleRecord(transaction.new_id(), group.id, wanted.direction, wanted.protocol, *ports, *remote)
+    description = check_text("description", wanted.description)
+    rule = RuleRecord(transaction.new_id(), group.id, wanted.direction, wanted.protocol, *ports, *remote, description)
     others = store.all_of(connection, RuleRecord, group_id=group.id)
-    if any(replace(other, id=rule.id) == rule for other in others):
+    if any(replace(other, id=rule.id, description=description) == rule for other in others):
         raise store.NameTaken(f"security group {group.name} has this rule already")
     if len(others) >= RULES_MAX:
         raise RequestError(f"a security group has at most {RULES_MAX} rules")
     store.add(connection, rule)
+    quotas.check(connection, project, "rules")
     _check(connection, group)
     return rule
 

@@ -7,14 +7,16 @@ an address twice on one wire.
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from ipaddress import ip_network
-from typing import Final
+from typing import Any, Final
 
 from sqlalchemy import Connection
 
 from scheduler.errors import RequestError
+from scheduler.lifecycle.networking.notes import changed
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
+from scheduler.networks import quotas
 from scheduler.networks.addresses import Block, host_address, host_range, parse_address, parse_cidr
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.ports import lock
@@ -26,6 +28,7 @@ from scheduler.records.networks import (
     NetworkState,
     PortRecord,
     Protection,
+    RouterRecord,
     SubnetRecord,
 )
 
@@ -58,14 +61,30 @@ class NewSubnet:
     range_start: str = ""
     range_end: str = ""
     dns: tuple[str, ...] = ()
+    dhcp_asked: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class SubnetChange:
+    """As in `NewSubnet`, but None stays as it is."""
+
+    gateway: str | None = None
+    range_start: str | None = None
+    range_end: str | None = None
+    dns: tuple[str, ...] | None = None
+    dhcp_asked: bool | None = None
+
+
+def check_network_name(name: str) -> None:
+    """RequestError."""
+    if "=" in check_name("network", name):
+        raise RequestError(f"network name {name!r} has an equals sign, which --network uses for a fixed address")
 
 
 def new_network(network_id: str, name: str, project: str, wanted: NewNetwork) -> NetworkRecord:
     """The record that the network would have. RequestError."""
-    check_name("network", name)
+    check_network_name(name)
     check_name("project", project)
-    if "=" in name:
-        raise RequestError(f"network name {name!r} has an equals sign, which --network uses for a fixed address")
     if wanted.vlan is None:
         if wanted.device:
             raise RequestError("a device is only needed for a new VLAN: give --vlan too")
@@ -90,6 +109,20 @@ def new_network(network_id: str, name: str, project: str, wanted: NewNetwork) ->
         vlan=wanted.vlan or 0,
         device=device,
     )
+
+
+def set_access(
+    connection: Connection, network: NetworkRecord, shared: bool | None, external: bool | None
+) -> NetworkRecord:
+    """Open a network to other projects or close it, unless something relies on what it is now. InUse."""
+    routers = {each.id for each in store.all_of(connection, RouterRecord)}
+    used = store.all_of(connection, PortRecord, network_id=network.id)
+    if shared is False and any(port.project != network.project and port.server_id not in routers for port in used):
+        raise InUse(f"other projects have ports on network {network.name}; remove them first")
+    floating = store.count_of(connection, FloatingIpRecord, network_id=network.id)
+    if external not in (None, network.external) and (floating or any(port.server_id in routers for port in used)):
+        raise InUse(f"network {network.name} has routers or floating addresses; remove them first")
+    return changed(connection, network, shared=shared, external=external)
 
 
 def delete_network(transaction: TransactionContext, name: str, project: str) -> tuple[NetworkRecord, int | None]:
@@ -121,6 +154,24 @@ def create_subnet(
     """Add a subnet; the caller holds the lock. RequestError, InUse, NameTaken, Unenforceable."""
     check_name("subnet", name)
     block = _checked_block(transaction.connection, network, wanted.cidr)
+    subnet = SubnetRecord(
+        transaction.new_id(), name, network.project, network.id, str(block), **_checked_values(block, wanted)
+    )
+    store.add(transaction.connection, subnet)
+    quotas.check(transaction.connection, network.project, "subnets")
+    return subnet
+
+
+def change_subnet(connection: Connection, subnet: SubnetRecord, change: SubnetChange) -> SubnetRecord:
+    """Existing guests keep their DNS servers. RequestError, InUse."""
+    merged = {key: getattr(subnet, key) if value is None else value for key, value in asdict(change).items()}
+    values = _checked_values(ip_network(subnet.cidr), NewSubnet(subnet.cidr, **merged))
+    if values["gateway"] != subnet.gateway and store.count_of(connection, AddressRecord, subnet_id=subnet.id):
+        raise InUse(f"subnet {subnet.name} is in use, and its guests would not learn of another gateway")
+    return changed(connection, subnet, **values)
+
+
+def _checked_values(block: Block, wanted: NewSubnet) -> dict[str, Any]:
     first, last = host_range(block)
     gateway = str(first) if wanted.gateway is None else wanted.gateway and str(host_address(wanted.gateway, block))
     start, end = (
@@ -132,11 +183,13 @@ def create_subnet(
     if len(wanted.dns) > DNS_SERVERS_MAX:
         raise RequestError(f"a subnet has at most {DNS_SERVERS_MAX} DNS servers")
     dns = tuple(str(parse_address(each)) for each in wanted.dns)
-    subnet = SubnetRecord(
-        transaction.new_id(), name, network.project, network.id, str(block), gateway, str(start), str(end), dns
-    )
-    store.add(transaction.connection, subnet)
-    return subnet
+    return {
+        "gateway": gateway,
+        "range_start": str(start),
+        "range_end": str(end),
+        "dns": dns,
+        "dhcp_asked": wanted.dhcp_asked,
+    }
 
 
 def _checked_block(connection: Connection, network: NetworkRecord, cidr: str) -> Block:

@@ -120,6 +120,15 @@ def test_the_router_translates_and_routes(lab: Lab) -> None:
             lab.connect("outside", address, target, SILENCE_S)
 
 
+def test_a_router_without_a_gateway_connects_its_subnets(lab: Lab) -> None:
+    """Nothing comes in from outside, and a router without any card has a valid configuration."""
+    assert lab.configure(RouterPlan(None, "", (), {})) == ""
+    assert lab.configure(RouterPlan(None, "", PLAN.inside, {})) == ""
+    assert lab.seen_as("web", MACHINES["db"], "db") == MACHINES["web"]
+    with pytest.raises(TimeoutError):
+        lab.connect("outside", FLOATING, "web", SILENCE_S)
+
+
 def test_a_floating_address_moves_and_goes(lab: Lab) -> None:
     """Its open connections end, and those of other servers go on."""
     old, other = lab.connect("outside", FLOATING, "web"), lab.connect("app", FAR, "outside")

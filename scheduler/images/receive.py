@@ -1,0 +1,140 @@
+"""From a stream of bytes to objects in the store, through a temporary folder: converters need a file.
+
+Clients compare the checksum of what they sent and expect the same bytes back. So a file that is converted for the pools is
+stored twice. Archives and compressed files are refused here, since nothing bounds what they unpack to.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import shutil
+import tempfile
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import BinaryIO, Final
+
+import trio
+
+from scheduler.errors import SchedulerError
+from scheduler.images import formats
+from scheduler.images.prepare import Prepared, identify, may_be_raw, prepare
+from scheduler.lifecycle.tools import ImageLibrary, ImageUnreadable
+
+FORMATS: Final = ("raw", "qcow2", "vhd", "vhdx", "vmdk", "iso")
+PIECE_BYTES: Final = 1 << 20
+RESERVE_BYTES: Final = 256 << 20
+"""Left free in the temporary folder: the controller's database may be on the same disk."""
+UNDO_S_MAX: Final = 30.0
+
+
+class TooLarge(SchedulerError):
+    """The caller's: the file, with what it is converted to, is beyond the limit."""
+
+
+class NoScratchRoom(SchedulerError):
+    """The operator's: the temporary folder is full."""
+
+
+@dataclass(frozen=True, slots=True)
+class Stored:
+    """An object; `md5` in hex."""
+
+    name: str
+    size_bytes: int
+    md5: str
+
+
+@dataclass(frozen=True, slots=True)
+class Received:
+    """`disk` is what pools import. It is the `original`, of `format`, unless that was converted."""
+
+    original: Stored
+    format: str
+    sha512: str
+    disk: Stored
+    prepared: Prepared
+
+
+async def receive(
+    library: ImageLibrary, name: str, pieces: AsyncIterator[bytes], declared: str, bytes_max: int
+) -> Received:
+    """Check, convert and store a file of the `declared` format, or of any if that is empty. A failure leaves nothing.
+
+    RequestError, TooLarge, NoScratchRoom, ImageUnreadable, OSError.
+    """
+    # /tmp is often in memory, and images are large.
+    parent = "/var/tmp" if "TMPDIR" not in os.environ and os.access("/var/tmp", os.W_OK) else None
+    with tempfile.TemporaryDirectory(prefix="ringstead-image-", dir=parent) as folder:
+        path = Path(folder, "upload")
+        async with await trio.open_file(path, "wb") as file:
+            sha512 = await _spool(pieces, file.wrapped, lambda: _check_room(path.parent, bytes_max))
+        found, prepared = await trio.to_thread.run_sync(_prepare, path, declared, bytes_max)
+        original = disk = await _save(library, name, path)
+        try:
+            if prepared.disks[0].path != path:
+                disk = await _save(library, f"{name}.vhd", prepared.disks[0].path)
+        except BaseException:
+            await discard(library, original)
+            raise
+    return Received(original, found, sha512, disk, prepared)
+
+
+async def discard(library: ImageLibrary, *objects: Stored) -> None:
+    """Remove objects that no record names, as far as that can be done now."""
+    with trio.move_on_after(UNDO_S_MAX, shield=True), contextlib.suppress(ImageUnreadable):
+        for each in {*objects}:
+            await library.delete(each.name)
+
+
+def _check_room(folder: Path, bytes_max: int) -> None:
+    if sum(each.stat().st_size for each in folder.iterdir()) > bytes_max:
+        raise TooLarge
+    if shutil.disk_usage(folder).free < RESERVE_BYTES:
+        raise NoScratchRoom("its temporary folder is full")
+
+
+async def _spool(pieces: AsyncIterator[bytes], file: BinaryIO, check: Callable[[], None]) -> str:
+    digest, waiting = hashlib.sha512(), bytearray()
+
+    def write() -> None:
+        digest.update(waiting)
+        file.write(waiting)
+        file.flush()
+        waiting.clear()
+        check()
+
+    async for piece in pieces:
+        waiting.extend(piece)
+        if len(waiting) >= PIECE_BYTES:
+            await trio.to_thread.run_sync(write)
+    await trio.to_thread.run_sync(write)
+    return digest.hexdigest()
+
+
+def _prepare(path: Path, declared: str, bytes_max: int) -> tuple[str, Prepared]:
+    found, head = identify(path)
+    if found not in FORMATS:
+        raise formats.BadImage(f"it is {found}; unpack it, or import it with `ringstead image create`")
+    if declared not in ("", found) and not (declared == "raw" and may_be_raw(found, head)):
+        raise formats.BadImage(
+            f"it is {found} by its content, but was declared as {declared}; set the disk format to {found}"
+        )
+
+    def watch(step: str, done: float) -> None:
+        trio.from_thread.check_cancelled()
+        _check_room(path.parent, bytes_max)
+
+    return declared or found, prepare(path, path.parent, declared or "auto", watch)
+
+
+async def _save(library: ImageLibrary, name: str, path: Path) -> Stored:
+    async with await trio.open_file(path, "rb") as file:
+
+        async def pieces() -> AsyncIterator[bytes]:
+            while piece := await file.read(PIECE_BYTES):
+                yield piece
+
+        return Stored(name, *await library.save(name, pieces()))

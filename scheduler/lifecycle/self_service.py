@@ -1,0 +1,25 @@
+"""What the operator sets aside so that projects can make networks, routers and images without an administrator."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from scheduler.records.networks import Protection
+
+
+@dataclass(frozen=True, slots=True)
+class SelfService:
+    """The same for all controllers of a database.
+
+    vlans, device     the tags that projects' networks get, and the hosts' interface that carries them
+    protection        what hosts enforce on such a network, unless its project asks for none
+    router_image      a public image, or else a template of the pools
+    image_bytes_max   what the images of one project may take in the object store before uploads are refused
+    """
+
+    vlans: range = range(0)
+    device: str = "eth0"
+    protection: Protection = Protection.SECURITY_GROUPS
+    router_image: str = ""
+    router_flavor: str = "small"
+    image_bytes_max: int = 100 << 30
