@@ -10,8 +10,10 @@ from starlette.types import ASGIApp
 from ringstead.api.console.app import console_routes
 from ringstead.api.core.backend import Backend
 from ringstead.api.identity.api import API as IDENTITY
+from ringstead.api.image.api import API as IMAGE
+from ringstead.api.network.api import API as NETWORK
 
-OPENSTACK_APIS: Final = (IDENTITY,)
+OPENSTACK_APIS: Final = (IDENTITY, IMAGE, NETWORK)
 
 
 def make_app(backend: Backend) -> ASGIApp:

@@ -1,0 +1,1 @@
+"""OpenStack Image v2 (Glance)."""

@@ -1,0 +1,130 @@
+"""An image as Glance writes it, and the way back to its settings. Pure.
+
+Glance mixes an image's own fields and its owner's properties in one object. A JSON patch is applied to the writable part of
+that object, which is then read like the body of a new image, so both have the same checks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from ringstead.api.core.call import Json, time_z
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.fields import Fields
+from scheduler.lifecycle.display_names import displayed
+from scheduler.lifecycle.image_catalog import VALUE_CHARACTERS_MAX
+from scheduler.records.types import Firmware, ImageRecord, ImageState, Visibility
+from scheduler.service.project_images import ImageSettings
+
+WRITABLE: Final = {
+    **dict.fromkeys(("name", "visibility", "disk_format", "container_format"), "string"),
+    **dict.fromkeys(("protected", "os_hidden"), "boolean"),
+    **dict.fromkeys(("min_disk", "min_ram"), "integer"),
+    "tags": "array",
+}
+"""With their types in JSON Schema."""
+READ_ONLY: Final = {
+    **dict.fromkeys(("id", "owner", "status", "created_at", "updated_at", "self", "file", "schema"), "string"),
+    **dict.fromkeys(("checksum", "os_hash_algo", "os_hash_value", "direct_url", "stores"), "string"),
+    **dict.fromkeys(("size", "virtual_size"), "integer"),
+    "locations": "array",
+}
+_STATUS: Final = {
+    ImageState.QUEUED: "queued",
+    ImageState.SAVING: "saving",
+    ImageState.READY: "active",
+    ImageState.ERROR: "killed",
+}
+
+
+def document_of(image: ImageRecord) -> Json:
+    """Format, size and checksums are those of the file that a download gives."""
+    file, ready = image.as_uploaded, image.state is ImageState.READY
+    return _writable(image) | {
+        "id": image.id,
+        "name": displayed(image) or None,
+        "owner": image.project or None,
+        "status": _STATUS[image.state],
+        "disk_format": file.format or None,
+        "size": file.size_bytes if ready else None,
+        "virtual_size": image.disk_bytes if ready else None,
+        "checksum": file.checksum or None,
+        "os_hash_algo": "sha512" if image.upload_sha512 else None,
+        "os_hash_value": image.upload_sha512 or None,
+        "created_at": time_z(image.created_s),
+        "updated_at": time_z(image.updated_s or image.created_s),
+        "self": f"/v2/images/{image.id}",
+        "file": f"/v2/images/{image.id}/file",
+        "schema": "/v2/schemas/image",
+    }
+
+
+def _writable(image: ImageRecord | ImageSettings) -> Json:
+    return {
+        **{key: value for key, value in image.properties.items() if key not in READ_ONLY},
+        "name": image.name,
+        "visibility": image.visibility.value,
+        "disk_format": image.upload_format,
+        "container_format": "bare",
+        "protected": image.protected,
+        "os_hidden": image.hidden,
+        "min_disk": image.min_disk_bytes >> 30,
+        "min_ram": image.min_ram_mib,
+        "tags": list(image.tags),
+    }
+
+
+def settings_of(values: Mapping[str, object]) -> ImageSettings:
+    """Raises ApiError."""
+    if fixed := READ_ONLY.keys() & values.keys():
+        raise ApiError(403, f"attribute {min(fixed)} is read-only; leave it out")
+    body = Fields(values)
+    body.choice("container_format", ("bare",), "bare")
+    properties = {key: body.text(key, chars_max=VALUE_CHARACTERS_MAX) for key in values if key not in WRITABLE}
+    return ImageSettings(
+        name=body.text("name", ""),
+        visibility=Visibility(body.choice("visibility", ("private", "public"), "private")),
+        upload_format=body.text("disk_format", ""),
+        firmware=_firmware(properties),
+        protected=body.flag("protected", False),
+        hidden=body.flag("os_hidden", False),
+        min_disk_bytes=body.integer("min_disk", 0) << 30,
+        min_ram_mib=body.integer("min_ram", 0),
+        tags=body.texts("tags"),
+        properties=properties,
+    )
+
+
+def _firmware(properties: Mapping[str, str]) -> Firmware:
+    if properties.get("os_secure_boot") == "required":
+        return Firmware.SECURE_BOOT
+    return Firmware(Fields(properties).choice("hw_firmware_type", ("bios", "uefi"), ""))
+
+
+def patched(before: ImageSettings, steps: Sequence[Fields]) -> ImageSettings:
+    """After a JSON patch. Firmware that was detected stays unless the patch changes its properties. Raises ApiError."""
+    values = _writable(before)
+    for step in steps:
+        _apply(values, step)
+    after = settings_of(values)
+    same = all(before.properties.get(key) == values.get(key) for key in ("hw_firmware_type", "os_secure_boot"))
+    return replace(after, firmware=before.firmware) if same else after
+
+
+def _apply(values: Json, step: Fields) -> None:
+    operation, path = step.choice("op", ("add", "replace", "remove")), step.text("path", chars_max=1024)
+    if not path.startswith("/") or "/" in path[1:]:
+        raise step.wrong("path", "must name one attribute, like /name")
+    key = path[1:].replace("~1", "/").replace("~0", "~")
+    if key in READ_ONLY or (operation == "remove" and key in WRITABLE):
+        raise ApiError(403, f"attribute {key} can't be {'removed' if operation == 'remove' else 'changed'}")
+    if operation != "add" and key not in values:
+        raise ApiError(409, f"the image has no property {key!r}")
+    if operation == "remove":
+        del values[key]
+    elif "value" in step:
+        values[key] = step.values["value"]
+    else:
+        raise step.wrong("value", "is required")

@@ -1,0 +1,169 @@
+"""The routes of images and their files. Files stream in both directions."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
+from dataclasses import replace
+from typing import Final
+
+import trio
+from starlette.responses import Response, StreamingResponse
+from starlette.types import Receive, Scope, Send
+
+from ringstead.api.core.call import BODY_S_MAX, Call, Json, json_response
+from ringstead.api.core.errors import ApiError, error_body
+from ringstead.api.core.fields import Fields
+from ringstead.api.core.lists import ordered, page
+from ringstead.api.core.routes import Routes, Rule
+from ringstead.api.image.document import document_of, patched, settings_of
+from ringstead.api.image.filters import matching
+from scheduler.hypervisor import ImageSource, TryAgain
+from scheduler.records.types import ImageRecord
+from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.service.images import DeleteImage, ListImages, ShowImage
+from scheduler.service.project_images import DownloadImage, ImageSettings, QueueImage, UpdateImage, UploadImage
+
+PATCH_TYPE: Final = "application/openstack-images-v2.1-json-patch"
+FILE_TYPE: Final = "application/octet-stream"
+
+routes = Routes("/v2")
+
+
+def _scope(call: Call) -> str:
+    return "" if call.admin else call.project
+
+
+async def _image(call: Call) -> ImageRecord:
+    """By its ID only: clients try a name here first, and expect 404."""
+    wanted = call.path("image")
+    try:
+        image = (await call.ask(ShowImage(wanted, _scope(call)))).record
+        if image.id == wanted:
+            return image
+    except ServiceError as error:
+        if error.kind not in (ErrorKind.NOT_FOUND, ErrorKind.INVALID):
+            raise
+    raise ApiError(404, f"there is no image with the ID {wanted!r}")
+
+
+def _require_type(call: Call, media_type: str) -> None:
+    if call.request.headers.get("content-type", "").partition(";")[0].strip().lower() != media_type:
+        raise ApiError(415, f"this request needs Content-Type: {media_type}")
+
+
+@routes.get("/images", Rule.READER)
+async def list_images(call: Call) -> Json:
+    """The newest first, unless another order is asked for."""
+    visible = await call.ask(ListImages(_scope(call)))
+    found = sorted(visible, key=lambda image: -image.created_s)
+    images = matching(map(document_of, found), call.request.query_params.multi_items())
+    shown = page(call, ordered(call, images, "desc"))
+    first = f"/v2/images?{call.request.url.remove_query_params('marker').query}".rstrip("?")
+    more = {"next": shown.next.removeprefix("/image")} if shown.next else {}
+    return {"images": shown.items, "first": first, "schema": "/v2/schemas/images", **more}
+
+
+@routes.post("/images", Rule.MEMBER, 201)
+async def create_image(call: Call) -> Response:
+    """It is queued until its file is uploaded."""
+    body = await call.body()
+    settings = settings_of({key: value for key, value in body.values.items() if key != "owner" and value is not None})
+    image = await call.ask(QueueImage(settings.name, body.text("owner", call.project), settings))
+    return json_response(document_of(image), 201, {"location": f"{call.url}/image/v2/images/{image.id}"})
+
+
+@routes.get("/images/{image}", Rule.READER)
+async def show_image(call: Call) -> Json:
+    """Without an envelope."""
+    return document_of(await _image(call))
+
+
+@routes.patch("/images/{image}", Rule.MEMBER)
+async def update_image(call: Call) -> Json:
+    """All steps of the patch take effect, or none."""
+    image = await _image(call)
+    _require_type(call, PATCH_TYPE)
+    steps = Fields({"patch": await call.json()}).parts("patch")
+    return document_of(await call.ask(UpdateImage(image.id, _scope(call), lambda before: patched(before, steps))))
+
+
+@routes.delete("/images/{image}", Rule.MEMBER, 204)
+async def delete_image(call: Call) -> None:
+    """With its files."""
+    await call.ask(DeleteImage((await _image(call)).id, _scope(call)))
+
+
+@routes.put("/images/{image}/tags/{tag}", Rule.MEMBER, 204)
+async def add_tag(call: Call) -> None:
+    """It may be there already."""
+    image, tag = await _image(call), call.path("tag")
+    await call.ask(UpdateImage(image.id, _scope(call), lambda before: replace(before, tags=(*before.tags, tag))))
+
+
+@routes.delete("/images/{image}/tags/{tag}", Rule.MEMBER, 204)
+async def remove_tag(call: Call) -> None:
+    """It must be there."""
+    image, tag = await _image(call), call.path("tag")
+
+    def edit(before: ImageSettings) -> ImageSettings:
+        if tag not in before.tags:
+            raise ApiError(404, f"the image has no tag {tag!r}")
+        return replace(before, tags=tuple(each for each in before.tags if each != tag))
+
+    await call.ask(UpdateImage(image.id, _scope(call), edit))
+
+
+@routes.put("/images/{image}/file", Rule.MEMBER, 204)
+async def upload_file(call: Call) -> None:
+    """Answered when the image is active."""
+    image, headers = await _image(call), Fields(call.request.headers)
+    _require_type(call, FILE_TYPE)
+    length = headers.integer("content-length", 0, maximum=2**63 - 1)
+    size_bytes = headers.integer("x-openstack-image-size", length, maximum=2**63 - 1)
+    await call.ask(UploadImage(image.id, _scope(call), _pieces(call, size_bytes), size_bytes))
+
+
+async def _pieces(call: Call, announced_bytes: int) -> AsyncIterator[bytes]:
+    stream, size_bytes = call.request.stream(), 0
+    while True:
+        try:
+            with trio.fail_after(BODY_S_MAX):
+                piece = await anext(stream, None)
+        except trio.TooSlowError:
+            raise ApiError(408, f"the upload stalled for {BODY_S_MAX:.0f} s; send the file again") from None
+        if piece is None:
+            break
+        size_bytes += len(piece)
+        yield piece
+    if announced_bytes not in (0, size_bytes):
+        raise ApiError(400, f"{size_bytes} bytes arrived, but {announced_bytes} were announced; send the file again")
+
+
+@routes.get("/images/{image}/file", Rule.READER)
+async def download_file(call: Call) -> Response:
+    """The bytes that were uploaded. Glance's Content-MD5 is in hex."""
+    file = await call.ask(DownloadImage((await _image(call)).id, _scope(call)))
+    if file.source is None:
+        return Response(status_code=204)
+    headers = {"content-length": str(file.image.size_bytes), "content-md5": file.image.checksum}
+    if call.request.method == "HEAD":
+        return Response(headers=headers, media_type=FILE_TYPE)
+    return _Download(file.source, headers)
+
+
+class _Download(Response):
+    """Opens the object before it sends the status, and closes it in the same task however the transfer ends."""
+
+    def __init__(self, source: ImageSource, headers: dict[str, str]) -> None:
+        super().__init__(headers=headers, media_type=FILE_TYPE)
+        self._source = source
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        async with AsyncExitStack() as stack:
+            answer: Response
+            try:
+                answer = StreamingResponse(await stack.enter_async_context(self._source.open()), headers=self.headers)
+            except TryAgain as error:
+                answer = json_response(error_body(ApiError(503, str(error))), 503)
+            await answer(scope, receive, send)

@@ -1,0 +1,1 @@
+"""OpenStack Network v2.0 (Neutron)."""

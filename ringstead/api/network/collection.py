@@ -1,0 +1,155 @@
+"""What all of Neutron's collections have in common: lists, lookups by ID, tags, and the fields of owner and description.
+
+A collection says how its items are read and how one is tagged, and gets these routes from that. An item is found among
+those that the caller can list, so another project's is a 404 on every route.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.fields import Fields
+from ringstead.api.core.routes import Routes, Rule
+from ringstead.api.network.lists import neutron_listing, selected
+from scheduler.lifecycle.networking.notes import Notes, R
+from scheduler.service.service import Request as Operation
+
+NOTES: Final = ("description", "tags")
+OWNER: Final = ("project_id", "tenant_id")
+
+
+@dataclass(frozen=True)
+class Collection:
+    """One kind of resource.
+
+    noun     the name of an item's envelope and of its path parameter
+    title    as the types of errors have it
+    read     the items that the caller sees; given an ID, it may leave out the others
+    update   the operation that takes (ID, project, notes=), if items have tags
+    """
+
+    noun: str
+    title: str
+    read: Callable[[Call, str], Awaitable[list[Json]]]
+    update: Callable[..., Operation[Any]] | None = None
+
+    async def find(self, call: Call, item_id: str | None = None) -> Json:
+        """The item with that ID, by default the one in the path. Raises ApiError."""
+        wanted = call.path(self.noun) if item_id is None else item_id
+        for item in await self.read(call, wanted):
+            if item["id"] == wanted:
+                return item
+        raise ApiError(404, f"{self.title} {wanted} could not be found", f"{self.title}NotFound")
+
+    async def answer(self, call: Call, item_id: str | None = None) -> Json:
+        """The same in its envelope."""
+        return {self.noun: selected(call, await self.find(call, item_id))}
+
+    async def body(self, call: Call) -> Fields:
+        """The request's one item."""
+        body = await call.body()
+        if f"{self.noun}s" in body:
+            raise ApiError(400, f"bulk requests are not supported; send one {self.noun} at a time")
+        if "if-match" in call.request.headers:
+            raise ApiError(400, "If-Match is not supported: resources have no revision numbers")
+        return body.part(self.noun)
+
+    async def change(self, call: Call, *writable: str) -> tuple[Json, Fields]:
+        """The item in the path, and the body of its update. Other fields may only repeat what they are."""
+        item = await self.find(call)
+        return item, (await self.body(call)).only(*NOTES, *writable, **item)
+
+    def routes(self) -> Routes:
+        """A table with the common routes; the collection's module adds its own."""
+        routes, one = Routes(f"/v2.0/{self.noun.replace('_', '-')}s"), f"/{{{self.noun}}}"
+        routes.get("", Rule.READER)(self._list)
+        routes.get(one, Rule.READER)(self.answer)
+        if self.update is not None:
+            routes.get(one + "/tags", Rule.READER)(self._tags)
+            routes.put(one + "/tags", Rule.MEMBER)(self._replace_tags)
+            routes.delete(one + "/tags", Rule.MEMBER, 204)(self._clear_tags)
+            routes.get(one + "/tags/{tag}", Rule.READER, 204)(self._check_tag)
+            routes.put(one + "/tags/{tag}", Rule.MEMBER, 201)(self._add_tag)
+            routes.delete(one + "/tags/{tag}", Rule.MEMBER, 204)(self._remove_tag)
+        return routes
+
+    async def _list(self, call: Call) -> Json:
+        return neutron_listing(call, f"{self.noun}s", await self.read(call, ""))
+
+    async def _tags(self, call: Call) -> Json:
+        return {"tags": (await self.find(call))["tags"]}
+
+    async def _replace_tags(self, call: Call) -> Json:
+        item, body = await self.find(call), await call.body()
+        if "tags" not in body:
+            raise body.wrong("tags", "is required")
+        await self._annotate(call, item, Notes(tags=body.texts("tags")))
+        return await self._tags(call)
+
+    async def _clear_tags(self, call: Call) -> None:
+        await self._annotate(call, await self.find(call), Notes(tags=()))
+
+    async def _check_tag(self, call: Call) -> None:
+        if call.path("tag") not in (await self.find(call))["tags"]:
+            raise ApiError(404, f"Tag {call.path('tag')} could not be found", "TagNotFound")
+
+    async def _add_tag(self, call: Call) -> None:
+        await self._annotate(call, await self.find(call), Notes(add_tags=(call.path("tag"),)))
+
+    async def _remove_tag(self, call: Call) -> None:
+        await self._check_tag(call)
+        await self._annotate(call, await self.find(call), Notes(remove_tags=(call.path("tag"),)))
+
+    async def _annotate(self, call: Call, item: Json, notes: Notes) -> None:
+        assert self.update is not None
+        await call.ask(self.update(*key_of(item), notes=notes))
+
+
+def scope(call: Call) -> str:
+    """Whose items the caller lists. As in Neutron, administrators get those of all projects."""
+    return "" if call.admin else call.project
+
+
+def key_of(item: Json) -> tuple[str, str]:
+    """ID and project, as operations take them."""
+    return item["id"], item["project_id"]
+
+
+def owner_of(call: Call, body: Fields) -> str:
+    """The project of a new item."""
+    return body.text("project_id", "") or body.text("tenant_id", "") or call.project
+
+
+def owned_by(project: str) -> Json:
+    """The fields of the owner."""
+    return dict.fromkeys(OWNER, project)
+
+
+def notes_of(body: Fields) -> Notes:
+    """Description and tags, as far as they are given."""
+    return Notes(given_text(body, "description"), body.texts("tags") if "tags" in body else None)
+
+
+def given_text(body: Fields, name: str) -> str | None:
+    """None if it is absent; null is the empty text."""
+    return body.text(name, "") if name in body else None
+
+
+def given_flag(body: Fields, name: str) -> bool | None:
+    """None if it is absent or null."""
+    return None if body.values.get(name) is None else body.flag(name)
+
+
+def common_fields(record: R) -> Json:
+    """What items of all kinds have."""
+    return {
+        "id": record.id,
+        "name": record.name,
+        **owned_by(record.project),
+        "description": record.description,
+        "tags": list(record.tags),
+    }

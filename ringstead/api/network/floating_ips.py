@@ -1,0 +1,82 @@
+"""Floating IPs. One is ACTIVE only once its router's agent has confirmed the translation."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.fields import Fields
+from ringstead.api.core.routes import Rule
+from ringstead.api.network.collection import (
+    NOTES,
+    OWNER,
+    Collection,
+    common_fields,
+    given_text,
+    key_of,
+    notes_of,
+    owner_of,
+    scope,
+)
+from ringstead.api.network.waiting import in_turn
+from scheduler.service import routers
+
+
+def _floating(details: routers.FloatingIpDetails) -> Json:
+    record, fields = details.record, common_fields(details.record)
+    return {
+        "floating_ip_address": fields.pop("name"),
+        **fields,
+        "floating_network_id": record.network_id,
+        "fixed_ip_address": details.fixed_address or None,
+        "port_id": record.port_id or None,
+        "router_id": record.router_id or None,
+        "status": "ACTIVE" if details.router and not details.problem else "DOWN",
+    }
+
+
+async def _read(call: Call, item_id: str) -> list[Json]:
+    return [_floating(each) for each in await call.ask(routers.ListFloatingIps(scope(call)))]
+
+
+FLOATING_IPS: Final = Collection("floatingip", "FloatingIP", _read, routers.UpdateFloatingIp)
+routes = FLOATING_IPS.routes()
+
+
+def _fixed_address(body: Fields) -> str:
+    address = body.text("fixed_ip_address", "")
+    if address and "port_id" not in body:
+        raise body.wrong("fixed_ip_address", "needs port_id")
+    return address
+
+
+@routes.post("", Rule.MEMBER, 201)
+async def create_floating_ip(call: Call) -> Json:
+    """If it can't be attached to the port that is named, it is not created."""
+    body = await FLOATING_IPS.body(call)
+    body.only("floating_network_id", "floating_ip_address", "subnet_id", "port_id", "fixed_ip_address", *OWNER, *NOTES)
+    create = routers.CreateFloatingIp(
+        body.text("floating_ip_address", ""),
+        owner_of(call, body),
+        body.text("floating_network_id"),
+        subnet_id=body.text("subnet_id", ""),
+        port=body.text("port_id", ""),
+        fixed_address=_fixed_address(body),
+        notes=notes_of(body),
+    )
+    return await FLOATING_IPS.answer(call, (await in_turn(call, create)).id)
+
+
+@routes.put("/{floatingip}", Rule.MEMBER)
+async def update_floating_ip(call: Call) -> Json:
+    """A null port detaches it."""
+    item, body = await FLOATING_IPS.change(call, "port_id", "fixed_ip_address")
+    port = given_text(body, "port_id")
+    await in_turn(call, routers.UpdateFloatingIp(*key_of(item), port, _fixed_address(body), notes_of(body)))
+    return await FLOATING_IPS.answer(call)
+
+
+@routes.delete("/{floatingip}", Rule.MEMBER, 204)
+async def delete_floating_ip(call: Call) -> None:
+    """Also an attached one."""
+    await call.ask(routers.DeleteFloatingIp(*key_of(await FLOATING_IPS.find(call)), detach=True))

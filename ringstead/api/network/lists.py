@@ -1,0 +1,72 @@
+"""Neutron's lists: a filter for every field, tag filters, `fields`, and pages in both directions.
+
+An unknown filter is refused. Ignoring it would give a script that cleans up more than it asked for.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.lists import filtered, ordered, page
+
+_NO_FILTERS: Final = ("fields", "limit", "marker", "page_reverse", "sort_key", "sort_dir", "verbose")
+_TAG_FILTERS: Final[Mapping[str, Callable[[set[str], set[str]], bool]]] = {
+    "tags": lambda wanted, tags: wanted <= tags,
+    "tags-any": lambda wanted, tags: bool(wanted & tags),
+    "not-tags": lambda wanted, tags: not wanted <= tags,
+    "not-tags-any": lambda wanted, tags: not wanted & tags,
+}
+
+
+def neutron_listing(call: Call, name: str, items: list[Json]) -> Json:
+    """One page of the items that match."""
+    items, backwards = ordered(call, _matching(call, items)), call.query.flag("page_reverse", False)
+    step = -1 if backwards else 1
+    shown = page(call, items[::step]).items[::step]
+    url, links = call.request.url.remove_query_params("page_reverse"), []
+    for relation, end, more in (("next", -1, {}), ("previous", 0, {"page_reverse": "True"})):
+        if shown and shown[end] is not items[end]:
+            query = url.include_query_params(marker=shown[end]["id"], **more).query
+            links.append({"rel": relation, "href": f"{call.url}{url.path}?{query}"})
+    return {name: [selected(call, item) for item in shown], **({f"{name}_links": links} if links else {})}
+
+
+def selected(call: Call, item: Json) -> Json:
+    """With just the fields that the query names, if it names any."""
+    names = call.request.query_params.getlist("fields")
+    return {name: item[name] for name in names if name in item} if any(names) else item
+
+
+def _matching(call: Call, items: list[Json]) -> list[Json]:
+    query = call.request.query_params
+    for name in query.keys() - _NO_FILTERS:
+        if items and name not in items[0] and name not in _TAG_FILTERS:
+            raise ApiError(400, f"this list can't be filtered by {name[:60]!r}")
+    for name in query.keys() - _NO_FILTERS:
+        if name in _TAG_FILTERS:
+            wanted = {tag for text in query.getlist(name) for tag in text.split(",")}
+            items = [item for item in items if _TAG_FILTERS[name](wanted, {*item["tags"]})]
+        elif name == "fixed_ips":
+            items = _with_address(items, query.getlist(name))
+        else:
+            items = filtered(call, items, name)
+    return items
+
+
+def _with_address(ports: list[Json], terms: list[str]) -> list[Json]:
+    wanted: dict[str, list[str]] = {}
+    for key, _, value in (term.partition("=") for term in terms):
+        if key not in ("ip_address", "ip_address_substr", "subnet_id"):
+            raise ApiError(400, "fixed_ips must be ip_address=..., ip_address_substr=... or subnet_id=...")
+        wanted.setdefault(key, []).append(value)
+
+    def matches(fixed: Json) -> bool:
+        return all(
+            fixed[key] in values if key in fixed else any(part in fixed["ip_address"] for part in values)
+            for key, values in wanted.items()
+        )
+
+    return [port for port in ports if any(map(matches, port["fixed_ips"]))]

@@ -1,0 +1,117 @@
+"""Networks. `vlan` is a VLAN on an interface of the hosts, and `flat` a network that the pools have already."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.fields import Fields
+from ringstead.api.core.routes import Rule
+from ringstead.api.network.collection import (
+    NOTES,
+    OWNER,
+    Collection,
+    common_fields,
+    given_flag,
+    given_text,
+    key_of,
+    notes_of,
+    owner_of,
+    scope,
+)
+from ringstead.api.network.waiting import finish
+from scheduler.lifecycle.display_names import displayed
+from scheduler.lifecycle.networking.subnets import NewNetwork
+from scheduler.records.networks import NetworkState, Protection
+from scheduler.service import networks
+
+TYPE: Final = "provider:network_type"
+PHYSICAL: Final = "provider:physical_network"
+SEGMENT: Final = "provider:segmentation_id"
+EXTERNAL: Final = "router:external"
+_STATUS: Final = {NetworkState.CREATING: "BUILD", NetworkState.ACTIVE: "ACTIVE", NetworkState.DELETING: "DOWN"}
+
+
+def _network(details: networks.NetworkDetails, admin: bool) -> Json:
+    record = details.record
+    provider = {
+        TYPE: "vlan" if record.vlan else "flat",
+        PHYSICAL: record.device or record.pool_network,
+        SEGMENT: record.vlan or None,
+    }
+    return {
+        **common_fields(record),
+        "name": displayed(record),
+        "status": _STATUS[record.state],
+        "admin_state_up": True,
+        "shared": record.shared,
+        EXTERNAL: record.external,
+        "subnets": [each.record.id for each in details.subnets],
+        "port_security_enabled": record.protection is not Protection.NONE,
+        "availability_zone_hints": [],
+        "ringstead:protection": record.protection.value,
+        **(provider if admin else {}),
+    }
+
+
+async def _read(call: Call, item_id: str) -> list[Json]:
+    return [_network(each, call.admin) for each in await call.ask(networks.ListNetworks(scope(call)))]
+
+
+NETWORKS: Final = Collection("network", "Network", _read, networks.UpdateNetwork)
+routes = NETWORKS.routes()
+
+
+@routes.post("", Rule.MEMBER, 201)
+async def create_network(call: Call) -> Json:
+    """Answered when the pools have it."""
+    body = await NETWORKS.body(call)
+    known = ("name", "shared", EXTERNAL, "port_security_enabled", TYPE, PHYSICAL, SEGMENT)
+    body.only(
+        *known,
+        *OWNER,
+        *NOTES,
+        admin_state_up=True,
+        availability_zone_hints=[],
+        is_default=False,
+        vlan_transparent=False,
+    )
+    name, project, notes = body.text("name", ""), owner_of(call, body), notes_of(body)
+    shared, external = body.flag("shared", False), body.flag(EXTERNAL, False)
+    protected, kind = body.flag("port_security_enabled", True), body.choice(TYPE, ("vlan", "flat"), "vlan")
+    if kind == "vlan" and body.values.get(PHYSICAL) is None and body.values.get(SEGMENT) is None:
+        made = await call.ask(
+            networks.CreateProjectNetwork(name, project, None, protected, shared, external, notes, any_name=True)
+        )
+    else:
+        wanted = replace(_provided(body, kind), protection=Protection.NONE, shared=shared, external=external)
+        made = await call.ask(
+            networks.CreateNetwork(name, project, wanted, notes=notes, usual_protection=protected, any_name=True)
+        )
+    await finish(call, made.task_id, project)
+    return await NETWORKS.answer(call, made.record.id)
+
+
+def _provided(body: Fields, kind: str) -> NewNetwork:
+    if kind == "vlan":
+        return NewNetwork(vlan=body.integer(SEGMENT), device=body.text(PHYSICAL, ""))
+    if body.integer(SEGMENT, 0):
+        raise body.wrong(SEGMENT, "is only for VLANs; leave it out")
+    return NewNetwork(pool_network=body.text(PHYSICAL))
+
+
+@routes.put("/{network}", Rule.MEMBER)
+async def update_network(call: Call) -> Json:
+    """Its protection and its VLAN stay."""
+    item, body = await NETWORKS.change(call, "name", "shared", EXTERNAL)
+    shared, external = given_flag(body, "shared"), given_flag(body, EXTERNAL)
+    await call.ask(networks.UpdateNetwork(*key_of(item), given_text(body, "name"), shared, external, notes_of(body)))
+    return await NETWORKS.answer(call)
+
+
+@routes.delete("/{network}", Rule.MEMBER, 204)
+async def delete_network(call: Call) -> None:
+    """With its subnets."""
+    deleted = await call.ask(networks.DeleteNetwork(*key_of(await NETWORKS.find(call))))
+    await finish(call, deleted.task_id, deleted.record.project)

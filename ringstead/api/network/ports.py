@@ -1,0 +1,117 @@
+"""Ports: the network cards of servers and routers, and those that wait for a server."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.fields import Fields
+from ringstead.api.core.routes import Rule
+from ringstead.api.network.collection import (
+    NOTES,
+    OWNER,
+    Collection,
+    common_fields,
+    given_flag,
+    given_text,
+    key_of,
+    notes_of,
+    owner_of,
+    scope,
+)
+from scheduler.networks.ports import WantedAddress
+from scheduler.records.networks import Protection
+from scheduler.service import ports
+
+INTERFACE: Final = "network:router_interface"
+_FIXED: Final[Json] = {
+    "admin_state_up": True,
+    "allowed_address_pairs": [],
+    "extra_dhcp_opts": [],
+    "binding:vnic_type": "normal",
+    "binding:profile": {},
+}
+
+
+def _port(details: ports.PortDetails) -> Json:
+    record, owner = details.record, "compute:nova" if details.record.server_id else ""
+    if details.router is not None:
+        owner = "network:router_gateway" if details.router.network_id == record.network_id else INTERFACE
+    return {
+        **common_fields(record),
+        "network_id": record.network_id,
+        "mac_address": record.mac,
+        "fixed_ips": [{"subnet_id": each.subnet_id, "ip_address": each.address} for each in details.addresses],
+        "device_id": record.server_id,
+        "device_owner": owner,
+        "status": "ACTIVE" if details.active else "DOWN",
+        "security_groups": list(record.group_ids),
+        "port_security_enabled": details.router is None and details.network.protection is not Protection.NONE,
+        **_FIXED,
+    }
+
+
+async def _read(call: Call, item_id: str) -> list[Json]:
+    devices = call.request.query_params.getlist("device_id")
+    server_id = devices[0] if len(devices) == 1 and not item_id else ""
+    return [_port(each) for each in await call.ask(ports.ListPorts(scope(call), server_id, item_id))]
+
+
+PORTS: Final = Collection("port", "Port", _read, ports.UpdatePort)
+routes = PORTS.routes()
+
+
+def wanted_addresses(body: Fields, name: str, count_max: int) -> tuple[WantedAddress, ...]:
+    """A list of fixed IPs."""
+    parts = [each.only("subnet_id", "ip_address") for each in body.parts(name)]
+    if len(parts) > count_max:
+        raise body.wrong(name, f"has too many addresses; the limit is {count_max}")
+    return tuple(WantedAddress(each.text("subnet_id", ""), each.text("ip_address", "")) for each in parts)
+
+
+def has_addresses(present: list[Json], wanted: tuple[WantedAddress, ...]) -> bool:
+    """Whether these fixed IPs are what is asked for."""
+    return len(present) == len(wanted) and all(
+        any(each.subnet_id in ("", ip["subnet_id"]) and each.address in ("", ip["ip_address"]) for ip in present)
+        for each in wanted
+    )
+
+
+def _groups(body: Fields) -> tuple[str, ...] | None:
+    return body.texts("security_groups") if "security_groups" in body else None
+
+
+@routes.post("", Rule.MEMBER, 201)
+async def create_port(call: Call) -> Json:
+    """Compute attaches it to a server."""
+    body = await PORTS.body(call)
+    known = ("name", "network_id", "fixed_ips", "security_groups", "port_security_enabled")
+    body.only(*known, *OWNER, *NOTES, **_FIXED, device_id="", device_owner="")
+    if body.values.get("fixed_ips") == []:
+        raise body.wrong("fixed_ips", "is empty, but a port always gets an address of its network; leave it out")
+    create = ports.CreatePort(
+        body.text("name", ""),
+        owner_of(call, body),
+        body.text("network_id"),
+        addresses=wanted_addresses(body, "fixed_ips", 2),
+        security_groups=_groups(body),
+        protected=given_flag(body, "port_security_enabled"),
+        notes=notes_of(body),
+    )
+    return await PORTS.answer(call, (await call.ask(create)).id)
+
+
+@routes.put("/{port}", Rule.MEMBER)
+async def update_port(call: Call) -> Json:
+    """Answered when the hosts enforce its security groups."""
+    item, body = await PORTS.change(call, "name", "fixed_ips", "security_groups")
+    wanted = wanted_addresses(body, "fixed_ips", 2)
+    addresses = None if body.values.get("fixed_ips") is None or has_addresses(item["fixed_ips"], wanted) else wanted
+    await call.ask(ports.UpdatePort(*key_of(item), given_text(body, "name"), addresses, _groups(body), notes_of(body)))
+    return await PORTS.answer(call)
+
+
+@routes.delete("/{port}", Rule.MEMBER, 204)
+async def delete_port(call: Call) -> None:
+    """One without a server."""
+    await call.ask(ports.DeletePort(*key_of(await PORTS.find(call))))

@@ -1,0 +1,66 @@
+"""Network quotas. -1 is no limit, which is the default."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.routes import Routes, Rule
+from scheduler.service.network_quotas import NetworkQuota, SetNetworkQuota, ShowNetworkQuota
+
+_KINDS: Final = {
+    "network": "networks",
+    "subnet": "subnets",
+    "port": "ports",
+    "router": "routers",
+    "floatingip": "floating_ips",
+    "security_group": "security_groups",
+    "security_group_rule": "rules",
+}
+_ABSENT: Final = {"rbac_policy": 0, "subnetpool": 0}
+"""Clients expect these, and nobody can create any."""
+
+routes = Routes("/v2.0/quotas/{project}")
+
+
+def _limits(quota: NetworkQuota) -> dict[str, int]:
+    return {name: quota.limits.get(kind, -1) for name, kind in _KINDS.items()} | _ABSENT
+
+
+@routes.get("", Rule.READER)
+async def show_quota(call: Call) -> Json:
+    """The limits."""
+    return {"quota": _limits(await call.ask(ShowNetworkQuota(call.path("project"))))}
+
+
+@routes.get("/default", Rule.READER)
+async def show_defaults(call: Call) -> Json:
+    """What a reset would leave."""
+    return {"quota": _limits(replace(await call.ask(ShowNetworkQuota(call.path("project"))), limits={}))}
+
+
+@routes.get("/details", Rule.READER)
+@routes.get("/details.json", Rule.READER)  # as gophercloud asks
+async def show_details(call: Call) -> Json:
+    """With what is used."""
+    quota = await call.ask(ShowNetworkQuota(call.path("project")))
+    used = {name: quota.used[kind] for name, kind in _KINDS.items()} | _ABSENT
+    return {
+        "quota": {name: {"limit": limit, "used": used[name], "reserved": 0} for name, limit in _limits(quota).items()}
+    }
+
+
+@routes.put("", Rule.ADMIN)
+async def set_quota(call: Call) -> Json:
+    """Limits that are not named stay."""
+    body = (await call.body("quota")).only(*_KINDS, "force", "check_limit", **_ABSENT)
+    limits = {kind: body.integer(name, minimum=-1) for name, kind in _KINDS.items() if name in body}
+    check_use = body.flag("check_limit", not body.flag("force", True))
+    return {"quota": _limits(await call.ask(SetNetworkQuota(call.path("project"), limits, check_use)))}
+
+
+@routes.delete("", Rule.ADMIN, 204)
+async def reset_quota(call: Call) -> None:
+    """No limits."""
+    await call.ask(SetNetworkQuota(call.path("project"), dict.fromkeys(_KINDS.values(), -1)))

@@ -1,0 +1,156 @@
+"""Routers and their interfaces.
+
+A router is ACTIVE while its server runs and its agent reports no error. `ringstead:problem` also says when the agent has
+not confirmed the latest change.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.fields import Fields
+from ringstead.api.core.routes import Rule
+from ringstead.api.network.collection import (
+    NOTES,
+    OWNER,
+    Collection,
+    common_fields,
+    given_text,
+    key_of,
+    notes_of,
+    owned_by,
+    owner_of,
+    scope,
+)
+from ringstead.api.network.ports import INTERFACE, PORTS, has_addresses, wanted_addresses
+from ringstead.api.network.subnets import SUBNETS
+from ringstead.api.network.waiting import RETRY_S, WAIT_S_MAX, finish, in_turn
+from scheduler.lifecycle.display_names import displayed
+from scheduler.networks.router_config import UNCONFIRMED
+from scheduler.service import routers
+
+GATEWAY: Final = "external_gateway_info"
+_FIXED: Final[Json] = {
+    "admin_state_up": True,
+    "routes": [],
+    "distributed": False,
+    "ha": False,
+    "availability_zone_hints": [],
+}
+
+
+def _router(details: routers.RouterDetails) -> Json:
+    address = {"subnet_id": details.external_subnet_id, "ip_address": details.address}
+    gateway = {"network_id": details.record.network_id, "enable_snat": True, "external_fixed_ips": [address]}
+    return {
+        **common_fields(details.record),
+        "name": displayed(details.record),
+        "status": "BUILD" if details.starting else "ACTIVE" if details.problem in ("", UNCONFIRMED) else "ERROR",
+        GATEWAY: gateway if details.address else None,
+        "ringstead:problem": details.problem,
+        **_FIXED,
+    }
+
+
+async def _read(call: Call, item_id: str) -> list[Json]:
+    return [_router(each) for each in await call.ask(routers.ListRouters(scope(call)))]
+
+
+ROUTERS: Final = Collection("router", "Router", _read, routers.UpdateRouter)
+routes = ROUTERS.routes()
+
+
+def _gateway(body: Fields) -> routers.Gateway:
+    info = body.part(GATEWAY, required=False).only("network_id", "external_fixed_ips", enable_snat=True)
+    return routers.Gateway(info.text("network_id", ""), *wanted_addresses(info, "external_fixed_ips", 1))
+
+
+def _is_present(gateway: routers.Gateway, info: Json | None) -> bool:
+    if info is None:
+        return not gateway.network
+    return gateway.network == info["network_id"] and has_addresses(info["external_fixed_ips"], (gateway.address,))
+
+
+async def _await_boot(call: Call) -> None:
+    """A guest takes a network card only once its tools run."""
+    with trio.move_on_after(WAIT_S_MAX):
+        while (await ROUTERS.find(call))["status"] == "BUILD":  # noqa: ASYNC110 (the pool is polled too)
+            await trio.sleep(RETRY_S)
+
+
+@routes.post("", Rule.MEMBER, 201)
+async def create_router(call: Call) -> Json:
+    """With the image and flavor that the operator has set for routers."""
+    body = (await ROUTERS.body(call)).only("name", GATEWAY, *OWNER, *NOTES, **_FIXED)
+    gateway = _gateway(body)
+    create = routers.CreateRouter(
+        body.text("name", ""),
+        owner_of(call, body),
+        gateway.network,
+        flavor="",
+        image="",
+        address=gateway.address.address,
+        external_subnet_id=gateway.address.subnet_id,
+        notes=notes_of(body),
+        any_name=True,
+    )
+    return await ROUTERS.answer(call, (await call.ask(create)).record.id)
+
+
+@routes.put("/{router}", Rule.MEMBER)
+async def update_router(call: Call) -> Json:
+    """An empty or null gateway is none."""
+    item, body = await ROUTERS.change(call, "name", GATEWAY)
+    gateway = _gateway(body) if GATEWAY in body and not _is_present(_gateway(body), item[GATEWAY]) else None
+    update = routers.UpdateRouter(*key_of(item), given_text(body, "name"), gateway, notes_of(body))
+    if gateway is not None:
+        await _await_boot(call)
+    for task_id in await in_turn(call, update):
+        await finish(call, task_id, item["project_id"])
+    return await ROUTERS.answer(call)
+
+
+@routes.delete("/{router}", Rule.MEMBER, 204)
+async def delete_router(call: Call) -> None:
+    """With its server and its interfaces."""
+    work = await call.ask(routers.DeleteRouter(*key_of(await ROUTERS.find(call))))
+    await finish(call, work.task_id, work.record.project)
+
+
+@routes.put("/{router}/add_router_interface", Rule.MEMBER)
+async def add_interface(call: Call) -> Json:
+    """By subnet only: a router always has the subnet's gateway address."""
+    router = await ROUTERS.find(call)
+    subnet = await SUBNETS.find(call, (await call.body()).only("subnet_id").text("subnet_id"))
+    await _await_boot(call)
+    work = await in_turn(call, routers.AddRouterSubnet(*key_of(router), subnet["id"]))
+    await finish(call, work.task_id, work.record.project)
+    return await _interface(call, router, subnet["id"], "")
+
+
+@routes.put("/{router}/remove_router_interface", Rule.MEMBER)
+async def remove_interface(call: Call) -> Json:
+    """By subnet or by port."""
+    router, body = await ROUTERS.find(call), (await call.body()).only("subnet_id", "port_id")
+    subnet_id, port_id = body.text("subnet_id", ""), body.text("port_id", "")
+    if not (subnet_id or port_id):
+        raise body.wrong("subnet_id", "or port_id is required")
+    interface = await _interface(call, router, subnet_id, port_id)
+    await _await_boot(call)
+    work = await in_turn(call, routers.RemoveRouterSubnet(*key_of(router), interface["subnet_id"]))
+    await finish(call, work.task_id, work.record.project)
+    return interface
+
+
+async def _interface(call: Call, router: Json, subnet_id: str, port_id: str) -> Json:
+    for port in await PORTS.read(call, port_id):
+        if (port["device_id"], port["device_owner"]) == (router["id"], INTERFACE):
+            found = port["fixed_ips"][0]["subnet_id"]
+            if subnet_id in ("", found):
+                where = {"network_id": port["network_id"], "subnet_id": found, "subnet_ids": [found]}
+                return {"id": router["id"], **owned_by(router["project_id"]), "port_id": port["id"], **where}
+    raise ApiError(404, f"router {router['id']} has no interface on {subnet_id or port_id}", "RouterInterfaceNotFound")

@@ -1,0 +1,46 @@
+"""Neutron answers when a change is made, and its clients send the next request at once. Here such changes are tasks."""
+
+from __future__ import annotations
+
+from typing import Final, TypeVar
+
+import trio
+
+from ringstead.api.core.call import Call
+from ringstead.api.core.errors import ApiError
+from scheduler.records.types import TaskState
+from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.service.service import Request as Operation
+from scheduler.service.tasks import WaitForTask
+
+A = TypeVar("A")
+
+WAIT_S_MAX: Final = 180.0
+"""Enough for a router's guest to boot."""
+RETRY_S: Final = 0.5
+
+
+async def finish(call: Call, task_id: int | None, project: str) -> None:
+    """Wait until the task has succeeded, if there is one. Raises ApiError."""
+    if task_id is None:
+        return
+    with trio.move_on_after(WAIT_S_MAX):
+        while True:
+            task = await call.ask(WaitForTask(task_id, WAIT_S_MAX, project))
+            if task.state is TaskState.DONE:
+                return
+            if task.state is TaskState.FAILED:
+                raise ApiError(409, task.error)
+    raise ApiError(503, f"task {task_id} is not done after {WAIT_S_MAX:.0f} s and continues; look again later")
+
+
+async def in_turn(call: Call, operation: Operation[A]) -> A:
+    """Ask again while the router is busy: it does one task at a time, and Terraform sends several at once."""
+    deadline = trio.current_time() + WAIT_S_MAX
+    while True:
+        try:
+            return await call.ask(operation)
+        except ServiceError as error:
+            if error.kind is not ErrorKind.BUSY or trio.current_time() > deadline:
+                raise
+        await trio.sleep(RETRY_S)
