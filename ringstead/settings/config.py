@@ -505,6 +505,15 @@ class ApiConfig(ServiceConfig):
         minimum=1,
         maximum=COMMAND_WRITER_FIRST - 1,
     )
+    ldap_url: str = setting("", 'An LDAP server whose users can log in, such as ldaps://ldap.example.com. "": none.')
+    ldap_start_tls: bool = setting(True, "Require StartTLS with an ldap:// URL. Without it passwords travel in clear.")
+    ldap_ca_file: Path | None = setting(None, """A PEM file with the server's CA. "": the system's CAs.""")
+    ldap_bind_dn: str = setting("", 'The account that searches for users and groups. "": anonymous.')
+    ldap_bind_password_file: Path | None = setting(None, "A file with that account's password.")
+    ldap_user_base: str = setting("", "Where users are, such as ou=people,dc=example,dc=com.")
+    ldap_user_filter: str = setting("(objectClass=person)", "Which entries there are users who may log in.")
+    ldap_name_attribute: str = setting("uid", "The attribute with the login name.")
+    ldap_group_base: str = setting("", 'Where groups are. "": groups are not read.')
 
 
 CONFIG_CLASSES: dict[str, type[ServiceConfig]] = {
