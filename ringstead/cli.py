@@ -48,6 +48,8 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "daemon": ("ringstead.commands.cluster.daemons", "Show, pause, resume and slow a node's daemons."),
     "device": ("ringstead.commands.cluster.devices", "Show devices; take them out of service and back."),
     "user": ("ringstead.commands.cluster.users", "Add, list, show and remove users."),
+    "project": ("ringstead.commands.cloud.projects", "Add, list, disable and remove projects."),
+    "role": ("ringstead.commands.cluster.roles", "Roles of users and groups in projects."),
     "key": ("ringstead.commands.cluster.keys", "Keys that encrypt objects."),
     "node": ("ringstead.commands.node.group", "Clusters of several machines: join, list, replace, remove."),
     "upgrade": ("ringstead.commands.cluster.upgrade", "Finish an upgrade, or prepare going back."),
@@ -60,7 +62,22 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
 }
 """Commands in modules of their own, with the help that `ringstead --help` shows without importing them."""
 _LOGGING = frozenset(
-    {"bucket", "node", "notify", "device", "key", "rebalance", "serve", "status", "up", "upgrade", "user", "xensim"}
+    {
+        "bucket",
+        "node",
+        "notify",
+        "device",
+        "key",
+        "project",
+        "rebalance",
+        "role",
+        "serve",
+        "status",
+        "up",
+        "upgrade",
+        "user",
+        "xensim",
+    }
 )
 """Commands whose code logs."""
 

@@ -33,6 +33,7 @@ def keys() -> None:
 @keys.command()
 @click.argument("name")
 @click.option("--project", help="The user's project, unless NAME is PROJECT:NAME.")
+@click.option("--for-project", default="", help="The project that the key acts in.  [the user's default project]")
 @click.option("--note", default="", help="What the key is for.")
 @click.option("--read-only", is_flag=True, help="The key changes nothing.")
 @click.option("--bucket", "buckets", multiple=True, metavar="BUCKET", help="Only objects of this bucket. Repeatable.")
@@ -48,6 +49,7 @@ def keys() -> None:
 def add(
     name: str,
     project: str | None,
+    for_project: str,
     note: str,
     read_only: bool,
     buckets: tuple[str, ...],
@@ -70,7 +72,7 @@ def add(
     async def run() -> tuple[AccessKey, str]:
         async with open_identity(settings) as identity:
             made, secret = await identity.add_access_key(
-                full_name, access_key, secret_key, note=note, expires_us=expires_us, limits=limits
+                full_name, access_key, secret_key, note=note, expires_us=expires_us, limits=limits, project=for_project
             )
             all_of_them = await identity.list_access_keys(full_name)
             return next(one for _, one in all_of_them if one.access_key == made), secret
@@ -207,6 +209,7 @@ def describe_key(full_name: str, one: AccessKey, now_s: float) -> dict[str, Any]
     return {
         "user": full_name,
         "access_key": one.access_key,
+        "project": one.project or full_name.partition(":")[0],
         "note": one.note,
         "state": "disabled" if one.disabled else "expired" if expired else "active",
         "created": _moment(one.created_us),
@@ -220,6 +223,8 @@ def describe_key(full_name: str, one: AccessKey, now_s: float) -> dict[str, Any]
 def limits_text(shown: dict[str, Any]) -> str:
     """The restrictions of a described key in words."""
     parts = ["read-only"] if shown["read_only"] else []
+    if not shown["user"].startswith(f"{shown['project']}:"):
+        parts.append(f"project {shown['project']}")
     if shown["buckets"]:
         parts.append(f"buckets {' '.join(shown['buckets'])}")
     if shown["prefixes"]:

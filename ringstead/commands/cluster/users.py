@@ -1,6 +1,6 @@
 """`ringstead user`: users of a running cluster, made and removed through the store that keeps them.
 
-Secrets are printed once, when a user is made; they are not to be had from a cluster afterwards. On a command line other
+Secrets are printed once, when a user is made; no command shows them afterwards. On a command line other
 users of the machine can see them, so `--secret-key` and `--password` are read from RINGSTEAD_SECRET_KEY and
 RINGSTEAD_PASSWORD as well.
 """
@@ -8,6 +8,7 @@ RINGSTEAD_PASSWORD as well.
 from __future__ import annotations
 
 import json
+import os
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -15,10 +16,14 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringstead.commands.cluster.user_keys import keys, split_name
+from ringstead.commands.cluster.user_openrc import openrc
+from ringstead.commands.identities import ROLES, user_id, with_identity
 from ringstead.commands.options import config_option, data_option, json_option
+from ringstead.errors import UsageError
 
 if TYPE_CHECKING:
-    from proxy.identity.users import NewUser, User
+    from proxy.identity.identity import Identity
+    from proxy.identity.users import NewUser, User, UserRecord
 
 
 @click.group()
@@ -27,17 +32,21 @@ def user() -> None:
 
 
 user.add_command(keys)
+user.add_command(openrc)
 
 
 @user.command()
 @click.argument("name")
 @click.option("--project", help="The project whose account they use; the user's own name unless given.")
 @click.option("--admin", is_flag=True, help="They may act on every account.")
+@click.option("--role", type=click.Choice(ROLES, case_sensitive=False), help="Their role in the project.  [member]")
 @click.option("--display-name", default="", help="What S3 calls them.")
 @click.option("--email", default="", help="Stored with the user.")
 @click.option("--access-key", help="An S3 access key; made up unless given.")
 @click.option("--secret-key", envvar="RINGSTEAD_SECRET_KEY", help="Its secret key.")
-@click.option("--password", envvar="RINGSTEAD_PASSWORD", help="For Swift's v1 auth; made up unless given.")
+@click.option(
+    "--password", envvar="RINGSTEAD_PASSWORD", help="For Swift, OpenStack and the console; made up unless given."
+)
 @click.option("--renew", is_flag=True, hidden=True, help="If the user exists, set their password and access key.")
 @data_option
 @config_option
@@ -51,8 +60,13 @@ def add(
     **details: Any,
 ) -> None:
     """Make a user NAME (or PROJECT:NAME) and print the keys."""
+    from proxy.identity.profiles import ProjectRole
     from ringstead.commands.access import Target, open_identity, run_command
 
+    if role := details.get("role"):
+        if details["admin"] and role != "admin":
+            raise UsageError(f"--admin and --role {role} contradict each other")
+        details["role"] = ProjectRole(role)
     project, name = split_name(name, project)
     renew = details.pop("renew")
     settings = Target(data, config).settings()
@@ -84,21 +98,18 @@ def add(
 @json_option
 def list_(data: Path, config: Path | None, as_json: bool) -> None:
     """List all users."""
-    from ringstead.commands.access import Target, open_identity, run_command
 
-    settings = Target(data, config).settings()
+    async def read(identity: Identity) -> list[dict[str, Any]]:
+        records = await identity.users.all() + await identity.users.iam_users()
+        return [await _with_roles(identity, one) for one in sorted(records, key=lambda one: one.user.full_name)]
 
-    async def run() -> list[User]:
-        async with open_identity(settings) as identity:
-            return await identity.list_users()
-
-    users = run_command(run)
+    users = with_identity(data, config, read)
     if as_json:
-        click.echo(json.dumps([describe(user) for user in users]))
+        click.echo(json.dumps(users))
         return
-    for user in users:
-        kind = "  (admin)" if user.admin else "  (IAM)" if user.iam else ""
-        click.echo(f"{user.full_name}{kind}  {' '.join(user.access_keys)}")
+    for one in users:
+        kind = "  (admin)" if one["admin"] else "  (IAM)" if one["iam"] else ""
+        click.echo(f"{one['user']}{kind}{'' if one['enabled'] else '  (disabled)'}  {' '.join(one['access_keys'])}")
 
 
 @user.command()
@@ -109,16 +120,14 @@ def list_(data: Path, config: Path | None, as_json: bool) -> None:
 @json_option
 def show(name: str, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """Show one user (no secrets)."""
-    from ringstead.commands.access import Target, open_identity, run_command
-
     full_name = ":".join(split_name(name, project))
-    settings = Target(data, config).settings()
 
-    async def run() -> User:
-        async with open_identity(settings) as identity:
-            return await identity.show_user(full_name)
+    async def read(identity: Identity) -> dict[str, Any]:
+        return await _with_roles(
+            identity, await identity.record(full_name if project else await user_id(identity, name))
+        )
 
-    found = describe(run_command(run))
+    found = with_identity(data, config, read)
     if as_json:
         click.echo(json.dumps(found))
         return
@@ -133,17 +142,49 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
 @config_option
 def remove(name: str, project: str | None, data: Path, config: Path | None) -> None:
     """Remove a user; what the project's account holds stays."""
-    from ringstead.commands.access import Target, open_identity, run_command
+    from proxy.identity.members import Members
 
     full_name = ":".join(split_name(name, project))
-    settings = Target(data, config).settings()
-
-    async def run() -> None:
-        async with open_identity(settings) as identity:
-            await identity.remove_user(full_name)
-
-    run_command(run)
+    with_identity(data, config, lambda identity: Members(identity).delete_user(full_name))
     click.echo(f"removed {full_name}; proxies notice within seconds")
+
+
+@user.command(name="set")
+@click.argument("name")
+@click.option("--enable/--disable", "enabled", default=None, help="Whether their password and access keys work.")
+@click.option("--new-password", is_flag=True, help="Ask for a new password, or take $RINGSTEAD_PASSWORD.")
+@click.option("--email", help="Stored with the user.")
+@click.option("--default-project", help="Where they log in unless they name a project.")
+@data_option
+@config_option
+def set_(name: str, new_password: bool, data: Path, config: Path | None, **given: Any) -> None:
+    """Change the user NAME (or PROJECT:NAME). Disabling and a new password end their tokens."""
+    from proxy.identity.members import Members
+
+    changes = {key: value for key, value in given.items() if value is not None}
+    if new_password:
+        changes["password"] = os.environ.get("RINGSTEAD_PASSWORD") or click.prompt(
+            "New password", hide_input=True, confirmation_prompt=True, err=True
+        )
+    if not changes:
+        raise UsageError("give --enable, --disable, --new-password, --email or --default-project")
+
+    async def change(identity: Identity) -> UserRecord:
+        return await Members(identity).update_user(await user_id(identity, name), **changes)
+
+    click.echo(f"changed {with_identity(data, config, change).user.full_name}; proxies notice within seconds")
+
+
+async def _with_roles(identity: Identity, record: UserRecord) -> dict[str, Any]:
+    from proxy.identity.scopes import assignments_of, is_enabled
+
+    registry = await identity.registry()
+    held = assignments_of(record, registry)
+    return describe(record.user) | {
+        "admin": any(role == "admin" for _, role in held),
+        "enabled": is_enabled(record, registry),
+        "roles": sorted({f"{project}:{role}" for project, role in held}),
+    }
 
 
 def describe(user: User) -> dict[str, Any]:

@@ -39,6 +39,7 @@ from scheduler.service import (
     images,
     key_pairs,
     pools,
+    projects,
     quotas,
     servers,
     tasks,
@@ -311,6 +312,7 @@ def _zones_and_the_rest(serve: Serve) -> dict[str, Operation]:
         "zone.show": serve(lambda m: hosts.ShowZone(str(m["name"])), answers.zone),
         "zone.drain": serve(lambda m: hosts.DrainZone(str(m["name"])), answers.drain),
         "zone.enable": serve(lambda m: hosts.EnableZone(str(m["name"])), lambda names: {"hosts": list(names)}),
+        "project.clear": serve(lambda m: projects.ClearProject(project(m)), lambda _: {}),
         "quota.show": serve(lambda m: quotas.ShowQuota(project(m)), asdict),
         "quota.set": serve(
             lambda m: quotas.SetQuota(

@@ -1,0 +1,39 @@
+"""What the commands for users, projects and roles share: reaching the users, and finding one by what was typed."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, TypeVar
+
+from ringstead.errors import UsageError
+
+if TYPE_CHECKING:
+    from proxy.identity.identity import Identity
+
+T = TypeVar("T")
+ROLES = ("reader", "member", "admin")
+
+
+def with_identity(data: Path, config: Path | None, work: Callable[[Identity], Awaitable[T]]) -> T:
+    """Do something with a running cluster's users. Raises RingsteadError."""
+    from ringstead.commands.access import Target, open_identity, run_command
+
+    settings = Target(data, config).settings()
+
+    async def run() -> T:
+        async with open_identity(settings) as identity:
+            return await work(identity)
+
+    return run_command(run)
+
+
+async def user_id(identity: Identity, name: str, project: str | None = None) -> str:
+    """The ID for PROJECT:NAME, or for a NAME: the user created in `project` or in NAME, else the only one so called."""
+    guess = name if ":" in name else f"{project or name}:{name}"
+    if ":" in name or await identity.users.find(guess):
+        return guess
+    found = [record.user.full_name for record in await identity.users.all() if record.user.name == name]
+    if len(found) > 1:
+        raise UsageError(f"several users are called {name}; write {' or '.join(found)}")
+    return found[0] if found else guess
