@@ -7,13 +7,15 @@ from typing import Final
 from starlette.routing import Router
 from starlette.types import ASGIApp
 
+from ringstead.api.compute.api import API as COMPUTE
 from ringstead.api.console.app import console_routes
 from ringstead.api.core.backend import Backend
 from ringstead.api.identity.api import API as IDENTITY
 from ringstead.api.image.api import API as IMAGE
 from ringstead.api.network.api import API as NETWORK
+from ringstead.api.volume.api import API as VOLUME
 
-OPENSTACK_APIS: Final = (IDENTITY, IMAGE, NETWORK)
+OPENSTACK_APIS: Final = (IDENTITY, COMPUTE, VOLUME, IMAGE, NETWORK)
 
 
 def make_app(backend: Backend) -> ASGIApp:

@@ -15,6 +15,7 @@ from scheduler.first_boot.servers import FirstBoot, first_boot_with, record_pend
 from scheduler.hypervisor import PowerAction
 from scheduler.lifecycle.display_names import names_for
 from scheduler.lifecycle.image_catalog import check_minimums
+from scheduler.lifecycle.labels import Labels, check_description, labelled
 from scheduler.lifecycle.operations import (
     InUse,
     TransactionContext,
@@ -125,6 +126,18 @@ def rename_server(desk: TransactionContext, name: str, project: str, new_name: s
     if store.find(desk.connection, RouterRecord, server.id) is not None:
         store.change(desk.connection, RouterRecord, server.id, **names)
     return server, desk.submit("rename", server.id, server.project)
+
+
+def label_server(
+    desk: TransactionContext, server: ServerRecord, labels: Labels, description: str | None
+) -> ServerRecord:
+    """Change its tags, metadata and description, which needs no task. RequestError."""
+    server = labelled(server, labels)
+    if description is not None:
+        server = replace(server, description=check_description(description))
+    changes = {"tags": server.tags, "metadata": server.metadata, "description": server.description}
+    store.change(desk.connection, ServerRecord, server.id, **changes, updated_s=desk.now_s)
+    return server
 
 
 def rebuild_server(

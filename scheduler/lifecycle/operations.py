@@ -96,11 +96,12 @@ class TransactionContext:
     zones: frozenset[Zone] = frozenset()
     user: str = ""
     """Who asks, if it is somebody; tasks remember it."""
+    request_id: str = ""
     obeys_locks: bool = False
 
     def submit(self, kind: str, subject: str, project: str, **data: Any) -> TaskRecord:
         """A new task."""
-        data |= {"user": self.user} if self.user else {}
+        data |= {"user": self.user, "request": self.request_id} if self.user else {}
         return tasks.submit(self.connection, kind, subject, project, data, self.now_s)
 
     def not_locked(self, server: ServerRecord) -> None:
@@ -209,6 +210,8 @@ class NewServer:
     """A name that is taken or not valid becomes its display name."""
     host: str = ""
     """The only host that it may be built on."""
+    no_network: bool = False
+    """Without `cards`, it gets no card on the pool's first network either."""
 
     @property
     def all_volumes(self) -> Sequence[str]:
@@ -318,7 +321,8 @@ def create_server(desk: TransactionContext, wanted: NewServer) -> tuple[ServerRe
     cards = ports.wanted_cards(desk.connection, wanted.project, wanted.network, wanted.cards)
     ports.add_cards(desk.connection, desk.new_id, server, cards, wanted.security_groups)
     data = {"stopped": wanted.stopped, "volume_order": list(devices), "only_hosts": _only_hosts(desk, wanted)}
-    return server, desk.submit("build", server.id, server.project, **{key: data[key] for key in data if data[key]})
+    data = {key: value for key, value in data.items() if value} | ({"plain_cards": []} if wanted.no_network else {})
+    return server, desk.submit("build", server.id, server.project, **data)
 
 
 def _block_devices(desk: TransactionContext, wanted: NewServer) -> dict[str, BlockDevice]:

@@ -189,7 +189,8 @@ def attach_volume(
             raise RequestError(
                 f"volume {volume.name} was asked to be in zone {volume.zone}, and server {server.name} is not there"
             )
-        move_volume(desk, volume.id, project, zone="", pool="", sr="", near=server.id, volume_type=None)
+        _, move = move_volume(desk, volume.id, project, zone="", pool="", sr="", near=server.id, volume_type=None)
+        store.change(desk.connection, TaskRecord, move.id, data={**move.data, "to_attach": True})
     data = {"server": server.id, "read_only": read_only, "delete_with_server": delete_with_server}
     return volume, desk.submit("attach", volume.id, volume.project, **data)
 

@@ -7,6 +7,8 @@ from typing import ClassVar
 
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle import change_operations as changes
+from scheduler.lifecycle.labels import Labels
+from scheduler.lifecycle.operations import TransactionContext
 from scheduler.records.types import Firmware
 from scheduler.service.servers import ServerWork, begin_work
 from scheduler.service.service import Context, InProject
@@ -96,12 +98,17 @@ class RebuildServer(InProject[ServerWork]):
     image: str = ""
     first_boot: FirstBoot = field(default_factory=FirstBoot)
     firmware: Firmware = Firmware.DEFAULT
+    labels: Labels = field(default_factory=Labels)
+    description: str | None = None
 
     async def perform(self, context: Context) -> ServerWork:
-        return await begin_work(
-            context,
-            lambda d: changes.rebuild_server(d, self.name, self.project, self.image, self.first_boot, self.firmware),
-        )
+        def work(desk: TransactionContext) -> changes.Work:
+            server, task = changes.rebuild_server(
+                desk, self.name, self.project, self.image, self.first_boot, self.firmware
+            )
+            return changes.label_server(desk, server, self.labels, self.description), task
+
+        return await begin_work(context, work)
 
 
 @dataclass(frozen=True)

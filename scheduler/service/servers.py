@@ -15,7 +15,8 @@ from sqlalchemy import Connection
 from scheduler.errors import RequestError
 from scheduler.hypervisor import PowerAction, VmFacts
 from scheduler.lifecycle import operations, tasks
-from scheduler.lifecycle.labels import Labels, check_description, labelled
+from scheduler.lifecycle.change_operations import label_server
+from scheduler.lifecycle.labels import Labels, check_description
 from scheduler.lifecycle.networking import hosts as network_hosts
 from scheduler.lifecycle.networking.status import ServerStatus, guests_of, status_of
 from scheduler.lifecycle.operations import NewServer, TransactionContext, known_zone
@@ -353,11 +354,7 @@ class SetServer(InProject[ServerDetails]):
     async def perform(self, context: Context) -> ServerDetails:
         def work(transaction: TransactionContext) -> ServerDetails:
             server = operations.set_server(transaction, self.name, self.project, self.restart, self.start_order)
-            server = labelled(server, self.labels)
-            if self.description is not None:
-                server = replace(server, description=check_description(self.description))
-            changes = {"tags": server.tags, "metadata": server.metadata, "description": server.description}
-            store.change(transaction.connection, ServerRecord, server.id, **changes, updated_s=transaction.now_s)
+            server = label_server(transaction, server, self.labels, self.description)
             return server_details(transaction.connection, server)
 
         return await context.request(work)

@@ -39,6 +39,7 @@ class Caller:
     user: str
     project: str = ""
     admin: bool = False
+    request_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,8 +88,10 @@ class Context:
 
     async def request(self, work: Callable[[TransactionContext], A]) -> A:
         """One transaction in the caller's name: tasks record who asked, and locks of servers hold."""
-        user, obeys_locks = self.caller.user, not self.caller.admin
-        return await self.controller.request(lambda desk: work(replace(desk, user=user, obeys_locks=obeys_locks)))
+        who = self.caller
+        return await self.controller.request(
+            lambda desk: work(replace(desk, user=who.user, request_id=who.request_id, obeys_locks=not who.admin))
+        )
 
     def require(self, kind: str, name: str, project: str = "") -> None:
         """Go on only if the caller may do this with that, too. ServiceError."""

@@ -97,6 +97,7 @@ class StorageDetails:
     size_bytes: int
     free_bytes: int
     types: tuple[str, ...]
+    host_ids: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -118,6 +119,7 @@ class ListStorage(Request[tuple[StorageDetails, ...]]):
                 sr.size_bytes,
                 max(0, sr.limit_bytes - claimed.get(sr.sr_id, 0)),
                 tuple(sorted(sr.volume_types)),
+                tuple(sorted(sr.host_ids)),
             )
             for sr in tools.chooser.srs()
             if sr.pool_id in tools.pools.links

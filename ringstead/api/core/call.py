@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import cached_property
 from typing import Any, Final, TypeVar
@@ -87,7 +87,7 @@ class Call:
         """Have the cloud service carry out an operation for this user. Raises ServiceError."""
         if self.backend.cloud is None:
             raise ApiError(503, "no controller runs here, so there are no servers, volumes or networks")
-        return await self.backend.cloud.ask(caller_of(self.user), operation)
+        return await self.backend.cloud.ask(replace(caller_of(self.user), request_id=self.request_id), operation)
 
 
 async def read_body(request: Request, bytes_max: int = BODY_BYTES_MAX) -> bytes:

@@ -1,0 +1,1 @@
+"""OpenStack Compute v2.1."""

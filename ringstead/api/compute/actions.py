@@ -1,0 +1,192 @@
+"""POST /servers/{id}/action: one function for each action, and the reasons for those that Xen pools can't do."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from typing import Any, Final
+
+from starlette.responses import Response
+
+from ringstead.api.compute.creation import DISK_CONFIG, UNUSED, first_boot, flavor_reference
+from ringstead.api.compute.servers import find_server
+from ringstead.api.compute.versions import PREFIX, at_least, offered
+from ringstead.api.compute.views import server_answer
+from ringstead.api.core.call import Call, Json, json_response
+from ringstead.api.core.cloud import (
+    references,
+)
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.fields import Fields
+from ringstead.api.core.routes import Routes, Rule
+from scheduler.hypervisor import PowerAction
+from scheduler.lifecycle.display_names import displayed
+from scheduler.lifecycle.labels import Labels
+from scheduler.records.types import (
+    ServerRecord,
+    ServerState,
+)
+from scheduler.service import changes
+from scheduler.service.consoles import CreateConsoleToken
+from scheduler.service.images import CaptureImage
+from scheduler.service.security_groups import ChangeServerGroups
+from scheduler.service.servers import (
+    DeleteServer,
+    LockServer,
+    MigrateServer,
+    SwitchServer,
+)
+from scheduler.service.service import InProject
+
+Action = Callable[[Call, ServerRecord, Fields], Awaitable[Response | None]]
+
+routes = Routes(PREFIX)
+
+
+@routes.post("/servers/{server}/action", Rule.MEMBER, 202)
+async def _act(call: Call) -> Response | None:
+    server, body = (await find_server(call)).record, await call.body()
+    if len(body.values) != 1:
+        raise ApiError(400, "the body must name one action")
+    ((name, arguments),) = body.values.items()
+    if name in _REFUSED:
+        raise ApiError(501, f"{name} is not supported: {_REFUSED[name]}")
+    if name not in _ACTIONS:
+        raise ApiError(400, f"the action {name[:60]!r} is not supported")
+    with references():
+        return await _ACTIONS[name](call, server, Fields(arguments or {}, name))
+
+
+def _plain(operation: Callable[[str, str], InProject[Any]], status: int = 202) -> Action:
+    """An action without arguments."""
+
+    async def act(call: Call, server: ServerRecord, body: Fields) -> Response:
+        body.only()
+        await call.ask(operation(server.id, server.project))
+        return Response(status_code=status)
+
+    return act
+
+
+def _power(action: PowerAction) -> Action:
+    """Nova has no hard stop: it cuts the power of a guest that does not obey."""
+    return _plain(partial(SwitchServer, power=action, or_hard=True))
+
+
+async def _reboot(call: Call, server: ServerRecord, body: Fields) -> None:
+    hard = PowerAction.START if server.state is ServerState.STOPPED else PowerAction.RESET
+    action = {"SOFT": PowerAction.REBOOT, "HARD": hard}.get(body.only("type").text("type").upper())
+    if action is None:
+        raise body.wrong("type", "must be SOFT or HARD")
+    await call.ask(SwitchServer(server.id, server.project, action, or_hard=True))
+
+
+async def _resize(call: Call, server: ServerRecord, body: Fields) -> None:
+    flavor = flavor_reference(body.only("flavorRef", DISK_CONFIG))
+    await call.ask(changes.ResizeServer(server.id, server.project, flavor, revertible=True, or_hard=True))
+
+
+async def _rebuild(call: Call, server: ServerRecord, body: Fields) -> Response:
+    later = offered(call, body, description=19, key_name=54, user_data=57)
+    body.only("imageRef", "metadata", DISK_CONFIG, *later, **UNUSED, name=displayed(server), preserve_ephemeral=False)
+    for name in ("key_name", "user_data"):
+        if name in body and not body.values[name]:
+            raise body.wrong(name, "can be replaced in a rebuild, but not removed")
+    labels = Labels(metadata=body.text_map("metadata"), clear_metadata=body.values.get("metadata") is not None)
+    description = body.text("description", "") if "description" in body else None
+    await call.ask(
+        changes.RebuildServer(
+            server.id, server.project, body.text("imageRef"), first_boot(body), labels=labels, description=description
+        )
+    )
+    return json_response(server_answer(call, await find_server(call)), 202)
+
+
+async def _rescue(call: Call, server: ServerRecord, body: Fields) -> Response:
+    image = body.only("rescue_image_ref", adminPass="").text("rescue_image_ref", "")
+    await call.ask(changes.RescueServer(server.id, server.project, image))
+    return json_response({})
+
+
+async def _migrate(call: Call, server: ServerRecord, body: Fields) -> None:
+    """Cold or live: a server that runs keeps running, and its disks are copied if they have to be."""
+    if not call.admin:
+        raise ApiError(403, "moving a server needs the role admin")
+    host = body.only("host", "block_migration", disk_over_commit=False, force=False).text("host", "")
+    await call.ask(MigrateServer(server.id, server.project, host))
+
+
+async def _create_image(call: Call, server: ServerRecord, body: Fields) -> Response:
+    name, properties = body.only("name", "metadata").text("name"), body.text_map("metadata")
+    properties |= {"image_type": "snapshot", "instance_uuid": server.id}
+    image = (await call.ask(CaptureImage(name, server.project, server.id, "vhd", properties=properties))).image
+    if at_least(call, 45):
+        return json_response({"image_id": image.id}, 202)
+    return Response(status_code=202, headers={"location": f"{call.url}/image/v2/images/{image.id}"})
+
+
+async def _lock(call: Call, server: ServerRecord, body: Fields) -> None:
+    reason = body.only(*offered(call, body, locked_reason=73)).text("locked_reason", "")
+    await call.ask(LockServer(server.id, server.project, reason=reason))
+
+
+async def _add_group(call: Call, server: ServerRecord, body: Fields) -> None:
+    await call.ask(ChangeServerGroups(server.id, server.project, add=(body.text("name"),)))
+
+
+async def _remove_group(call: Call, server: ServerRecord, body: Fields) -> None:
+    await call.ask(ChangeServerGroups(server.id, server.project, remove=(body.text("name"),)))
+
+
+async def _console(call: Call, server: ServerRecord, body: Fields) -> Json:
+    kind = body.choice("type", ("novnc",))
+    made = await call.ask(CreateConsoleToken(server.id, server.project))
+    return {"type": kind, "url": f"{call.url}/console/vnc?token={made.token}"}
+
+
+async def _vnc_console(call: Call, server: ServerRecord, body: Fields) -> Response:
+    return json_response({"console": await _console(call, server, body)})
+
+
+@routes.post("/servers/{server}/remote-consoles", Rule.MEMBER, since=(2, 6))
+async def _remote_console(call: Call) -> Json:
+    server, body = (await find_server(call)).record, await call.body("remote_console")
+    return {"remote_console": {"protocol": body.choice("protocol", ("vnc",))} | await _console(call, server, body)}
+
+
+_ACTIONS: Final[Mapping[str, Action]] = {
+    "os-start": _power(PowerAction.START),
+    "os-stop": _power(PowerAction.SHUT_DOWN),
+    "pause": _power(PowerAction.PAUSE),
+    "unpause": _power(PowerAction.UNPAUSE),
+    "suspend": _power(PowerAction.SUSPEND),
+    "resume": _power(PowerAction.RESUME),
+    "reboot": _reboot,
+    "shelve": _plain(changes.ShelveServer),
+    "unshelve": _power(PowerAction.START),
+    "resize": _resize,
+    "confirmResize": _plain(changes.ConfirmResize, 204),
+    "revertResize": _plain(changes.RevertResize),
+    "rebuild": _rebuild,
+    "rescue": _rescue,
+    "unrescue": _plain(changes.UnrescueServer),
+    "migrate": _migrate,
+    "os-migrateLive": _migrate,
+    "createImage": _create_image,
+    "lock": _lock,
+    "unlock": _plain(partial(LockServer, locked=False)),
+    "addSecurityGroup": _add_group,
+    "removeSecurityGroup": _remove_group,
+    "os-getVNCConsole": _vnc_console,
+    "forceDelete": _plain(DeleteServer),
+}
+_REFUSED: Final = {
+    "os-getConsoleOutput": "XenAPI offers no console log; open the VNC console",
+    "changePassword": "passwords can't be set from outside the guest; use a key pair or user data",
+    "shelveOffload": "a shelved server keeps its place; save an image and delete the server to free it",
+    "evacuate": "`ringstead host evacuate` restarts all servers of a failed host",
+    "createBackup": "use `ringstead backup create`",
+    "os-resetState": "states follow the pool; `ringstead reconcile` repairs differences",
+    **dict.fromkeys(("addFloatingIp", "removeFloatingIp", "addFixedIp", "removeFixedIp"), "use the Network API"),
+    **dict.fromkeys(("os-getSPICEConsole", "os-getRDPConsole", "os-getSerialConsole"), "open the VNC console"),
+}

@@ -1,0 +1,46 @@
+"""The routes of Compute, put together."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ringstead.api.compute import (
+    actions,
+    aggregates,
+    attachments,
+    creation,
+    events,
+    flavors,
+    groups,
+    hosts,
+    interfaces,
+    key_pairs,
+    labels,
+    quotas,
+    servers,
+    versions,
+)
+from ringstead.api.core.errors import fault_body
+from ringstead.api.core.routes import Api
+
+API: Final = Api(
+    "compute",
+    [
+        actions.routes,
+        aggregates.routes,
+        attachments.routes,
+        creation.routes,
+        events.routes,
+        flavors.routes,
+        groups.routes,
+        hosts.routes,
+        interfaces.routes,
+        key_pairs.routes,
+        labels.routes,
+        quotas.routes,
+        servers.routes,
+        versions.routes,
+    ],
+    fault_body,
+    (versions.LOWEST, versions.HIGHEST),
+)

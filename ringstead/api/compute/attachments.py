@@ -1,0 +1,71 @@
+"""The volumes of a server. An attachment has its volume's ID, and can be read once the volume is attached."""
+
+from __future__ import annotations
+
+from ringstead.api.compute.servers import find_server
+from ringstead.api.compute.versions import PREFIX, offered, since
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.cloud import (
+    ask_when_idle,
+    finish,
+)
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.lists import listing
+from ringstead.api.core.routes import Routes, Rule
+from ringstead.api.volume.volumes import device_path
+from scheduler.records.types import (
+    ServerRecord,
+)
+from scheduler.service.volumes import (
+    AttachVolume,
+    DetachVolume,
+    ShowVolume,
+)
+
+routes = Routes(PREFIX + "/servers/{server}/os-volume_attachments")
+
+
+async def _view(call: Call, server: ServerRecord, volume_id: str) -> Json:
+    volume = (await call.ask(ShowVolume(volume_id, server.project))).record
+    view = {"id": volume.id, "volumeId": volume.id, "serverId": server.id, "device": device_path(volume)}
+    return view | since(call, 70, tag=None) | since(call, 79, delete_on_termination=volume.delete_with_server)
+
+
+async def _holder(call: Call) -> ServerRecord:
+    server = await find_server(call)
+    if call.path("volume") not in server.volumes:
+        raise ApiError(404, f"volume {call.path('volume')!r} is not attached to this server")
+    return server.record
+
+
+@routes.get("", Rule.READER)
+async def _list(call: Call) -> Json:
+    server = await find_server(call)
+    return listing(call, "volumeAttachments", [await _view(call, server.record, each) for each in server.volumes])
+
+
+@routes.post("", Rule.MEMBER)
+async def _attach(call: Call) -> Json:
+    """`device` is a wish in Nova, too; the answer has the one that the pool chose."""
+    server, body = (await find_server(call)).record, await call.body("volumeAttachment")
+    body.only("volumeId", "device", *offered(call, body, delete_on_termination=79))
+    deleted = body.flag("delete_on_termination", False)
+    work = await ask_when_idle(
+        call, AttachVolume(body.text("volumeId"), server.project, server.id, delete_with_server=deleted, bring=True)
+    )
+    await finish(call, work.task_id, server.project)
+    return {
+        "volumeAttachment": await _view(call, server, work.volume.record.id)
+        | since(call, 79, delete_on_termination=deleted)
+    }
+
+
+@routes.get("/{volume}", Rule.READER)
+async def _show(call: Call) -> Json:
+    return {"volumeAttachment": await _view(call, await _holder(call), call.path("volume"))}
+
+
+@routes.delete("/{volume}", Rule.MEMBER, 202)
+async def _detach(call: Call) -> None:
+    project = (await _holder(call)).project
+    await finish(call, (await ask_when_idle(call, DetachVolume(call.path("volume"), project))).task_id, project)

@@ -1,0 +1,205 @@
+"""POST /servers, translated into `NewServer`. The answer waits for a host, so that no room or no quota is the answer."""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import Final
+
+from starlette.responses import Response
+
+from ringstead.api.compute.versions import PREFIX, links, offered
+from ringstead.api.core.call import Call, Json, json_response
+from ringstead.api.core.cloud import (
+    GIB,
+    references,
+    wanted_zone,
+)
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.fields import Fields
+from ringstead.api.core.routes import Routes, Rule
+from ringstead.api.volume.storage import stored_type
+from scheduler.first_boot.guest import hostname_for
+from scheduler.first_boot.servers import FirstBoot
+from scheduler.lifecycle.labels import Labels
+from scheduler.lifecycle.operations import BlockDevice, NewServer
+from scheduler.networks.ports import NewCard
+from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.service.networks import ListNetworks
+from scheduler.service.servers import (
+    CreateServer,
+    DeleteServer,
+)
+
+COUNT_MAX: Final = 100
+USER_DATA_CHARS_MAX: Final = 65535
+DISK_CONFIG: Final = "OS-DCF:diskConfig"
+"""Horizon always sends it. As with Nova's libvirt driver, the guest grows its own partitions either way."""
+UNUSED: Final[Json] = {"adminPass": "", "accessIPv4": "", "accessIPv6": "", "personality": []}
+_FIELDS: Final = (
+    "name",
+    "imageRef",
+    "flavorRef",
+    "key_name",
+    "user_data",
+    "metadata",
+    "config_drive",
+    "availability_zone",
+    "networks",
+    "security_groups",
+    "block_device_mapping_v2",
+    "min_count",
+    "max_count",
+    DISK_CONFIG,
+)
+
+routes = Routes(PREFIX)
+
+
+@routes.post("/servers", Rule.MEMBER)
+async def _create(call: Call) -> Response:
+    whole = (await call.body()).only("server", "os:scheduler_hints", "OS-SCH-HNT:scheduler_hints")
+    body = whole.part("server")
+    later = offered(call, body, description=19, tags=52, host=74, hypervisor_hostname=74)
+    body.only(*_FIELDS, *later, **UNUSED, return_reservation_id=False, block_device_mapping=[])
+    least = body.integer("min_count", 1, minimum=1, maximum=COUNT_MAX)
+    most = body.integer("max_count", least, minimum=least, maximum=COUNT_MAX)
+    wanted = _with_hints(whole, _new_server(call, body, await _cards(call, body)))
+    names = [wanted.name] if most == 1 else [f"{wanted.name}-{number + 1}" for number in range(most)]
+    drive = wanted.labels.metadata or (body.values.get("config_drive") and body.flag("config_drive"))
+    told = drive or wanted.first_boot != FirstBoot()
+    boots = {name: replace(wanted.first_boot, hostname=hostname_for(name) if told else "") for name in names}
+    with references():
+        first = await _create_all(call, [replace(wanted, name=name, first_boot=boots[name]) for name in names], least)
+    own = links(call, f"servers/{first}")
+    return json_response(
+        {"server": {"id": first, "links": own, DISK_CONFIG: "MANUAL"}}, 202, {"location": own[0]["href"]}
+    )
+
+
+async def _create_all(call: Call, servers: Sequence[NewServer], least: int) -> str:
+    """As many as there is room for, but `least` or none. Returns the ID of the first."""
+    made: list[str] = []
+    try:
+        for wanted in servers:
+            if len(servers) > 1 and any(device.volume for device in wanted.block_devices):
+                raise ApiError(400, "several servers can't share a volume; create one at a time")
+            work = await call.ask(CreateServer(wanted))
+            made.append(work.server.record.id)
+    except ServiceError as error:
+        if len(made) < least or error.kind not in (ErrorKind.QUOTA, ErrorKind.CAPACITY):
+            for server_id in made:
+                await call.ask(DeleteServer(server_id, call.project))
+            raise
+    return made[0]
+
+
+def _new_server(call: Call, body: Fields, cards: list[NewCard]) -> NewServer:
+    if not body.text("name").strip():
+        raise body.wrong("name", "must not be empty")
+    image, devices = _disks(call, body)
+    zone, _, host = wanted_zone(body).partition(":")
+    return NewServer(
+        body.text("name"),
+        call.project,
+        flavor_reference(body),
+        image=image,
+        zone=zone,
+        host=body.text("host", body.text("hypervisor_hostname", host.rpartition(":")[2])),
+        first_boot=first_boot(body),
+        labels=Labels(body.texts("tags"), body.text_map("metadata")),
+        cards=cards,
+        no_network=body.values.get("networks") == "none",
+        security_groups=[group.text("name") for group in body.parts("security_groups")],
+        block_devices=devices,
+        description=body.text("description", ""),
+        any_name=True,
+    )
+
+
+def flavor_reference(body: Fields) -> str:
+    """`flavorRef` is an ID, a number or a URL."""
+    value = body.values.get("flavorRef")
+    return str(value) if isinstance(value, int) else body.text("flavorRef").rpartition("/")[2]
+
+
+def first_boot(body: Fields) -> FirstBoot:
+    """Key pair and user data."""
+    try:
+        text = body.text("user_data", "", chars_max=USER_DATA_CHARS_MAX)
+        user_data = base64.b64decode("".join(text.split()), validate=True)
+    except ValueError:
+        raise body.wrong("user_data", "must be Base64") from None
+    key_name = body.text("key_name", "")
+    return FirstBoot(key_pairs=(key_name,) if key_name else (), user_data=user_data)
+
+
+def _with_hints(whole: Fields, wanted: NewServer) -> NewServer:
+    name = "os:scheduler_hints" if "os:scheduler_hints" in whole else "OS-SCH-HNT:scheduler_hints"
+    hints = whole.part(name, required=False).only("group", "same_host", "different_host")
+    same, different = (
+        (hints.text(key),) if isinstance(hints.values.get(key), str) else hints.texts(key)
+        for key in ("same_host", "different_host")
+    )
+    return replace(wanted, group=hints.text("group", ""), same_host_as=same, different_host_from=different)
+
+
+def _disks(call: Call, body: Fields) -> tuple[str, list[BlockDevice]]:
+    """The image of the root disk, unless that is a volume, and the volumes."""
+    image, devices = body.text("imageRef", ""), []
+    for entry in body.parts("block_device_mapping_v2"):
+        known = ("source_type", "destination_type", "uuid", "boot_index", "volume_size", "delete_on_termination")
+        # The pool chooses device names, as Nova's libvirt driver does.
+        entry.only(*known, "device_name", *offered(call, entry, volume_type=67), device_type="disk", disk_bus="xen")
+        source = entry.choice("source_type", ("image", "volume", "snapshot", "blank"))
+        boot = str(entry.values.get("boot_index")) == "0"
+        default = "volume" if source in ("volume", "snapshot") else "local"
+        if entry.choice("destination_type", ("volume", "local"), default) == "volume":
+            devices.append(_volume(entry, source, boot=boot))
+        elif source == "image" and boot and image in ("", entry.text("uuid")):
+            image = entry.text("uuid")
+        else:
+            raise entry.wrong("destination_type", "local is only for the server's image; use a volume for other disks")
+    if any(device.boot for device in devices):
+        return "", devices
+    if not image:
+        raise body.wrong("imageRef", "is required, unless a volume has boot_index 0")
+    return image, devices
+
+
+def _volume(entry: Fields, source: str, *, boot: bool) -> BlockDevice:
+    if source != "blank" and not entry.text("uuid"):
+        raise entry.wrong("uuid", "must not be empty")
+    return BlockDevice(
+        volume=entry.text("uuid") if source == "volume" else "",
+        image=entry.text("uuid") if source == "image" else "",
+        snapshot=entry.text("uuid") if source == "snapshot" else "",
+        size_bytes=entry.integer("volume_size") * GIB if entry.values.get("volume_size") else 0,
+        type=stored_type(entry.text("volume_type", "")),
+        boot=boot,
+        delete_with_server=entry.flag("delete_on_termination", False),
+    )
+
+
+async def _cards(call: Call, body: Fields) -> list[NewCard]:
+    """If none is named: on the project's only network, else on the only shared one, else none that is managed."""
+    word = body.values.get("networks")
+    if word in ("auto", "none"):
+        offered(call, body, networks=37)
+    elif entries := [entry.only("uuid", "port", "fixed_ip") for entry in body.parts("networks")]:
+        return [new_card(each.text("uuid", ""), each.text("port", ""), [each.text("fixed_ip", "")]) for each in entries]
+    if word == "none":
+        return []
+    networks = [each.record for each in await call.ask(ListNetworks(call.project))]
+    usable = [each for each in networks if each.project == call.project] or [each for each in networks if each.shared]
+    if len(usable) > 1:
+        raise ApiError(409, f"several networks are possible; name one: {', '.join(each.name for each in usable[:10])}")
+    return [new_card(each.id) for each in usable]
+
+
+def new_card(network: str, port: str = "", addresses: Iterable[str] = ()) -> NewCard:
+    """For an existing port, or with a new one."""
+    if not network and not port:
+        raise ApiError(400, "an interface needs a network or a port")
+    return NewCard("" if port else network, tuple(filter(None, addresses)), port=port, default_group=True)

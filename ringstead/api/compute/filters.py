@@ -1,0 +1,123 @@
+"""The filters of a list of servers. A filter that is not understood is refused: scripts delete what a list returns.
+
+Nova takes regular expressions for names and addresses. Python's can run for hours, so only what clients use is understood:
+`^`, `$`, `.`, `.*` and backslashes. Every other character stands for itself.
+"""
+
+from __future__ import annotations
+
+import fnmatch
+import re
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from datetime import UTC, datetime
+from typing import Final
+
+from ringstead.api.compute.versions import at_least
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.cloud import (
+    PAGING,
+)
+from ringstead.api.core.fields import Fields
+from scheduler.lifecycle.display_names import displayed
+from scheduler.lifecycle.summaries import ServerSummary
+
+Test = Callable[[ServerSummary], bool]
+
+_EQUAL: Final = {
+    "uuid": "id",
+    "user_id": "user_id",
+    "key_name": "key_name",
+    "status": "status",
+    "availability_zone": "OS-EXT-AZ:availability_zone",
+    "vm_state": "OS-EXT-STS:vm_state",
+    "task_state": "OS-EXT-STS:task_state",
+    "power_state": "OS-EXT-STS:power_state",
+    "host": "OS-EXT-SRV-ATTR:host",
+    "node": "OS-EXT-SRV-ATTR:host",
+}
+SORT_KEYS: Final = _EQUAL | {
+    "display_name": "name",
+    "display_description": "description",
+    "created_at": "created",
+    "launched_at": "created",
+    "updated_at": "updated",
+    "project_id": "tenant_id",
+    "image_ref": "image",
+}
+_TEXTS: Final[Mapping[str, Callable[[ServerSummary], Iterable[str]]]] = {
+    "name": lambda server: [displayed(server.record)],
+    "description": lambda server: [server.record.description],
+    "ip": lambda server: [each.address for each in server.addresses if ":" not in each.address],
+    "ip6": lambda server: [each.address for each in server.addresses if ":" in each.address],
+}
+_STATUSES: Final = re.compile(
+    "ACTIVE|BUILD|(SOFT_)?DELETED|ERROR|(HARD_)?REBOOT|MIGRATING|PASSWORD|PAUSED|REBUILD|RESCUE|(REVERT_|VERIFY_)?RESIZE"
+    "|SHELVED(_OFFLOADED)?|SHUTOFF|SUSPENDED|UNKNOWN",
+    re.IGNORECASE,
+)
+_NO_FILTERS: Final = frozenset({*PAGING, "all_tenants", "project_id", "tenant_id"})
+
+
+def matching(call: Call, servers: Sequence[ServerSummary]) -> Sequence[ServerSummary]:
+    """Those that pass the filters on their records."""
+    for name in sorted(call.query.values.keys() - _NO_FILTERS - _EQUAL.keys()):
+        servers = list(filter(_test(call.query, name), servers))
+    return servers
+
+
+def matching_views(call: Call, views: list[Json]) -> list[Json]:
+    """Those that pass the filters on fields as clients see them."""
+    query = call.request.query_params
+    if at_least(call, 38) and not all(map(_STATUSES.fullmatch, query.getlist("status"))):
+        raise call.query.wrong("status", "is no status of a server")
+    for name in _EQUAL.keys() & query.keys():
+        wanted = {text.upper() if name == "status" else text for text in query.getlist(name)}
+        views = [view for view in views if str(view.get(_EQUAL[name])) in wanted]
+    return views
+
+
+def _test(query: Fields, name: str) -> Test:
+    text = query.text(name, chars_max=1024)
+    match name:
+        case _ if name in _TEXTS:
+            pattern = _pattern(text)
+            return lambda server: any(each == text or pattern.match(each) for each in _TEXTS[name](server))
+        case "image":
+            return lambda server: server.record.image_id == text
+        case "flavor":
+            return lambda server: server.flavor_id == text
+        case "locked":
+            return lambda server: bool(server.record.locked_by) == query.flag(name)
+        case "tags" | "tags-any" | "not-tags" | "not-tags-any":
+            tags, combine = text.split(","), any if name.endswith("any") else all
+            return lambda server: combine(tag in server.record.tags for tag in tags) != name.startswith("not")
+        case "changes-since" | "changes-before":
+            first_s, last_s = period(query)
+            return lambda server: first_s <= (server.record.updated_s or server.record.created_s) <= last_s
+        case "deleted" if not query.flag(name):
+            return lambda server: True
+    raise query.wrong(name[:60], "is not supported as a filter")
+
+
+def _pattern(expression: str) -> re.Pattern[str]:
+    """Through `fnmatch`, whose patterns don't backtrack."""
+    tokens = re.findall(r"\\.|\.\*|.", expression)
+    tokens = tokens[1:] if tokens[:1] == ["^"] else [".*", *tokens]
+    tokens = tokens[:-1] if tokens[-1:] == ["$"] else [*tokens, ".*"]
+    wildcards = {".*": "*", ".": "?"}
+    return re.compile(
+        fnmatch.translate("".join(wildcards.get(each) or re.sub(r"[*?[]", r"[\g<0>]", each[-1]) for each in tokens))
+    )
+
+
+def period(query: Fields) -> tuple[float, float]:
+    """From `changes-since` to `changes-before`."""
+
+    def moment_s(name: str, default: str) -> float:
+        try:
+            moment = datetime.fromisoformat(query.text(name, default))
+        except ValueError:
+            raise query.wrong(name, "must be a time like 2026-12-17T08:00:00Z") from None
+        return moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()
+
+    return moment_s("changes-since", "1970-01-01"), moment_s("changes-before", "9999-01-01")

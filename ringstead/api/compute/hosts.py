@@ -1,0 +1,172 @@
+"""Zones, hypervisors and services. Each Xen host is one hypervisor and one `nova-compute` service."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+from ringstead.api.compute.versions import PREFIX, at_least, since
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.cloud import (
+    GIB,
+    availability_zones,
+    zone_label,
+)
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.lists import filtered, listing
+from ringstead.api.core.routes import Routes, Rule
+from scheduler.service.hosts import DisableHost, EnableHost, HostDetails, ListHosts
+from scheduler.service.servers import (
+    SummarizeServers,
+)
+from scheduler.service.volume_types import ListStorage, StorageDetails
+
+_BINARY: Final = "nova-compute"
+
+routes = Routes(PREFIX)
+
+
+def _id(call: Call, host: HostDetails) -> str | int:
+    return host.id if at_least(call, 53) else host.device_id
+
+
+def _condition(host: HostDetails) -> Json:
+    return {
+        "state": "down" if host.state in ("dead", "pool down") else "up",
+        "status": "disabled" if host.state in ("disabled", "maintenance") else "enabled",
+    }
+
+
+async def _find(call: Call, wanted: str) -> HostDetails:
+    for host in await call.ask(ListHosts()):
+        if str(_id(call, host)) == wanted:
+            return host
+    raise ApiError(404, f"there is no host with the ID {wanted!r}")
+
+
+@routes.get("/os-availability-zone", Rule.READER)
+async def _list_zones(call: Call) -> Json:
+    return {"availabilityZoneInfo": [zone | {"hosts": None} for zone in await availability_zones(call)]}
+
+
+@routes.get("/os-availability-zone/detail", Rule.ADMIN)
+async def _list_zone_details(call: Call) -> Json:
+    hosts: dict[str, Json] = {}
+    for host in await call.ask(ListHosts()):
+        said = _condition(host)
+        service = {"available": said["state"] == "up", "active": said["status"] == "enabled", "updated_at": None}
+        hosts.setdefault(zone_label(host.zone), {})[host.name] = {_BINARY: service}
+    zones = await availability_zones(call)
+    return {"availabilityZoneInfo": [zone | {"hosts": hosts.get(zone["zoneName"], {})} for zone in zones]}
+
+
+def _capacity(hosts: Sequence[HostDetails], storage: Sequence[StorageDetails]) -> Json:
+    """Of some hosts together. An SR that several of them reach counts once."""
+    srs = [sr for sr in storage if any(host.id in sr.host_ids for host in hosts)]
+    size, free = sum(sr.size_bytes for sr in srs) // GIB, sum(min(sr.free_bytes, sr.size_bytes) for sr in srs) // GIB
+    return {
+        "vcpus": sum(host.facts.vcpu_count for host in hosts if host.facts),
+        "vcpus_used": sum(host.vcpus for host in hosts),
+        "memory_mb": sum(host.memory_limit_mib for host in hosts),
+        "memory_mb_used": sum(host.memory_mib for host in hosts),
+        "free_ram_mb": sum(host.memory_limit_mib - host.memory_mib for host in hosts),
+        "local_gb": size,
+        "local_gb_used": size - free,
+        "free_disk_gb": free,
+        "disk_available_least": free,
+        "running_vms": sum(host.servers for host in hosts),
+    }
+
+
+def _details(call: Call, host: HostDetails, storage: Sequence[StorageDetails]) -> Json:
+    major, minor, patch, *_ = [*map(int, re.findall("[0-9]{1,3}", host.version)), 0, 0, 0]
+    return _capacity([host], storage) | {
+        "hypervisor_type": "XenServer",
+        "hypervisor_version": major * 1_000_000 + minor * 1000 + patch,
+        "host_ip": host.facts.address if host.facts else host.node,
+        "cpu_info": {} if at_least(call, 28) else "{}",
+        "service": {"id": _id(call, host), "host": host.name, "disabled_reason": None},
+    }
+
+
+async def _hypervisors(
+    call: Call, hosts: Sequence[HostDetails], *, detailed: bool, with_servers: bool = False
+) -> list[Json]:
+    with_servers = with_servers or call.query.flag("with_servers", False)
+    servers = [each.record for each in await call.ask(SummarizeServers())] if with_servers else []
+    storage, views = await call.ask(ListStorage()), []
+    for host in hosts:
+        view = {"id": _id(call, host), "hypervisor_hostname": host.name} | _condition(host)
+        if with_servers:
+            view["servers"] = [{"uuid": each.id, "name": each.name} for each in servers if each.host_id == host.id]
+        views.append(view | _details(call, host, storage) if detailed else view)
+    return views
+
+
+@routes.get("/os-hypervisors", Rule.ADMIN)
+@routes.get("/os-hypervisors/detail", Rule.ADMIN)
+@routes.get("/os-hypervisors/{host}/search", Rule.ADMIN)
+@routes.get("/os-hypervisors/{host}/servers", Rule.ADMIN)
+async def _list_hypervisors(call: Call) -> Json:
+    part = call.request.path_params.get("host") or call.query.text("hypervisor_hostname_pattern", "")
+    hosts, last = (
+        [host for host in await call.ask(ListHosts()) if part in host.name],
+        call.request.url.path.rpartition("/")[2],
+    )
+    return listing(
+        call, "hypervisors", await _hypervisors(call, hosts, detailed=last == "detail", with_servers=last == "servers")
+    )
+
+
+@routes.get("/os-hypervisors/statistics", Rule.ADMIN)
+async def _show_statistics(call: Call) -> Json:
+    hosts = await call.ask(ListHosts())
+    return {"hypervisor_statistics": {"count": len(hosts)} | _capacity(hosts, await call.ask(ListStorage()))}
+
+
+@routes.get("/os-hypervisors/{host}", Rule.ADMIN)
+async def _show_hypervisor(call: Call) -> Json:
+    return {"hypervisor": (await _hypervisors(call, [await _find(call, call.path("host"))], detailed=True))[0]}
+
+
+@routes.get("/os-hypervisors/{host}/uptime", Rule.ADMIN)
+async def _show_uptime(call: Call) -> None:
+    host = await _find(call, call.path("host"))
+    raise ApiError(501, f"XenAPI does not give the output of `uptime` on {host.name}")
+
+
+def _service(call: Call, host: HostDetails) -> Json:
+    return {
+        "id": _id(call, host),
+        "binary": _BINARY,
+        "host": host.name,
+        "zone": zone_label(host.zone),
+        "updated_at": None,
+        "disabled_reason": "maintenance" if host.state == "maintenance" else None,
+        **_condition(host),
+        **since(call, 11, forced_down=False),
+    }
+
+
+@routes.get("/os-services", Rule.ADMIN)
+async def _list_services(call: Call) -> Json:
+    return {
+        "services": filtered(call, [_service(call, host) for host in await call.ask(ListHosts())], "host", "binary")
+    }
+
+
+@routes.put("/os-services/{service}", Rule.ADMIN)
+async def _switch_service(call: Call) -> Json:
+    """Before 2.53 the path has the verb, and the body the host."""
+    body, word = await call.body(), call.path("service")
+    if at_least(call, 53):
+        name = (await _find(call, word)).id
+        enable = body.only("status", forced_down=False).choice("status", ("enabled", "disabled")) == "enabled"
+    elif word in ("enable", "disable"):
+        name, enable = body.only("host", binary=_BINARY).text("host"), word == "enable"
+    else:
+        raise ApiError(400, f"{word!r} is not supported; a service can be enabled or disabled")
+    record = (await call.ask(EnableHost(name) if enable else DisableHost(name))).record
+    host = await _find(call, record.id if at_least(call, 53) else str(record.device_id))
+    return {"service": _service(call, host) | {"status": "enabled" if enable else "disabled"}}

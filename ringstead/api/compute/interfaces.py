@@ -1,0 +1,104 @@
+"""The ports of a server, and their security groups."""
+
+from __future__ import annotations
+
+from ringstead.api.compute.creation import new_card
+from ringstead.api.compute.servers import find_server
+from ringstead.api.compute.versions import PREFIX, since
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.cloud import (
+    ask_when_idle,
+    finish,
+)
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.routes import Routes, Rule
+from scheduler.records.networks import Direction
+from scheduler.records.types import (
+    ServerRecord,
+)
+from scheduler.service.networks import AddCard, RemoveCard
+from scheduler.service.ports import ListPorts
+from scheduler.service.security_groups import ListSecurityGroups, RuleDetails
+
+routes = Routes(PREFIX + "/servers/{server}")
+
+
+async def _views(call: Call, server: ServerRecord) -> list[Json]:
+    return [
+        {
+            "port_id": port.record.id,
+            "net_id": port.record.network_id,
+            "mac_addr": port.record.mac,
+            "port_state": "ACTIVE" if port.active else "DOWN",
+            "fixed_ips": [{"subnet_id": each.subnet_id, "ip_address": each.address} for each in port.addresses],
+            **since(call, 70, tag=None),
+        }
+        for port in await call.ask(ListPorts(server.project, server.id))
+    ]
+
+
+async def _find(call: Call, server: ServerRecord, key: str, value: str) -> Json:
+    for view in await _views(call, server):
+        if view[key] == value:
+            return {"interfaceAttachment": view}
+    raise ApiError(404, f"the server has no port {value!r}")
+
+
+@routes.get("/os-interface", Rule.READER)
+async def _list(call: Call) -> Json:
+    return {"interfaceAttachments": await _views(call, (await find_server(call)).record)}
+
+
+@routes.get("/os-interface/{port}", Rule.READER)
+async def _show(call: Call) -> Json:
+    return await _find(call, (await find_server(call)).record, "port_id", call.path("port"))
+
+
+@routes.post("/os-interface", Rule.MEMBER)
+async def _attach(call: Call) -> Json:
+    server = (await find_server(call)).record
+    body = (await call.body("interfaceAttachment")).only("net_id", "port_id", "fixed_ips")
+    addresses = [each.text("ip_address") for each in body.parts("fixed_ips")]
+    card = new_card(body.text("net_id", ""), body.text("port_id", ""), addresses)
+    work = await ask_when_idle(call, AddCard(server.id, server.project, card))
+    await finish(call, work.task_id, server.project)
+    return await _find(call, server, "mac_addr", work.mac)
+
+
+@routes.delete("/os-interface/{port}", Rule.MEMBER, 202)
+async def _detach(call: Call) -> None:
+    server = (await find_server(call)).record
+    await _find(call, server, "port_id", call.path("port"))
+    work = await ask_when_idle(call, RemoveCard(server.id, server.project, call.path("port")))
+    await finish(call, work.task_id, server.project)
+
+
+@routes.get("/os-security-groups", Rule.READER)
+async def _list_groups(call: Call) -> Json:
+    """In the form of nova-network, which knew ingress rules only."""
+    server = await find_server(call)
+    groups = [
+        {
+            "id": group.record.id,
+            "name": group.record.name,
+            "description": group.record.description,
+            "tenant_id": group.record.project,
+            "rules": [_rule(rule) for rule in group.rules if rule.record.direction is Direction.INGRESS],
+        }
+        for group in await call.ask(ListSecurityGroups(server.record.project))
+        if group.record.name in server.security_groups
+    ]
+    return {"security_groups": groups}
+
+
+def _rule(rule: RuleDetails) -> Json:
+    record = rule.record
+    return {
+        "id": record.id,
+        "parent_group_id": record.group_id,
+        "ip_protocol": None if record.protocol == "any" else record.protocol,
+        "from_port": record.port_min or None,
+        "to_port": record.port_max or None,
+        "ip_range": {"cidr": record.remote_cidr} if record.remote_cidr else {},
+        "group": {"name": rule.remote_group} if record.remote_group_id else {},
+    }

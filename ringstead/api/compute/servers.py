@@ -1,0 +1,80 @@
+"""Servers: listed, shown, renamed and deleted."""
+
+from __future__ import annotations
+
+from ringstead.api.compute.filters import SORT_KEYS, matching, matching_views
+from ringstead.api.compute.versions import PREFIX, offered
+from ringstead.api.compute.views import addresses_view, server_answer, server_views
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.cloud import (
+    finish,
+    listed_project,
+    searched_project,
+)
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.lists import listing, ordered
+from ringstead.api.core.routes import Routes, Rule
+from scheduler.lifecycle.display_names import displayed
+from scheduler.lifecycle.labels import check_description
+from scheduler.lifecycle.summaries import ServerSummary
+from scheduler.service.changes import RenameServer
+from scheduler.service.servers import (
+    DeleteServer,
+    SetServer,
+    SummarizeServers,
+)
+
+routes = Routes(PREFIX)
+
+
+async def find_server(call: Call) -> ServerSummary:
+    """The one whose ID is in the path."""
+    for server in await call.ask(SummarizeServers(searched_project(call), call.path("server"))):
+        return server
+    raise ApiError(404, f"there is no server {call.path('server')!r}")
+
+
+@routes.get("/servers/detail", Rule.READER)
+async def _list_details(call: Call) -> Json:
+    servers = matching(call, await call.ask(SummarizeServers(listed_project(call))))
+    views = matching_views(call, server_views(call, servers))
+    if call.query.text("sort_dir", "") == "asc":
+        views.reverse()  # so that ties, too, are the other way round: Horizon pages backwards like this
+    return listing(call, "servers", ordered(call, views, "desc", SORT_KEYS))
+
+
+@routes.get("/servers", Rule.READER)
+async def _list(call: Call) -> Json:
+    found = await _list_details(call)
+    return found | {"servers": [{key: view[key] for key in ("id", "name", "links")} for view in found["servers"]]}
+
+
+@routes.get("/servers/{server}", Rule.READER)
+async def _show(call: Call) -> Json:
+    return server_answer(call, await find_server(call))
+
+
+@routes.get("/servers/{server}/ips", Rule.READER)
+async def _list_addresses(call: Call) -> Json:
+    return {"addresses": addresses_view(await find_server(call))}
+
+
+@routes.put("/servers/{server}", Rule.MEMBER)
+async def _update(call: Call) -> Json:
+    server, body = (await find_server(call)).record, await call.body("server")
+    body.only("name", *offered(call, body, description=19), accessIPv4="", accessIPv6="")
+    name, description = body.text("name", displayed(server)), check_description(body.text("description", ""))
+    if not name.strip():
+        raise body.wrong("name", "must not be empty")
+    if name != displayed(server):
+        work = await call.ask(RenameServer(server.id, server.project, name, any_name=True))
+        await finish(call, work.task_id, server.project)
+    if "description" in body:
+        await call.ask(SetServer(server.id, server.project, description=description))
+    return server_answer(call, await find_server(call))
+
+
+@routes.delete("/servers/{server}", Rule.MEMBER, 204)
+async def _delete(call: Call) -> None:
+    server = (await find_server(call)).record
+    await call.ask(DeleteServer(server.id, server.project))

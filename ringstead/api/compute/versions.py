@@ -1,0 +1,65 @@
+"""Microversions of Compute, after the history in Nova's `api_version_request` module.
+
+Every route that exists here answers in the form of the version that was asked for. What a version added for a feature that
+Ringstead lacks is refused by name, as Nova does with a driver that lacks it.
+
+Rejected: offering 2.1 alone. Terraform sends 2.52 for tags without asking, and clients hide descriptions and locks.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.fields import Fields
+from ringstead.api.core.routes import Routes, Rule, dotted
+
+PREFIX: Final = "/v2.1"
+LOWEST: Final = (2, 1)
+HIGHEST: Final = (2, 79)
+
+routes = Routes()
+
+
+def at_least(call: Call, minor: int) -> bool:
+    """Whether the client asked for 2.`minor` or later."""
+    return call.version[1] >= minor
+
+
+def since(call: Call, minor: int, **fields: object) -> Json:
+    """Fields of an answer that 2.`minor` added."""
+    return fields if at_least(call, minor) else {}
+
+
+def offered(call: Call, fields: Fields, **minors: int) -> list[str]:
+    """The names of request fields that later versions added. Refuses one that is too new for the client's version."""
+    for name, minor in minors.items():
+        if fields.values.get(name) is not None and not at_least(call, minor):
+            raise fields.wrong(name, f"needs microversion 2.{minor} or later")
+    return list(minors)
+
+
+def links(call: Call, path: str) -> list[Json]:
+    """Of a server or flavor."""
+    return [{"rel": "self", "href": f"{call.url}/compute{PREFIX}/{path}"}]
+
+
+def _document(call: Call) -> Json:
+    return {
+        "id": "v2.1",
+        "status": "CURRENT",
+        "version": dotted(HIGHEST),
+        "min_version": dotted(LOWEST),
+        "links": links(call, ""),
+    }
+
+
+@routes.get("", Rule.PUBLIC)
+async def _list_versions(call: Call) -> Json:
+    return {"versions": [_document(call)]}
+
+
+@routes.get(PREFIX, Rule.PUBLIC)
+@routes.get(f"{PREFIX}/", Rule.PUBLIC)
+async def _show_version(call: Call) -> Json:
+    return {"version": _document(call)}

@@ -1,0 +1,187 @@
+"""A server as Nova shows it.
+
+Nova has a status, a VM state, a task state and a power state. All four follow from the record and its open task.
+
+The service returns the same summary object while a server does not change, so its JSON is kept as long as that object
+lives. Callers must not modify it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+from weakref import WeakKeyDictionary
+
+from ringstead.api.compute.flavors import extra_specs
+from ringstead.api.compute.versions import at_least, links, since
+from ringstead.api.core.call import Call, Json, time_us, time_z
+from ringstead.api.core.cloud import (
+    gibibytes,
+    zone_label,
+)
+from scheduler.hypervisor import PowerAction
+from scheduler.lifecycle.display_names import displayed
+from scheduler.lifecycle.summaries import ServerSummary
+from scheduler.records.types import (
+    ServerRecord,
+    ServerState,
+)
+
+FORMS_MAX: Final = 3
+"""Kept for one server; they differ by microversion, role and URL."""
+_STATES: Final = {
+    ServerState.BUILDING: ("BUILD", "building", 0),
+    ServerState.ACTIVE: ("ACTIVE", "active", 1),
+    ServerState.STOPPED: ("SHUTOFF", "stopped", 4),
+    ServerState.PAUSED: ("PAUSED", "paused", 3),
+    ServerState.SUSPENDED: ("SUSPENDED", "suspended", 7),
+    ServerState.ERROR: ("ERROR", "error", 0),
+    ServerState.DELETING: ("ACTIVE", "active", 0),  # Nova has only a task state for this; DELETED means gone
+}
+
+
+class Work(NamedTuple):
+    """Nova's words for a kind of task: in the list of actions, as task state, and as status if that changes meanwhile."""
+
+    action: str
+    task_state: str | None = None
+    status: str = ""
+
+
+WORK: Final = {
+    "build": Work("create", "spawning"),
+    "delete": Work("delete", "deleting"),
+    "migrate": Work("live-migration", "migrating", "MIGRATING"),
+    "evacuate": Work("evacuate", "rebuilding", "REBUILD"),
+    "resize": Work("resize", "resize_migrating", "RESIZE"),
+    "rebuild": Work("rebuild", "rebuilding", "REBUILD"),
+    "rescue": Work("rescue", "rescuing"),
+    "unrescue": Work("unrescue", "unrescuing", "RESCUE"),
+    "capture": Work("createImage", "image_uploading"),
+    "backup": Work("createBackup", "image_backup"),
+    "restart": Work("start", "powering-on"),
+    "nic-add": Work("attach_interface"),
+    "nic-remove": Work("detach_interface"),
+    PowerAction.START.name: Work("start", "powering-on"),
+    PowerAction.SHUT_DOWN.name: Work("stop", "powering-off"),
+    PowerAction.CUT.name: Work("stop", "powering-off"),
+    PowerAction.REBOOT.name: Work("reboot", "rebooting", "REBOOT"),
+    PowerAction.RESET.name: Work("reboot", "rebooting_hard", "HARD_REBOOT"),
+    PowerAction.PAUSE.name: Work("pause", "pausing"),
+    PowerAction.UNPAUSE.name: Work("unpause", "unpausing"),
+    PowerAction.SUSPEND.name: Work("suspend", "suspending"),
+    PowerAction.RESUME.name: Work("resume", "resuming"),
+}
+_rendered: Final[WeakKeyDictionary[ServerSummary, dict[object, Json]]] = WeakKeyDictionary()
+
+
+def server_views(call: Call, servers: Iterable[ServerSummary]) -> list[Json]:
+    """As in /servers/detail."""
+    form, views = (call.version, call.admin, call.url), []
+    for server in servers:
+        forms = _rendered.get(server) or _rendered.setdefault(server, {})
+        if form not in forms:
+            if len(forms) >= FORMS_MAX:
+                del forms[next(iter(forms))]
+            forms[form] = _view(call, server) | _state(server) | (_for_admins(call, server) if form[1] else {})
+        views.append(forms[form])
+    return views
+
+
+def server_answer(call: Call, server: ServerSummary) -> Json:
+    """As for one server."""
+    groups = [server.record.group_id] if server.record.group_id else []
+    return {"server": server_views(call, [server])[0] | since(call, 71, server_groups=groups)}
+
+
+def _view(call: Call, server: ServerSummary) -> Json:
+    record = server.record
+    return {
+        "id": record.id,
+        "name": displayed(record),
+        "tenant_id": record.project,
+        "user_id": record.creator,
+        "metadata": record.metadata,
+        "hostId": record.host_id and hashlib.sha224((record.project + record.host_id).encode()).hexdigest(),
+        "image": {"id": record.image_id} if record.image_id else "",
+        "flavor": _flavor(record) if at_least(call, 47) else {"id": server.flavor_id or record.flavor},
+        "created": time_z(record.created_s),
+        "updated": time_z(record.updated_s or record.created_s),
+        "addresses": addresses_view(server),
+        "accessIPv4": "",
+        "accessIPv6": "",
+        "links": links(call, f"servers/{record.id}"),
+        "key_name": server.key_pairs[0] if server.key_pairs else None,
+        "config_drive": "True" if server.config_drive else "",
+        "security_groups": [{"name": name} for name in server.security_groups],
+        "OS-DCF:diskConfig": "MANUAL",
+        "OS-EXT-AZ:availability_zone": zone_label(server.zone),
+        "OS-SRV-USG:launched_at": time_us(record.created_s) if record.vm_uuid else None,
+        "OS-SRV-USG:terminated_at": None,
+        "os-extended-volumes:volumes_attached": [
+            {"id": key} | since(call, 3, delete_on_termination=deleted) for key, deleted in server.volumes.items()
+        ],
+        **since(call, 9, locked=bool(record.locked_by)),
+        **since(call, 19, description=record.description or None),
+        **since(call, 26, tags=record.tags),
+        **since(call, 63, trusted_image_certificates=None),
+        **since(call, 73, locked_reason=record.locked_reason or None),
+    }
+
+
+def _state(server: ServerSummary) -> Json:
+    record, work = server.record, WORK.get(server.work) or Work(server.work)
+    status, vm_state, power_state = _STATES[record.state]
+    if record.state in (ServerState.ACTIVE, ServerState.STOPPED):
+        if record.rescue_image and server.work != "rescue":
+            status, vm_state = "RESCUE", "rescued"
+        elif record.shelved and record.state is ServerState.STOPPED:
+            status, vm_state = "SHELVED", "shelved"
+        elif record.resized_from:
+            status, vm_state = "VERIFY_RESIZE", "resized"
+    found: Json = {
+        "status": work.status or status,
+        "progress": int(server.progress * 100),
+        "OS-EXT-STS:vm_state": vm_state,
+        "OS-EXT-STS:task_state": work.task_state,
+        "OS-EXT-STS:power_state": power_state,
+    }
+    if record.fault:
+        found["fault"] = {"code": 500, "message": record.fault, "created": time_z(record.updated_s or record.created_s)}
+    return found
+
+
+def _for_admins(call: Call, server: ServerSummary) -> Json:
+    host = server.host or None
+    found = {"host": host, "hypervisor_hostname": host, "instance_name": server.record.name}
+    found |= since(call, 3, root_device_name="/dev/xvda", kernel_id="", ramdisk_id="")
+    return {f"OS-EXT-SRV-ATTR:{name}": value for name, value in found.items()}
+
+
+def _flavor(record: ServerRecord) -> Json:
+    wanted = (record.options.get(name, ()) for name in ("required_traits", "forbidden_traits", "required_tags"))
+    return {
+        "original_name": record.flavor,
+        "vcpus": record.vcpus,
+        "ram": record.memory_mib,
+        "disk": 0 if record.boots_from_volume else gibibytes(record.disk_bytes),
+        "ephemeral": 0,
+        "swap": 0,
+        "extra_specs": extra_specs(*wanted),
+    }
+
+
+def addresses_view(server: ServerSummary) -> Json:
+    """By the name of the network."""
+    found: Json = {}
+    for each in server.addresses:
+        found.setdefault(each.network, []).append(
+            {
+                "addr": each.address,
+                "version": 6 if ":" in each.address else 4,
+                "OS-EXT-IPS:type": "floating" if each.floating else "fixed",
+                "OS-EXT-IPS-MAC:mac_addr": each.mac,
+            }
+        )
+    return found

@@ -1,0 +1,44 @@
+"""The routes of Block Storage, put together. Only microversion 3.0 is offered.
+
+Clients put the project's ID before each path, or don't. So every route exists twice, and the ID must be the token's.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from starlette.responses import Response
+
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.errors import ApiError, fault_body
+from ringstead.api.core.routes import Api, Route, Routes, Rule, dotted
+from ringstead.api.volume import quotas, snapshots, storage, volumes
+
+VERSION: Final = (3, 0)
+
+routes = Routes()
+
+
+@routes.get("", Rule.PUBLIC, 300)
+@routes.get("/v3", Rule.PUBLIC)
+@routes.get("/v3/", Rule.PUBLIC)
+async def _list_versions(call: Call) -> Json:
+    links = [{"rel": "self", "href": f"{call.url}/volume/v3/"}]
+    offered = {"version": dotted(VERSION), "min_version": dotted(VERSION)}
+    return {"versions": [{"id": "v3.0", "status": "CURRENT", "links": links, **offered}]}
+
+
+def _with_project(route: Route) -> Route:
+    async def handle(call: Call) -> Json | Response | None:
+        if call.path("scope") != call.project:
+            raise ApiError(403, f"the URL names project {call.path('scope')!r}, and the token is for {call.project!r}")
+        return await route.handler(call)
+
+    return replace(route, path="/v3/{scope}" + route.path, handler=handle)
+
+
+for _route in (*quotas.routes.all, *snapshots.routes.all, *storage.routes.all, *volumes.routes.all):
+    routes.all += [replace(_route, path=f"/v3{_route.path}"), _with_project(_route)]
+
+API: Final = Api("volume", [routes], fault_body, (VERSION, VERSION), quota_status=413)

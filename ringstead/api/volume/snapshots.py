@@ -1,0 +1,134 @@
+"""Snapshots of volumes. One that is being taken has no record yet, and is shown from its volume's task."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
+from typing import NamedTuple
+
+from ringstead.api.core.call import Call, Json, time_us
+from ringstead.api.core.cloud import (
+    add_metadata_routes,
+    ask_when_idle,
+    finish,
+    gibibytes,
+    listed_project,
+    searched_project,
+)
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.routes import Routes, Rule
+from ringstead.api.volume.forms import NOTES, listed, new_notes, notes_of
+from scheduler.lifecycle.display_names import displayed
+from scheduler.lifecycle.labels import Labels
+from scheduler.lifecycle.volume_operations import Notes
+from scheduler.records.types import (
+    SnapshotRecord,
+)
+from scheduler.service.volumes import (
+    DeleteVolumeSnapshot,
+    ListVolumes,
+    SetVolumeSnapshot,
+    ShowVolume,
+    SnapshotVolume,
+    VolumeDetails,
+)
+
+routes = Routes("/snapshots")
+
+
+class _Snapshot(NamedTuple):
+    record: SnapshotRecord
+    project: str
+    status: str
+
+
+def _snapshots(volumes: Iterable[VolumeDetails]) -> Iterator[_Snapshot]:
+    for details in volumes:
+        volume, task = details.record, details.task
+        for record in details.snapshots:
+            deleting = task is not None and task.kind == "snapshot-delete" and task.data["snapshot"] == record.id
+            yield _Snapshot(record, volume.project, "deleting" if deleting else "available")
+        if task is not None and task.kind == "volume-snapshot":
+            record = SnapshotRecord(
+                task.data["snapshot"],
+                task.data["name"],
+                "",
+                volume.id,
+                volume.size_bytes,
+                volume.pool_id,
+                task.created_s,
+            )
+            yield _Snapshot(replace(record, **task.data.get("fields", {})), volume.project, "creating")
+
+
+def _view(snapshot: _Snapshot) -> Json:
+    record = snapshot.record
+    return {
+        "id": record.id,
+        "name": displayed(record),
+        "description": record.description or None,
+        "status": snapshot.status,
+        "size": gibibytes(record.size_bytes),
+        "volume_id": record.volume_id,
+        "metadata": record.metadata,
+        "created_at": time_us(record.created_s),
+        "updated_at": None,
+        "os-extended-snapshot-attributes:project_id": snapshot.project,
+    }
+
+
+async def _find(call: Call, snapshot_id: str = "") -> _Snapshot:
+    wanted = snapshot_id or call.path("snapshot")
+    for snapshot in _snapshots(await call.ask(ListVolumes(searched_project(call)))):
+        if snapshot.record.id == wanted:
+            return snapshot
+    raise ApiError(404, f"there is no snapshot {wanted!r}")
+
+
+@routes.get("", Rule.READER)
+@routes.get("/detail", Rule.READER)
+async def _list(call: Call) -> Json:
+    views = [_view(each) for each in _snapshots(await call.ask(ListVolumes(listed_project(call))))]
+    return listed(call, "snapshots", views, "id", "name", "status", "volume_id")
+
+
+@routes.get("/{snapshot}", Rule.READER)
+async def _show(call: Call) -> Json:
+    return {"snapshot": _view(await _find(call))}
+
+
+@routes.post("", Rule.MEMBER, 202)
+async def _create(call: Call) -> Json:
+    """An attached volume needs no `force`."""
+    body = (await call.body("snapshot")).only(*NOTES, "volume_id", "force")
+    volume = (await call.ask(ShowVolume(body.text("volume_id"), searched_project(call)))).record
+    work = await ask_when_idle(call, SnapshotVolume(volume.id, volume.project, "", new_notes(body)))
+    await finish(call, work.task_id, volume.project)
+    assert work.volume.task is not None
+    return {"snapshot": _view(await _find(call, work.volume.task.data["snapshot"]))}
+
+
+@routes.put("/{snapshot}", Rule.MEMBER)
+async def _update(call: Call) -> Json:
+    found, body = await _find(call), (await call.body("snapshot")).only(*NOTES)
+    record = await call.ask(SetVolumeSnapshot(found.record.id, found.project, notes_of(body)))
+    return {"snapshot": _view(found._replace(record=record))}
+
+
+@routes.delete("/{snapshot}", Rule.MEMBER, 202)
+async def _delete(call: Call) -> None:
+    record, project, _ = await _find(call)
+    work = await ask_when_idle(call, DeleteVolumeSnapshot(record.volume_id, project, record.id))
+    await finish(call, work.task_id, project)
+
+
+async def _metadata(call: Call) -> Mapping[str, str]:
+    return (await _find(call)).record.metadata
+
+
+async def _change_metadata(call: Call, labels: Labels) -> Mapping[str, str]:
+    record, project, _ = await _find(call)
+    return (await call.ask(SetVolumeSnapshot(record.id, project, Notes(labels=labels)))).metadata
+
+
+add_metadata_routes(routes, "/{snapshot}", _metadata, _change_metadata, 200)

@@ -1,0 +1,85 @@
+"""Where volumes can be: types, zones, and one `cinder-volume` service for each pool."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.cloud import (
+    availability_zones,
+    zone_label,
+)
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.lists import filtered, listing, ordered
+from ringstead.api.core.routes import Routes, Rule
+from scheduler.service.hosts import ListHosts
+from scheduler.service.volume_types import ListVolumeTypes
+
+DEFAULT_TYPE: Final = "__DEFAULT__"
+"""Name and ID of the type of volumes that may lie on any storage. In Cinder every volume has a type."""
+_EXTENSIONS: Final = {"os-availability-zone": "AvailabilityZones", "os-quota-sets": "Quotas", "os-services": "Services"}
+
+routes = Routes()
+
+
+def stored_type(name: str) -> str:
+    """A type as the cloud service calls it."""
+    return "" if name == DEFAULT_TYPE else name
+
+
+async def _types(call: Call) -> list[Json]:
+    names = {DEFAULT_TYPE: DEFAULT_TYPE} | {each.id: each.name for each in await call.ask(ListVolumeTypes())}
+    same: Json = {"description": None, "is_public": True, "os-volume-type-access:is_public": True, "extra_specs": {}}
+    return [{"id": key, "name": name} | same for key, name in names.items()]
+
+
+async def find_type(call: Call, wanted: str) -> Json:
+    """By name or ID."""
+    for view in await _types(call):
+        if wanted in (view["id"], view["name"]):
+            return view
+    raise ApiError(404, f"there is no volume type {wanted!r}; `ringstead volume type create` makes one")
+
+
+@routes.get("/types", Rule.READER)
+async def _list_types(call: Call) -> Json:
+    public = call.query.text("is_public", "").lower() in ("", "none") or call.query.flag("is_public")
+    return listing(call, "volume_types", ordered(call, filtered(call, await _types(call) if public else [], "name")))
+
+
+@routes.get("/types/{volume_type}", Rule.READER)
+async def _show_type(call: Call) -> Json:
+    wanted = call.path("volume_type")
+    return {"volume_type": await find_type(call, DEFAULT_TYPE if wanted == "default" else wanted)}
+
+
+@routes.get("/os-availability-zone", Rule.READER)
+async def _list_zones(call: Call) -> Json:
+    return {"availabilityZoneInfo": await availability_zones(call)}
+
+
+@routes.get("/os-services", Rule.ADMIN)
+async def _list_services(call: Call) -> Json:
+    services = {
+        host.pool: {
+            "binary": "cinder-volume",
+            "host": host.pool,
+            "zone": zone_label(host.zone),
+            "status": "enabled",
+            "state": "down" if host.state == "pool down" else "up",
+            "updated_at": None,
+            "disabled_reason": None,
+        }
+        for host in await call.ask(ListHosts())
+    }
+    return {"services": filtered(call, services.values(), "host", "binary")}
+
+
+@routes.get("/extensions", Rule.READER)
+async def _list_extensions(call: Call) -> Json:
+    """Horizon offers zones only if they are named here."""
+    return {
+        "extensions": [
+            {"alias": alias, "name": name, "description": "", "links": []} for alias, name in _EXTENSIONS.items()
+        ]
+    }

@@ -1,0 +1,1 @@
+"""Compute and Block Storage."""
