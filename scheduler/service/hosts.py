@@ -10,7 +10,7 @@ from typing import ClassVar, Final
 from sqlalchemy import Connection, select
 
 from scheduler.errors import RequestError
-from scheduler.hypervisor import HostFacts, HypervisorError
+from scheduler.hypervisor import HypervisorError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions import level
 from scheduler.lifecycle.operations import Busy, TransactionContext, known_zone
@@ -48,7 +48,7 @@ class HostDetails:
     vcpus: int
     vcpu_limit: int
     tags: tuple[str, ...]
-    facts: HostFacts | None = None
+    processors: int = 0
     version: str = ""
     """Of its pool."""
 
@@ -72,8 +72,6 @@ async def _all_hosts(context: Context) -> list[HostDetails]:
     used = {each.limit.host_id: each for each in usage}
     records = await controller.read(lambda c: {host.id: host for host in store.all_of(c, HostRecord)})
     servers = await controller.read(lambda c: Counter(c.scalars(select(SERVERS.c.host_id))))
-    pools = [link.inventory for link in controller.tools.pools.links.values() if link.inventory]
-    facts = {host.uuid: host for pool in pools for host in pool.hosts}
     found = []
     for host in controller.chooser.hosts():
         record, taken = records.get(host.host_id), used.get(host.host_id)
@@ -95,7 +93,7 @@ async def _all_hosts(context: Context) -> list[HostDetails]:
                 vcpus=taken.vcpus if taken else 0,
                 vcpu_limit=host.vcpus_limit,
                 tags=tuple(sorted(host.tags)),
-                facts=facts.get(host.host_id),
+                processors=host.pcpus,
                 version=link.inventory.version if link.inventory else "",
             )
         )

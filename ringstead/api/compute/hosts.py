@@ -66,7 +66,7 @@ def _capacity(hosts: Sequence[HostDetails], storage: Sequence[StorageDetails]) -
     srs = [sr for sr in storage if any(host.id in sr.host_ids for host in hosts)]
     size, free = sum(sr.size_bytes for sr in srs) // GIB, sum(min(sr.free_bytes, sr.size_bytes) for sr in srs) // GIB
     return {
-        "vcpus": sum(host.facts.vcpu_count for host in hosts if host.facts),
+        "vcpus": sum(host.processors for host in hosts),
         "vcpus_used": sum(host.vcpus for host in hosts),
         "memory_mb": sum(host.memory_limit_mib for host in hosts),
         "memory_mb_used": sum(host.memory_mib for host in hosts),
@@ -84,7 +84,7 @@ def _details(call: Call, host: HostDetails, storage: Sequence[StorageDetails]) -
     return _capacity([host], storage) | {
         "hypervisor_type": "XenServer",
         "hypervisor_version": major * 1_000_000 + minor * 1000 + patch,
-        "host_ip": host.facts.address if host.facts else host.node,
+        "host_ip": host.node,
         "cpu_info": {} if at_least(call, 28) else "{}",
         "service": {"id": _id(call, host), "host": host.name, "disabled_reason": None},
     }
