@@ -90,7 +90,9 @@ async def serve_api(
         raise ClusterBusy(f"cannot listen at {config.listen}:{config.port}: {error.strerror or error}") from error
     stop.on_hangup = reload
     task_status.started()
-    await server.run(sockets)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(backend.request_rates.run, proxy.socket_dir)
+        await server.run(sockets)
 
 
 def _tls(config: ApiConfig, proxy: ProxyConfig) -> ssl.SSLContext | None:

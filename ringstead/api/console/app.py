@@ -7,8 +7,9 @@ from typing import Final
 from starlette.responses import RedirectResponse
 from starlette.routing import BaseRoute, Route
 
+from ringstead.api.console.admin import access_keys, audit_log, policies, projects, roles, users
 from ringstead.api.console.buckets import pages as buckets
-from ringstead.api.console.cluster import overview
+from ringstead.api.console.cluster import devices, hosts, overview, ring_changes, services, topology
 from ringstead.api.console.frame.site import Site
 from ringstead.api.console.frame.view import ROOT, url
 from ringstead.api.console.security import account, sign_in
@@ -18,6 +19,17 @@ ROUTES: Final = (
     *sign_in.routes,
     *account.routes,
     *overview.routes,
+    *topology.routes,
+    *devices.routes,
+    *ring_changes.routes,
+    *hosts.routes,
+    *services.routes,
+    *users.routes,
+    *projects.routes,
+    *roles.routes,
+    *access_keys.routes,
+    *policies.routes,
+    *audit_log.routes,
     *buckets.routes,
 )
 

@@ -7,6 +7,7 @@ Invariant: the page is most needed when something is broken. A part that fails o
 
 from __future__ import annotations
 
+import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -17,6 +18,7 @@ import trio
 from proxy.monitoring.health.forecast import forecast, rough_duration
 from proxy.monitoring.health.room_history import RoomHistory
 from proxy.monitoring.health.verdict import Level
+from proxy.store.cache import Cache
 from proxy.store.model import NoSuchAccount, StoreError
 from proxy.store.quota_limits import ACCOUNT_QUOTA, quota_of
 from ringstead.api.console.cluster.charts import chart
@@ -39,8 +41,9 @@ from ringstead.api.console.frame.view import (
     Time,
 )
 from ringstead.api.console.frame.visit import Visit
+from ringstead.api.core.backend import Backend
 from ringstead.settings.figures import age_text, size_text
-from scheduler.service.backups import ShowProtection
+from scheduler.service.backups import Protection, ShowProtection
 from scheduler.service.errors import ServiceError
 from scheduler.service.hosts import ListHosts
 from scheduler.service.quotas import ShowQuota
@@ -49,6 +52,7 @@ from scheduler.service.tasks import ListTasks, WaitForTask
 routes = Routes()
 
 PART_S_MAX: Final = 4.0
+BACKUPS_FRESH_S: Final = 30.0
 CONCERNS_SHOWN: Final = 8
 HEADLINES: Final = {
     Level.WELL: "All data is safe",
@@ -105,6 +109,9 @@ async def _add(what: str, part: Callable[[Visit, _Parts], Awaitable[None]], visi
 def _statements(visit: Visit, parts: _Parts) -> Iterator[Notice]:
     verdict, concerns = parts.survey.verdict, parts.concerns
     details = [sentence(str(verdict)), sentence(verdict.detail)] if visit.admin else []
+    file_systems = {state.disk for state in parts.survey.states.values()}
+    if details and len(file_systems) == 1 and all(file_systems):
+        details[0] += " All devices share one file system, so the copies don't protect against its loss."
     if verdict.level == Level.WELL and verdict.copies == 1:
         yield Notice("All data has only one copy", "warn", ["A failing disk loses data."], [Button("/devices")])
     else:
@@ -194,14 +201,19 @@ async def _hosts(visit: Visit, parts: _Parts) -> None:
     )
 
 
+def _protections(backend: Backend) -> Cache[tuple[Protection, ...]]:
+    """By project. Working them out reads every server, volume and backup."""
+    return Cache(time.monotonic, BACKUPS_FRESH_S)
+
+
 async def _backups(visit: Visit, parts: _Parts) -> None:
-    found = await visit.ask(ShowProtection(parts.project))
+    found = await visit.shared(_protections).get(parts.project, lambda project: visit.ask(ShowProtection(project)))
     parts.concerns += [
         Link(f"Backup of {one.name}: {one.problem}.", "/backups") for one in found if one.problem and one.schedules
     ]
     ages_s = [one.age_s for one in found if one.age_s is not None]
-    note = f"{len(ages_s):,} of {len(found):,} backed up" if found else "Nothing to back up"
-    parts.tiles.append(Tile("Backup age, at most", Link(age_text(max(ages_s)) if ages_s else "None", "/backups"), note))
+    note = f"{'At most; ' * bool(ages_s)}{len(ages_s):,} of {len(found):,} backed up" if found else "Nothing to back up"
+    parts.tiles.append(Tile("Backup age", Link(age_text(max(ages_s)) if ages_s else "None", "/backups"), note))
 
 
 async def _tasks(visit: Visit, parts: _Parts) -> None:

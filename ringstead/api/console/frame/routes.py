@@ -49,6 +49,8 @@ SIGNED_IN: Final = Rule("signed in", lambda visit: True)
 MEMBER: Final = Rule("member", lambda visit: visit.may_write)
 """Anyone but a reader. For storage the handler still has to ask `proxy.access` about the bucket."""
 ADMIN: Final = Rule("admin", lambda visit: visit.admin)
+CLOUD_ADMIN: Final = Rule("admin", ADMIN.allows, needs_cloud=True)
+NOT_IAM: Final = Rule("not an IAM user", lambda visit: visit.user.iam is None)
 
 
 def cloud(action: str, *, in_project: bool = True) -> Rule:

@@ -19,6 +19,7 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 import structlog
+import trio
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import HTMLResponse, RedirectResponse, Response
 from starlette.types import Receive, Scope, Send
@@ -29,7 +30,7 @@ from proxy.s3.errors import S3Error
 from proxy.store.model import StoreError
 from ringstead.api.console.frame import assets
 from ringstead.api.console.frame.inputs import decode
-from ringstead.api.console.frame.render import Renderer, visible
+from ringstead.api.console.frame.render import Renderer, environment, visible
 from ringstead.api.console.frame.routes import Answer, Route
 from ringstead.api.console.frame.sessions import RENEW_S
 from ringstead.api.console.frame.view import ROOT, Button, Done, Form, Notice, Page, Refused, url
@@ -71,13 +72,18 @@ class Site:
         self._backend = backend
         self._routes = {one.path: one for one in routes if backend.cloud is not None or not one.rule.needs_cloud}
         self._shared: dict[Any, Any] = {}
+        for name in ("page.html", "parts.html"):  # so that the first visitor does not wait for the compiler
+            environment().get_template(name)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         request = Request(scope, receive)
         if scope["path"].startswith(assets.PREFIX):
             response = assets.asset(request)
         else:
-            response = await self._respond(Visit(request, self._backend, self._shared))
+            visit, began_s = Visit(request, self._backend, self._shared), trio.current_time()
+            response = await self._respond(visit)
+            if visit.signed_in and request.method == "GET":
+                response.headers["Server-Timing"] = f"page;dur={1000 * (trio.current_time() - began_s):.0f}"
         for name, value in _HEADERS.items():
             response.headers.setdefault(name, value)
         await response(scope, receive, send)

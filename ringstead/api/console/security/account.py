@@ -15,7 +15,7 @@ from typing import Final
 import segno
 
 from proxy.identity.console_profiles import ConsoleProfile
-from ringstead.api.console.frame.routes import SIGNED_IN, Routes, Rule
+from ringstead.api.console.frame.routes import NOT_IAM, SIGNED_IN, Routes
 from ringstead.api.console.frame.view import (
     Badge,
     Beside,
@@ -42,7 +42,6 @@ routes = Routes()
 PASSKEYS_MAX: Final = 20
 PASSKEY_NAME_CHARS_MAX: Final = 64
 PASSWORD_CHARS_MIN: Final = 8
-NOT_IAM: Final = Rule("not an IAM user", lambda visit: visit.user.iam is None)
 _PASSWORD: Final = Field("password", "Your password", "password", required=True, autocomplete="current-password")
 
 

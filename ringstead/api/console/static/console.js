@@ -173,7 +173,11 @@ function conclude(message, tasks, go) {
   const report = { message, tasks };
   reports.add(report);
   saveReports();
-  if (go) return location.assign(go);
+  if (go) {
+    latestRefresh++; // A live update that finds the session changed would reload instead.
+    main.removeAttribute("data-live");
+    return location.assign(go);
+  }
   follow(report);
   return refresh();
 }

@@ -1,0 +1,187 @@
+"""Projects and their quotas."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from proxy.identity.members import Members
+from proxy.identity.projects import Projects
+from proxy.identity.registry import Project
+from proxy.store.quota_limits import ACCOUNT_QUOTA, Quota, quota_of
+from proxy.store.quotas.usage import usage_by_bucket
+from ringstead.api.console.admin.roles import role_table
+from ringstead.api.console.frame.routes import ADMIN, Menu, Routes
+from ringstead.api.console.frame.view import (
+    Badge,
+    Beside,
+    Button,
+    Cell,
+    Done,
+    Facts,
+    Field,
+    Form,
+    Link,
+    Meter,
+    Page,
+    Refused,
+    Table,
+    url,
+)
+from ringstead.api.console.frame.visit import Visit
+from ringstead.api.core.call import Call
+from ringstead.api.identity.projects import require_no_resources
+from ringstead.settings.figures import size_text
+from scheduler.service.quotas import SetQuota, ShowQuota
+
+routes = Routes()
+
+_CLOUD_LIMITS: Final = (
+    ("servers", "Servers", 0),
+    ("vcpus", "vCPUs", 0),
+    ("memory_mib", "Memory", 1 << 20),
+    ("volumes", "Volumes", 0),
+    ("disk_bytes", "Disks", 1),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Limit:
+    """One line of a quota. `unit_bytes` is 0 for a count."""
+
+    name: str
+    label: str
+    unit_bytes: int
+    used: int
+    most: int | None
+
+    def text(self, value: int | None) -> str:
+        """As it is shown and typed."""
+        return "" if value is None else size_text(value * self.unit_bytes) if self.unit_bytes else str(value)
+
+    def cell(self) -> Cell:
+        """How much of it is used."""
+        if self.most is None:
+            return f"{self.text(self.used)}, no limit"
+        return Meter(self.used / self.most if self.most else 1, f"{self.text(self.used)} of {self.text(self.most)}")
+
+    def wanted(self, visit: Visit) -> int:
+        """The form's value; -1 for no limit."""
+        if self.unit_bytes:
+            return visit.size_bytes(self.name, -1) // self.unit_bytes
+        return visit.integer(self.name, -1)
+
+
+def _projects(visit: Visit) -> Projects:
+    return Projects(visit.backend.identity)
+
+
+def _state(project: Project) -> Badge:
+    return Badge("enabled", "good") if project.enabled else Badge("disabled", "warn")
+
+
+@routes.page("/projects", "Projects", ADMIN, menu=Menu("Administration", "briefcase", 20))
+async def projects(visit: Visit) -> Page:
+    table = Table(
+        await _projects(visit).all(),
+        {
+            "Project": lambda one: Link(one.name, "/projects/show", {"project": one.name}),
+            "State": _state,
+            "Description": lambda one: one.description,
+        },
+        key=lambda one: {"project": one.name},
+        actions=["/projects/edit", "/projects/quota", "/roles/add", "/projects/delete"],
+    )
+    subtitle = "A project owns buckets, servers and volumes, and has quotas."
+    return Page("Projects", [table], subtitle=subtitle, buttons=[Button("/projects/create", primary=True)])
+
+
+@routes.page("/projects/show", "Project", ADMIN)
+async def show(visit: Visit) -> Page:
+    project = await _projects(visit).get(visit.exact("project"))
+    key = {"project": project.name}
+    quotas = Facts("Quotas", {one.label: one.cell() for one in await _limits(visit)}, [Button("/projects/quota", key)])
+    grants = [one for one in await Members(visit.backend.identity).grants() if one.project == project.name]
+    return Page(
+        project.name,
+        [Beside([quotas, role_table(grants, key)])],
+        subtitle=(_state(project), project.description),
+        crumbs=[Link("Projects", "/projects")],
+        buttons=[Button("/projects/edit", key), Button("/projects/delete", key)],
+    )
+
+
+_CREATE_FORM: Final = Form([Field("name", "Name", required=True), Field("description", "Description")])
+
+
+@routes.action("/projects/create", "Create project", ADMIN, form=_CREATE_FORM)
+async def create(visit: Visit) -> Done:
+    project = await _projects(visit).create(Project(visit.text("name"), visit.text("description", "")))
+    return Done(f"Created the project {project.name}", go=url("/projects/show", {"project": project.name}))
+
+
+async def _edit_form(visit: Visit) -> Form:
+    project = await _projects(visit).get(visit.exact("project"))
+    enabled = Field(
+        "enabled", "Enabled", "checkbox", value=project.enabled, help="Else its users and keys are refused."
+    )
+    return Form([Field("description", "Description", value=project.description), enabled], submit="Save")
+
+
+def _other(visit: Visit) -> str:
+    if visit.exact("project") == visit.project:
+        raise Refused("You are working in this project. Switch to another one first.", 409)
+    return visit.exact("project")
+
+
+@routes.action("/projects/edit", "Edit", ADMIN, form=_edit_form)
+async def edit(visit: Visit) -> Done:
+    enabled = visit.flag("enabled")
+    name = visit.exact("project") if enabled else _other(visit)
+    project = await _projects(visit).update(name, description=visit.text("description", ""), enabled=enabled)
+    return Done(f"Changed the project {name}; it is {_state(project).text}")
+
+
+_DELETE_FORM: Final = Form(intro="It must be empty. Its roles and access keys are deleted with it.")
+
+
+@routes.action("/projects/delete", "Delete", ADMIN, form=_DELETE_FORM, danger=True, bulk=True)
+async def delete(visit: Visit) -> Done:
+    name = _other(visit)
+    await require_no_resources(Call(visit.request, visit.backend, "", visit.user), name)
+    await _projects(visit).delete(name)
+    return Done(f"Deleted the project {name}", go=url("/projects"))
+
+
+async def _limits(visit: Visit) -> list[Limit]:
+    name, store = (await _projects(visit).get(visit.exact("project"))).name, visit.backend.store
+    quota = quota_of(await store.account_metadata(f"AUTH_{name}") or {}, ACCOUNT_QUOTA) or Quota()
+    usages = (await usage_by_bucket(store.containers, f"AUTH_{name}")).values()
+    limits = [
+        Limit("size", "Object storage", 1, sum(one.size_bytes for one in usages), quota.size_bytes),
+        Limit("objects", "Objects", 0, sum(one.object_count for one in usages), quota.object_count),
+    ]
+    if visit.backend.cloud:
+        found = await visit.ask(ShowQuota(name))
+        limits += [Limit(*one, getattr(found.usage, one[0]), getattr(found.quota, one[0])) for one in _CLOUD_LIMITS]
+    return limits
+
+
+async def _quota_form(visit: Visit) -> Form:
+    fields = [Field(one.name, one.label, value=one.text(one.most)) for one in await _limits(visit)]
+    return Form(fields, "Empty means no limit. Sizes need a unit, such as 500 GiB.", submit="Save")
+
+
+@routes.action("/projects/quota", "Set quotas", ADMIN, form=_quota_form)
+async def set_quota(visit: Visit) -> Done:
+    """Only what was edited is set: the form shows sizes rounded."""
+    name = visit.exact("project")
+    edited = [one for one in await _limits(visit) if visit.text(one.name, "") != one.text(one.most)]
+    wanted = {one.name: one.wanted(visit) for one in edited}
+    items = dict(zip(("size", "objects"), ACCOUNT_QUOTA, strict=True))
+    if of_cloud := {key: value for key, value in wanted.items() if key not in items}:
+        await visit.ask(SetQuota(name, **of_cloud))
+    if of_store := {items[key]: "" if value < 0 else str(value) for key, value in wanted.items() if key in items}:
+        await visit.backend.store.create_account(f"AUTH_{name}", of_store)
+    changes = ", ".join(f"{one.label} {visit.text(one.name, 'unlimited')}" for one in edited)
+    return Done(f"Quotas of {name}: {changes or 'unchanged'}")

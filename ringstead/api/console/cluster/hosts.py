@@ -1,0 +1,183 @@
+"""Xen hosts and their pools."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ringstead.api.console.frame.routes import CLOUD_ADMIN, Menu, Routes
+from ringstead.api.console.frame.view import (
+    Badge,
+    Block,
+    Button,
+    Done,
+    Field,
+    Form,
+    Link,
+    Meter,
+    Notice,
+    Page,
+    Size,
+    Table,
+)
+from ringstead.api.console.frame.visit import Visit
+from ringstead.settings.figures import size_text
+from scheduler.service.hosts import DisableHost, EnableHost, EvacuateHost, HostDetails, ListHosts, Rebalance, SetHost
+from scheduler.service.pools import AddPool, ListPools, Reconcile, Reconciled, RemovePool
+
+routes = Routes()
+
+
+def host_state(host: HostDetails) -> Badge:
+    """Red if it does not answer, yellow if it takes no servers."""
+    return Badge(host.state, "good" if host.state == "up" else "bad" if host.state in ("dead", "pool down") else "warn")
+
+
+def host_memory(host: HostDetails) -> Meter:
+    """What servers have claimed."""
+    text = f"{size_text(host.memory_mib << 20)} of {size_text(host.memory_limit_mib << 20)}"
+    return Meter(host.memory_mib / (host.memory_limit_mib or 1), text)
+
+
+@routes.page("/hosts", "Hosts", CLOUD_ADMIN, menu=Menu("Cluster", "cpu-chip", 40))
+async def hosts(visit: Visit) -> Page:
+    found = await visit.ask(ListHosts())
+    table = Table(
+        found,
+        {
+            "Host": lambda host: host.name,
+            "State": host_state,
+            "Zone": lambda host: Link(host.zone, "/topology", {"zone": host.zone}),
+            "Pool": lambda host: host.pool,
+            "Servers": lambda host: host.servers,
+            "Memory": host_memory,
+            "vCPUs": lambda host: Meter(host.vcpus / (host.vcpu_limit or 1), f"{host.vcpus} of {host.vcpu_limit}"),
+        },
+        empty="No hosts yet. They come with their pool.",
+        key=lambda host: {"name": host.id},
+        actions=["/hosts/enable", "/hosts/disable", "/hosts/ratio", "/hosts/evacuate"],
+        offers=lambda host, path: path != ("/hosts/enable" if host.state == "up" else "/hosts/disable"),
+    )
+    buttons = [Button("/hosts/level"), Button("/pools/add", primary=True)]
+    return Page("Hosts", [table], subtitle="The machines that run servers.", buttons=buttons)
+
+
+@routes.action("/hosts/enable", "Enable", CLOUD_ADMIN, bulk=True)
+async def enable(visit: Visit) -> Done:
+    host = await visit.ask(EnableHost(visit.exact("name")))
+    return Done(f"{host.record.name} takes servers. {host.warning}".strip())
+
+
+@routes.action("/hosts/disable", "Disable", CLOUD_ADMIN, bulk=True)
+async def disable(visit: Visit) -> Done:
+    host = await visit.ask(DisableHost(visit.exact("name")))
+    return Done(f"{host.record.name} takes no new servers. {host.warning}".strip())
+
+
+_RATIO_FORM: Final = Form(
+    [Field("ratio", "vCPUs per processor", "number", required=True, help="0: as the settings say.")]
+)
+
+
+@routes.action("/hosts/ratio", "Set vCPU ratio", CLOUD_ADMIN, form=_RATIO_FORM, bulk=True)
+async def set_ratio(visit: Visit) -> Done:
+    host = await visit.ask(SetHost(visit.exact("name"), visit.number("ratio")))
+    return Done(f"Set the vCPU ratio of {host.name} to {visit.number('ratio'):g}")
+
+
+_EVACUATE_FORM: Final = Form(intro="Its servers move to other hosts. Those of a dead host are started elsewhere.")
+
+
+@routes.action("/hosts/evacuate", "Evacuate", CLOUD_ADMIN, form=_EVACUATE_FORM, danger=True, bulk=True)
+async def evacuate(visit: Visit) -> Done:
+    drain = await visit.ask(EvacuateHost(visit.exact("name")))
+    return Done(f"Evacuating {', '.join(drain.hosts)}", task_id=drain.task_id)
+
+
+async def _level_form(visit: Visit) -> Form:
+    moves = Table(
+        (await visit.ask(Rebalance(dry_run=True))).moves,
+        {
+            "Server": lambda move: move.server,
+            "From": lambda move: move.source,
+            "To": lambda move: move.target,
+            "Copies": lambda move: Size(move.copied_bytes),
+        },
+        empty="The load is level already.",
+    )
+    return Form(intro="Servers move from full hosts to emptier ones.", blocks=[moves])
+
+
+@routes.action("/hosts/level", "Level the load", CLOUD_ADMIN, form=_level_form)
+async def level(visit: Visit) -> Done:
+    plan = await visit.ask(Rebalance())
+    return Done("Levelling the load" if plan.moves else "The load is level already", task_id=plan.task_id)
+
+
+@routes.page("/pools", "Pools", CLOUD_ADMIN, menu=Menu("Cluster", "rectangle-group", 50))
+async def pools(visit: Visit) -> Page:
+    found = await visit.ask(ListPools())
+    table = Table(
+        found,
+        {
+            "Pool": lambda pool: pool.name,
+            "State": lambda pool: (
+                Badge("connected", "good") if pool.connected else Badge("down", "bad"),
+                pool.problem,
+            ),
+            "Zone": lambda pool: Link(pool.zone, "/topology", {"zone": pool.zone}),
+            "Address": lambda pool: pool.record.url,
+            "Version": lambda pool: pool.inventory.version if pool.inventory else "",
+            "Hosts": lambda pool: len(pool.inventory.hosts) if pool.inventory else "",
+        },
+        empty="Add an XCP-ng or XenServer pool to run servers.",
+        key=lambda pool: {"name": pool.name},
+        actions=["/pools/remove"],
+    )
+    buttons = [Button("/pools/reconcile"), Button("/pools/add", primary=True)]
+    return Page("Pools", [table], subtitle="XCP-ng and XenServer pools.", buttons=buttons)
+
+
+_ADD_FORM: Final = Form(
+    [
+        Field("name", "Name", required=True),
+        Field("address", "Address of its master", required=True, help="Such as https://xcp1.example.com."),
+        Field("user", "User", value="root", required=True),
+        Field("password", "Password", "password", required=True, autocomplete="new-password"),
+        Field("zone", "Zone", value="z1", required=True),
+        Field("verify", "Certificate check", value="system", help="system, pin:FINGERPRINT, ca:FILE or off."),
+    ],
+    "What runs in the pool is left alone.",
+)
+
+
+@routes.action("/pools/add", "Add pool", CLOUD_ADMIN, form=_ADD_FORM)
+async def add_pool(visit: Visit) -> Done:
+    name, address, user, zone = map(visit.text, ("name", "address", "user", "zone"))
+    await visit.ask(AddPool(name, address, user, visit.exact("password"), zone, visit.text("verify", "system")))
+    return Done(f"Added the pool {name}")
+
+
+@routes.action("/pools/remove", "Remove", CLOUD_ADMIN, form=Form(intro="What runs there is left alone."), danger=True)
+async def remove_pool(visit: Visit) -> Done:
+    return Done(f"Removed the pool {(await visit.ask(RemovePool(visit.exact('name')))).name}")
+
+
+def _differences(found: Reconciled) -> list[Block]:
+    table = Table(
+        [one for one in found.findings if not one.repaired],
+        {"Difference": lambda one: (one.difference.text, one.obstacle), "Pool": lambda one: one.pool},
+        empty="No differences.",
+    )
+    return [*(Notice(f"Pool {name} does not answer", "warn") for name in found.silent_pools), table]
+
+
+async def _reconcile_form(visit: Visit) -> Form:
+    blocks = _differences(await visit.ask(Reconcile()))
+    return Form(intro="Ringstead's records, compared with what the pools hold.", blocks=blocks, submit="Repair")
+
+
+@routes.action("/pools/reconcile", "Reconcile", CLOUD_ADMIN, form=_reconcile_form)
+async def reconcile(visit: Visit) -> Done:
+    found = await visit.ask(Reconcile(fix=True))
+    repaired = sum(one.repaired for one in found.findings)
+    return Done(f"Repaired {repaired} of {len(found.findings)} differences", show=_differences(found))

@@ -1,0 +1,202 @@
+"""A ring change from its plan to its end.
+
+Invariant: data moves only after the plan was shown, and only if it is still that plan.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any
+
+import trio
+
+from proxy.store.model import StoreError
+from ring.builder.measure import device_counts
+from ring.moves import MoveOrders, give_orders
+from ring.topology import Device, tier_name
+from ringstead.api.console.cluster.ring_plans import ONE_MACHINE, Plan, directory_of, next_plan, with_topology
+from ringstead.api.console.cluster.survey import sentence
+from ringstead.api.console.frame.routes import ADMIN, Menu, Routes
+from ringstead.api.console.frame.view import (
+    Badge,
+    Beside,
+    Block,
+    Button,
+    Cell,
+    Done,
+    Field,
+    Form,
+    Meter,
+    Notice,
+    Page,
+    Refused,
+    Size,
+    Table,
+    Tile,
+    Time,
+)
+from ringstead.api.console.frame.visit import Visit
+from ringstead.errors import RingsteadError
+from ringstead.rings.change import Progress, now_us, progress
+from ringstead.rings.files import RingFiles
+from ringstead.rings.in_force import load_generations
+from ringstead.rings.progress_text import DEFAULT_RATES, progress_text
+from ringstead.settings.figures import age_text, size_text
+
+routes = Routes()
+
+
+@routes.page("/ring", "Ring", ADMIN, menu=Menu("Cluster", "arrow-path", 30))
+async def ring_page(visit: Visit) -> Page:
+    settings = visit.backend.proxy
+    generations = await trio.to_thread.run_sync(load_generations, settings.ring_file)
+    found, ring = await trio.to_thread.run_sync(progress, settings, generations), generations.newest
+    tiles = [
+        Tile("Epoch", ring.epoch),
+        Tile("Copies", f"{ring.replica_count:g}"),
+        Tile("Partitions", ring.part_count),
+        Tile("Devices", len(list(ring.disks))),
+    ]
+    blocks: list[Block] = [Beside(tiles), *([_progress(found)] if found.under_way else [])]
+    try:
+        if plan := await next_plan(visit):
+            blocks += _plan_blocks(plan, generations.state.orders, found.under_way)
+        elif not found.under_way:
+            advice = "" if directory_of(visit).exists else "Plan changes with `ringstead rebalance plan`."
+            blocks.append(Notice("No data is moving", "good", [advice]))
+        if ONE_MACHINE.allows(visit):
+            blocks.append(await _history(visit))
+    except (Refused, RingsteadError, StoreError) as error:
+        blocks.append(Notice("No change can be planned", "warn", [sentence(str(error))]))
+    return Page("Ring", blocks, subtitle="Which devices hold which data.", buttons=[Button("/devices/add")])
+
+
+def _progress(found: Progress) -> Notice:
+    limit = f"At most {size_text(found.bytes_per_s)}/s." if found.bytes_per_s else ""
+    return Notice(
+        "The move is paused" if found.paused else "Data is moving",
+        "warn" if found.paused or found.problem else "busy",
+        [Meter(found.share, sentence(progress_text(found)), progress=True), limit],
+        [Button("/ring/resume" if found.paused else "/ring/pause"), Button("/ring/throttle")],
+    )
+
+
+def _summary(plan: Plan, orders: MoveOrders) -> str:
+    moves, rate = plan.moves, orders.bytes_per_s or DEFAULT_RATES[0]
+    if not moves.replicas:
+        return "No data moves; only the ring changes."
+    duration = age_text(max(1, moves.duration_s(rate, orders.device_bytes_per_s or DEFAULT_RATES[1])))
+    return f"{moves.replicas:,} replicas move: {size_text(moves.size_bytes)}, about {duration} at {size_text(rate)}/s."
+
+
+def _plan_blocks(plan: Plan, orders: MoveOrders, under_way: bool) -> Iterator[Block]:
+    buttons = [Button("/ring/discard"), *[Button("/ring/start", primary=True)] * (not under_way)]
+    yield Notice("A change is planned", "busy", [_summary(plan, orders), *plan.notes], buttons)
+    yield plan_table(plan)
+
+
+def plan_table(plan: Plan) -> Table[Device]:
+    """What a plan means for each device."""
+    old, new = ({disk.id: disk for disk in ring.disks} for ring in (plan.before, plan.after))
+    before, after = (
+        dict(enumerate(device_counts(ring.table, len(ring.devices)))) for ring in (plan.before, plan.after)
+    )
+
+    def change(disk: Device) -> Cell:
+        if disk.id not in old or disk.id not in new:
+            return Badge("added", "good") if disk.id in new else Badge("removed", "bad")
+        return "" if old[disk.id].weight == disk.weight else Badge(f"weight {disk.weight:g}", "warn")
+
+    return Table(
+        sorted((old | new).values(), key=lambda disk: disk.tiers),
+        {
+            "Device": lambda disk: (disk.name, change(disk)),
+            "Zone": lambda disk: tier_name(disk.tiers[1]),
+            "Replicas": lambda disk: f"{before.get(disk.id, 0):,} → {after.get(disk.id, 0):,}",
+            "Receives": lambda disk: Size(plan.moves.into.get(disk.id, 0)),
+        },
+        title="Plan",
+    )
+
+
+async def _history(visit: Visit) -> Block:
+    return Table(
+        (await with_topology(visit, lambda changes: changes.files.versions()))[::-1],
+        {"Change": lambda one: one.command, "By": lambda one: one.who, "Time": lambda one: Time(one.time_s)},
+        title="History",
+        name="history_",
+    )
+
+
+def _orders(visit: Visit) -> MoveOrders:
+    return RingFiles(visit.backend.proxy.ring_file).state().orders
+
+
+def _rate_field(visit: Visit) -> Field:
+    rate = _orders(visit).bytes_per_s
+    help_ = "For the whole cluster, such as 50 MiB. Empty: as fast as the replicators are set to."
+    return Field("rate", "Limit per second", value=size_text(rate) if rate else "", help=help_)
+
+
+def approval_form(visit: Visit, plan: Plan | None) -> Form:
+    """Shows a plan, for `approve`."""
+    if plan is None:
+        raise Refused("There is nothing to change.", 409)
+    fields = [_rate_field(visit), Field("plan", "", "hidden", value=plan.digest)]
+    return Form(fields, " ".join([_summary(plan, _orders(visit)), *plan.notes]), blocks=[plan_table(plan)])
+
+
+async def approve(visit: Visit, plan: Plan | None) -> str:
+    """Start a plan if it is the one that the form showed; -> what was done."""
+    rate = visit.size_bytes("rate", 0)
+    if plan is None or plan.digest != visit.text("plan"):
+        raise Refused("The plan has changed meanwhile. Nothing was started; look at it again.", 409)
+    await plan.start(rate)
+    return f"Started the move to epoch {plan.after.epoch}"
+
+
+async def _start_form(visit: Visit) -> Form:
+    return approval_form(visit, await next_plan(visit))
+
+
+@routes.action("/ring/start", "Start the move", ADMIN, form=_start_form)
+async def start(visit: Visit) -> Done:
+    return Done(await approve(visit, await next_plan(visit)))
+
+
+@routes.action("/ring/discard", "Discard", ONE_MACHINE, form=Form(intro="Forget the planned changes to devices."))
+async def discard(visit: Visit) -> Done:
+    await with_topology(visit, lambda changes: changes.discard())
+    return Done("Discarded the planned changes to devices")
+
+
+@routes.action("/ring/pause", "Pause", ADMIN)
+async def pause(visit: Visit) -> Done:
+    await _order(visit, paused=True)
+    return Done("Paused the move. Repairs go on")
+
+
+@routes.action("/ring/resume", "Resume", ADMIN)
+async def resume(visit: Visit) -> Done:
+    await _order(visit, paused=False)
+    return Done("Resumed the move")
+
+
+async def _throttle_form(visit: Visit) -> Form:
+    return Form([_rate_field(visit)])
+
+
+@routes.action("/ring/throttle", "Limit speed", ADMIN, form=_throttle_form)
+async def throttle(visit: Visit) -> Done:
+    rate = visit.size_bytes("rate", 0)
+    await _order(visit, bytes_per_s=float(rate))
+    return Done(f"Limited moves to {size_text(rate)}/s" if rate else "Removed the limit on moves")
+
+
+async def _order(visit: Visit, **changes: Any) -> None:
+    path = visit.backend.proxy.ring_file
+    try:
+        await trio.to_thread.run_sync(give_orders, path, now_us(), lambda orders: replace(orders, **changes))
+    except (ValueError, OSError) as error:
+        raise Refused(str(error), 409) from error

@@ -1,0 +1,131 @@
+"""Where the next ring comes from.
+
+A cluster on one machine has a topology file, which the console edits. A cluster of joined nodes has a list of nodes in the
+store. A cluster with hand-written settings keeps its topology file where the console can't know, and has no plan here.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final, TypeVar
+
+import trio
+
+from ring.builder.files import BuilderFiles
+from ring.builder.move_preview import MovePreview
+from ring.ring import Ring
+from ring.topology import Device
+from ringstead.api.console.cluster.survey import survey
+from ringstead.api.console.frame.routes import Rule
+from ringstead.api.console.frame.view import Refused
+from ringstead.api.console.frame.visit import Visit
+from ringstead.node.approval import take_survey
+from ringstead.node.planning import warnings
+from ringstead.node.registry import Registry
+from ringstead.one_machine.builder import ensure_builder
+from ringstead.one_machine.device_changes import DeviceChanges, start_new_services
+from ringstead.one_machine.layout import DataDirectory
+from ringstead.rings.change import NothingToMove, begin, next_step
+from ringstead.rings.in_force import load_generations
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class Plan:
+    """A change that waits for approval. `start` takes the most bytes a second; 0 for no limit of its own."""
+
+    before: Ring
+    after: Ring
+    moves: MovePreview
+    notes: Sequence[str]
+    start: Callable[[float], Awaitable[None]]
+
+    @property
+    def digest(self) -> str:
+        """Tells whether this is still the plan that was shown."""
+        return hashlib.sha256(self.after.dumps()).hexdigest()
+
+
+def directory_of(visit: Visit) -> DataDirectory:
+    """The folder of `ringstead up` or `ringstead node`, if this cluster has one."""
+    return DataDirectory(visit.backend.proxy.ring_file.parent)
+
+
+def is_node(visit: Visit) -> bool:
+    """Whether this machine was set up by `ringstead node`."""
+    return directory_of(visit).member_file.exists()
+
+
+NODES: Final = Rule("admin of joined nodes", lambda visit: visit.admin and is_node(visit))
+ONE_MACHINE: Final = Rule(
+    "admin of one machine", lambda visit: visit.admin and directory_of(visit).exists and not is_node(visit)
+)
+
+
+async def with_topology(visit: Visit, work: Callable[[DeviceChanges], T]) -> T:
+    """Work on a one-machine cluster's topology file, in a thread. Raises Refused, RingsteadError."""
+    directory = directory_of(visit)
+
+    def run() -> T:
+        files = BuilderFiles(ensure_builder(directory), now_s=visit.backend.clock, who=visit.user.full_name)
+        return work(DeviceChanges(directory, files, load_generations(directory.ring_file).newest))
+
+    try:
+        return await trio.to_thread.run_sync(run)
+    except (ValueError, OSError) as error:  # the builder's errors are ValueErrors
+        raise Refused(str(error), 409) from error
+
+
+async def next_plan(visit: Visit) -> Plan | None:
+    """None if the ring in force is the one that is wanted. Raises Refused, RingsteadError, StoreError."""
+    held_bytes = {disk.device.id: disk.used_bytes for disk in (await survey(visit)).disks}
+    if ONE_MACHINE.allows(visit):
+        return await with_topology(visit, lambda changes: _plan_of_file(visit, changes, held_bytes))
+    return await plan_of_nodes(visit) if is_node(visit) else None
+
+
+async def plan_of_nodes(visit: Visit, drain: Device | None = None, *, undo: bool = False) -> Plan | None:
+    """What `ringstead node apply` would do, or `ringstead node drain` for one disk. Raises as `next_plan`."""
+    registry, directory = Registry(visit.backend.store), directory_of(visit)
+    found = await take_survey(registry, visit.backend.cluster, directory.key_file)
+    members, rollout = found.record.members, found.record.rollout
+    if drain is not None:
+        member = found.record.member(drain.node)
+        members = found.drained(member, member.disks_named(drain.name), undo=undo)
+    if rollout is not None and rollout.members == members:
+        return None  # approved already
+    change = await trio.to_thread.run_sync(found.plan, members)
+    if change is None:
+        return None
+
+    async def start(bytes_per_s: float) -> None:
+        with trio.CancelScope(shield=True):
+            record = await registry.change(lambda stored: found.approved(stored, members, change))
+            await trio.to_thread.run_sync(found.begin, record, change, directory.ring_file, bytes_per_s)
+
+    moves = found.moves(change.end)
+    notes = [f"Warning: {text}." for text in (*warnings(change), *found.too_small(change, moves))]
+    return Plan(change.before, change.end, moves, notes, start)
+
+
+def _plan_of_file(visit: Visit, changes: DeviceChanges, held_bytes: Mapping[int, float]) -> Plan | None:
+    directory, ring = changes.directory, changes.ring
+    try:
+        step = next_step(changes.files, ring, int(visit.backend.clock()) // 60)
+    except NothingToMove:
+        return None
+    moves = step.preview(ring, held_bytes)
+    if not moves.replicas and (*step.ring.disks, step.ring.replica_count) == (*ring.disks, ring.replica_count):
+        return None  # only hosts were entered
+
+    def install(rates: Mapping[str, float]) -> None:
+        generations = load_generations(directory.ring_file)
+        begin(changes.files, generations, step, moves, "rebalance start", rates, lambda: start_new_services(directory))
+
+    later = [f"{step.waiting:,} replicas wait for a further step. Start it when this one is done."] * bool(step.waiting)
+    return Plan(
+        ring, step.ring, moves, later, lambda rate: with_topology(visit, lambda _: install({"bytes_per_s": rate}))
+    )

@@ -1,0 +1,109 @@
+"""The background services and processes of this machine."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from ringstead.api.console.cluster.survey import order, survey
+from ringstead.api.console.frame.routes import ADMIN, Menu, Routes
+from ringstead.api.console.frame.view import Badge, Cell, Done, Field, Form, Page, Refused, Table
+from ringstead.api.console.frame.visit import Visit
+from ringstead.settings.figures import age_text, parse_rate, rate_text
+
+routes = Routes()
+
+
+@routes.page("/services", "Services", ADMIN, menu=Menu("Cluster", "cog-6-tooth", 60))
+async def services(visit: Visit) -> Page:
+    found = await survey(visit)
+    daemons = found.daemons
+    background = Table(
+        list(daemons),
+        {
+            "Service": str,
+            "State": lambda name: _state(daemons[name]),
+            "Purpose": lambda name: daemons[name]["text"],
+            "Backlog": lambda name: _backlog(daemons[name]["statistics"]),
+            "Limits": lambda name: tuple(Badge(rate_text(*rate)) for rate in _rates(daemons[name]).items()),
+        },
+        title="Background services",
+        empty="Their process does not answer.",
+        key=lambda name: {"name": name},
+        actions=["/services/pause", "/services/resume", "/services/limit"],
+        offers=lambda name, path: (
+            path != ("/services/pause" if daemons[name]["statistics"]["paused"] else "/services/resume")
+        ),
+    )
+    processes = Table(
+        found.processes,
+        {
+            "Process": lambda one: one["name"],
+            "State": lambda one: Badge(one["state"], "good" if one["state"] == "ready" else "bad"),
+            "Restarts": lambda one: one["deaths"],
+            "Last ended with": lambda one: one.get("last_words", "") if one["deaths"] else "",
+        },
+        title="Processes",
+        empty="No supervisor of Ringstead runs them.",
+        name="process_",
+    )
+    return Page("Services", [background, processes], subtitle=f"On this machine, {visit.backend.proxy.node}.")
+
+
+def _state(daemon: Mapping[str, Any]) -> Cell:
+    figures = daemon["statistics"]
+    if figures["paused"]:
+        return Badge("paused", "warn")
+    if daemon["failing"]:
+        return Badge("failing", "bad"), daemon["last_failure"]
+    if figures["backlog"] or figures.get("silent"):
+        return Badge("behind" if figures["backlog"] else "waiting", "busy")
+    return Badge("well", "good")
+
+
+def _backlog(figures: Mapping[str, Any]) -> Cell:
+    return f"{figures['backlog']:,} for {age_text(figures['oldest_s'])}" if figures["backlog"] else "0"
+
+
+def _rates(daemon: Mapping[str, Any]) -> dict[str, float]:
+    return {name: rate["value"] for name, rate in daemon["rates"].items()}
+
+
+@routes.action("/services/pause", "Pause", ADMIN, bulk=True)
+async def pause(visit: Visit) -> Done:
+    await order(visit, "daemons", "change", name=visit.exact("name"), paused=True)
+    return Done(f"Paused the {visit.exact('name')}")
+
+
+@routes.action("/services/resume", "Resume", ADMIN, bulk=True)
+async def resume(visit: Visit) -> Done:
+    await order(visit, "daemons", "change", name=visit.exact("name"), paused=False)
+    return Done(f"Resumed the {visit.exact('name')}")
+
+
+async def _daemon(visit: Visit) -> Any:
+    daemon = (await survey(visit)).daemons.get(visit.exact("name"))
+    if daemon is None:
+        raise Refused(f"No service {visit.exact('name')} answers.", 404)
+    return daemon
+
+
+async def _limit_form(visit: Visit) -> Form:
+    fields = [
+        Field(
+            name,
+            name.replace("_per_s", " per second").replace("_", " ").capitalize(),
+            value=rate_text(name, rate["value"]).replace(",", "") if rate["kept"] else "",
+            help=f"{rate['text']} Empty: {rate_text(name, rate['setting'])}.",
+        )
+        for name, rate in (await _daemon(visit))["rates"].items()
+    ]
+    return Form(fields)
+
+
+@routes.action("/services/limit", "Limit speed", ADMIN, form=_limit_form)
+async def limit(visit: Visit) -> Done:
+    typed = {name: visit.text(name, "") for name in _rates(await _daemon(visit))}
+    rates = {name: parse_rate(text) if text else None for name, text in typed.items()}
+    daemon = await order(visit, "daemons", "change", name=visit.exact("name"), rates=rates)
+    return Done(f"Limited the {visit.exact('name')} to {', '.join(rate_text(*one) for one in _rates(daemon).items())}")
