@@ -177,15 +177,13 @@ class Identity:
 
     async def record(self, full_name: str, *, fresh: bool = False) -> UserRecord:
         """A user's record, cached unless `fresh`. Raises UnknownUser, Unavailable."""
-        if fresh:
-            self._records.expire(full_name)
-        return await self._records.get(full_name, self.users.read)
+        read = self._records.reload if fresh else self._records.get
+        return await read(full_name, self.users.read)
 
     async def registry(self, *, fresh: bool = False) -> Registry:
         """Domains, projects and groups, cached unless `fresh`. Raises Unavailable."""
-        if fresh:
-            self._registry.expire("")
-        return await self._registry.get("", lambda _: self.users.registry.read())
+        read = self._registry.reload if fresh else self._registry.get
+        return await read("", lambda _: self.users.registry.read())
 
     async def _registry_for(self, record: UserRecord, project: str, fresh: bool = False) -> Registry:
         return await self.registry(fresh=fresh) if needs_registry(record, project) else EMPTY

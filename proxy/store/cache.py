@@ -71,6 +71,13 @@ class Cache(Generic[T]):
             if loading.value is not None:
                 return loading.value
 
+    async def reload(self, name: str, load: Callable[[str], Awaitable[T]]) -> T:
+        """The value from a read that begins after this call: one that is under way may miss the caller's own write."""
+        if name in self._loading:
+            await self._loading[name].done.wait()
+        self.expire(name)
+        return await self.get(name, load)
+
     async def _load(self, name: str, load: Callable[[str], Awaitable[T]]) -> T:
         loading = self._loading[name] = _Load[T]()
         try:

@@ -8,6 +8,7 @@ from contextlib import suppress
 from random import Random
 
 import pytest
+import trio
 
 from proxy.identity.identity import KNOWN_S
 from proxy.identity.logins import Logins
@@ -170,3 +171,19 @@ async def test_random_changes_against_a_model(world: World) -> None:
         assert [bool(old["keys"]), bool(old["password"]["hash"]), old["stamp"] == stamp] == [is_owner] * 3, state
         assert expected is ADMIN or not old["admin"]
     assert seen == {None, *ProjectRole}
+
+
+async def test_parallel_clients_read_their_own_writes(world: World) -> None:
+    """As with Terraform, which creates ten things at once and reads each back."""
+
+    async def set_up(name: str) -> None:
+        group = await world.members.create_group(name)
+        await world.members.set_membership("main:owner", group.id, present=True)
+        await world.projects.create(Project(name, "described"))
+        assert (await world.projects.get(name)).description == "described"
+        await world.members.set_group_role(group.id, name, READER, present=True)
+
+    async with trio.open_nursery() as nursery:
+        for number in range(10):
+            nursery.start_soon(set_up, f"p{number}")
+    assert len(await world.members.grants(effective=True)) == 11
