@@ -22,6 +22,7 @@ from proxy.store.store import ObjectStore
 from ringstead.api.app import make_app
 from ringstead.api.core.backend import Backend
 from ringstead.api.core.server import Server
+from ringstead.api.identity.ldap import ldap_users
 from ringstead.errors import ClusterBusy, ConfigError
 from ringstead.processes.life import Stop
 from ringstead.rings.following import RingFollower
@@ -73,8 +74,10 @@ async def serve_api(
     key = load_cluster_key(config.cluster_key_file)
     store = ObjectStore(cluster, master_keys=MasterKeyFile(proxy).load)
     store.reads.source = ReadThrough(store, key)
+    identity = Identity(store, key)
+    ldap = ldap_users(config, identity)
     backend = Backend(
-        config=config, proxy=proxy, cluster=cluster, store=store, identity=Identity(store, key), cloud=cloud, key=key
+        config=config, proxy=proxy, cluster=cluster, store=store, identity=identity, ldap=ldap, cloud=cloud, key=key
     )
     server = Server(make_app(backend), proxy, _tls(config, proxy))
 
@@ -92,6 +95,8 @@ async def serve_api(
     task_status.started()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(backend.request_rates.run, proxy.socket_dir)
+        if ldap is not None:
+            nursery.start_soon(ldap.run)
         await server.run(sockets)
 
 

@@ -7,8 +7,9 @@ import socket
 import subprocess
 import time
 from collections.abc import AsyncIterator, Iterator
-from dataclasses import replace
+from dataclasses import asdict, replace
 
+import httpx
 import ldap3
 import pytest
 import trustme
@@ -20,7 +21,9 @@ from proxy.identity.profiles import ProjectRole
 from proxy.identity.users import BadCredentials, InvalidUser, UnknownAccessKey
 from proxy.store.model import Unavailable
 from ringstead.api.identity.ldap import ldap_users
+from ringstead.one_machine.layout import DataDirectory, write_config
 from ringstead.settings.config import ApiConfig
+from ringstead.settings.config_file import load
 from tests.support.cluster import free_port
 from tests.support.small_cluster import CLUSTER_KEY, small_cluster
 
@@ -142,3 +145,21 @@ async def test_a_failing_server_shuts_nobody_out(slapd: Slapd, identity: Identit
         with pytest.raises(Unavailable):
             await ldap_users(replace(slapd.config, **wrong), identity).sync()
     assert (await identity.login(token, fresh=True)).record.user.name == "carol"
+
+
+@pytest.mark.cluster
+def test_settings_and_commands(slapd: Slapd, make_cluster) -> None:
+    """With the server in api.toml, a member of an LDAP group gets a token that the object store accepts."""
+    cluster = make_cluster("--zones", "1", "--devices-per-zone", "1", "--workers", "1", api=True)
+    directory = DataDirectory(cluster.data)
+    settings = {name: value for name, value in asdict(slapd.config).items() if name.startswith("ldap_")}
+    write_config(directory, replace(load(ApiConfig, directory.config_file("api")), **settings))
+    cluster.stop()
+    cluster.start()
+    user = {"name": "carol", "password": PASSWORD, "domain": {"name": "ldap"}}
+    auth = {"identity": {"methods": ["password"], "password": {"user": user}}, "scope": {"project": {"id": "admin"}}}
+    with httpx.Client(base_url=f"{cluster.api_url}/identity/v3", timeout=300, trust_env=False) as client:
+        assert "lacks the role" in client.post("/auth/tokens", json={"auth": auth}).text
+        cluster.ringstead("role", "add", "member", "--project", "admin", "--ldap-group", "devs")
+        token = client.post("/auth/tokens", json={"auth": auth}).headers["x-subject-token"]
+        assert client.put(f"{cluster.endpoint}/v1/AUTH_admin/new", headers={"x-auth-token": token}).status_code == 201
