@@ -187,6 +187,29 @@ async def _with_roles(identity: Identity, record: UserRecord) -> dict[str, Any]:
     }
 
 
+@user.command("reset-second-factor")
+@click.argument("name")
+@click.option("--project", help="The user's project, unless NAME is PROJECT:NAME.")
+@data_option
+@config_option
+def reset_second_factor(name: str, project: str | None, data: Path, config: Path | None) -> None:
+    """Let a user sign in to the web console with the password alone again."""
+    from proxy.identity.console_profiles import ConsoleProfile, ConsoleProfiles
+    from ringstead.commands.access import Target, open_identity, run_command
+    from ringstead.settings.cluster_key import load_cluster_key
+
+    full_name = ":".join(split_name(name, project))
+    settings = Target(data, config).settings()
+
+    async def run() -> None:
+        async with open_identity(settings) as identity:
+            profiles = ConsoleProfiles(identity.store, load_cluster_key(settings.cluster_key_file))
+            await profiles.change(await identity.show_user(full_name), ConsoleProfile.reset)
+
+    run_command(run)
+    click.echo(f"{full_name} has no second factor now, and is signed out of the web console")
+
+
 def describe(user: User) -> dict[str, Any]:
     """A user for programs, without secrets."""
     created = datetime.fromtimestamp(user.created_us / 1e6, UTC)

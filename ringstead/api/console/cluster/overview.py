@@ -212,8 +212,8 @@ async def _backups(visit: Visit, parts: _Parts) -> None:
         Link(f"Backup of {one.name}: {one.problem}.", "/backups") for one in found if one.problem and one.schedules
     ]
     ages_s = [one.age_s for one in found if one.age_s is not None]
-    note = f"{'At most; ' * bool(ages_s)}{len(ages_s):,} of {len(found):,} backed up" if found else "Nothing to back up"
-    parts.tiles.append(Tile("Backup age", Link(age_text(max(ages_s)) if ages_s else "None", "/backups"), note))
+    note = f"{len(ages_s):,} of {len(found):,} backed up" if found else "Nothing to back up"
+    parts.tiles.append(Tile("Backup age", Link(f"≤ {age_text(max(ages_s))}" if ages_s else "None", "/backups"), note))
 
 
 async def _tasks(visit: Visit, parts: _Parts) -> None:

@@ -121,10 +121,13 @@ def plan_table(plan: Plan) -> Table[Device]:
 
 
 async def _history(visit: Visit) -> Block:
+    """What operators did: not the file's first version, nor the hosts that the controller enters."""
+    versions = await with_topology(visit, lambda changes: changes.files.versions())
     return Table(
-        (await with_topology(visit, lambda changes: changes.files.versions()))[::-1],
+        [one for one in reversed(versions) if one.number > 1 and not one.command.startswith("controller ")],
         {"Change": lambda one: one.command, "By": lambda one: one.who, "Time": lambda one: Time(one.time_s)},
         title="History",
+        empty="No changes yet.",
         name="history_",
     )
 
