@@ -51,6 +51,7 @@ from storage_node.timestamp import Clock
 
 if TYPE_CHECKING:  # what parses certificates is loaded only where there is one
     from proxy.certificates import ServerCertificate
+    from proxy.monitoring.tracing import Tracing
 
 DRAIN_S: Final = 10.0
 """How long running requests may take to finish when it is told to stop."""
@@ -94,6 +95,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         ssl_context=client_context(config.cluster_key_file),
     )
     store = ObjectStore(cluster, master_keys=MasterKeyFile(config).load)
+    tracing = load_tracing(config, store)
     store.reads.source = ReadThrough(store, key)
     identity = Identity(store, key)
     metrics = Metrics(config.title, config.socket_dir)
@@ -128,7 +130,8 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         proxies=TrustedProxies(config.trusted_proxies),
     )
     limits = http_limits(config, raise_file_limit())
-    server = HttpServer(proxy_server.handle, limits, access_log=proxy_server.observe, rejection_log=Rejections().record)
+    handle = tracing.handler(proxy_server.handle) if tracing else proxy_server.handle
+    server = HttpServer(handle, limits, access_log=proxy_server.observe, rejection_log=Rejections().record)
     serve_https(config, server, metrics, stop)
 
     async def statistics(_: Mapping[str, Any]) -> Answer:
@@ -160,7 +163,22 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
             server.stop(DRAIN_S)
         with trio.move_on_after(FLUSH_S):
             await activity.logs.flush()
+            if tracing is not None:
+                await trio.to_thread.run_sync(tracing.close, abandon_on_cancel=True)
         nursery.cancel_scope.cancel()
+
+
+def load_tracing(config: ProxyConfig, store: ObjectStore) -> Tracing | None:
+    """Trace the store's operations if the settings ask for it; else nothing of it is imported. Raises ConfigError."""
+    if not config.tracing_endpoint:
+        return None
+    try:
+        from proxy.monitoring.tracing import Tracing
+    except ImportError:
+        raise ConfigError('tracing_endpoint needs OpenTelemetry: in the checkout, pip install ".[tracing]"') from None
+    tracing = Tracing(config.tracing_endpoint, config.tracing_ratio, f"{config.node}/{config.title}")
+    tracing.instrument(store)
+    return tracing
 
 
 def serve_https(config: ProxyConfig, server: HttpServer, metrics: Metrics, stop: Stop) -> None:

@@ -62,6 +62,12 @@ def check_issuers(urls: tuple[str, ...]) -> None:
             raise ValueError(f"{url!r} is no issuer; write it like https://login.example.com/realms/main")
 
 
+def check_collector(url: str) -> None:
+    """Raises ValueError for what is no URL of a collector."""
+    if url and not re.fullmatch(r"https?://[\w.:\[\]-]+(/[^\s?#]*)?", url):
+        raise ValueError("write the collector's address like http://127.0.0.1:4318, without a password or query")
+
+
 def check_public_url(url: str) -> None:
     """Raises ValueError for what is no scheme and host."""
     if url and not _PUBLIC_URL.fullmatch(url):
@@ -248,6 +254,14 @@ class ProxyConfig(ServiceConfig):
     lifecycle_day_s: float = _lifecycle_day()
     master_key_file: Path | None = _master_key_file()
     access_log: bool = setting(False, "Log every request. Rejected ones are always logged.")
+    tracing_endpoint: str = setting(
+        "",
+        "An OpenTelemetry collector that takes OTLP over HTTP, such as http://127.0.0.1:4318. Empty: no tracing.",
+        check=check_collector,
+    )
+    tracing_ratio: float = setting(
+        0.01, "The share of requests that are traced, of those without a `traceparent`.", minimum=0.0, maximum=1.0
+    )
 
 
 @dataclass(frozen=True, kw_only=True)

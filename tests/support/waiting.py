@@ -1,0 +1,15 @@
+"""Waiting for what takes a process's start or more, which on a busy machine is minutes."""
+
+import select
+import time
+from collections.abc import Callable
+
+TIMEOUT_S = 300.0
+
+
+def until(good: Callable[[], object], what: Callable[[], object]) -> None:
+    """Until it is so. Fails after TIMEOUT_S with what there is instead."""
+    give_up_s = time.monotonic() + TIMEOUT_S
+    while not good():
+        assert time.monotonic() < give_up_s, what()
+        select.select([], [], [], 0.25)
