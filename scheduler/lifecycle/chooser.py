@@ -35,8 +35,8 @@ from scheduler.placement.claim import (
 from scheduler.placement.evacuate import plan_evacuation
 from scheduler.placement.inventory import Inventory
 from scheduler.placement.moves import Move, MovePlan, PlacedServer
-from scheduler.placement.place import explain
-from scheduler.placement.placement import Explanation
+from scheduler.placement.place import explain, place_volume
+from scheduler.placement.placement import Explanation, VolumePlacement
 from scheduler.placement.rebalance import plan_rebalance
 from scheduler.placement.request import ServerRequest, VolumeRequest
 from scheduler.placement.resources import Host, Sr
@@ -129,6 +129,11 @@ class RingChooser:
         with self._lock:
             self._look_at_group(request)
             return explain(self._booking.inventory, request, self._settings, seed=self._draw_seed)
+
+    def place_volume(self, request: VolumeRequest) -> VolumePlacement:
+        """Where a volume would go; nothing is claimed. NoValidSr."""
+        with self._lock:
+            return place_volume(self._booking.inventory, request, self._settings)
 
     def plan_evacuation(self, host_ids: Sequence[str], servers: Mapping[str, ServerRequest]) -> MovePlan:
         """How to empty these hosts of these servers."""

@@ -452,7 +452,7 @@ def check_disk_bytes(size_bytes: int) -> int:
 
 # ------------------------------------------------------------------------------------------------------------- thereafter
 
-_MAY: Final = {
+POWER_STATES: Final = {
     PowerAction.START: {ServerState.STOPPED},
     PowerAction.SHUT_DOWN: {ServerState.ACTIVE},
     PowerAction.CUT: {ServerState.ACTIVE, ServerState.PAUSED, ServerState.SUSPENDED},
@@ -463,6 +463,7 @@ _MAY: Final = {
     PowerAction.SUSPEND: {ServerState.ACTIVE},
     PowerAction.RESUME: {ServerState.SUSPENDED, ServerState.PAUSED},
 }
+"""The states in which each action is accepted."""
 _SETTLED: Final = frozenset({ServerState.ACTIVE, ServerState.STOPPED, ServerState.PAUSED, ServerState.SUSPENDED})
 
 
@@ -497,7 +498,9 @@ def power(
             desk.not_locked(server)
             tasks.cancel_open(desk.connection, server.id)
             return server, desk.submit("power", server.id, server.project, action=action.name)
-    server = idle_server(desk, name, project, sorted(_MAY[action], key=lambda state: state.value), rescued_too=True)
+    server = idle_server(
+        desk, name, project, sorted(POWER_STATES[action], key=lambda state: state.value), rescued_too=True
+    )
     if action is PowerAction.RESUME and server.state is ServerState.PAUSED:
         action = PowerAction.UNPAUSE
     return server, desk.submit("power", server.id, server.project, action=action.name, or_hard=or_hard)

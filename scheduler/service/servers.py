@@ -213,22 +213,27 @@ class ExplainPlacement(Request[PlacementReport]):
 
     async def perform(self, context: Context) -> PlacementReport:
         context.require("host", "")  # the answer names them all
-        wanted = await _checked(context, self.wanted)
-        controller = context.controller
-        offering = await _offering(context, wanted)
+        return await placement_report(context, self.wanted)
 
-        def read(transaction: TransactionContext) -> ServerRequest:
-            server = operations.new_server(transaction, wanted)
-            group = store.find(transaction.connection, GroupRecord, server.group_id) if server.group_id else None
-            volumes = [
-                store.named(transaction.connection, VolumeRecord, name, wanted.project) for name in wanted.all_volumes
-            ]
-            return request_of(server, volumes, group, hosts=offering)
 
-        request = await controller.request(read)
-        found = await controller.tools.database.block(lambda: controller.chooser.explain(request))
-        hosts = {host.host_id: host for host in controller.chooser.hosts()}
-        return PlacementReport(found.placement, tuple(found.verdicts), hosts)
+async def placement_report(context: Context, wanted: NewServer) -> PlacementReport:
+    """It names all hosts: the operation decides what of it the caller may see."""
+    wanted = await _checked(context, wanted)
+    controller = context.controller
+    offering = await _offering(context, wanted)
+
+    def read(transaction: TransactionContext) -> ServerRequest:
+        server = operations.new_server(transaction, wanted)
+        group = store.find(transaction.connection, GroupRecord, server.group_id) if server.group_id else None
+        volumes = [
+            store.named(transaction.connection, VolumeRecord, name, wanted.project) for name in wanted.all_volumes
+        ]
+        return request_of(server, volumes, group, hosts=offering)
+
+    request = await controller.request(read)
+    found = await controller.tools.database.block(lambda: controller.chooser.explain(request))
+    hosts = {host.host_id: host for host in controller.chooser.hosts()}
+    return PlacementReport(found.placement, tuple(found.verdicts), hosts)
 
 
 @dataclass(frozen=True)

@@ -23,12 +23,12 @@ from typing import ClassVar, Generic, Protocol, TypeVar
 from scheduler.hypervisor import Hypervisor
 from scheduler.lifecycle.controller import Controller
 from scheduler.lifecycle.operations import TransactionContext
-from scheduler.lifecycle.tools import ImageLibrary
+from scheduler.lifecycle.tools import ImageLibrary, Tools
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord
 from scheduler.service.errors import ErrorKind, ServiceError, explain
 
-A = TypeVar("A")
+A = TypeVar("A", covariant=True)
 """What a request is answered with: a frozen value, or a tuple of them."""
 
 
@@ -145,6 +145,11 @@ class CloudService:
         self, controller: Controller, images: ImageLibrary, secrets: PoolSecrets, connect: Connect, may: May
     ) -> None:
         self._parts = (controller, images, secrets, connect, may)
+
+    @property
+    def tools(self) -> Tools:
+        """For `consoles.open_console`, which has a token instead of a caller."""
+        return self._parts[0].tools
 
     async def ask(self, caller: Caller, request: Request[A]) -> A:
         """Carry out a request, if its caller may. ServiceError."""
