@@ -9,6 +9,8 @@ from starlette.routing import BaseRoute, Route
 
 from ringstead.api.console.admin import access_keys, audit_log, policies, projects, roles, users
 from ringstead.api.console.buckets import pages as buckets
+from ringstead.api.console.cloud import pages as cloud
+from ringstead.api.console.cloud.screens import screen_routes
 from ringstead.api.console.cluster import devices, hosts, overview, ring_changes, services, topology
 from ringstead.api.console.frame.site import Site
 from ringstead.api.console.frame.view import ROOT, url
@@ -31,6 +33,7 @@ ROUTES: Final = (
     *policies.routes,
     *audit_log.routes,
     *buckets.routes,
+    *cloud.routes,
 )
 
 
@@ -40,5 +43,6 @@ def console_routes(backend: Backend) -> list[BaseRoute]:
     return [
         Route("/", home, methods=["GET"]),
         Route(ROOT, home, methods=["GET"]),
+        *screen_routes(backend),
         Route(ROOT + "/{rest:path}", Site(backend, ROUTES)),
     ]

@@ -2,30 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
 from dataclasses import replace
 from typing import Final
 
-import trio
-from starlette.responses import Response, StreamingResponse
-from starlette.types import Receive, Scope, Send
+from starlette.responses import Response
 
-from ringstead.api.core.call import BODY_S_MAX, Call, Json, json_response
-from ringstead.api.core.errors import ApiError, error_body
+from ringstead.api.core.call import Call, Json, json_response
+from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
+from ringstead.api.core.image_transfer import FILE_TYPE, Download, uploaded_pieces
 from ringstead.api.core.lists import ordered, page
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.image.document import document_of, patched, settings_of
 from ringstead.api.image.filters import matching
-from scheduler.hypervisor import ImageSource, TryAgain
 from scheduler.records.types import ImageRecord
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.images import DeleteImage, ListImages, ShowImage
 from scheduler.service.project_images import DownloadImage, ImageSettings, QueueImage, UpdateImage, UploadImage
 
 PATCH_TYPE: Final = "application/openstack-images-v2.1-json-patch"
-FILE_TYPE: Final = "application/octet-stream"
 
 routes = Routes("/v2")
 
@@ -121,23 +116,7 @@ async def upload_file(call: Call) -> None:
     _require_type(call, FILE_TYPE)
     length = headers.integer("content-length", 0, maximum=2**63 - 1)
     size_bytes = headers.integer("x-openstack-image-size", length, maximum=2**63 - 1)
-    await call.ask(UploadImage(image.id, _scope(call), _pieces(call, size_bytes), size_bytes))
-
-
-async def _pieces(call: Call, announced_bytes: int) -> AsyncIterator[bytes]:
-    stream, size_bytes = call.request.stream(), 0
-    while True:
-        try:
-            with trio.fail_after(BODY_S_MAX):
-                piece = await anext(stream, None)
-        except trio.TooSlowError:
-            raise ApiError(408, f"the upload stalled for {BODY_S_MAX:.0f} s; send the file again") from None
-        if piece is None:
-            break
-        size_bytes += len(piece)
-        yield piece
-    if announced_bytes not in (0, size_bytes):
-        raise ApiError(400, f"{size_bytes} bytes arrived, but {announced_bytes} were announced; send the file again")
+    await call.ask(UploadImage(image.id, _scope(call), uploaded_pieces(call.request, size_bytes), size_bytes))
 
 
 @routes.get("/images/{image}/file", Rule.READER)
@@ -149,21 +128,4 @@ async def download_file(call: Call) -> Response:
     headers = {"content-length": str(file.image.size_bytes), "content-md5": file.image.checksum}
     if call.request.method == "HEAD":
         return Response(headers=headers, media_type=FILE_TYPE)
-    return _Download(file.source, headers)
-
-
-class _Download(Response):
-    """Opens the object before it sends the status, and closes it in the same task however the transfer ends."""
-
-    def __init__(self, source: ImageSource, headers: dict[str, str]) -> None:
-        super().__init__(headers=headers, media_type=FILE_TYPE)
-        self._source = source
-
-    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        async with AsyncExitStack() as stack:
-            answer: Response
-            try:
-                answer = StreamingResponse(await stack.enter_async_context(self._source.open()), headers=self.headers)
-            except TryAgain as error:
-                answer = json_response(error_body(ApiError(503, str(error))), 503)
-            await answer(scope, receive, send)
+    return Download(file.source, headers)

@@ -46,7 +46,7 @@ async def zipped(bucket: BucketClient, prefix: str, entries: Sequence[Entry]) ->
             info = zipfile.ZipInfo(member_name(entry.key.removeprefix(prefix)), modified)
             info.file_size = entry.size_bytes
             with archive.open(info, "w") as member:
-                async with aclosing(await bucket.read(entry.key, {})) as pieces:
+                async with aclosing(bucket.read(entry.key, {})) as pieces:
                     async for piece in pieces:
                         member.write(piece)
                         yield sink.take()

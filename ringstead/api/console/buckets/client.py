@@ -17,6 +17,7 @@ from __future__ import annotations
 import html
 import re
 from collections.abc import AsyncGenerator, Callable, Mapping
+from contextlib import aclosing
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Final
@@ -103,7 +104,9 @@ class BucketClient:
     async def read(self, key: str, parameters: Mapping[str, str], bytes_max: int = 0) -> AsyncGenerator[bytes, None]:
         """An object's data, or its first `bytes_max` bytes."""
         headers = {b"range": b"bytes=0-%d" % (bytes_max - 1)} if bytes_max else {}
-        return _pieces(await self._send("GET", key, parameters, b"", headers))
+        async with aclosing(_pieces(await self._send("GET", key, parameters, b"", headers))) as pieces:
+            async for piece in pieces:
+                yield piece
 
     @cached_property
     def _own_credentials(self) -> TemporaryCredentials:

@@ -140,7 +140,7 @@ async def _preview(visit: Visit, head: Mapping[str, str]) -> list[Block]:
         return [Notice("Your browser can show this file.", buttons=[Button("/buckets/object/view", query)])]
     if kind:
         return [Custom("preview.html", {"kind": kind, "source": url("/buckets/object/view", query), "cut": False})]
-    text = previews.as_text(b"".join([piece async for piece in await s3.read(key, version, previews.TEXT_BYTES_MAX)]))
+    text = previews.as_text(b"".join([piece async for piece in s3.read(key, version, previews.TEXT_BYTES_MAX)]))
     cut = size_bytes > previews.TEXT_BYTES_MAX
     return [Custom("preview.html", {"kind": "text", "text": text, "cut": cut})] if text else []
 

@@ -83,7 +83,7 @@ async def test_a_large_object_is_copied_in_parts(tmp_path):
         await copy_object(s3, "a", "b", whole_bytes_max=1)
         head = (await s3.ask("HEAD", "b")).headers
         assert (head["etag"][-3:], head["x-amz-meta-by"], head["x-amz-tagging-count"]) == ('-2"', "ada", "1")
-        assert b"".join([piece async for piece in await s3.read("b", {})]) == data
+        assert b"".join([piece async for piece in s3.read("b", {})]) == data
 
 
 def _policy(project: str, prefix: str = "", **changes: object) -> dict[str, str]:

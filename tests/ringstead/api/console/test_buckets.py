@@ -1,60 +1,29 @@
-"""The bucket pages without a browser, against a real S3 endpoint."""
+"""The bucket pages, without and with a browser, against a real S3 endpoint."""
 
 from __future__ import annotations
 
-import base64
 import html
 import io
 import json
+import random
 import re
 import zipfile
 import zlib
 from functools import partial
-from urllib.parse import urlencode
 
 import boto3
 import httpx
 import pytest
 from botocore.exceptions import ClientError
+from playwright.sync_api import expect
 
 from ringstead.api.console.buckets.browser import ROUND_KEYS
+from tests.ringstead.api.console.browser import ODD_NAME, ODD_NAME_SHOWN
+from tests.ringstead.api.console.user import Console, wait_until
 
 pytestmark = pytest.mark.cluster
 
-PASSWORD = "correct horse battery"
 ODD_KEYS = ["<b>&amp;\"'.txt", "a+b %41?#.txt", "line\nbreak\x01\r.txt", "東京.txt", "up/../x.txt", "two//slashes"]
-
-
-class Console:
-    """A signed-in user. Queries are given as a mapping, form fields as keywords."""
-
-    def __init__(self, cluster, user: str, password: str = PASSWORD) -> None:
-        headers = {"X-CSRF-Token": "none", "Origin": cluster.api_url}
-        self.client = httpx.Client(base_url=f"{cluster.api_url}/console", headers=headers, timeout=300, trust_env=False)
-        self.do("/session", {}, user=user, password=password)
-        self.client.headers["X-CSRF-Token"] = re.search(r'csrf-token" content="(\w+)', self.page("/account", {}))[1]
-
-    def get(self, path: str, query: dict) -> httpx.Response:
-        return self.client.get(path, params=query, follow_redirects=True)
-
-    def page(self, path: str, query: dict) -> str:
-        answer = self.get(path, query)
-        assert answer.status_code == 200, answer.text
-        return answer.text
-
-    def post(self, path: str, query: dict, /, **form) -> httpx.Response:
-        return self.client.post(f"{path}?{urlencode(query)}", data=form)
-
-    def do(self, path: str, query: dict, /, **form) -> dict:
-        if not path.endswith(("/sign", "/preview")):
-            self.page(path, query)  # its form
-        answer = self.post(path, query, **form)
-        assert answer.status_code == 200, answer.text
-        return answer.json()
-
-    def upload_url(self, query: dict, data: bytes, **more) -> str:
-        crc32 = base64.b64encode(zlib.crc32(data).to_bytes(4)).decode()
-        return self.do("/buckets/upload/sign", query, crc32=crc32, **more)["url"]
 
 
 anybody = partial(httpx.request, timeout=300, trust_env=False, verify=False)
@@ -245,3 +214,79 @@ def test_a_policy_sees_the_browser_and_binds_the_owner(owner, s3, bucket):
     owner.do("/buckets/access/policy", query, policy=json.dumps({"Version": "2012-10-17", "Statement": deny}))
     assert "/object/delete" not in owner.page("/buckets/object", query)
     assert owner.post("/buckets/object/delete", query).status_code == 403
+
+
+# ----------------------------------------------------------------------------------------------------------- in Chromium
+
+
+def choose(tab, label: str, files) -> None:
+    with tab.page.expect_file_chooser() as chooser:
+        tab.click(label)
+    chooser.value.set_files(files)
+
+
+def test_an_interrupted_upload_of_100_mb_resumes(tab, s3, bucket, tmp_path):
+    """After a broken connection and a reload, only missing and changed parts are sent, straight to the S3 endpoint."""
+    file, data = tmp_path / "big.bin", bytearray(random.Random(17).randbytes(1_000_000) * 100)
+    file.write_bytes(data)
+    tab.sign_in()
+    tab.open(f"/buckets/browse?bucket={bucket}")
+    tab.check()
+    network = tab.page.context.new_cdp_session(tab.page)
+    network.send("Network.enable")
+    network.send("Network.setBlockedURLs", {"urls": [f"*partNumber={number}&*" for number in range(6, 13)]})
+    choose(tab, "Upload files", file)
+    tab.sees("can't be reached. Trying again.")
+    upload = {
+        "Bucket": bucket,
+        "Key": "big.bin",
+        "UploadId": s3.list_multipart_uploads(Bucket=bucket)["Uploads"][0]["UploadId"],
+    }
+    wait_until(lambda: len(s3.list_parts(**upload).get("Parts", ())) == 5, "five parts")
+    tab.click("Pause")
+    tab.sees("Paused")
+    tab.check()
+    tab.open(f"/buckets/uploads?bucket={bucket}")
+    tab.sees("big.bin")
+
+    network.send("Network.setBlockedURLs", {"urls": []})
+    data[10_000_000] ^= 1
+    file.write_bytes(data)
+    sent = []
+    tab.page.on("request", lambda request: request.method == "PUT" and sent.append(httpx.URL(request.url)))
+    tab.open(f"/buckets/browse?bucket={bucket}")
+    choose(tab, "Choose file", file)
+    expect(tab.page.get_by_role("link", name="big.bin")).to_be_visible()
+    assert {int(url.params["partNumber"]) for url in sent} == {2, *range(6, 13)}
+    assert {url.port for url in sent} == {httpx.URL(s3.meta.endpoint_url).port}
+    assert zlib.crc32(s3.get_object(Bucket=bucket, Key="big.bin")["Body"].read()) == zlib.crc32(data)
+
+
+def test_a_version_is_restored_and_shared(tab, s3, bucket):
+    """An upload asks before it replaces, the old version comes back, and its link needs no login."""
+    s3.put_object(Bucket=bucket, Key="folder/a\x01b.svg", Body=b'<svg xmlns="http://www.w3.org/2000/svg" width="9"/>')
+    first = s3.put_object(Bucket=bucket, Key=ODD_NAME, Body=b"<h1>first draft</h1>")["VersionId"]
+    tab.sign_in()
+    tab.open(f"/buckets/browse?bucket={bucket}")
+    choose(tab, "Upload files", {"name": ODD_NAME, "mimeType": "text/plain", "buffer": b"second draft"})
+    tab.click("Replace")
+    tab.page.get_by_role("row").filter(has_text="12 B").get_by_role("link", name=ODD_NAME_SHOWN).click()
+    tab.sees("second draft")
+    tab.click("Restore", row=first)
+    tab.submit()
+    tab.sees("<h1>first draft</h1>")
+    tab.check()
+    tab.click("Share")
+    tab.submit(life="3600")
+    assert anybody("GET", tab.dialog.locator("pre").inner_text()).content == b"<h1>first draft</h1>"
+    tab.check()
+
+    tab.open(f"/buckets/browse?bucket={bucket}&key=folder/")
+    tab.page.get_by_role("link", name="a␁b.svg").click()
+    expect(tab.page.get_by_alt_text("Preview")).to_have_js_property("naturalWidth", 9)
+    tab.open(f"/buckets/browse?bucket={bucket}")
+    tab.page.get_by_label("Select all").check()
+    tab.check()
+    tab.click("Delete")
+    tab.submit()
+    tab.sees("This bucket is empty.")

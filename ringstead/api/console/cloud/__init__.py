@@ -1,0 +1,1 @@
+"""The pages of servers, volumes, images, networks, keys and backups."""

@@ -1,0 +1,228 @@
+"""Backups: what is protected, the backups themselves, and restoring them."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from ringstead.api.console.cloud import things
+from ringstead.api.console.cloud.things import key_of, select, target
+from ringstead.api.console.frame.routes import Menu, Routes, cloud
+from ringstead.api.console.frame.view import (
+    Badge,
+    Block,
+    Button,
+    Cell,
+    Done,
+    Field,
+    Form,
+    Link,
+    Notice,
+    Page,
+    Refused,
+    Size,
+    Table,
+    Time,
+    url,
+)
+from ringstead.api.console.frame.visit import Visit
+from ringstead.settings.figures import age_text, size_text
+from scheduler.records.backups import BackupRecord, BackupState, SourceKind
+from scheduler.service import backups
+from scheduler.service.tasks import ListTasks
+
+routes = Routes()
+
+DAY_S: Final = 86_400
+TABS: Final = (
+    Link("Coverage", "/backups"),
+    Link("All backups", "/backups/all"),
+    Link("Schedules", "/backups/schedules"),
+)
+_VERBS: Final = ("new-server", "new-volume", "into-server", "into-volume", "verify", "delete")
+
+
+@routes.page("/backups", "Backups", cloud("backup.status"), menu=Menu("Compute", "clock", 50))
+async def coverage(visit: Visit) -> Page:
+    found = await visit.ask(backups.ShowProtection(things.scope(visit)))
+
+    def newest(one: backups.Protection) -> Cell:
+        if one.age_s is None:
+            return Badge("none", "warn"), one.problem
+        return Badge(f"{age_text(one.age_s)} old", "bad" if one.problem else "good"), one.problem
+
+    table = Table(
+        sorted(found, key=lambda one: (not one.problem, one.age_s is not None)),
+        {
+            "Name": lambda one: things.link(
+                one, "/servers/copies" if one.kind is SourceKind.SERVER else "/volumes/show"
+            ),
+            **things.project_column(visit),
+            "Kind": lambda one: one.kind.value,
+            "Newest backup": newest,
+            "Restore tested": lambda one: Time(one.tested_s),
+            "Schedules": lambda one: ", ".join(one.schedules),
+        },
+        empty="There are no servers or volumes to back up.",
+        key=lambda one: {**key_of(one), "kind": one.kind.value},
+        actions=["/backups/create"],
+    )
+    return Page("Backups", [table], buttons=things.list_buttons(visit, "/backups/schedules/create"), tabs=TABS)
+
+
+async def _table(visit: Visit, project: str, source: str = "") -> Table[BackupRecord]:
+    found, now_s = await visit.ask(backups.ListBackups(project, source)), visit.backend.clock()
+    tasks = {task.subject: task for task in await visit.ask(ListTasks(project=project))}
+
+    def offers(backup: BackupRecord, path: str) -> bool:
+        if path.endswith("delete"):
+            return backup.locked_until_s <= now_s
+        if path.endswith("verify"):
+            return backup.state in (BackupState.AVAILABLE, BackupState.DAMAGED)
+        return backup.state is BackupState.AVAILABLE and (backup.source_kind is SourceKind.SERVER or "volume" in path)
+
+    return Table(
+        found[::-1],
+        {
+            "Name": lambda one: one.name,
+            **({} if source else {"Of": lambda one: one.source_name, **things.project_column(visit)}),
+            "State": lambda one: (things.state_cell(one.state, tasks.get(one.id)), one.fault or one.test_fault),
+            "Taken": lambda one: Time(one.created_s),
+            "Added": lambda one: Size(one.stored_bytes),
+            "Locked until": lambda one: Time(one.locked_until_s if one.locked_until_s > now_s else 0),
+        },
+        empty="No backups.",
+        key=key_of,
+        actions=[f"/backups/{verb}" for verb in _VERBS],
+        offers=offers,
+    )
+
+
+async def backups_of(visit: Visit, source: things.Owned, path: str) -> Block:
+    """For the page of a server or volume; `path` is the action that backs it up."""
+    table = await _table(visit, source.project, source.id)
+    return replace(table, title="Backups", name="backup-", buttons=[Button(path, key_of(source))])
+
+
+@routes.page("/backups/all", "All backups", cloud("backup.list"))
+async def all_backups(visit: Visit) -> Page:
+    buttons = things.list_buttons(visit, "/backups/schedules/create", "/backups/scan")
+    return Page("Backups", [await _table(visit, things.scope(visit))], buttons=buttons, tabs=TABS)
+
+
+_CREATE: Final = Form(
+    [
+        Field("lock_days", "Days in which nobody can delete it", "number", advanced=True),
+        Field("full", "Read whole disks, not only changed blocks", "checkbox", advanced=True),
+    ],
+    "The backup goes into the object store. A server keeps running, and its volumes are included.",
+)
+
+
+@routes.action("/backups/create", "Back up now", cloud("backup.create"), form=_CREATE, bulk=True)
+@routes.action("/servers/backup", "Back up now", cloud("backup.create"), form=_CREATE, bulk=True)
+@routes.action("/volumes/backup", "Back up now", cloud("backup.create"), form=_CREATE, bulk=True)
+async def create(visit: Visit) -> Done:
+    name, project = target(visit)
+    source = ("", name) if visit.path == "/volumes/backup" or visit.text("kind", "") == "volume" else (name, "")
+    lock_s = visit.integer("lock_days", 0) * DAY_S
+    work = await visit.ask(backups.CreateBackup("", project, *source, lock_s=lock_s, full=visit.flag("full")))
+    return Done(f"Back up {work.backup.source_name}", task_id=work.task_id)
+
+
+_VERIFY: Final = Form([Field("restore", "Also do a test restore", "checkbox")], "Every block is read and checked.")
+
+
+@routes.action("/backups/verify", "Verify", cloud("backup.verify"), form=_VERIFY, bulk=True)
+async def verify(visit: Visit) -> Done:
+    work = await visit.ask(backups.VerifyBackup(*target(visit), visit.flag("restore")))
+    return Done(f"Verify {work.backup.name}", task_id=work.task_id)
+
+
+@routes.action("/backups/delete", "Delete backup", cloud("backup.delete"), danger=True, bulk=True)
+async def delete(visit: Visit) -> Done:
+    work = await visit.ask(backups.DeleteBackup(*target(visit)))
+    return Done(f"Delete {work.backup.name}", task_id=work.task_id)
+
+
+_SCAN: Final = Form(intro="This finds backups that the object store has and the database lacks.")
+
+
+@routes.action("/backups/scan", "Scan the store", cloud("backup.scan", in_project=False), form=_SCAN)
+async def scan(visit: Visit) -> Done:
+    result = await visit.ask(backups.ScanBackups())
+    problems = [Notice("Some could not be read", "warn", result.problems)] if result.problems else []
+    return Done(f"Backups found: {len(result.found):,}", show=problems)
+
+
+# ------------------------------------------------------------------------------------------------------------ restoring
+
+
+async def _restore_form(visit: Visit) -> Form:
+    backup, verb = await visit.ask(backups.ShowBackup(*target(visit))), visit.path.rpartition("/")[2]
+    disks = {disk.name: f"{disk.name} ({size_text(disk.size_bytes)})" for disk in backup.disks}
+    if verb.endswith("server"):
+        which = Field("disks", "Disks", "checkboxes", choices=disks, value=list(disks))
+    else:
+        which = select("disks", "Disk", disks)
+    if verb.startswith("into"):
+        label = "Server" if verb == "into-server" else "Detached volume"
+        choices = await (things.server_choices if verb == "into-server" else things.volume_choices)(visit)
+        into = Field(
+            "into", label, "select", choices={"": "Choose one"} | choices, value=backup.source_id, required=True
+        )
+        return Form([into, which], "Its present data is replaced and lost.")
+    fields = [things.new_id_field(), things.name_field(f"{backup.source_name}-restored"), which]
+    fields.append(select("zone", "Zone", await things.zone_choices(visit)))
+    if verb == "new-server":
+        fields.append(select("network", "Network", {"": "As in the backup"} | await things.network_choices(visit)))
+        fields.append(Field("stopped", "Do not start it", "checkbox"))
+    return Form(fields)
+
+
+def _disks(visit: Visit) -> tuple[str, ...]:
+    """To the service no disk means all, which is not what somebody wants who unchecks them."""
+    if not visit.all("disks"):
+        raise Refused("Choose at least one disk.", field="disks")
+    return tuple(visit.all("disks"))
+
+
+@routes.action("/backups/new-server", "Restore as new server", cloud("backup.restore-new-server"), form=_restore_form)
+async def new_server(visit: Visit) -> Done:
+    given = {name: visit.text(name, "") for name in ("zone", "network", "id")}
+    name, stopped = visit.text("new_name"), visit.flag("stopped")
+    work = await visit.ask(
+        backups.RestoreNewServer(*target(visit), name, disks=_disks(visit), stopped=stopped, **given)
+    )
+    return Done(f"Restore {name}", task_id=work.task_id, go=url("/servers/show", key_of(work.server.record)))
+
+
+@routes.action("/backups/new-volume", "Restore as new volume", cloud("backup.restore-new-volume"), form=_restore_form)
+async def new_volume(visit: Visit) -> Done:
+    name, given = visit.text("new_name"), {name: visit.text(name, "") for name in ("zone", "id")}
+    work = await visit.ask(backups.RestoreNewVolume(*target(visit), name, _disks(visit)[0], **given))
+    return Done(f"Restore {name}", task_id=work.task_id, go=url("/volumes/show", key_of(work.volume.record)))
+
+
+@routes.action(
+    "/backups/into-server",
+    "Restore over a server",
+    cloud("backup.restore-into-server"),
+    form=_restore_form,
+    danger=True,
+)
+async def into_server(visit: Visit) -> Done:
+    work = await visit.ask(backups.RestoreIntoServer(*target(visit), visit.text("into"), _disks(visit)))
+    return Done(f"Restore {work.server.record.name}", task_id=work.task_id)
+
+
+@routes.action(
+    "/backups/into-volume",
+    "Restore over a volume",
+    cloud("backup.restore-into-volume"),
+    form=_restore_form,
+    danger=True,
+)
+async def into_volume(visit: Visit) -> Done:
+    work = await visit.ask(backups.RestoreIntoVolume(*target(visit), visit.text("into"), _disks(visit)[0]))
+    return Done(f"Restore {work.volume.record.name}", task_id=work.task_id)

@@ -1,0 +1,138 @@
+"""Images: from a file of the browser or an object of a bucket. The cloud service detects, checks and converts the format."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import AsyncIterator
+from contextlib import aclosing, suppress
+from dataclasses import replace
+from typing import Final
+
+import trio
+from starlette.responses import Response
+
+from ringstead.api.console.buckets.bucket import client_of
+from ringstead.api.console.buckets.previews import disposition
+from ringstead.api.console.cloud import things
+from ringstead.api.console.frame.routes import Menu, Routes, cloud
+from ringstead.api.console.frame.view import Done, Field, Form, Page, Refused, Size, Table, Time
+from ringstead.api.console.frame.visit import Visit
+from ringstead.api.core.image_transfer import Download, uploaded_pieces
+from scheduler.lifecycle.display_names import displayed
+from scheduler.records.types import Firmware, ImageRecord, ImageState, Visibility
+from scheduler.service.errors import ServiceError
+from scheduler.service.images import DeleteImage, ListImages, ShowImage
+from scheduler.service.project_images import DownloadImage, ImageSettings, QueueImage, UpdateImage, UploadImage
+
+routes = Routes()
+
+_UNDO_S_MAX: Final = 30.0
+
+
+def _named(visit: Visit) -> tuple[str, str]:
+    """Administrators also reach the images of other projects and of the cloud."""
+    return visit.exact("name"), "" if visit.admin else visit.project
+
+
+@routes.page("/images", "Images", cloud("image.list"), menu=Menu("Compute", "square-3-stack-3d", 30))
+async def images(visit: Visit) -> Page:
+    def offers(image: ImageRecord, path: str) -> bool:
+        if path in ("/servers/create", "/images/download"):
+            return image.state is ImageState.READY
+        return (visit.admin or image.project == visit.project) and not (image.protected and path == "/images/delete")
+
+    table = Table(
+        await visit.ask(ListImages(things.scope(visit))),
+        {
+            "Name": displayed,
+            **things.project_column(visit),
+            "State": lambda one: (things.state_badge(one.state), one.fault),
+            "Format": lambda one: one.upload_format or one.format,
+            "Disk": lambda one: Size(one.disk_bytes),
+            "Visibility": lambda one: one.visibility.value + ", protected" * one.protected,
+            "Created": lambda one: Time(one.created_s),
+        },
+        empty="No images yet. Upload a distribution's cloud image or an ISO.",
+        key=lambda one: {"name": one.id},
+        actions=["/servers/create", "/images/download", "/images/edit", "/images/delete"],
+        offers=offers,
+    )
+    return Page("Images", [table], buttons=things.list_buttons(visit, "/images/upload", "/images/import"))
+
+
+def _option_fields(visit: Visit, firmware: str = "", public: bool = False) -> list[Field]:
+    share = Field("public", "Every project can use it", "checkbox", value=public)
+    return [things.select("firmware", "Firmware", things.FIRMWARES, firmware), *[share] * (visit.admin or public)]
+
+
+def _with_options(visit: Visit, settings: ImageSettings) -> ImageSettings:
+    visibility = Visibility.PUBLIC if visit.flag("public") else Visibility.PRIVATE
+    return replace(settings, firmware=things.member_of(visit, "firmware", Firmware), visibility=visibility)
+
+
+async def _new_form(visit: Visit) -> Form:
+    if visit.path == "/images/upload":
+        source = Field("file", "File", "file", required=True, help="To be able to resume, upload it to a bucket first.")
+    else:
+        source = Field("object", "Object", required=True, help="Such as s3://isos/debian.qcow2.")
+    name = Field("new_name", "Name", help="Empty means that of the file.")
+    return Form([source, name, *_option_fields(visit)], "A disk image or an ISO. The format is detected.")
+
+
+async def _create(visit: Visit, file_name: str, pieces: AsyncIterator[bytes], size_bytes: int) -> Done:
+    """A failure leaves no image."""
+    name = visit.text("new_name", re.sub(r"[^A-Za-z0-9._]+", "-", file_name.rsplit(".", 1)[0]).strip("-._"))
+    image = await visit.ask(QueueImage(name, visit.project, _with_options(visit, ImageSettings())))
+    try:
+        await visit.ask(UploadImage(image.id, visit.project, pieces, size_bytes))
+    except BaseException:
+        with trio.move_on_after(_UNDO_S_MAX, shield=True), suppress(ServiceError):
+            await visit.ask(DeleteImage(image.id, visit.project))
+        raise
+    return Done(f"Created image {image.name}")
+
+
+@routes.action("/images/upload", "Upload image", cloud("image.upload"), form=_new_form, takes_file=True)
+async def upload(visit: Visit) -> Done:
+    size_bytes = int(visit.request.headers.get("content-length", 0))
+    return await _create(visit, visit.text("file"), uploaded_pieces(visit.request, size_bytes), size_bytes)
+
+
+@routes.action("/images/import", "From a bucket", cloud("image.upload"), form=_new_form)
+async def from_bucket(visit: Visit) -> Done:
+    bucket, _, key = visit.text("object").removeprefix("s3://").partition("/")
+    if not (bucket and key) or bucket.endswith(":"):
+        raise Refused("Name the object as s3://BUCKET/KEY.", field="object")
+    s3 = client_of(visit, bucket)
+    size_bytes = int((await s3.ask("HEAD", key)).headers["content-length"])
+    async with aclosing(s3.read(key, {})) as pieces:
+        return await _create(visit, key.rpartition("/")[2], pieces, size_bytes)
+
+
+@routes.page("/images/download", "Download", cloud(DownloadImage.action))
+async def download(visit: Visit) -> Response:
+    file = await visit.ask(DownloadImage(*_named(visit)))
+    if file.source is None:
+        raise Refused("This image has no file yet.", 409)
+    name = disposition(f"{file.image.name}.{file.image.format}")
+    return Download(file.source, {"content-length": str(file.image.size_bytes), "content-disposition": name})
+
+
+async def _edit_form(visit: Visit) -> Form:
+    image = (await visit.ask(ShowImage(*_named(visit)))).record
+    options = _option_fields(visit, image.firmware.value, image.visibility is Visibility.PUBLIC)
+    protected = Field("protected", "Protect it from deletion", "checkbox", value=image.protected)
+    return Form([things.name_field(displayed(image)), *options, protected], submit="Save")
+
+
+@routes.action("/images/edit", "Edit", cloud("image.update"), form=_edit_form)
+async def edit(visit: Visit) -> Done:
+    def change(old: ImageSettings) -> ImageSettings:
+        return replace(_with_options(visit, old), name=visit.text("new_name"), protected=visit.flag("protected"))
+
+    return Done(f"Saved image {(await visit.ask(UpdateImage(*_named(visit), change))).name}")
+
+
+@routes.action("/images/delete", "Delete", cloud("image.delete"), danger=True, bulk=True)
+async def delete(visit: Visit) -> Done:
+    return Done(f"Deleted image {(await visit.ask(DeleteImage(*_named(visit)))).name}")

@@ -1,0 +1,120 @@
+"""The form for a new server. It can be sent as it opens, and shows where the server would go."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from ringstead.api.console.cloud import things
+from ringstead.api.console.cloud.placement import placement
+from ringstead.api.console.cloud.things import select
+from ringstead.api.console.frame.routes import Routes, cloud
+from ringstead.api.console.frame.view import Block, Done, Field, Form, Refused, url
+from ringstead.api.console.frame.visit import Visit
+from ringstead.api.console.text_lists import words
+from scheduler.first_boot.servers import FirstBoot
+from scheduler.lifecycle.labels import Labels
+from scheduler.lifecycle.operations import NewServer
+from scheduler.networks.ports import NewCard
+from scheduler.records.types import Firmware
+from scheduler.service.images import ListFlavors
+from scheduler.service.key_pairs import ListKeyPairs
+from scheduler.service.previews import PreviewServer
+from scheduler.service.security_groups import ListSecurityGroups
+from scheduler.service.servers import CreateServer, ListGroups
+
+routes = Routes()
+
+STORAGES: Final = {"": "Any", "local": "Local to the host", "shared": "Shared"}
+
+
+async def first_boot_fields(visit: Visit, *, preselect: bool = False) -> list[Field]:
+    """What `first_boot` reads. Only a project's single key is preselected: of several, some are other people's."""
+    keys = {one.name: one.name for one in await visit.ask(ListKeyPairs(things.project_of(visit)))}
+    return [
+        Field("keys", "SSH keys", "checkboxes", choices=keys, value=list(keys) if preselect and len(keys) == 1 else []),
+        Field("user_data", "User data", "textarea", help="A #cloud-config document or a script.", advanced=True),
+    ]
+
+
+def first_boot(visit: Visit) -> FirstBoot:
+    """What the guest is told."""
+    text = visit.text("user_data", "")
+    return FirstBoot(key_pairs=tuple(visit.all("keys")), user_data=f"{text}\n".encode() if text else b"")
+
+
+async def _form(visit: Visit) -> Form:
+    images, networks = await things.image_choices(visit), await things.network_choices(visit)
+    groups = {
+        one.record.id: f"{one.record.name} ({one.record.policy})" for one in await visit.ask(ListGroups(visit.project))
+    }
+    filters = {
+        one.record.id: one.record.name for one in await visit.ask(ListSecurityGroups(visit.project, with_servers=False))
+    }
+    volumes = await things.volume_choices(visit)
+    fields = [
+        things.new_id_field(),
+        things.name_field(things.free_name("server", (await things.server_choices(visit)).values())),
+        select("image", "Image", images | {"": "None"}, visit.exact("name", next(iter(images), ""))),
+        select("flavor", "Flavor", await things.flavor_choices(visit)),
+        select("network", "Network", networks | {"": "The pool's default"}, next(iter(networks), "")),
+        *await first_boot_fields(visit, preselect=True),
+        select("zone", "Zone", await things.zone_choices(visit), advanced=True),
+        Field("disk", "Root disk", help="Such as 40 GiB. Empty means the flavor's size.", advanced=True),
+        select("storage", "Storage", STORAGES, advanced=True),
+        select("boot_volume", "Boot from a volume instead", {"": "No"} | volumes, advanced=True),
+        Field("template", "Clone a pool's template instead", advanced=True),
+        Field("volumes", "Volumes to attach", "checkboxes", choices=volumes, advanced=True),
+        Field("addresses", "Fixed address", advanced=True),
+        Field("security_groups", "Security groups", "checkboxes", choices=filters, advanced=True),
+        select("group", "Server group", {"": "None"} | groups, advanced=True),
+        select("firmware", "Firmware", things.FIRMWARES, advanced=True),
+        Field("tags", "Tags", help="Separated by commas.", advanced=True),
+        Field("stopped", "Do not start it", "checkbox", advanced=True),
+    ]
+    return Form(fields, preview="/servers/preview")
+
+
+def _wanted(visit: Visit) -> NewServer:
+    network, addresses = visit.text("network", ""), words(visit, "addresses")
+    template, boot_volume = visit.text("template", ""), visit.text("boot_volume", "")
+    if addresses and not network:
+        raise Refused("A fixed address needs a network with a subnet.", field="addresses")
+    return NewServer(
+        visit.text("new_name"),
+        visit.project,
+        visit.text("flavor"),
+        image="" if template or boot_volume else visit.text("image", ""),
+        template=template,
+        boot_volume=boot_volume,
+        zone=visit.text("zone", ""),
+        group=visit.text("group", ""),
+        volumes=tuple(visit.all("volumes")),
+        disk_bytes=visit.size_bytes("disk", 0),
+        stopped=visit.flag("stopped"),
+        storage=visit.text("storage", ""),
+        id=visit.text("id", ""),
+        first_boot=first_boot(visit),
+        firmware=things.member_of(visit, "firmware", Firmware),
+        labels=Labels(words(visit, "tags")),
+        cards=(NewCard(network, addresses, default_group=True),) if network else (),
+        security_groups=tuple(visit.all("security_groups")),
+        any_name=True,
+    )
+
+
+@routes.query("/servers/preview", cloud(PreviewServer.action))
+async def preview(visit: Visit) -> Sequence[Block]:
+    wanted, needs = _wanted(visit), {"servers": 1}
+    for flavor in await visit.ask(ListFlavors()):
+        if flavor.name == wanted.flavor:
+            disk_bytes = 0 if wanted.boot_volume else wanted.disk_bytes or flavor.disk_bytes
+            needs |= {"vcpus": flavor.vcpus, "memory_mib": flavor.memory_mib, "disk_bytes": disk_bytes}
+    return await placement(visit, PreviewServer(wanted), needs)
+
+
+@routes.action("/servers/create", "Create server", cloud(CreateServer.action), form=_form)
+async def create(visit: Visit) -> Done:
+    work = await visit.ask(CreateServer(_wanted(visit)))
+    page = url("/servers/show", things.key_of(work.server.record))
+    return Done(f"Create {visit.text('new_name')}", go=page, task_id=work.task_id)

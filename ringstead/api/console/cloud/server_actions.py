@@ -1,0 +1,317 @@
+"""What can be done with a server, and in which state each action is offered. The cloud service has the last word."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from functools import partial
+from typing import Final
+
+from ringstead.api.console.cloud import things
+from ringstead.api.console.cloud.new_server import first_boot, first_boot_fields
+from ringstead.api.console.cloud.things import select, target
+from ringstead.api.console.frame.routes import Routes, cloud
+from ringstead.api.console.frame.view import Done, Field, Form, url
+from ringstead.api.console.frame.visit import Visit
+from ringstead.api.console.text_lists import pairs, pairs_field, words
+from scheduler.hypervisor import PowerAction
+from scheduler.lifecycle.display_names import displayed
+from scheduler.lifecycle.labels import Labels
+from scheduler.lifecycle.operations import POWER_STATES
+from scheduler.networks.ports import NewCard
+from scheduler.records.types import ServerRecord, ServerState
+from scheduler.service import adoption, changes, networks, security_groups, servers
+from scheduler.service.hosts import ListHosts
+from scheduler.service.images import CaptureImage
+from scheduler.service.service import Request
+
+routes = Routes()
+
+_UNSAVED: Final = Form(intro="The guest is not asked, so it loses what it has not saved.")
+_POWER: Final = {
+    "start": ("Start", PowerAction.START, None),
+    "resume": ("Resume", PowerAction.RESUME, None),
+    "stop": ("Shut down", PowerAction.SHUT_DOWN, Form(intro="The guest is asked to shut down.")),
+    "reboot": ("Reboot", PowerAction.REBOOT, Form(intro="The guest is asked to restart.")),
+    "pause": ("Pause", PowerAction.PAUSE, None),
+    "suspend": ("Suspend", PowerAction.SUSPEND, None),
+    "cut": ("Force off", PowerAction.CUT, _UNSAVED),
+    "reset": ("Force reboot", PowerAction.RESET, _UNSAVED),
+}
+_CHANGES: Final = "snapshot backup capture migrate resize confirm-resize revert-resize rebuild rescue unrescue eject"
+ACTIONS: Final = tuple(
+    f"/servers/{verb}"
+    for verb in ("console", *_POWER, *_CHANGES.split(), "rename", "lock", "unlock", "disown", "delete")
+)
+RESTARTS: Final = {"after-failure": "After a failure", "always": "Whenever it is off", "never": "Never"}
+
+
+def offers(server: ServerRecord, path: str, *, busy: bool, admin: bool) -> bool:
+    """Whether one of ACTIONS applies to a server."""
+    verb = path.rpartition("/")[2]
+    if verb == "console":
+        return server.state in (ServerState.ACTIVE, ServerState.PAUSED)
+    if verb in ("lock", "unlock"):
+        return (verb == "unlock") == bool(server.locked_by) and (admin or server.locked_by != "admin")
+    if server.locked_by and not admin:
+        return False
+    if verb == "delete" or busy:
+        return verb == "delete"
+    if verb in _POWER:
+        return server.state in POWER_STATES[_POWER[verb][1]]
+    needs = {
+        "unrescue": server.rescue_image,
+        "eject": server.iso,
+        "confirm-resize": server.resized_from,
+        "revert-resize": server.resized_from,
+    }
+    return bool(needs.get(verb, not server.rescue_image)) and server.state in (ServerState.ACTIVE, ServerState.STOPPED)
+
+
+async def _begin(visit: Visit, verb: str, operation: Request[servers.ServerWork], go: str = "") -> Done:
+    work = await visit.ask(operation)
+    return Done(f"{verb} {displayed(work.server.record)}", task_id=work.task_id, go=go)
+
+
+async def _server(visit: Visit) -> servers.ServerDetails:
+    return (await visit.ask(servers.ShowServer(*target(visit))))[0]
+
+
+async def _switch(visit: Visit) -> Done:
+    title, power, _ = _POWER[visit.path.rpartition("/")[2]]
+    return await _begin(visit, title, servers.SwitchServer(*target(visit), power))
+
+
+for _verb, (_title, _, _form) in _POWER.items():
+    routes.action(f"/servers/{_verb}", _title, cloud("server.power"), form=_form, bulk=True)(_switch)
+
+
+@routes.action("/servers/unrescue", "End rescue", cloud("server.unrescue"))
+async def unrescue(visit: Visit) -> Done:
+    return await _begin(visit, "End the rescue of", changes.UnrescueServer(*target(visit)))
+
+
+@routes.action("/servers/eject", "Eject ISO", cloud("server.eject"))
+async def eject(visit: Visit) -> Done:
+    return await _begin(visit, "Eject the ISO of", changes.EjectIso(*target(visit)))
+
+
+@routes.action("/servers/revert-resize", "Revert resize", cloud("server.resize-revert"))
+async def revert_resize(visit: Visit) -> Done:
+    return await _begin(visit, "Revert the resize of", changes.RevertResize(*target(visit)))
+
+
+_DELETE: Final = Form(
+    intro="Its root disk and snapshots are deleted for good. Backups stay, and so do volumes not marked to go with it."
+)
+
+
+@routes.action("/servers/delete", "Delete", cloud("server.delete"), form=_DELETE, danger=True, bulk=True)
+async def delete(visit: Visit) -> Done:
+    return await _begin(visit, "Delete", servers.DeleteServer(*target(visit)), url("/servers") * visit.flag("leave"))
+
+
+async def _migrate_form(visit: Visit) -> Form:
+    fields = [select("zone", "Zone", await things.zone_choices(visit))]
+    if visit.may("host.list", in_project=False):
+        hosts = {one.id: f"{one.name} ({one.zone})" for one in await visit.ask(ListHosts()) if one.state == "up"}
+        fields.append(select("host", "Host", {"": "The best other one"} | hosts))
+    return Form(fields, "A running server keeps running while it moves.")
+
+
+@routes.action("/servers/migrate", "Migrate", cloud("server.migrate"), form=_migrate_form, bulk=True)
+async def migrate(visit: Visit) -> Done:
+    operation = servers.MigrateServer(*target(visit), visit.text("host", ""), visit.text("zone", ""))
+    return await _begin(visit, "Migrate", operation)
+
+
+async def _resize_form(visit: Visit) -> Form:
+    flavor = select("flavor", "Flavor", {"": "As it is"} | await things.flavor_choices(visit))
+    disk = Field("disk", "Root disk", help="Such as 40 GiB. A disk can only grow.")
+    return Form([flavor, disk], "A running server is shut down and started again.")
+
+
+@routes.action("/servers/resize", "Resize", cloud("server.resize"), form=_resize_form, bulk=True)
+async def resize(visit: Visit) -> Done:
+    operation = changes.ResizeServer(*target(visit), visit.text("flavor", ""), visit.size_bytes("disk", 0))
+    return await _begin(visit, "Resize", operation)
+
+
+@routes.action("/servers/confirm-resize", "Confirm resize", cloud("server.resize-confirm"))
+async def confirm_resize(visit: Visit) -> Done:
+    await visit.ask(changes.ConfirmResize(*target(visit)))
+    return Done("The new flavor stays")
+
+
+async def _image_form(intro: str, visit: Visit) -> Form:
+    image = select("image", "Image", {"": "Its own"} | await things.image_choices(visit))
+    return Form([image, *await first_boot_fields(visit)], intro)
+
+
+_REBUILD: Final = partial(_image_form, "The root disk is replaced, and its data is lost. Addresses and volumes stay.")
+_RESCUE: Final = partial(_image_form, "The server restarts from this image, with its own disks attached.")
+
+
+@routes.action("/servers/rebuild", "Rebuild", cloud("server.rebuild"), form=_REBUILD, danger=True)
+async def rebuild(visit: Visit) -> Done:
+    return await _begin(
+        visit, "Rebuild", changes.RebuildServer(*target(visit), visit.text("image", ""), first_boot(visit))
+    )
+
+
+@routes.action("/servers/rescue", "Rescue", cloud("server.rescue"), form=_RESCUE)
+async def rescue(visit: Visit) -> Done:
+    return await _begin(
+        visit, "Rescue", changes.RescueServer(*target(visit), visit.text("image", ""), first_boot(visit))
+    )
+
+
+async def _rename_form(visit: Visit) -> Form:
+    return Form([things.name_field(displayed((await _server(visit)).record))], "The guest keeps its host name.")
+
+
+@routes.action("/servers/rename", "Rename", cloud("server.rename"), form=_rename_form)
+async def rename(visit: Visit) -> Done:
+    return await _begin(visit, "Rename to", changes.RenameServer(*target(visit), visit.text("new_name"), any_name=True))
+
+
+async def _edit_form(visit: Visit) -> Form:
+    server = (await _server(visit)).record
+    fields = [
+        Field("description", "Description", value=server.description),
+        Field("tags", "Tags", value=", ".join(server.tags), help="Separated by commas."),
+        pairs_field("metadata", "Metadata", server.metadata),
+        select("restart", "Start it automatically", RESTARTS, server.restart.value),
+        Field("start_order", "Start order", "number", value=str(server.start_order), help="Lower numbers start first."),
+    ]
+    return Form(fields, submit="Save")
+
+
+@routes.action("/servers/edit", "Edit", cloud("server.set"), form=_edit_form)
+async def edit(visit: Visit) -> Done:
+    operation = servers.SetServer(
+        *target(visit),
+        restart=visit.text("restart", ""),
+        start_order=visit.integer("start_order", 0, least=-(2**31)),
+        labels=Labels(words(visit, "tags"), pairs(visit, "metadata"), clear_tags=True, clear_metadata=True),
+        description=visit.text("description", ""),
+    )
+    return Done(f"Saved {displayed((await visit.ask(operation)).record)}")
+
+
+_LOCK: Final = Form([Field("reason", "Reason")], "Only administrators can change or delete a locked server.")
+
+
+@routes.action("/servers/lock", "Lock", cloud("server.lock"), form=_LOCK, bulk=True)
+@routes.action("/servers/unlock", "Unlock", cloud("server.lock"), bulk=True)
+async def lock(visit: Visit) -> Done:
+    locked = visit.path == "/servers/lock"
+    await visit.ask(servers.LockServer(*target(visit), locked, visit.text("reason", "")))
+    return Done(f"{'Locked' if locked else 'Unlocked'} {displayed((await _server(visit)).record)}")
+
+
+# ------------------------------------------------------------------------------------------------- snapshots and images
+
+
+async def snapshot_form(visit: Visit) -> Form:
+    """Named by the time."""
+    name = f"{datetime.fromtimestamp(visit.backend.clock(), UTC):%Y-%m-%d-%H%M%S}"
+    return Form([things.name_field(name)], "A snapshot is on the same storage as its disk, so it is no backup.")
+
+
+@routes.action("/servers/snapshot", "Take snapshot", cloud("server.snapshot"), form=snapshot_form, bulk=True)
+async def snapshot(visit: Visit) -> Done:
+    return await _begin(visit, "Snapshot of", servers.SnapshotServer(*target(visit), visit.text("new_name")))
+
+
+_REVERT: Final = Form(intro="What the server has written since this snapshot is lost.")
+
+
+@routes.action("/servers/snapshot/revert", "Revert", cloud("server.revert"), form=_REVERT, danger=True)
+async def revert(visit: Visit) -> Done:
+    return await _begin(visit, "Revert", servers.RevertServer(*target(visit), visit.exact("snapshot")))
+
+
+@routes.action("/servers/snapshot/delete", "Delete snapshot", cloud("server.snapshot-delete"), danger=True)
+async def delete_snapshot(visit: Visit) -> Done:
+    operation = servers.DeleteServerSnapshot(*target(visit), visit.exact("snapshot"))
+    return await _begin(visit, "Delete a snapshot of", operation)
+
+
+@routes.action("/servers/capture", "Save as image", cloud("image.capture"), form=Form([things.name_field()]))
+async def capture(visit: Visit) -> Done:
+    server, project = target(visit)
+    work = await visit.ask(CaptureImage(visit.text("new_name"), project, server, "vhd"))
+    return Done(f"Save image {work.image.name}", task_id=work.task_id)
+
+
+# -------------------------------------------------------------------------------------------------------------- network
+
+
+async def _card_form(visit: Visit) -> Form:
+    network = select("network", "Network", await things.network_choices(visit))
+    address = Field("addresses", "Fixed address", help="Empty means any free one.")
+    return Form([network, address], "Configure the new card in the guest afterwards.")
+
+
+@routes.action("/servers/card/add", "Add network card", cloud("server.nic-add"), form=_card_form)
+async def add_card(visit: Visit) -> Done:
+    card = NewCard(visit.text("network"), words(visit, "addresses"), default_group=True)
+    work = await visit.ask(networks.AddCard(*target(visit), card))
+    return Done(f"Add card {work.mac}", task_id=work.task_id)
+
+
+@routes.action("/servers/card/remove", "Remove card", cloud("server.nic-remove"), danger=True)
+async def remove_card(visit: Visit) -> Done:
+    work = await visit.ask(networks.RemoveCard(*target(visit), visit.exact("card")))
+    return Done(f"Remove card {work.mac}", task_id=work.task_id)
+
+
+async def _groups_of(visit: Visit) -> set[str]:
+    status = (await _server(visit)).status
+    return {name for card in status.cards for name in card.security_groups} if status else set()
+
+
+async def _groups_form(visit: Visit) -> Form:
+    found = await visit.ask(security_groups.ListSecurityGroups(things.project_of(visit), with_servers=False))
+    choices = {one.record.name: one.record.name for one in found}
+    return Form(
+        [Field("groups", "Groups", "checkboxes", choices=choices, value=[*await _groups_of(visit)])], submit="Save"
+    )
+
+
+@routes.action("/servers/security-groups", "Security groups", cloud("server.security-groups"), form=_groups_form)
+async def set_groups(visit: Visit) -> Done:
+    before, after = await _groups_of(visit), set(visit.all("groups"))
+    await visit.ask(security_groups.ChangeServerGroups(*target(visit), (*(after - before),), (*(before - after),)))
+    return Done("Saved the security groups")
+
+
+# ------------------------------------------------------------------------------------------------------------- adoption
+
+
+async def _adopt_form(visit: Visit) -> Form:
+    fields = [
+        select("pool", "Pool", {host.pool: host.pool for host in await visit.ask(ListHosts())}),
+        Field("vm", "Name or UUID of the VM", required=True),
+        Field("new_name", "Name of the server", help="Empty means that of the VM."),
+        Field("addresses", "Its addresses", help="If the guest reports none.", advanced=True),
+        Field("groups", "Security groups", help="Separated by commas.", advanced=True),
+    ]
+    return Form(fields, "An existing VM becomes a server of this project, with its disks and network cards.")
+
+
+@routes.action("/servers/adopt", "Adopt VM", cloud("server.adopt-vm", in_project=False), form=_adopt_form)
+async def adopt(visit: Visit) -> Done:
+    vm = (visit.text("pool"), visit.text("vm"), words(visit, "addresses"), words(visit, "groups"))
+    return await _begin(visit, "Adopt", adoption.AdoptVm(visit.text("new_name", ""), visit.project, *vm))
+
+
+_DISOWN: Final = Form(
+    [Field("release", "Release its addresses, although the guest may still use them", "checkbox")],
+    "Ringstead forgets the server and its volumes. The VM stays in its pool as it is.",
+)
+
+
+@routes.action("/servers/disown", "Disown", cloud("server.disown", in_project=False), form=_DISOWN, danger=True)
+async def disown(visit: Visit) -> Done:
+    return await _begin(visit, "Disown", adoption.DisownServer(*target(visit), visit.flag("release")), url("/servers"))

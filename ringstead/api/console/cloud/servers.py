@@ -1,0 +1,243 @@
+"""The list of servers, the pages of one, and server groups."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from ringstead.api.console.cloud import things
+from ringstead.api.console.cloud.backups import backups_of
+from ringstead.api.console.cloud.server_actions import ACTIONS, RESTARTS, offers
+from ringstead.api.console.cloud.things import key_of, link, state_badge
+from ringstead.api.console.frame.routes import Menu, Routes, cloud
+from ringstead.api.console.frame.view import (
+    Badge,
+    Beside,
+    Block,
+    Button,
+    Cell,
+    Code,
+    Done,
+    Facts,
+    Form,
+    Link,
+    Meter,
+    Notice,
+    Page,
+    Size,
+    Table,
+    Time,
+)
+from ringstead.api.console.frame.visit import Visit
+from ringstead.settings.figures import age_text
+from scheduler.lifecycle.display_names import displayed
+from scheduler.lifecycle.networking.status import ServerStatus
+from scheduler.lifecycle.summaries import ServerSummary
+from scheduler.records.networks import Protection
+from scheduler.service.servers import CreateGroup, DeleteGroup, ListGroups, ServerDetails, ShowServer, SummarizeServers
+
+routes = Routes()
+
+_LIST_TABS: Final = (
+    Link("Servers", "/servers"),
+    Link("Server groups", "/servers/groups"),
+    Link("Flavors", "/servers/flavors"),
+)
+_TABS: Final = {"Overview": "/servers/show", "Console": "/servers/console", "Snapshots and backups": "/servers/copies"}
+_SILENCES: Final = {
+    "dead": "Its host does not answer",
+    "pool down": "Its pool does not answer",
+    "VM missing": "No pool has its VM",
+}
+_POLICIES: Final = {
+    "anti-affinity": "Always on different hosts",
+    "soft-anti-affinity": "On different hosts if possible",
+    "affinity": "Always on one host",
+    "soft-affinity": "On one host if possible",
+}
+
+
+def list_page(table: Block, buttons: Sequence[Button]) -> Page:
+    """One of the tabs under "Servers"."""
+    return Page("Servers", [table], buttons=buttons, tabs=_LIST_TABS)
+
+
+@routes.page("/servers", "Servers", cloud("server.list"), menu=Menu("Compute", "server", 10))
+async def servers(visit: Visit) -> Page:
+    admin = visit.admin
+
+    def state(one: ServerSummary) -> Cell:
+        if one.work:
+            return Meter(one.progress, things.work_text(one.work), progress=True)
+        marks = {"locked": one.record.locked_by, "rescue": one.record.rescue_image}
+        return (state_badge(one.record.state), *(Badge(mark) for mark, on in marks.items() if on))
+
+    table = Table(
+        await visit.ask(SummarizeServers(things.scope(visit))),
+        {
+            "Name": lambda one: link(one.record, "/servers/show"),
+            **things.project_column(visit),
+            "State": state,
+            "Addresses": lambda one: tuple(Code(each.address) for each in one.addresses),
+            "Size": lambda one: things.hardware(one.record.vcpus, one.record.memory_mib),
+            "Place": lambda one: f"{one.zone} · {one.host}" if admin and one.host else one.zone,
+            "Tags": lambda one: ", ".join(one.record.tags),
+        },
+        empty="This project has no servers yet.",
+        key=lambda one: key_of(one.record),
+        actions=ACTIONS,
+        offers=lambda one, path: offers(one.record, path, busy=bool(one.work), admin=admin),
+    )
+    return list_page(table, things.list_buttons(visit, "/servers/create", "/servers/adopt"))
+
+
+def server_page(visit: Visit, server: ServerDetails, blocks: Sequence[Block]) -> Page:
+    """One of a server's tabs."""
+    record, key, admin = server.record, key_of(server.record), visit.admin
+    paths = [path for path in ACTIONS if offers(record, path, busy=server.task is not None, admin=admin)]
+    return Page(
+        displayed(record),
+        [*_notices(server), *blocks],
+        subtitle=(state_badge(record.state), record.description),
+        buttons=[
+            Button(path, {**key, "leave": "1" * path.endswith("delete")})
+            for path in paths
+            if path not in _TABS.values()
+        ],
+        crumbs=[Link("Servers", "/servers")],
+        tabs=[Link(text, path, key) for text, path in _TABS.items()],
+    )
+
+
+def _notices(server: ServerDetails) -> Iterator[Notice]:
+    record = server.record
+    if server.task:
+        yield Notice("A task is running", "busy", [things.state_cell(record.state, server.task), server.task.error])
+    if server.silence:
+        yield Notice(_SILENCES[server.silence], "bad", ["The state is the last one that was seen."])
+    if record.fault:
+        yield Notice("Something went wrong", "bad", [record.fault])
+    if server.status and server.status.filter_problem:
+        yield Notice("Its security groups may not be in effect", "bad", [server.status.filter_problem])
+    if record.rescue_image:
+        yield Notice(f"It runs the rescue system {record.rescue_image}", "warn")
+    if record.locked_by:
+        yield Notice("It is locked: only administrators can change it.", details=[record.locked_reason])
+
+
+@routes.page("/servers/show", "Server", cloud("server.show"))
+async def show(visit: Visit) -> Page:
+    server, _ = await visit.ask(ShowServer(*things.shown(visit)))
+    record, status, key = server.record, server.status or ServerStatus(), key_of(server.record)
+    filtered = any(card.protection == Protection.SECURITY_GROUPS.value for card in status.cards)
+    cards = Table(
+        status.cards,
+        {
+            "Network": lambda card: (
+                Link(card.network, "/networks/show", {"name": card.network_id}) if card.network_id else card.network
+            ),
+            "Addresses": lambda card: tuple(
+                Code(address.partition("/")[0], copy=True)
+                for address in (*(card.addresses or card.reported), *card.floating)
+            ),
+            "MAC": lambda card: Code(card.mac),
+            "Protection": lambda card: ", ".join(card.security_groups) or card.protection,
+        },
+        title="Network cards",
+        empty="No network cards.",
+        key=lambda card: {**key, "card": card.mac},
+        actions=["/servers/card/remove"],
+        buttons=[*[Button("/servers/security-groups", key)] * filtered, Button("/servers/card/add", key)],
+        name="card-",
+    )
+    volumes = Table(
+        server.volumes,
+        {
+            "Name": lambda one: link(one, "/volumes/show"),
+            "Device": lambda one: one.device,
+            "Size": lambda one: Size(one.size_bytes),
+            "When the server is deleted": lambda one: "deleted too" if one.delete_with_server else "kept",
+        },
+        title="Volumes",
+        empty="No volumes are attached.",
+        key=key_of,
+        actions=["/volumes/extend", "/volumes/detach"],
+        buttons=[Button("/servers/attach", key)],
+        name="volume-",
+    )
+    return server_page(
+        visit, server, [_facts(visit, server, status), cards, volumes, await things.history(visit, record)]
+    )
+
+
+def _facts(visit: Visit, server: ServerDetails, status: ServerStatus) -> Block:
+    record = server.record
+    machine: dict[str, Cell] = {
+        "Flavor": f"{record.flavor} ({things.hardware(record.vcpus, record.memory_mib)})",
+        "Root disk": "a volume" if record.boots_from_volume else Size(record.disk_bytes),
+        "Image": server.image or record.template,
+        "Zone": server.zone,
+        **({"Host": server.host and f"{server.host} in pool {server.pool}"} if visit.admin else {}),
+        "Guest": status.guest_system,
+        "Guest tools": status.guest_tools,
+        "Uptime": "" if status.uptime_s is None else age_text(status.uptime_s),
+    }
+    settings: dict[str, Cell] = {
+        "Starts automatically": RESTARTS[record.restart.value],
+        "SSH keys": ", ".join(server.key_pairs),
+        "Server group": server.group,
+        "Tags": ", ".join(record.tags),
+        "Metadata": ", ".join(f"{name} = {value}" for name, value in record.metadata.items()),
+        "Project": record.project,
+        "Created": Time(record.created_s),
+        "ID": Code(record.id),
+    }
+    resize, edit = (Button(f"/servers/{verb}", key_of(record)) for verb in ("resize", "edit"))
+    return Beside([Facts("Machine", machine, [resize]), Facts("Settings", settings, [edit])])
+
+
+@routes.page("/servers/copies", "Snapshots and backups", cloud("server.show"))
+async def copies(visit: Visit) -> Page:
+    server, snapshots = await visit.ask(ShowServer(*things.shown(visit)))
+    key = key_of(server.record)
+    table = Table(
+        sorted(snapshots, key=lambda one: -one.created_s),
+        {"Name": displayed, "Taken": lambda one: Time(one.created_s)},
+        title="Snapshots",
+        empty="No snapshots.",
+        key=lambda one: {**key, "snapshot": one.name},
+        actions=["/servers/snapshot/revert", "/servers/snapshot/delete"],
+        buttons=[Button("/servers/snapshot", key)],
+    )
+    return server_page(visit, server, [table, await backups_of(visit, server.record, "/servers/backup")])
+
+
+@routes.page("/servers/groups", "Server groups", cloud("group.list"))
+async def groups(visit: Visit) -> Page:
+    table = Table(
+        await visit.ask(ListGroups(things.scope(visit))),
+        {
+            "Name": lambda one: one.record.name,
+            **things.project_column(visit),
+            "Policy": lambda one: _POLICIES[one.record.policy],
+            "Servers": lambda one: tuple(link(server.record, "/servers/show") for server in one.servers),
+        },
+        empty="No groups. A group keeps its servers apart, or together.",
+        key=lambda one: key_of(one.record),
+        actions=["/servers/groups/delete"],
+    )
+    return list_page(table, things.list_buttons(visit, "/servers/groups/create"))
+
+
+_GROUP: Final = Form([things.name_field(), things.select("policy", "Its servers run", _POLICIES)])
+
+
+@routes.action("/servers/groups/create", "Create group", cloud("group.create"), form=_GROUP)
+async def create_group(visit: Visit) -> Done:
+    group = await visit.ask(CreateGroup(visit.text("new_name"), visit.project, visit.text("policy")))
+    return Done(f"Created group {group.name}")
+
+
+@routes.action("/servers/groups/delete", "Delete", cloud("group.delete"), danger=True, bulk=True)
+async def delete_group(visit: Visit) -> Done:
+    return Done(f"Deleted group {(await visit.ask(DeleteGroup(*things.target(visit)))).name}")

@@ -1,0 +1,214 @@
+"""What the cloud's pages share: how a thing is named in a query, how states and tasks look, and the choices of forms.
+
+A query names a thing by its id and its project. The cloud service decides whether the visitor may act in that project.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Callable, Iterable, Mapping
+from enum import Enum
+from typing import Any, Final, Protocol, TypeVar
+
+from ringstead.api.console.frame.view import Badge, Block, Button, Cell, Field, Link, Meter, Refused, Table, Time, Tone
+from ringstead.api.console.frame.visit import Visit
+from ringstead.settings.figures import size_text
+from scheduler.lifecycle.display_names import displayed
+from scheduler.records.types import Firmware, ImageState, TaskRecord, TaskState, VolumeState
+from scheduler.service.hosts import ListZones
+from scheduler.service.images import ListFlavors, ListImages
+from scheduler.service.networks import ListNetworks
+from scheduler.service.servers import SummarizeServers
+from scheduler.service.tasks import ListTasks
+from scheduler.service.volumes import ListVolumes
+
+E = TypeVar("E", bound=Enum)
+R = TypeVar("R", bound="Owned")
+Choices = dict[str, str]
+
+FIRMWARES: Final = {
+    Firmware.DEFAULT.value: "Automatic",
+    Firmware.BIOS.value: "BIOS",
+    Firmware.UEFI.value: "UEFI",
+    Firmware.SECURE_BOOT.value: "UEFI with Secure Boot",
+}
+_TONES: Final[Mapping[Tone, tuple[str, ...]]] = {
+    "good": ("active", "available", "in-use", "ready", "done"),
+    "busy": ("building", "creating", "saving", "deleting", "queued"),
+    "warn": ("paused", "suspended"),
+    "bad": ("error", "failed", "damaged"),
+}
+
+
+class Owned(Protocol):
+    """A record of a project."""
+
+    @property
+    def id(self) -> str: ...
+    @property
+    def name(self) -> str: ...
+    @property
+    def project(self) -> str: ...
+
+
+def key_of(record: Owned) -> dict[str, str]:
+    """The query that names it."""
+    return {"name": record.id, "project": record.project}
+
+
+def link(record: Owned, path: str) -> Link:
+    """To its page."""
+    return Link(getattr(record, "display_name", None) or record.name, path, key_of(record))
+
+
+def project_of(visit: Visit) -> str:
+    """That of the thing which the visit names, or else the visitor's."""
+    return visit.exact("project", visit.project)
+
+
+def target(visit: Visit) -> tuple[str, str]:
+    """The first two arguments of an operation on one thing."""
+    return visit.exact("name"), project_of(visit)
+
+
+def shown(visit: Visit) -> tuple[str, str]:
+    """The same for a page, whose link may leave the project out."""
+    return visit.exact("name"), visit.exact("project", "" if visit.admin else visit.project)
+
+
+def the_named(visit: Visit, records: Iterable[R]) -> R:
+    """The one that the visit names, where the service has only a list."""
+    for record in records:
+        if visit.exact("name") in (record.id, record.name):
+            return record
+    raise Refused("It was deleted meanwhile.", 404)
+
+
+def scope(visit: Visit) -> str:
+    """The project that a list is of; empty for all."""
+    return "" if visit.admin and visit.flag("all") else visit.project
+
+
+def list_buttons(visit: Visit, first: str, *others: str) -> list[Button]:
+    """A list's actions, and for administrators the switch between one project and all."""
+    switch = (
+        Button(visit.path, {"all": "1"}, "All projects") if scope(visit) else Button(visit.path, {}, "This project")
+    )
+    return [Button(first, primary=True), *map(Button, others), *[switch] * visit.admin]
+
+
+def project_column(visit: Visit) -> dict[str, Callable[[Any], Cell]]:
+    """For a list of all projects' records, or of values with a `record`."""
+    return {} if scope(visit) else {"Project": lambda one: getattr(one, "record", one).project}
+
+
+def state_badge(state: Enum) -> Badge:
+    """Of any kind of record."""
+    return Badge(state.value, next((tone for tone, states in _TONES.items() if state.value in states), "plain"))
+
+
+def work_text(kind: str) -> str:
+    """A task's kind or a power action, in words."""
+    return kind.lower().replace("_", " ").replace("-", " ")
+
+
+def state_cell(state: Enum, task: TaskRecord | None) -> Cell:
+    """The state, or the progress of the task that is changing it."""
+    if task is None:
+        return state_badge(state)
+    return Meter(task.progress, f"{work_text(task.kind)}: {task.stage}", progress=True)
+
+
+async def history(visit: Visit, record: Owned) -> Block:
+    """Its latest tasks."""
+    tasks = await visit.ask(ListTasks(ended=True, project=record.project, subject=record.id))
+    return Table(
+        sorted(tasks, key=lambda task: -task.id),
+        {
+            "Task": lambda task: work_text(task.data.get("action", task.kind)),
+            "State": lambda task: state_cell(task.state, task if task.state is TaskState.OPEN else None),
+            "Begun": lambda task: Time(task.created_s),
+            "Error": lambda task: task.error,
+        },
+        title="History",
+        name="task-",
+    )
+
+
+# ---------------------------------------------------------------------------------------------------------------- forms
+
+
+def select(name: str, label: str, choices: Choices, value: str = "", *, advanced: bool = False) -> Field:
+    """A field to choose one. Without anything to choose, the form is refused."""
+    if not choices:
+        raise Refused(f"There is no {label.lower()} to choose. Create one first, or ask an administrator.", 409)
+    return Field(name, label, "select", choices=choices, value=value, advanced=advanced)
+
+
+def name_field(value: str = "") -> Field:
+    """For a new name. `name` is taken by the thing that an action is about."""
+    return Field("new_name", "Name", value=value, required=True)
+
+
+def new_id_field() -> Field:
+    """Makes a form safe to send twice."""
+    return Field("id", "", "hidden", value=str(uuid.uuid4()))
+
+
+def free_name(stem: str, taken: Iterable[str]) -> str:
+    """`stem-1`, or the first higher one that is free."""
+    names = set(taken)
+    return next(name for number in range(1, len(names) + 2) if (name := f"{stem}-{number}") not in names)
+
+
+def member_of(visit: Visit, name: str, kind: type[E]) -> E:
+    """The member of an Enum that a field names; by default the first."""
+    values = [member.value for member in kind]
+    return kind(visit.choice(name, values, values[0]))
+
+
+def hardware(vcpus: int, memory_mib: int) -> str:
+    """`2 vCPUs, 4 GiB`."""
+    return f"{vcpus} vCPU{'s' * (vcpus != 1)}, {size_text(memory_mib << 20)}"
+
+
+async def flavor_choices(visit: Visit) -> Choices:
+    """By name, the smallest first."""
+    flavors = sorted(await visit.ask(ListFlavors()), key=lambda one: (one.memory_mib, one.vcpus))
+    return {
+        one.name: f"{one.name}: {hardware(one.vcpus, one.memory_mib)}, {size_text(one.disk_bytes)} disk"
+        for one in flavors
+    }
+
+
+async def image_choices(visit: Visit) -> Choices:
+    """The newest disk image first."""
+    images = sorted(await visit.ask(ListImages(project_of(visit))), key=lambda one: (one.is_iso, -one.created_s))
+    return {
+        one.id: one.name + " (ISO)" * one.is_iso for one in images if one.state is ImageState.READY and not one.hidden
+    }
+
+
+async def zone_choices(visit: Visit) -> Choices:
+    """With any zone first."""
+    return {"": "Any"} | {one.zone: one.zone for one in await visit.ask(ListZones())}
+
+
+async def server_choices(visit: Visit) -> Choices:
+    """The newest first."""
+    return {one.record.id: displayed(one.record) for one in await visit.ask(SummarizeServers(project_of(visit)))}
+
+
+async def volume_choices(visit: Visit, *, detached: bool = True) -> Choices:
+    """Those that no server has, or all."""
+    volumes = [one.record for one in await visit.ask(ListVolumes(project_of(visit)))]
+    offered = [one for one in volumes if one.state is VolumeState.AVAILABLE or not detached]
+    return {one.id: f"{displayed(one)} ({size_text(one.size_bytes)})" for one in offered}
+
+
+async def network_choices(visit: Visit, *, external: bool = False) -> Choices:
+    """Those for servers, the project's own first; or the external ones."""
+    project = project_of(visit)
+    networks = [one.record for one in await visit.ask(ListNetworks(project))]
+    offered = [one for one in networks if (one.external if external else one.shared or one.project == project)]
+    return {one.id: one.name for one in sorted(offered, key=lambda one: (one.external, one.project != project))}
