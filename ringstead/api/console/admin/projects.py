@@ -11,6 +11,7 @@ from proxy.identity.registry import Project
 from proxy.store.quota_limits import ACCOUNT_QUOTA, Quota, quota_of
 from proxy.store.quotas.usage import usage_by_bucket
 from ringstead.api.console.admin.roles import role_table
+from ringstead.api.console.cluster.overview import cloud_quota
 from ringstead.api.console.frame.routes import ADMIN, Menu, Routes
 from ringstead.api.console.frame.view import (
     Badge,
@@ -32,7 +33,7 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core.call import Call
 from ringstead.api.identity.projects import require_no_resources
 from ringstead.settings.figures import size_text
-from scheduler.service.quotas import SetQuota, ShowQuota
+from scheduler.service.quotas import SetQuota
 
 routes = Routes()
 
@@ -161,8 +162,7 @@ async def _limits(visit: Visit) -> list[Limit]:
         Limit("size", "Object storage", 1, sum(one.size_bytes for one in usages), quota.size_bytes),
         Limit("objects", "Objects", 0, sum(one.object_count for one in usages), quota.object_count),
     ]
-    if visit.backend.cloud:
-        found = await visit.ask(ShowQuota(name))
+    if found := await cloud_quota(visit, name):
         limits += [Limit(*one, getattr(found.usage, one[0]), getattr(found.quota, one[0])) for one in _CLOUD_LIMITS]
     return limits
 

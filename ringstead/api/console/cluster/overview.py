@@ -44,9 +44,9 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core.backend import Backend
 from ringstead.settings.figures import age_text, size_text
 from scheduler.service.backups import Protection, ShowProtection
-from scheduler.service.errors import ServiceError
+from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.hosts import ListHosts
-from scheduler.service.quotas import ShowQuota
+from scheduler.service.quotas import QuotaDetails, ShowQuota
 from scheduler.service.tasks import ListTasks, WaitForTask
 
 routes = Routes()
@@ -180,8 +180,23 @@ async def _project_storage(visit: Visit, parts: _Parts) -> None:
     ]
 
 
+async def cloud_quota(visit: Visit, project: str) -> QuotaDetails | None:
+    """None without a cloud, and for a project whose name is good for buckets only."""
+    if visit.backend.cloud is None:
+        return None
+    try:
+        found = await visit.ask(ShowQuota(project))
+    except ServiceError as error:
+        if error.kind is ErrorKind.INVALID:
+            return None
+        raise
+    return found
+
+
 async def _project_servers(visit: Visit, parts: _Parts) -> None:
-    found = await visit.ask(ShowQuota(visit.project))
+    found = await cloud_quota(visit, visit.project)
+    if found is None:
+        return
     parts.tiles += [
         Tile("Servers", Link(f"{found.usage.servers:,}", "/servers"), _quota(found.usage.servers, found.quota.servers)),
         Tile("Volumes", Link(f"{found.usage.volumes:,}", "/volumes"), _quota(found.usage.volumes, found.quota.volumes)),
