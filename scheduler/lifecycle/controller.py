@@ -205,24 +205,21 @@ class Controller:
 
     async def await_task(self, task_id: int, within_s: float) -> TaskRecord:
         """The task, once it has ended or the time is over. NoSuchRecord."""
-        with trio.move_on_after(within_s):
-            while True:
-                task = await self._task(task_id)
-                if task.state is not TaskState.OPEN:
-                    return task
-                await trio.sleep(0.1)
-        return await self._task(task_id)
+        return await self._await(task_id, within_s, lambda task: False)
 
     async def await_place(self, task_id: int, within_s: float) -> TaskRecord:
         """The task, once it has left its first stage, in which it finds a place and claims it, or the time is over."""
-        pause_s = 0.02
+        return await self._await(task_id, within_s, lambda task: task.stage != MACHINES[task.kind].first)
+
+    async def _await(self, task_id: int, within_s: float, far_enough: Callable[[TaskRecord], bool]) -> TaskRecord:
         with trio.move_on_after(within_s):
             while True:
+                step = self.executor.next_step(task_id)
                 task = await self._task(task_id)
-                if task.state is not TaskState.OPEN or task.stage != MACHINES[task.kind].first:
+                if task.state is not TaskState.OPEN or far_enough(task):
                     return task
-                await trio.sleep(pause_s)
-                pause_s = min(2 * pause_s, 0.2)
+                with trio.move_on_after(self._settings.executor.poll_s):
+                    await step.wait()
         return await self._task(task_id)
 
     async def _task(self, task_id: int) -> TaskRecord:

@@ -17,6 +17,7 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
+from weakref import WeakValueDictionary
 
 import structlog
 import trio
@@ -73,6 +74,7 @@ class Executor:
         self._owner = owner
         self._settings = settings or ExecutorSettings()
         self._wake = trio.Event()
+        self._steps: WeakValueDictionary[int, trio.Event] = WeakValueDictionary()
         self._working = 0
         self._performed = 0
         self._lost = 0
@@ -85,6 +87,10 @@ class Executor:
     def wake(self) -> None:
         """There is something new to do."""
         self._wake.set()
+
+    def next_step(self, task_id: int) -> trio.Event:
+        """Set when this controller has stored the task's next stage. Another controller's work sets nothing."""
+        return self._steps.setdefault(task_id, trio.Event())
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Work until cancelled."""
@@ -169,6 +175,8 @@ class Executor:
             note(connection, after)
 
         await self._tools.database.transact(store)
+        if (step := self._steps.pop(after.id, None)) is not None:
+            step.set()
         if after.state is not TaskState.OPEN:
             log.info("task ended", task=after.id, kind=after.kind, subject=after.subject, state=after.state.value)
         return after if go_on else None

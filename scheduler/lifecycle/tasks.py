@@ -16,14 +16,33 @@ from __future__ import annotations
 import dataclasses
 import time
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final
 
-from sqlalchemy import Connection, and_, exists, select, text, update
+from sqlalchemy import Connection, and_, bindparam, exists, select, text, update
 
 from scheduler.lifecycle.machine import MACHINES
 from scheduler.records import store
 from scheduler.records.tables import TASKS
 from scheduler.records.types import TaskRecord, TaskState
+
+# Every stage of every task runs these, so they are built once.
+_EARLIER: Final = TASKS.alias("earlier")
+_DUE: Final = (
+    select(TASKS.c.id)
+    .where(
+        TASKS.c.state == TaskState.OPEN.value,
+        TASKS.c.not_before_s <= bindparam("now_s"),
+        TASKS.c.lease_until_s <= bindparam("lease_now_s"),
+        ~exists().where(
+            _EARLIER.c.subject == TASKS.c.subject, _EARLIER.c.state == TaskState.OPEN.value, _EARLIER.c.id < TASKS.c.id
+        ),
+    )
+    .order_by(TASKS.c.id)
+    .limit(8)
+)
+_CARRY_ON: Final = update(TASKS).where(
+    TASKS.c.id == bindparam("held_id"), TASKS.c.fence == bindparam("held_fence"), TASKS.c.state == TaskState.OPEN.value
+)
 
 
 def submit(
@@ -36,14 +55,7 @@ def submit(
 
 def open_task(connection: Connection, subject: str) -> TaskRecord | None:
     """The oldest open task of a subject."""
-    query = (
-        select(TASKS)
-        .where(TASKS.c.subject == subject, TASKS.c.state == TaskState.OPEN.value)
-        .order_by(TASKS.c.id)
-        .limit(1)
-    )
-    row = connection.execute(query).one_or_none()
-    return None if row is None else store.from_row(TaskRecord, row)
+    return next(iter(store.all_of(connection, TaskRecord, subject=subject, state=TaskState.OPEN)), None)
 
 
 def open_subjects(connection: Connection) -> frozenset[str]:
@@ -91,21 +103,7 @@ def take(
     """Take up the oldest task that can be worked on now; None if there is none. `lease_now_s`: the time by the
     leases' clock, where that is another one."""
     lease_now_s = now_s if lease_now_s is None else lease_now_s
-    earlier = TASKS.alias("earlier")
-    blocked = exists().where(
-        and_(
-            earlier.c.subject == TASKS.c.subject,
-            earlier.c.state == TaskState.OPEN.value,
-            earlier.c.id < TASKS.c.id,
-        )
-    )
-    free = and_(
-        TASKS.c.state == TaskState.OPEN.value,
-        TASKS.c.not_before_s <= now_s,
-        TASKS.c.lease_until_s <= lease_now_s,
-        ~blocked,
-    )
-    for number in connection.execute(select(TASKS.c.id).where(free).order_by(TASKS.c.id).limit(8)).scalars().all():
+    for number in connection.scalars(_DUE, {"now_s": now_s, "lease_now_s": lease_now_s}).all():
         taken = connection.execute(
             update(TASKS)
             .where(TASKS.c.id == number, TASKS.c.lease_until_s <= lease_now_s, TASKS.c.state == TaskState.OPEN.value)
@@ -139,7 +137,7 @@ def carry_on(connection: Connection, held: TaskRecord, after: TaskRecord, *, kee
     changes |= {"state": after.state.value, "data": dict(after.data), "lease_until_s": keep_until_s}
     if not keep_until_s:
         changes["lease_owner"] = ""
-    return connection.execute(update(TASKS).where(_held(held)).values(changes)).rowcount == 1
+    return connection.execute(_CARRY_ON, {**changes, "held_id": held.id, "held_fence": held.fence}).rowcount == 1
 
 
 def is_held(connection: Connection, task: TaskRecord) -> bool:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Collection
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_interface, ip_network
 from typing import TypeAlias
 
@@ -56,8 +57,13 @@ def host_address(text: str, block: Block) -> Address:
 def first_free(subnet: SubnetRecord, taken: Collection[str]) -> str | None:
     """The lowest free address of the allocation range. It costs as much as there are addresses in use."""
     first, last = ip_address(subnet.range_start), ip_address(subnet.range_end)
-    candidates = (str(first + offset) for offset in range(int(last) - int(first) + 1))
+    candidates = (_after(subnet.range_start, offset) for offset in range(int(last) - int(first) + 1))
     return next((each for each in candidates if each not in taken and each != subnet.gateway), None)
+
+
+@lru_cache(1 << 14)
+def _after(address: str, offset: int) -> str:
+    return str(ip_address(address) + offset)
 
 
 def free_count(subnet: SubnetRecord, taken: Collection[str]) -> int:

@@ -18,7 +18,7 @@ from scheduler.first_boot.guest import GuestAddress, GuestInterface
 from scheduler.networks.addresses import link_local
 from scheduler.networks.backend import Card
 from scheduler.networks.flows import Member, compile_flows
-from scheduler.networks.ports import lock
+from scheduler.networks.ports import lock, ports_of
 from scheduler.records import store
 from scheduler.records.networks import (
     AddressRecord,
@@ -131,6 +131,34 @@ class Layout:
 
 def _member(port: Port) -> Member:
     return Member(port.record.mac, port.fixed[0].address, port.record.group_ids)
+
+
+def read_ports(connection: Connection, server_id: str) -> list[Port]:
+    """The ports of one server, at a cost that does not grow with the cloud."""
+    lock(connection)
+    return [
+        Port(
+            record,
+            store.named(connection, NetworkRecord, record.network_id),
+            tuple(
+                FixedIp(each.address, store.named(connection, SubnetRecord, each.subnet_id))
+                for each in sorted(
+                    store.all_of(connection, AddressRecord, owner_id=record.id), key=lambda each: ":" in each.address
+                )
+            ),
+            tuple(store.named(connection, SecurityGroupRecord, each) for each in record.group_ids),
+            tuple(store.all_of(connection, FloatingIpRecord, port_id=record.id)),
+        )
+        for record in ports_of(connection, server_id)
+    ]
+
+
+def read_layout_for(connection: Connection, server_id: str) -> Layout:
+    """Enough of the layout for one server's cards. Only routers and security groups depend on other ports."""
+    ports = read_ports(connection, server_id)
+    if any(port.groups for port in ports) or store.find(connection, RouterRecord, server_id):
+        return read_layout(connection)
+    return Layout({server_id: ports}, {}, {})
 
 
 def read_layout(connection: Connection) -> Layout:

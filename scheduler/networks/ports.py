@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from ipaddress import ip_network
 from typing import Final
 
-from sqlalchemy import Connection, text
+from sqlalchemy import Connection, select, text
 
 from scheduler.errors import RequestError
 from scheduler.networks import quotas
@@ -283,7 +283,8 @@ def _fixed(network: NetworkRecord, subnets: Sequence[SubnetRecord], written: str
 
 def _free(connection: Connection, network: NetworkRecord, subnets: Sequence[SubnetRecord]) -> tuple[SubnetRecord, str]:
     for subnet in subnets:
-        taken = {each.address for each in store.all_of(connection, AddressRecord, subnet_id=subnet.id)}
+        used = store.TABLES[AddressRecord].c
+        taken = set(connection.scalars(select(used.address).where(used.subnet_id == subnet.id)).all())
         if address := first_free(subnet, taken):
             return subnet, address
     raise SubnetExhausted(

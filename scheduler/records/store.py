@@ -5,6 +5,8 @@ committed together. None of them decides anything.
 
 Names are looked up exactly; an id is as good as a name, and an id's beginning of at least eight characters, too, as long as
 it is the only one.
+
+Statements are built once for each shape and take their values as parameters: building one costs more than running it.
 """
 
 from __future__ import annotations
@@ -16,7 +18,21 @@ from enum import Enum
 from functools import cache
 from typing import Any, Final, TypeVar
 
-from sqlalchemy import Connection, Row, Table, delete, func, insert, or_, select, update
+from sqlalchemy import (
+    Connection,
+    Executable,
+    Integer,
+    Row,
+    String,
+    Table,
+    bindparam,
+    delete,
+    func,
+    insert,
+    or_,
+    select,
+    update,
+)
 
 from scheduler.errors import SchedulerError
 from scheduler.records import first_boot, networks, tables
@@ -101,7 +117,7 @@ def add(connection: Connection, record: R) -> None:
 
     try:
         with connection.begin_nested():
-            connection.execute(insert(TABLES[type(record)]).values(_columns(record)))
+            connection.execute(_insert(TABLES[type(record)]), _columns(record))
     except IntegrityError:
         name = getattr(record, "name", "") or getattr(record, "id", "")
         raise NameTaken(f"there is a {NOUNS[type(record)]} {name!r} already") from None
@@ -111,7 +127,7 @@ def add_task(connection: Connection, record: TaskRecord) -> TaskRecord:
     """Insert a task; it comes back with its number."""
     values = _columns(record)
     del values["id"]
-    key = connection.execute(insert(tables.TASKS).values(values)).inserted_primary_key
+    key = connection.execute(_insert(tables.TASKS), values).inserted_primary_key
     assert key is not None
     return dataclasses.replace(record, id=int(key[0]))
 
@@ -120,7 +136,7 @@ def change(connection: Connection, kind: type[R], record_id: str | int, **change
     """Update these columns of a row; whether there is one."""
     table = TABLES[kind]
     values = {name: _plain(value) for name, value in changes.items()}
-    return bool(connection.execute(update(table).where(table.c.id == record_id).values(values)).rowcount)
+    return bool(connection.execute(_update(table), {**values, "record_id": record_id}).rowcount)
 
 
 def remove(connection: Connection, kind: type[R], record_id: str | int) -> bool:
@@ -131,18 +147,15 @@ def remove(connection: Connection, kind: type[R], record_id: str | int) -> bool:
 
 def find(connection: Connection, kind: type[R], record_id: str | int, *, lock: bool = False) -> R | None:
     """The record of that id, or None. With `lock` nobody else changes it in this transaction's time."""
-    table = TABLES[kind]
-    query = select(table).where(table.c.id == record_id)
-    row = connection.execute(query.with_for_update() if lock else query).one_or_none()
+    row = connection.execute(_select(TABLES[kind], "id", lock=lock), {"id": record_id}).one_or_none()
     return None if row is None else from_row(kind, row)
 
 
 def all_of(connection: Connection, kind: type[R], **where: Any) -> list[R]:
     """All records of a kind (with these values in these columns), in the order of names or ids."""
-    table = TABLES[kind]
-    query = select(table).where(*(table.c[name] == _plain(value) for name, value in where.items()))
-    order = [table.c.name, table.c.id] if "name" in table.c else [table.c.id]
-    return [from_row(kind, row) for row in connection.execute(query.order_by(*order))]
+    rows = connection.execute(_select(TABLES[kind], *where), {name: _plain(value) for name, value in where.items()})
+    names = tuple(rows.keys())
+    return [from_values(kind, dict(zip(names, row, strict=True))) for row in rows.all()]
 
 
 def count_of(connection: Connection, kind: type[R], **where: Any) -> int:
@@ -158,15 +171,11 @@ def named(connection: Connection, kind: type[R], name: str, project: str = "", *
     table, noun = TABLES[kind], NOUNS[kind]
     if not name or len(name) > 255 or "\x00" in name or not name.isprintable():
         raise NoSuchRecord(f"there is no {noun} {name[:60]!r}")
-    conditions = [table.c.id == name]
-    if "name" in table.c:
-        conditions.append(table.c.name == name)
-    if len(name) >= PREFIX_CHARACTERS_MIN:
-        conditions.append(func.substr(table.c.id, 1, len(name)) == name)
-    query = select(table).where(or_(*conditions))
-    if project and "project" in table.c:
-        query = query.where(table.c.project == project)
-    rows = [from_row(kind, row) for row in connection.execute(query.with_for_update() if lock else query)]
+    query = _select_named(table, by_prefix=len(name) >= PREFIX_CHARACTERS_MIN, in_project=bool(project), lock=lock)
+    rows = [
+        from_row(kind, row)
+        for row in connection.execute(query, {"name": name, "length": len(name), "project": project})
+    ]
     exact = [row for row in rows if name in (getattr(row, "id", None), getattr(row, "name", None))]
     found = exact or rows
     if not found:
@@ -193,6 +202,35 @@ def from_values(kind: type[R], values: dict[str, Any]) -> R:
     for name, convert in _converters(typing.cast("Any", kind)):
         values[name] = convert(values[name])
     return kind(**values)
+
+
+@cache
+def _insert(table: Table) -> Executable:
+    return insert(table)
+
+
+@cache
+def _update(table: Table) -> Executable:
+    return update(table).where(table.c.id == bindparam("record_id"))
+
+
+@cache
+def _select(table: Table, *where: str, lock: bool = False) -> Executable:
+    order = [table.c.name, table.c.id] if "name" in table.c else [table.c.id]
+    query = select(table).where(*(table.c[name] == bindparam(name) for name in where)).order_by(*order)
+    return query.with_for_update() if lock else query
+
+
+@cache
+def _select_named(table: Table, *, by_prefix: bool, in_project: bool, lock: bool) -> Executable:
+    name = bindparam("name", type_=String)
+    conditions = [table.c[column] == name for column in ("id", "name") if column in table.c]
+    if by_prefix:
+        conditions.append(func.substr(table.c.id, 1, bindparam("length", type_=Integer)) == name)
+    query = select(table).where(or_(*conditions))
+    if in_project and "project" in table.c:
+        query = query.where(table.c.project == bindparam("project"))
+    return query.with_for_update() if lock else query
 
 
 @cache

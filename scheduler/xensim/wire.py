@@ -11,6 +11,7 @@ import base64
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any, Final
 from xml.etree.ElementTree import Element, ParseError
 from xml.sax.saxutils import escape
@@ -144,9 +145,17 @@ def _write_value(parts: list[str], value: Any) -> None:
 
 
 def _escaped(text: str) -> str:
+    return _escape_name(text) if len(text) <= 64 else _escape(text)
+
+
+def _escape(text: str) -> str:
     if _NOT_XML.search(text):
         text = _NOT_XML.sub("\ufffd", text)
     return escape(text)
+
+
+_escape_name = lru_cache(1 << 14)(_escape)
+"""Events repeat the same field names and references."""
 
 
 def read_json(body: bytes) -> MethodCall:

@@ -16,7 +16,7 @@ from scheduler.lifecycle.networking.subnets import forget_network
 from scheduler.lifecycle.tools import Job, Outcome, Tools
 from scheduler.networks import ports
 from scheduler.networks.backend import networking_of
-from scheduler.networks.layout import read_layout
+from scheduler.networks.layout import read_layout_for
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord, NetworkState
 from scheduler.records.types import ServerRecord
@@ -24,16 +24,21 @@ from scheduler.records.types import ServerRecord
 
 async def unfit_for(tools: Tools, server_ids: Iterable[str]) -> dict[str, dict[str, str]]:
     """For each server, the hosts that cannot take its cards, with the reasons."""
-    layout = await tools.database.transact(read_layout)
-    return {
-        each: await hosts.unfit_hosts(tools.pools, [port.network for port in layout.ports.get(each, ())])
-        for each in server_ids
-    }
+
+    def networks_of(connection: Connection) -> dict[str, list[NetworkRecord]]:
+        ports.lock(connection)
+        return {
+            each: [store.named(connection, NetworkRecord, port.network_id) for port in ports.ports_of(connection, each)]
+            for each in server_ids
+        }
+
+    found = await tools.database.transact(networks_of)
+    return {each: await hosts.unfit_hosts(tools.pools, networks) for each, networks in found.items()}
 
 
 async def put_cards(tools: Tools, server_id: str, pool_id: str, remove: str = "") -> None:
     """Give a server's VM the cards of its ports, except the one with the MAC `remove`."""
-    layout = await tools.database.transact(read_layout)
+    layout = await tools.database.transact(lambda connection: read_layout_for(connection, server_id))
     kept = [port for port in layout.ports.get(server_id, ()) if port.record.mac != remove]
     tools.pools.seen(pool_id)
     link = tools.pools.links[pool_id]

@@ -43,7 +43,7 @@ from scheduler.lifecycle.pools import MIB
 from scheduler.lifecycle.requests import request_of
 from scheduler.lifecycle.tools import Job, Outcome, mac_of
 from scheduler.networks import ports
-from scheduler.networks.layout import read_layout
+from scheduler.networks.layout import read_ports
 from scheduler.records import store
 from scheduler.records.types import (
     GroupRecord,
@@ -120,7 +120,7 @@ async def create_server(job: Job) -> Outcome:
         return Outcome(Event.NEXT, f"server {server.id} has no claim")
     image = await from_image.read_image(job, server.image_id) if server.image_id else None
     pool_id = str(job.task.data["pool"])
-    managed = (await job.tools.database.transact(read_layout)).ports.get(server.id, ())
+    managed = await job.tools.database.transact(lambda connection: read_ports(connection, server.id))
     nics = _unmanaged_nics(job, server, pool_id, held.host.host_id, has_ports=bool(managed))
     images, srs = job.tools.images, {share.disk_id: share.sr_id for share in held.disks}
     srs.update({volume.id: volume.sr_id for volume in volumes})

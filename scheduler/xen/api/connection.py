@@ -27,6 +27,7 @@ from typing import Any
 
 from defusedxml.xmlrpc import DefusedExpatParser
 
+from scheduler.xen.api.answers import usual_answer
 from scheduler.xen.api.errors import CertificateRefused, NoAnswer, PoolUnreachable
 from scheduler.xen.api.settings import Address, PoolSettings
 
@@ -247,6 +248,8 @@ class RpcTransport(xmlrpc.client.Transport):
         return self._held
 
     def _parsed(self, body: bytes) -> Any:
+        if usual := usual_answer(body):
+            return usual
         parser, target = self.getparser()
         try:
             parser.feed(body)

@@ -63,6 +63,8 @@ class Cards:
                 await self._update(server_id, card, *present[card.mac])
             else:
                 await self._create(server_id, card, vm_ref, context.network(picture, network))
+        if text(vm, "power_state") == "Halted":  # the next start plugs them in
+            return
         picture = await context.now()
         _, vm = context.vm(picture, server_id)
         for mac, (ref, vif) in vifs_of(picture, vm).items():

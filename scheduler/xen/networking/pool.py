@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 import trio
 
@@ -14,7 +14,28 @@ from scheduler.xen.networking.guests import DATA_PREFIX, guest_facts
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import is_arriving, is_server, mapping, text
+from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.traffic import Traffic, is_bonded
+
+
+class _Guests(Mapping[str, GuestFacts]):
+    """Facts are computed when they are asked for: most callers need those of one server."""
+
+    def __init__(self, vms: Mapping[str, Record], facts: Callable[[Record], GuestFacts]) -> None:
+        self._vms = vms
+        self._facts = facts
+
+    def __getitem__(self, server_id: str) -> GuestFacts:
+        return self._facts(self._vms[server_id])
+
+    def __contains__(self, server_id: object) -> bool:
+        return server_id in self._vms
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._vms)
+
+    def __len__(self) -> int:
+        return len(self._vms)
 
 
 class XenNetworking(Networking):
@@ -28,12 +49,14 @@ class XenNetworking(Networking):
 
     def guests(self) -> Mapping[str, GuestFacts]:
         picture, cluster = self._context.see(self._context.follower.picture), self._context.cluster
-        return {
-            server_id: guest_facts(picture, vm, self._traffic.problem(text(vm, "resident_on")))
+        problems = {host: self._traffic.problem(host) for host in picture.table("host")}
+        vms = {
+            server_id: vm
             for vm in picture.table("VM").values()
             if is_server(vm) and (server_id := tags.server_of(vm, cluster))
             if not is_arriving(picture, vm) and not tags.is_unfinished(vm, cluster)
         }
+        return _Guests(vms, lambda vm: guest_facts(picture, vm, problems.get(text(vm, "resident_on"), "")))
 
     async def cannot_enforce(self, protection: Protection, *, network: str = "", device: str = "") -> Mapping[str, str]:
         picture, found = self._context.follower.picture, {}

@@ -58,10 +58,8 @@ class Context:
         """All VMs of a server, unfinished ones too, the latest build first. More than one only after a crash."""
         found = [
             (ref, vm)
-            for ref, vm in picture.table("VM").items()
-            if not tags.is_snapshot(vm)
-            and tags.server_of(vm, self.cluster) == server_id
-            and not is_arriving(picture, vm)
+            for ref, vm in picture.where("VM", tags.server_of, self.cluster, server_id)
+            if not tags.is_snapshot(vm) and not is_arriving(picture, vm)
         ]
         found.sort(
             key=lambda item: (not tags.is_unfinished(item[1], self.cluster), tags.build_of(item[1], self.cluster))
@@ -100,7 +98,7 @@ class Context:
     def find_disk(self, picture: Picture, disk_id: str) -> tuple[str, Record] | None:
         """A disk, whole or not; a whole one first, and one that is in a VM before its copy that is being made by a
         move."""
-        found = [(ref, vdi) for ref, vdi in picture.table("VDI").items() if tags.disk_of(vdi, self.cluster) == disk_id]
+        found = picture.where("VDI", tags.disk_of, self.cluster, disk_id)
         found.sort(key=lambda item: (tags.is_unfinished(item[1], self.cluster), not refs(item[1], "VBDs")))
         return found[0] if found else None
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from functools import lru_cache
 from ipaddress import ip_address
 
 from scheduler.hypervisor import (
@@ -269,12 +270,16 @@ def reported_addresses(reported: Mapping[str, str], device: str) -> Iterator[str
     """The valid addresses that a guest reports for a card. Keys are `0/ip`, `0/ipv4/0`, `0/ipv6/1`."""
     for key, value in sorted(reported.items()):
         if key.startswith(f"{device}/ip"):
-            try:
-                address = ip_address(value.partition("%")[0])
-            except ValueError:
-                continue
-            if not address.is_link_local:
-                yield str(address)
+            yield from _routable(value.partition("%")[0][:64])
+
+
+@lru_cache(1 << 14)
+def _routable(written: str) -> tuple[str, ...]:
+    try:
+        address = ip_address(written)
+    except ValueError:
+        return ()
+    return () if address.is_link_local else (str(address),)
 
 
 def inventory(picture: Picture, cluster: str, hosts: tuple[HostFacts, ...]) -> PoolInventory:

@@ -38,11 +38,15 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from functools import cached_property
 
 from scheduler.xen.api.tasks import plain_result
 from scheduler.xen.pool import tags
-from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.picture import Key, Picture
 from scheduler.xen.pool.tags import Record
+
+_DOUBTFUL = "doubtful"
+_LOOKED_UP_BY: Mapping[str, tuple[Key, ...]] = {"VM": (tags.server_of,), "VDI": (tags.disk_of, tags.owner_of)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,36 +69,57 @@ class Owned(Picture):
     claims: dict[str, Claim] = field(default_factory=dict)
     unsigned: dict[str, dict[str, str]] = field(default_factory=dict)
     """VDIs that are ours by their place in a VM, and the tags that they should have."""
-    unlabelled: dict[str, dict[str, str]] = field(default_factory=dict)
-    """VBDs of VMs of ours that hold a disk of ours and do not say which, and the tags that they should have: another
-    tool has taken the disk out and put it back, or an earlier version put it in."""
     rivals: dict[str, tuple[str, ...]] = field(default_factory=dict)
     """UUIDs of VMs that may all be what one build of a server has made, by server id."""
 
-    def __init__(self, picture: Picture) -> None:
+    def __init__(self, picture: Picture, cluster: str = "") -> None:
         super().__init__()
         self.token = picture.token
         self.tables = dict(picture.tables)
-        self.claims, self.unsigned, self.unlabelled, self.rivals = {}, {}, {}, {}
+        self.claims, self.unsigned, self.rivals = {}, {}, {}
+        self._cluster = cluster
+        for name, keys in _LOOKED_UP_BY.items():
+            self.tables[name] = picture.tables[name].copy()
+            self._keys[name] = {(key, cluster): dict(picture.keys(name, key, cluster)) for key in keys}
+
+    @cached_property
+    def unlabelled(self) -> dict[str, dict[str, str]]:
+        """VBDs of VMs of ours that hold a disk of ours and do not say which, and the tags that they should have: another
+        tool has taken the disk out and put it back, or an earlier version put it in."""
+        return _unlabelled(self, self._cluster)
 
 
 def owned(picture: Picture, cluster: str) -> Owned:
     """The picture with this cluster's tags on those VMs and VDIs alone that are this cluster's."""
-    seen = Owned(picture)
-    vms = seen.tables["VM"] = dict(picture.table("VM"))
-    born = _born(seen, picture, cluster)
-    for ref, vm in picture.table("VM").items():
+    seen = Owned(picture, cluster)
+    vms, doubtful = seen.table("VM"), dict(picture.where("VM", _proof, cluster, _DOUBTFUL))
+    born = _born(seen, doubtful, cluster)
+    for ref, vm in doubtful.items():
         if not tags.is_snapshot(vm):
-            vms[ref] = _vm(seen, ref, vm, cluster, believed=ref in born)
-    counts = Counter(_old_snapshot(vm, cluster) for vm in picture.table("VM").values())
+            seen.put("VM", ref, _vm(seen, ref, vm, cluster, believed=ref in born))
+    counts = Counter(_old_snapshot(vm, cluster) for vm in doubtful.values())
     counts.pop("", None)
-    for ref, vm in picture.table("VM").items():
+    for ref, vm in doubtful.items():
         if tags.is_snapshot(vm):
             alone = counts[_old_snapshot(vm, cluster)] == 1 and _is_of_ours(vms, vm, cluster)
-            vms[ref] = _snapshot(vm, cluster, believed=alone)
+            seen.put("VM", ref, _snapshot(vm, cluster, believed=alone))
     _disks(seen, picture, cluster)
-    _vbds(seen, cluster)
     return seen
+
+
+def _proof(vm: Record, cluster: str) -> str:
+    """Most VMs are plainly ours or plainly not, and need no second look."""
+    if not tags.ours(vm, cluster):
+        return _DOUBTFUL if tags.BIRTH.fullmatch(str(vm.get("name_label"))) else ""
+    return "" if _named(vm) and not tags.is_snapshot(vm) else _DOUBTFUL
+
+
+def _disk_proof(vdi: Record, cluster: str) -> str:
+    return "" if _named(vdi) and tags.ours(vdi, cluster) else _DOUBTFUL
+
+
+def _vdi_of(vbd: Record, _cluster: str) -> str:
+    return str(vbd.get("VDI"))
 
 
 def _named(record: Record, key: str = tags.UUID) -> bool:
@@ -114,16 +139,12 @@ def _claim(config: Mapping[str, str]) -> Claim:
     return Claim(config.get(tags.SERVER, ""), config.get(tags.DISK, ""), unnamed)
 
 
-def _born(seen: Owned, picture: Picture, cluster: str) -> set[str]:
+def _born(seen: Owned, doubtful: Mapping[str, Record], cluster: str) -> set[str]:
     """The VMs that are ours by their name: each the only one that its build can have made. Notes `rivals`."""
     builds: dict[tuple[str, str], list[str]] = {}
-    made: dict[tuple[str, str], str] = {}
-    for ref, vm in picture.table("VM").items():
+    for ref, vm in doubtful.items():
         config = tags.ours(vm, cluster)
         if tags.is_snapshot(vm):
-            continue
-        if config and _named(vm):
-            made[config.get(tags.SERVER, ""), config.get(tags.BUILD, "")] = ref
             continue
         name = tags.BIRTH.fullmatch(str(vm.get("name_label")))
         # A template that was made of a server has that server's tags, and so has what was cloned from it a moment ago.
@@ -132,19 +153,22 @@ def _born(seen: Owned, picture: Picture, cluster: str) -> set[str]:
         builds.setdefault((name[2], name[3]), []).append(ref)
     alone = set()
     for build, found in builds.items():
-        every = [made[build], *found] if build in made else found
+        made = [
+            ref
+            for ref, vm in seen.where("VM", tags.server_of, cluster, build[0])
+            if ref not in doubtful and tags.ours(vm, cluster).get(tags.BUILD) == build[1]
+        ]
+        every = [*made[-1:], *found]
         if len(every) == 1:
             alone.add(found[0])
         else:
-            uuids = (str(picture.table("VM")[ref].get("uuid")) for ref in every)
+            uuids = (str(seen.table("VM")[ref].get("uuid")) for ref in every)
             seen.rivals[build[0]] = (*seen.rivals.get(build[0], ()), *uuids)
     return alone
 
 
 def _vm(seen: Owned, ref: str, vm: Record, cluster: str, *, believed: bool) -> Record:
     config = tags.ours(vm, cluster)
-    if config and _named(vm):
-        return vm
     if believed:
         return _without_tags(vm) if config else vm
     if config:
@@ -182,28 +206,28 @@ def _snapshot(vm: Record, cluster: str, *, believed: bool) -> Record:
 
 def _disks(seen: Owned, picture: Picture, cluster: str) -> None:
     raw = picture.table("VDI")
-    vdis = seen.tables["VDI"] = dict(raw)
-    signed = {tags.disk_of(vdi, cluster) for vdi in raw.values() if _named(vdi)}
+    doubtful = dict(picture.where("VDI", _disk_proof, cluster, _DOUBTFUL))
+    vbds = [picture.table("VBD")[ref] for ref, vdi in picture.keys("VBD", _vdi_of, cluster).items() if vdi in doubtful]
     placed = {
         ref: marks
-        for ref, marks in _placed(seen, raw, cluster).items()
-        if tags.is_snapshot(raw[ref]) or marks[tags.DISK] not in signed
+        for ref, marks in _placed(seen, vbds, raw, cluster).items()
+        if tags.is_snapshot(raw[ref])
+        or not any(_named(vdi) for _, vdi in picture.where("VDI", tags.disk_of, cluster, marks[tags.DISK]))
     }
     created = _created(picture)
-    for ref, vdi in raw.items():
+    for ref, vdi in doubtful.items():
         config = tags.ours(vdi, cluster)
-        if _named(vdi) and config:
-            continue
         if ref in placed:
             kept = {key: value for key, value in config.items() if key == tags.UNFINISHED}
             seen.unsigned[ref] = {**placed[ref], tags.UUID: str(vdi.get("uuid"))}
-            vdis[ref] = {**vdi, "other_config": {**_without_tags(vdi)["other_config"], **kept, **placed[ref]}}
+            seen.put("VDI", ref, {**vdi, "other_config": {**_without_tags(vdi)["other_config"], **kept, **placed[ref]}})
         elif config and not ((ref in created and _is_new(config)) or _is_pending(raw, vdi, cluster)):
             seen.claims[ref] = _claim(config)
-            vdis[ref] = _without_tags(vdi)
+            seen.put("VDI", ref, _without_tags(vdi))
 
 
-def _vbds(seen: Owned, cluster: str) -> None:
+def _unlabelled(seen: Owned, cluster: str) -> dict[str, dict[str, str]]:
+    found = {}
     for ref, vbd in seen.table("VBD").items():
         if vbd.get("type") == "CD":
             continue  # anybody may put another disc into a drive, so a label on it would prove nothing
@@ -212,13 +236,14 @@ def _vbds(seen: Owned, cluster: str) -> None:
         if vdi is None or vm is None or not disk_id or tags.is_snapshot(vm) or tags.is_untagged(vm, cluster):
             continue
         if tags.server_of(vm, cluster) and tags.ours(vbd, cluster).get(tags.DISK) != disk_id:
-            seen.unlabelled[ref] = tags.for_vbd(cluster, disk_id, tags.owner_of(vdi, cluster))
+            found[ref] = tags.for_vbd(cluster, disk_id, tags.owner_of(vdi, cluster))
+    return found
 
 
-def _placed(seen: Owned, vdis: Mapping[str, Record], cluster: str) -> dict[str, dict[str, str]]:
+def _placed(seen: Owned, vbds: list[Record], vdis: Mapping[str, Record], cluster: str) -> dict[str, dict[str, str]]:
     """VDIs in VMs and snapshots of ours at VBDs that say which disk they hold, and those tags."""
     found: dict[str, dict[str, str]] = {}
-    for vbd in seen.table("VBD").values():
+    for vbd in vbds:
         vm = seen.record("VM", str(vbd.get("VM")))
         server = tags.server_of(vm, cluster) if vm is not None else ""
         ref = str(vbd.get("VDI"))

@@ -13,7 +13,7 @@ disturb each other.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from scheduler.xen.pool.tags import Record
@@ -36,6 +36,8 @@ CLASSES = (
     "task",
 )
 """What is followed."""
+Key = Callable[[Record, str], str]
+"""A pure function of a record and the cluster's id, such as `tags.server_of`."""
 _BY_LOWER = {name.lower(): name for name in CLASSES}
 
 
@@ -53,6 +55,7 @@ class Picture:
     def __init__(self) -> None:
         self.token = ""
         self.tables: dict[str, dict[str, Record]] = {name: {} for name in CLASSES}
+        self._keys: dict[str, dict[tuple[Key, str], dict[str, str]]] = {}
 
     def table(self, name: str) -> Mapping[str, Record]:
         """The objects of a class by their references."""
@@ -61,6 +64,28 @@ class Picture:
     def record(self, name: str, ref: str) -> Record | None:
         """One object, if it exists."""
         return self.tables[name].get(ref)
+
+    def keys(self, name: str, key: Key, cluster: str) -> Mapping[str, str]:
+        """`key` of each object of a class, by reference. It is computed once for each change, not at each of the many
+        looks that a build takes."""
+        known = self._keys.setdefault(name, {})
+        if (key, cluster) not in known:
+            known[key, cluster] = {ref: key(record, cluster) for ref, record in self.tables[name].items()}
+        return known[key, cluster]
+
+    def where(self, name: str, key: Key, cluster: str, value: str) -> list[tuple[str, Record]]:
+        """The objects of a class whose `key` has this value."""
+        return [(ref, self.tables[name][ref]) for ref, has in self.keys(name, key, cluster).items() if has == value]
+
+    def put(self, name: str, ref: str, record: Record | None) -> None:
+        """Add or replace an object; None removes it."""
+        if record is None:
+            for table in (self.tables[name], *self._keys.get(name, {}).values()):
+                table.pop(ref, None)
+        elif self.tables[name].get(ref) is not record:
+            self.tables[name][ref] = record
+            for (key, cluster), values in self._keys.get(name, {}).items():
+                values[ref] = key(record, cluster)
 
     def apply(self, batch: Any, asked_with: str) -> list[tuple[str, str]] | None:
         """Take in an answer of `event.from`: (class, reference) of what changed, or None if it was asked with another
@@ -71,10 +96,7 @@ class Picture:
             raise Nonsense("an answer to event.from without token")
         changes = list(_changes(batch.get("events")))
         for name, ref, record in changes:
-            if record is None:
-                self.tables[name].pop(ref, None)
-            else:
-                self.tables[name][ref] = record
+            self.put(name, ref, record)
         self.token = batch["token"]
         self._count(batch.get("valid_ref_counts"))
         return [(name, ref) for name, ref, _ in changes]

@@ -66,8 +66,8 @@ def snapshot_name(cluster: str, server_id: str, snapshot_id: str) -> str:
 def ours(record: Record, cluster: str) -> dict[str, str]:
     """The `other_config` of what has this cluster's tags, else nothing."""
     config = record.get("other_config")
-    if isinstance(config, Mapping) and config.get(CLUSTER) == cluster:
-        return {str(key): str(value) for key, value in config.items()}
+    if isinstance(config, (dict, Mapping)) and config.get(CLUSTER) == cluster:
+        return {f"{key}": f"{value}" for key, value in config.items()}
     return {}
 
 

@@ -84,7 +84,12 @@ class Building:
                 return vm_facts(picture, vm, context.cluster)
             if tags.build_of(vm, context.cluster) > spec.build:
                 raise Superseded(f"pool {context.name}: a later build of server {spec.server_id} is there")
-        await self._servers.remove(spec.server_id)
+        if (
+            context.vms_of(picture, spec.server_id)
+            or self._disks.owned_by(picture, spec.server_id)
+            or spec.server_id in picture.rivals
+        ):
+            await self._servers.remove(spec.server_id)
         host_ref, _ = context.by_uuid(picture, "host", host)
         srs = {disk.disk_id: context.sr_at(picture, disk.sr, host_ref) for disk in (spec.root, *spec.disks)}
         for disk in (spec.root, *spec.disks):
@@ -209,10 +214,11 @@ class Building:
         await self._context.call("VM.set_name_label", vm, spec.name)
         await self._context.call("VM.set_affinity", vm, host_ref)
         await set_hardware(self._context, vm, spec.hardware)
-        await set_size(self._context, vm, spec.memory_bytes, spec.vcpu_count)
+        if spec.template or spec.hardware.platform:  # otherwise it was created at its size
+            await set_size(self._context, vm, spec.memory_bytes, spec.vcpu_count)
 
     async def _interfaces(self, vm: str, spec: ServerSpec, picture: Picture) -> None:
-        for vif in await self._context.call("VM.get_VIFs", vm):
+        for vif in await self._context.call("VM.get_VIFs", vm) if spec.template else ():
             await self._context.call("VIF.destroy", vif)
         for index, nic in enumerate(spec.nics):
             record: dict[str, Value] = {
@@ -241,7 +247,7 @@ class Building:
     async def _fill(self, vm: str, spec: ServerSpec, srs: dict[str, str], made: list[str], progress: Progress) -> None:
         """Its disks: those that came with the template are taken over, the others made, and noted in `made`."""
         wanted: list[DiskSpec] = [spec.root, *spec.disks]
-        inherited = await self._own_disks(vm)
+        inherited = await self._own_disks(vm) if spec.template else []
         if inherited:
             for index, (vbd, vdi) in enumerate(inherited):
                 disk_id = spec.root.disk_id if index == 0 else f"{spec.root.disk_id}-{index}"
@@ -284,6 +290,6 @@ class Building:
         vms = context.vms_of(picture, spec.server_id)
         if not vms or tags.build_of(vms[0][1], context.cluster) != spec.build:
             raise Superseded(f"pool {context.name}: another build of server {spec.server_id} took over")
-        for _, vdi in await self._own_disks(vms[0][0]):
-            await self._disks.unmark(vdi)
+        for _, vbd in list(vbds_of(picture, vms[0][1])):
+            await self._disks.unmark(text(vbd, "VDI"))
         await context.put_tags("VM", vms[0][0], {}, drop=(tags.UNFINISHED,))

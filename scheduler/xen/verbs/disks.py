@@ -158,9 +158,7 @@ class Disks:
 
     def owned_by(self, picture: Picture, server_id: str) -> list[str]:
         """The VDIs that go with a server: its own, and their snapshots in its snapshots. Never a volume."""
-        return [
-            ref for ref, vdi in picture.table("VDI").items() if tags.owner_of(vdi, self._context.cluster) == server_id
-        ]
+        return [ref for ref, _ in picture.where("VDI", tags.owner_of, self._context.cluster, server_id)]
 
     def attachments(self, picture: Picture, vdi: Record) -> list[tuple[str, Record]]:
         """The VBDs of a VDI that still belong to a VM that exists."""

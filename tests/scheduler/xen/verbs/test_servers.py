@@ -121,8 +121,6 @@ async def test_from_an_image(sim: Simulation, pool: XenPool) -> None:
 STEPS = [
     "VM.create",
     "VM.set_name_label",
-    "VM.set_memory_limits",
-    "VM.set_VCPUs_max",
     "VIF.create",
     "VDI.create",
     "http.import_raw_vdi",
@@ -130,7 +128,7 @@ STEPS = [
     "VDI.remove_from_other_config",
     "VM.remove_from_other_config",
 ]
-CLONING = ["VM.clone", "VM.set_other_config", "VM.provision"]
+CLONING = ["VM.clone", "VM.set_other_config", "VM.provision", "VM.set_memory_limits", "VM.set_VCPUs_max"]
 
 
 @pytest.mark.parametrize(("method", "template"), [(m, "") for m in STEPS] + [(m, "Alpine Linux 3") for m in CLONING])
