@@ -97,7 +97,7 @@ async def _hypervisors(
     servers = [each.record for each in await call.ask(SummarizeServers())] if with_servers else []
     storage, views = await call.ask(ListStorage()), []
     for host in hosts:
-        view = {"id": _id(call, host), "hypervisor_hostname": host.name} | _condition(host)
+        view: Json = {"id": _id(call, host), "hypervisor_hostname": host.name} | _condition(host)
         if with_servers:
             view["servers"] = [{"uuid": each.id, "name": each.name} for each in servers if each.host_id == host.id]
         views.append(view | _details(call, host, storage) if detailed else view)
@@ -121,8 +121,8 @@ async def _list_hypervisors(call: Call) -> Json:
 
 @routes.get("/os-hypervisors/statistics", Rule.ADMIN)
 async def _show_statistics(call: Call) -> Json:
-    hosts = await call.ask(ListHosts())
-    return {"hypervisor_statistics": {"count": len(hosts)} | _capacity(hosts, await call.ask(ListStorage()))}
+    hosts, storage = await call.ask(ListHosts()), await call.ask(ListStorage())
+    return {"hypervisor_statistics": {"count": len(hosts)} | _capacity(hosts, storage)}
 
 
 @routes.get("/os-hypervisors/{host}", Rule.ADMIN)

@@ -46,7 +46,8 @@ async def _details(call: Call, project: str) -> dict[str, Json]:
     found = await call.ask(ShowQuota(project))
     limits = _fixed(call) | {name: getattr(found.quota, field) for name, field in _SETTABLE.items()}
     used = {name: getattr(found.usage, field) for name, field in _SETTABLE.items()}
-    used["server_groups"] = len(await call.ask(ListGroups(project)))
+    groups = await call.ask(ListGroups(project))
+    used["server_groups"] = len(groups)
     return {
         name: {"limit": -1 if limit is None else limit, "in_use": used.get(name, 0), "reserved": 0}
         for name, limit in limits.items()

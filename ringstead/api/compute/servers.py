@@ -36,10 +36,10 @@ async def find_server(call: Call) -> ServerSummary:
 
 @routes.get("/servers/detail", Rule.READER)
 async def _list_details(call: Call) -> Json:
-    servers = matching(call, await call.ask(SummarizeServers(listed_project(call))))
-    views = matching_views(call, server_views(call, servers))
+    servers = await call.ask(SummarizeServers(listed_project(call)))
+    views = matching_views(call, server_views(call, matching(call, servers)))
     if call.query.text("sort_dir", "") == "asc":
-        views.reverse()  # so that ties, too, are the other way round: Horizon pages backwards like this
+        views.reverse()  # without a sort key, and for ties, the order is that of creation
     return listing(call, "servers", ordered(call, views, "desc", SORT_KEYS))
 
 

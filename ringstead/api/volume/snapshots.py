@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -42,7 +42,7 @@ class _Snapshot(NamedTuple):
     status: str
 
 
-def _snapshots(volumes: Iterable[VolumeDetails]) -> Iterator[_Snapshot]:
+def _snapshots(volumes: tuple[VolumeDetails, ...]) -> Iterator[_Snapshot]:
     for details in volumes:
         volume, task = details.record, details.task
         for record in details.snapshots:

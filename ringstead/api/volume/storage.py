@@ -75,6 +75,13 @@ async def _list_services(call: Call) -> Json:
     return {"services": filtered(call, services.values(), "host", "binary")}
 
 
+@routes.get("/os-volume-transfer", Rule.READER)
+@routes.get("/os-volume-transfer/detail", Rule.READER)
+async def _list_transfers(call: Call) -> Json:
+    """None can be created. Horizon lists no volumes without this list."""
+    return {"transfers": []}
+
+
 @routes.get("/extensions", Rule.READER)
 async def _list_extensions(call: Call) -> Json:
     """Horizon offers zones only if they are named here."""

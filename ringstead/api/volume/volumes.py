@@ -63,7 +63,7 @@ def _view(call: Call, volume: VolumeDetails) -> Json:
     attachment = {
         **dict.fromkeys(("id", "attachment_id", "volume_id"), record.id),
         "server_id": record.server_id,
-        "device": device_path(record),
+        "device": device_path(record) or "",  # Horizon sorts by it
         "host_name": None,
         "attached_at": None,
     }

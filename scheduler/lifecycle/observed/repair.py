@@ -208,7 +208,15 @@ async def _adopt(tools: Tools, difference: Difference) -> None:
         }
         server_id, device = places.get(difference.subject, ("", ""))
         state = VolumeState.IN_USE if server_id else VolumeState.AVAILABLE
-        store.change(connection, VolumeRecord, difference.subject, server_id=server_id, device=device, state=state)
+        store.change(
+            connection,
+            VolumeRecord,
+            difference.subject,
+            server_id=server_id,
+            device=device,
+            state=state,
+            delete_with_server=False,
+        )
 
     await tools.database.transact(adopt)
 
