@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.labels import Labels
+from scheduler.lifecycle.operations import BlockDevice, NewServer
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.types import ServerRecord
 from scheduler.service import backups, changes, images, servers, volumes
@@ -41,3 +42,19 @@ async def test_the_volume_survives_all_that_happens_to_its_server(site: Site) ->
         ("prod",),
     )
     assert (site.read("system"), site.read("web"), await site.leftovers()) == (content, content, [])
+
+
+async def test_a_deletion_during_the_build_removes_its_new_volume(site: Site) -> None:
+    """Although the volume was to outlive the server: it was never handed over."""
+    site.sim.fault("VM.start_on", error=["OTHER_OPERATION_IN_PROGRESS", "VM", "x"])
+    wanted = NewServer("web", "demo", "small", block_devices=[BlockDevice(image="debian", boot=True)])
+    build = (await site.ask(servers.CreateServer(wanted))).task_id
+    while not (await site.controller.await_task(build, 0.05)).attempt:
+        continue
+    assert site.vdi("web-root")["VBDs"]
+    await site.do(servers.DeleteServer("web", "demo"))
+    assert (await site.ask(volumes.ListVolumes()), list(site.tools.claims.all()), await site.leftovers()) == (
+        (),
+        [],
+        [],
+    )

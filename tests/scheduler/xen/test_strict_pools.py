@@ -43,17 +43,21 @@ async def started(pool: XenPool) -> Migration:
 async def test_what_needs_the_guest_tools_waits_for_them(
     sim: Simulation, pool: XenPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A disk goes into a server that has just started, and out; it moves, and is suspended, without an error."""
+    """A disk goes into a server that has just started, and out; it moves, reboots, stops and is suspended."""
     monkeypatch.setattr(guest_tools, "TOOLS_RETRY_S", 0.05)
     sim.pool().latencies = BOOTING
     move = await started(pool)
-    assert sim.servers()[0]["guest_metrics"] == "OpaqueRef:NULL"
+    for method in ("VM.clean_reboot", "VM.clean_shutdown"):  # also on a machine so slow that the guest is always up
+        sim.fault(method, error=["VM_LACKS_FEATURE", "vm"], count=1)
     assert (await pool.attach_disk("s1", "v1")).plugged
     await pool.power("s1", PowerAction.RESET)
     await pool.detach_disk("s1", "v1")
     await pool.power("s1", PowerAction.RESET)
     await pool.migrate("s1", move)
     await pool.power("s1", PowerAction.RESET)
+    await pool.power("s1", PowerAction.REBOOT)
+    assert (await pool.power("s1", PowerAction.SHUT_DOWN)).power is PowerState.HALTED
+    await pool.power("s1", PowerAction.START)
     assert (await pool.power("s1", PowerAction.SUSPEND)).power is PowerState.SUSPENDED
 
 

@@ -1,0 +1,22 @@
+"""Requests about power that meet each other."""
+
+from __future__ import annotations
+
+from scheduler.hypervisor import PowerAction
+from scheduler.lifecycle.operations import TransactionContext, power
+from scheduler.records.types import TaskRecord
+from tests.scheduler.site import Site
+
+
+async def test_a_hard_stop_replaces_a_clean_one(site: Site) -> None:
+    """It is not refused while the guest keeps the first one waiting."""
+    await site.server("web")
+
+    def stop_twice(desk: TransactionContext) -> None:
+        power(desk, "web", "demo", PowerAction.SHUT_DOWN)
+        power(desk, "web", "demo", PowerAction.CUT)
+
+    await site.controller.request(stop_twice)
+    await site.settle()
+    assert [task.error for task in site.records(TaskRecord)[1:]] == ["cancelled", ""]
+    assert site.vm("web")["power_state"] == "Halted"

@@ -1,0 +1,28 @@
+"""Summaries of servers, from both databases."""
+
+from __future__ import annotations
+
+from sqlalchemy import Engine
+
+from scheduler.lifecycle import tasks
+from scheduler.lifecycle.display_names import names_for
+from scheduler.lifecycle.summaries import Summaries
+from scheduler.records import store
+from scheduler.records.types import ServerRecord, ServerState
+
+
+def test_only_what_changed_is_summarized_again(engine: Engine) -> None:
+    """The others are the same objects, and each holds its whole record."""
+    summaries = Summaries()
+    with engine.begin() as connection:
+        for key in "ab":
+            names = names_for(connection, ServerRecord, key, "web", project="demo")
+            sizes = (ServerState.ACTIVE, 256, 1, 1 << 20, "disk", "small", 1.0)
+            store.add(connection, ServerRecord(key, names.pop("name"), "demo", *sizes, tags=("x",), **names))
+        second, first = summaries.read(connection, [], "demo", "")
+        assert [first.record, second.record] == store.all_of(connection, ServerRecord)
+        assert (second.record.name, second.record.display_name) == ("web-b", "web")
+        tasks.submit(connection, "power", "a", "demo", {"action": "REBOOT"}, 2.0)
+        same, changed = summaries.read(connection, [], "demo", "")
+        assert (same is second, changed.work) == (True, "REBOOT")
+        assert summaries.read(connection, [], "other", "a") == []
