@@ -156,7 +156,7 @@ def read_ports(connection: Connection, server_id: str) -> list[Port]:
 def read_layout_for(connection: Connection, server_id: str) -> Layout:
     """Enough of the layout for one server's cards. Only routers and security groups depend on other ports."""
     ports = read_ports(connection, server_id)
-    if any(port.groups for port in ports) or store.find(connection, RouterRecord, server_id):
+    if any(port.groups for port in ports) or store.find(connection, RouterRecord, server_id) is not None:
         return read_layout(connection)
     return Layout({server_id: ports}, {}, {})
 

@@ -80,8 +80,9 @@ class Picture:
     def put(self, name: str, ref: str, record: Record | None) -> None:
         """Add or replace an object; None removes it."""
         if record is None:
-            for table in (self.tables[name], *self._keys.get(name, {}).values()):
-                table.pop(ref, None)
+            self.tables[name].pop(ref, None)
+            for values in self._keys.get(name, {}).values():
+                values.pop(ref, None)
         elif self.tables[name].get(ref) is not record:
             self.tables[name][ref] = record
             for (key, cluster), values in self._keys.get(name, {}).items():
