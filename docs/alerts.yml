@@ -59,3 +59,46 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.worker }} at {{ $labels.instance }} expires within two weeks"
           description: Renew it, and send the proxy SIGHUP.
+      - alert: RingsteadServerErrors
+        expr: >-
+          sum(rate(ringstead_proxy_requests_total{dialect=~"s3|swift", status=~"5..", status!="501"}[5m]))
+          / sum(rate(ringstead_proxy_requests_total{dialect=~"s3|swift"}[5m])) > 0.05
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of all requests get a server error"
+          description: The proxies' logs have a line with the reason for each.
+      - alert: RingsteadDamageFound
+        expr: increase(ringstead_auditor_rotten_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "A disk of {{ $labels.instance }} returned wrong bytes"
+          description: The auditor repairs them from other copies, and its log names the device. Check that disk.
+      - alert: RingsteadDaemonsDown
+        expr: count by (instance) (last_over_time(ringstead_daemon_backlog[1d])) unless on (instance) ringstead_daemon_backlog
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "The daemons of {{ $labels.instance }} no longer report"
+          description: That machine repairs nothing. `ringstead status` there says why.
+      - alert: RingsteadNoActiveController
+        expr: count(last_over_time(ringstead_controller_active[1d])) unless max(ringstead_controller_active) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: No controller manages the servers
+          description: Start it, or run `ringstead controller promote` on a standby.
+      - alert: RingsteadDatabaseNotReplicated
+        expr: ringstead_controller_replication_lag_seconds > 60
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The scheduler's newest records are only on {{ $labels.instance }}"
+          description: "`ringstead controller status` there says why."
+      - alert: RingsteadNoMetrics
+        expr: absent(ringstead_cluster_status)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: No machine of the cluster delivers metrics
+          description: The cluster is down, or Prometheus cannot reach it. Its page of targets says which.

@@ -25,7 +25,7 @@ from proxy.http.service import AccessLog
 from proxy.iam.app import is_iam_request
 from proxy.monitoring.health import minio_probes
 from proxy.monitoring.health.verdict import Verdict
-from proxy.monitoring.metrics import Metrics, dialect_of
+from proxy.monitoring.metrics import Metrics, dialect_of, wants_legacy
 from proxy.networks import PRIVATE_NETWORKS, is_within, parse_networks
 
 __all__ = ["PRIVATE_NETWORKS", "ProxyServer", "host_of"]
@@ -104,7 +104,9 @@ class ProxyServer:
         if request.path.rstrip(b"/") == b"/healthcheck":
             return self._health_page(request)
         secret = self._kept_from(request)
-        return Refusal(403, secret, [_TEXT]) if secret else Response(200, [_EXPOSITION], await self._metrics.page())
+        if secret:
+            return Refusal(403, secret, [_TEXT])
+        return Response(200, [_EXPOSITION], await self._metrics.page(legacy=wants_legacy(request.query)))
 
     def _health_page(self, request: Request) -> Response:
         """503 only where this worker can't serve: load balancers act on it, and the others reach the same devices."""

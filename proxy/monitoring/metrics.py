@@ -25,6 +25,7 @@ import time
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -45,6 +46,11 @@ BOUNDS_S: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0
 """Upper bounds of the duration histogram's buckets, in seconds."""
 METHODS: Final = frozenset(("GET", "HEAD", "PUT", "POST", "DELETE", "COPY", "OPTIONS"))
 SUFFIX: Final = ".metrics.json"
+RENAMED: Final = {
+    f"ringstead_device_{thing}_count": f"ringstead_device_{thing}s"
+    for thing in ("object", "tombstone", "container", "account", "row")
+}
+"""Released names, and their successors: Prometheus reserves `_count` for histograms and summaries."""
 _FILE_BYTES_MAX = 4 * 1024 * 1024
 _COUNT, _RECEIVED, _SENT, _SECONDS, _BUCKETS = range(5)
 _OWN_PATHS = (b"/healthcheck", b"/metrics")
@@ -71,6 +77,11 @@ def dialect_of(target: bytes) -> str:
         if target == b"-":
             return "none"
     return "s3"
+
+
+def wants_legacy(query: bytes) -> bool:
+    """Whether a scrape with this query string gets the old names too."""
+    return b"legacy=false" not in query.lower().split(b"&")
 
 
 class Metrics:
@@ -147,7 +158,7 @@ class Metrics:
                 with suppress(OSError):
                     self._path(self._folder).unlink()
 
-    async def page(self) -> bytes:
+    async def page(self, *, legacy: bool = True) -> bytes:
         """The exposition of this worker's counts and of those that the others have left."""
         own = self.snapshot()
         others: list[dict[str, Any]] = []
@@ -160,7 +171,7 @@ class Metrics:
         names = {family.name for family in shown}
         registry = CollectorRegistry(auto_describe=False)
         registry.register(_Snapshots([own, *others]))
-        registry.register(_Left([*shown, *(family for family in families if family.name not in names)]))
+        registry.register(_Left([*shown, *(family for family in families if family.name not in names)], legacy))
         return generate_latest(registry)
 
     def _path(self, folder: Path) -> Path:
@@ -207,11 +218,11 @@ def worker_snapshots(folder: Path, now_s: float) -> list[dict[str, Any]]:
     return found
 
 
-async def node_page(folder: Path, clock: Callable[[], float] = time.time) -> bytes:
+async def node_page(folder: Path, clock: Callable[[], float] = time.time, *, legacy: bool = True) -> bytes:
     """The exposition of what services have left in a folder, for a machine without a proxy."""
     families = await trio.to_thread.run_sync(left_here, folder, clock())
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(_Left(families))
+    registry.register(_Left(families, legacy))
     return generate_latest(registry)
 
 
@@ -313,8 +324,9 @@ class _Snapshots(Collector):
 class _Left(Collector):
     """What other services left, as metric families."""
 
-    def __init__(self, families: Sequence[Family]) -> None:
-        self._families = families
+    def __init__(self, families: Sequence[Family], legacy: bool) -> None:
+        self._families = [replace(family, name=RENAMED.get(family.name, family.name)) for family in families]
+        self._families += [family for family in families if legacy and family.name in RENAMED]
 
     def collect(self) -> Iterator[Metric]:
         """Each family once."""

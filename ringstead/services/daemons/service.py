@@ -242,13 +242,13 @@ async def serve_metrics(nursery: trio.Nursery, config: DaemonsConfig) -> None:
     from proxy.http.listeners import open_listeners
     from proxy.http.message import Request, Response
     from proxy.http.server import HttpServer
-    from proxy.monitoring.metrics import node_page
+    from proxy.monitoring.metrics import node_page, wants_legacy
 
     async def show(request: Request) -> Response:
         if request.method not in ("GET", "HEAD") or request.path != b"/metrics":
             return Response(404, [(b"Content-Type", b"text/plain; charset=utf-8")], b"there is /metrics\n")
         kind = (b"Content-Type", b"text/plain; version=0.0.4; charset=utf-8")
-        return Response(200, [kind], await node_page(config.socket_dir))
+        return Response(200, [kind], await node_page(config.socket_dir, legacy=wants_legacy(request.query)))
 
     host, _, port = config.metrics_listen.rpartition(":")
     if not host or not port.isdecimal() or not 1 <= int(port) <= 65535:

@@ -23,6 +23,7 @@ COMPARISON = re.compile(r"(ringstead_\w+)\)? (==|>) ([0-9]+)")
 OPERATORS = {"==": operator.eq, ">": operator.gt}
 WITH_A_CERTIFICATE = {"ringstead_proxy_certificate_expiry_time_seconds"}
 """Shown only by proxies that serve HTTPS."""
+WITH_A_CONTROLLER = {"ringstead_controller_active", "ringstead_controller_replication_lag_seconds"}
 
 
 def page(cluster: TestCluster, path: str) -> str:
@@ -63,7 +64,7 @@ def firing(cluster: TestCluster) -> set[str]:
     names = {name for name, _ in samples}
     fire = set()
     for alert, expression in alerts().items():
-        assert set(re.findall(r"ringstead_\w+", expression)) <= names | WITH_A_CERTIFICATE, alert
+        assert set(re.findall(r"ringstead_\w+", expression)) <= names | WITH_A_CERTIFICATE | WITH_A_CONTROLLER, alert
         for name, sign, limit in COMPARISON.findall(expression):
             if any(OPERATORS[sign](value, float(limit)) for known, value in samples if known == name):
                 fire.add(alert)
@@ -79,7 +80,11 @@ def test_one_verdict_everywhere_while_machines_die(make_cluster: Callable[..., T
     until(lambda: page(cluster, "/healthcheck") == "OK\nall data has 3 copies\n", lambda: page(cluster, "/healthcheck"))
     explained = re.findall(r"`(ringstead_\w+)`", (DOCS / "monitoring.md").read_text())
     shown = page(cluster, "/metrics")  # without a certificate, and so without its date
-    assert [name for name in explained if f"\n# TYPE {name}" not in shown and "certificate" not in name] == []
+    assert [
+        name
+        for name in explained
+        if f"\n# TYPE {name}" not in shown and name not in WITH_A_CERTIFICATE | WITH_A_CONTROLLER
+    ] == []
     lost = cluster.ringstead("zone", "lose", "z1").stdout
     assert "2 of 3 copies: do not stop z2 or z3" in lost
 

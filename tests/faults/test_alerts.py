@@ -1,0 +1,169 @@
+"""The alert rules and the dashboard's queries in a real Prometheus, while each fault is caused in a real cluster."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shutil
+import signal
+import subprocess
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+import requests
+import trustme
+
+from tests.faults.test_full_disk import small_disk  # noqa: F401
+from tests.support.cluster import TestCluster, free_port
+from tests.support.waiting import until
+
+pytestmark = [pytest.mark.cluster, pytest.mark.skipif(not shutil.which("promtool"), reason="needs Prometheus")]
+ROOT = Path(__file__).parents[2]
+RULES = ROOT / "docs" / "alerts.yml"
+DASHBOARD = ROOT / "packaging" / "grafana" / "ringstead.json"
+
+
+def lint(page: str) -> str:
+    done = subprocess.run(["promtool", "check", "metrics"], input=page, capture_output=True, text=True, check=False)
+    return done.stderr
+
+
+def test_promtool_accepts_names_and_rules(cluster: TestCluster) -> None:
+    """It objects only to the five old names, which have the values of the new ones and can be left out."""
+    url = f"{cluster.endpoint}/metrics"
+    until(lambda: "ringstead_device_objects{" in requests.get(url).text, lambda: "no figures of devices")
+    assert lint(requests.get(url, {"legacy": "false"}).text) == ""
+    page = requests.get(url).text
+    assert len(lint(page).splitlines()) == 5
+    assert re.findall(r"_device_object_count(\{.*)", page) == re.findall(r"_device_objects(\{.*)", page)
+    subprocess.run(["promtool", "check", "rules", RULES], check=True)
+
+
+class Prometheus:
+    """Remembers which alerts were caused."""
+
+    def __init__(self) -> None:
+        self.address = f"127.0.0.1:{free_port()}"
+        self.caused: set[str] = set()
+
+    def query(self, expression: str) -> list[dict]:
+        try:
+            answer = requests.get(f"http://{self.address}/api/v1/query", {"query": expression})
+        except requests.ConnectionError:
+            return []
+        return [] if answer.status_code == 503 else answer.json()["data"]["result"]
+
+    def firing(self) -> set[str]:
+        return {
+            one["metric"]["alertname"].removeprefix("Ringstead") for one in self.query('ALERTS{alertstate="firing"}')
+        }
+
+    @contextmanager
+    def causes(self, *names: str, meanwhile: Callable[[], object] = tuple) -> Iterator[None]:
+        """These alerts are silent before the block, and fire after it."""
+        until(lambda: self.firing().isdisjoint(names), self.firing)
+        yield
+        until(lambda: (meanwhile(), self.firing().issuperset(names))[1], lambda: (names, self.firing()))
+        self.caused.update(names)
+
+
+@contextmanager
+def watching(cluster: TestCluster, folder: Path) -> Iterator[Prometheus]:
+    """With the shipped rules, whose waiting times are cut to seconds."""
+    rules = (
+        re.sub(r"for: \w+", "for: 1s", RULES.read_text())
+        .replace("room_bytes[1d]", "room_bytes[15s]")
+        .replace("[5m]", "[15s]")
+    )
+    (folder / "rules.yml").write_text(re.sub(r"_seconds > \d+", "_seconds > 8", rules))
+    job = {"job_name": "ringstead", "static_configs": [{"targets": [f"127.0.0.1:{cluster.port}"]}]}
+    settings = {
+        "global": {"scrape_interval": "2s", "evaluation_interval": "1s"},
+        "rule_files": ["rules.yml"],
+        "scrape_configs": [job | {"params": {"legacy": ["false"]}}],
+    }
+    (folder / "p.yml").write_text(json.dumps(settings))
+    made = Prometheus()
+    options = ["--config.file=p.yml", "--storage.tsdb.path=tsdb", f"--web.listen-address={made.address}"]
+    with subprocess.Popen(["prometheus", "--log.level=warn", *options], cwd=folder) as process:
+        try:
+            until(lambda: made.query("ringstead_controller_active and on() ringstead_device_up"), lambda: "no scrape")
+            yield made
+        finally:
+            process.kill()
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not os.environ.get("RINGSTEAD_ALERTS"), reason="takes minutes; set RINGSTEAD_ALERTS=1")
+def test_each_fault_raises_its_alert(small_disk: Path, tmp_path: Path) -> None:  # noqa: F811
+    """A healthy cluster raises none, no rule is left untried, and every panel of the dashboard has data."""
+    cluster = TestCluster(tmp_path / "data", "--devices-per-zone", "1", "--workers", "1", xen=True)
+    cluster.data.mkdir()
+    (cluster.data / "devices").symlink_to(small_disk)
+    try:
+        account, token = cluster.start().log_in()
+
+        def ask(method: str, name: str, data: bytes = b"") -> requests.Response:
+            return requests.request(method, f"{account}/{name}", data=data, headers={"X-Auth-Token": token})
+
+        assert ask("PUT", "c").ok
+        with watching(cluster, tmp_path) as prometheus:
+            until(lambda: not prometheus.firing(), prometheus.firing)
+            faults_of_files(cluster, prometheus, ask)
+            for panel in json.loads(DASHBOARD.read_text())["panels"]:
+                for target in panel["targets"]:
+                    expression = target["expr"].replace("$job", "ringstead").replace("$__rate_interval", "10m")
+                    assert prometheus.query(expression), panel["title"]
+            (small_disk / "filler").unlink()
+            faults_of_processes(cluster, prometheus, ask)
+        assert prometheus.caused == set(re.findall(r"alert: Ringstead(\w+)", RULES.read_text()))
+    finally:
+        cluster.kill_all()
+
+
+def faults_of_files(cluster: TestCluster, prometheus: Prometheus, ask: Callable[..., requests.Response]) -> None:
+    disk, ring = cluster.data / "devices", cluster.data / "cluster.ring"
+    with prometheus.causes("FullWithinAWeek"):
+        assert ask("PUT", "c/large", b"x" * 20_000_000).ok
+    with prometheus.causes("DamageFound"):
+        for blob in (path for path in disk.glob("*/blobs/**/*") if path.stat().st_size >= 20_000_000):
+            with blob.open("r+b") as file:
+                file.seek(10_000)
+                file.write(b"wrong")
+        assert not ask("GET", "c/large").ok
+    assert ask("DELETE", "c/large").ok
+    with prometheus.causes("CertificateExpires"):
+        leaf = trustme.CA().issue_cert("localhost", not_after=datetime.now(UTC) + timedelta(days=3))
+        leaf.private_key_and_cert_chain_pem.write_to_path(cluster.data / "tls.pem")
+        with (cluster.data / "config" / "proxy-1.toml").open("a") as settings:
+            settings.write('tls_certificate_file = "../tls.pem"\n')
+        cluster.supervisor.send_signal(signal.SIGHUP)
+    good = ring.read_bytes()
+    with prometheus.causes("RingNotFollowed"):
+        ring.write_bytes(good[:100])
+    ring.write_bytes(good)
+    with prometheus.causes("DeviceTakesNoWrites", "DaemonBehind"):
+        cluster.ringstead("device", "fence", "z1d1")
+        assert ask("PUT", "c/missed").ok
+    cluster.ringstead("device", "release", "z1d1")
+    with prometheus.causes("DeviceTakesNoWrites", meanwhile=lambda: ask("PUT", "c/o")):
+        (disk / "filler").write_bytes(bytes(shutil.disk_usage(disk).free - 20_000_000))
+
+
+def faults_of_processes(cluster: TestCluster, prometheus: Prometheus, ask: Callable[..., requests.Response]) -> None:
+    until(lambda: ask("PUT", "c/o").ok and "ServerErrors" not in prometheus.firing(), prometheus.firing)
+    with prometheus.causes("FewerCopies", "DeviceDown"):
+        cluster.kill("storage", 0, hold=True)
+    with prometheus.causes(
+        "RequestsFail", "ServerErrors", "DatabaseNotReplicated", meanwhile=lambda: ask("PUT", "c/o")
+    ):
+        cluster.kill("storage", 1, hold=True)
+    with prometheus.causes("NoActiveController", "DaemonsDown"):
+        cluster.kill("controller", hold=True)
+        cluster.kill("daemons", hold=True)
+    with prometheus.causes("NoMetrics"):
+        cluster.kill_all()
