@@ -1,7 +1,10 @@
 """Runs a controller with SQLite as the active one or as a standby (`ringstead.control_data.replication`).
 
-A standby opens no database and no pool. At its control socket it says who is active, and takes `promote`. A controller
-that loses its lease ends with an error, so that no thread or session outlives it; its supervisor starts it again.
+A standby opens no database and no pool, and serves the HTTP APIs as a node without a controller does.
+At its control socket it says who is active, and takes `promote`.
+
+A controller that loses its lease ends with an error, so that no thread or session outlives it; its supervisor
+starts it again.
 """
 
 from __future__ import annotations
@@ -24,7 +27,8 @@ from ringstead.control_data.stored_database import StoredDatabase
 from ringstead.errors import RingsteadError
 from ringstead.processes.control import Answer, Operation, Refused, control_path, serve_control
 from ringstead.processes.life import Stop
-from ringstead.settings.config import ControllerConfig
+from ringstead.settings.config import ApiConfig, ControllerConfig
+from ringstead.settings.config_file import load
 
 log = structlog.get_logger("ringstead.controller")
 
@@ -39,6 +43,7 @@ class Failover:
 
     def __init__(self, config: ControllerConfig, database: Path, store: ObjectStore, cluster_key: bytes) -> None:
         self._config = config
+        self._cluster = store.cluster
         self._replication = Replication(
             SqliteFile(database),
             StoredDatabase(store, cluster_key),
@@ -57,6 +62,8 @@ class Failover:
 
     async def stand_by(self, stop: Stop, ready: Callable[[], None]) -> bool:
         """Wait until this controller is the active one; False if it is told to stop first."""
+        if with_api := self._config.api_file.exists():
+            from ringstead.api.service import serve_api  # takes seconds, so before a lease has to be renewed
         await self._try_to_activate()
         if self._active:
             return True
@@ -64,6 +71,8 @@ class Failover:
         path = control_path(self._config.socket_dir, self._config.title)
         async with trio.open_nursery() as nursery:
             await nursery.start(serve_control, path, self.operations(), self._refuse)
+            if with_api:
+                await nursery.start(serve_api, load(ApiConfig, self._config.api_file), self._cluster, None, stop)
             ready()
             while not stop.asked and not await self._try_to_activate():
                 with trio.move_on_after(self._interval_s):

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import requests
 import trio
 
 from ringstead.cli import cli
@@ -20,9 +21,9 @@ from ringstead.errors import RingsteadError
 from ringstead.processes.life import Stop
 from ringstead.services.controller.failover import Failover
 from ringstead.settings.config import ControllerConfig
-from tests.faults.test_repair import until
-from tests.support.cluster import TestCluster
+from tests.support.cluster import TestCluster, free_port
 from tests.support.small_cluster import CLUSTER_KEY, small_cluster
+from tests.support.waiting import until
 from tests.support.xensim import running_xensim
 
 NEW = ("--flavor", "tiny", "--template", "Debian Bookworm 12", "--wait")
@@ -33,6 +34,7 @@ NEW = ("--flavor", "tiny", "--template", "Debian Bookworm 12", "--wait")
 def test_a_standby_continues_after_kill_9(make_cluster: Callable[..., TestCluster]) -> None:
     """It has the servers and the pool's password, and the old controller comes back as a standby."""
     data = make_cluster("--zones", "1", "--devices-per-zone", "1", "--workers", "1").data
+    port = free_port()
 
     def run(name: str, *words: str) -> Any:
         with contextlib.redirect_stdout(io.StringIO()) as out:
@@ -44,6 +46,9 @@ def test_a_standby_continues_after_kill_9(make_cluster: Callable[..., TestCluste
 
     def start(name: str, expected: str) -> subprocess.Popen[bytes]:
         settings = {"service": "controller", "name": name, "data_dir": name, "writer": 3000 + ord(name), "lease_s": 2.0}
+        if name == "b":
+            (data / "b-api.toml").write_text(f'port = {port}\nproxy_file = "config/proxy-1.toml"\n')
+            settings["api_file"] = "b-api.toml"
         lines = [f"{key} = {json.dumps(value)}\n" for key, value in (settings | {"simulator": pool.urls[0]}).items()]
         (data / f"{name}.toml").write_text("".join(lines))
         command = [sys.executable, "-m", "ringstead", "serve", "controller", "--config", str(data / f"{name}.toml")]
@@ -51,6 +56,11 @@ def test_a_standby_continues_after_kill_9(make_cluster: Callable[..., TestCluste
         stack.callback(process.kill)
         pools_say(name, expected)
         return process
+
+    def identity_answers() -> bool:
+        with contextlib.suppress(requests.ConnectionError):
+            return requests.get(f"http://127.0.0.1:{port}/identity/v3").ok
+        return False
 
     def pools_say(name: str, expected: str) -> None:
         until(lambda: expected in str(run(name, "pool", "list")), lambda: run(name, "pool", "list"))
@@ -61,12 +71,14 @@ def test_a_standby_continues_after_kill_9(make_cluster: Callable[..., TestCluste
         run("a", "server", "create", "before", *NEW)
         created_s = time.monotonic()
         until(lambda: time.monotonic() - created_s > run("a", "controller", "status")["lag_s"], lambda: "not copied")
+        until(identity_answers, lambda: "a standby serves no API")
         first.kill()
         first.wait()
         pools_say("b", "To take over: `ringstead controller promote`")
         assert run("b", "controller", "promote")["active"]
         pools_say("b", "'up'")
         start("a", "this controller stands by; b on 127.0.0.1 is active")
+        until(identity_answers, lambda: "no API after the promotion")
         run("b", "server", "create", "after", *NEW)
         assert {one["name"]: one["state"] for one in run("b", "server", "list")} == {
             "before": "active",
