@@ -39,6 +39,7 @@ class BoundedFile:
     def __init__(self, path: Path, bytes_max: int) -> None:
         self._path = path
         self._bytes_max = bytes_max
+        self._size = 0
         self._lock = threading.Lock()
         path.parent.mkdir(parents=True, exist_ok=True)
         self._open()
@@ -46,6 +47,8 @@ class BoundedFile:
     def write(self, line: bytes) -> None:
         """Append a line (its end included). A full disk loses the line, never the caller."""
         with self._lock, contextlib.suppress(OSError):
+            if self._size + len(line) > self._bytes_max:
+                self._size = os.fstat(self._fd).st_size  # logrotate may have emptied it
             if self._size + len(line) > self._bytes_max and self._size:
                 os.replace(self._path, self._path.with_name(self._path.name + ".1"))
                 os.close(self._fd)

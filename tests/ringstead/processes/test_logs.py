@@ -85,3 +85,13 @@ def test_a_full_file_moves_aside(tmp_path: Path) -> None:
     assert set(sizes) == {"x.log", "x.log.1"}
     assert max(sizes.values()) <= 100
     assert (tmp_path / "x.log").read_text().endswith("line   49\n")
+
+
+def test_a_file_that_logrotate_emptied_has_room_again(tmp_path: Path) -> None:
+    """What was truncated does not count towards the limit."""
+    file = BoundedFile(tmp_path / "log", 10)
+    file.write(b"before\n")
+    (tmp_path / "log").write_bytes(b"")
+    file.write(b"after\n")
+    file.close()
+    assert [path.read_bytes() for path in tmp_path.iterdir()] == [b"after\n"]
