@@ -25,7 +25,8 @@ from ringstead.settings.config import CONFIG_CLASSES, ProxyConfig
 
 _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "az": ("ringstead.commands.cloud.pools", "Availability zones."),
-    "backup": ("ringstead.commands.cloud.backups", "Backups of servers and volumes."),
+    "backup": ("ringstead.commands.cloud.backups", "Backups of servers, volumes and the cluster's control data."),
+    "restore": ("ringstead.commands.control_backup", "Restore settings, keys, users and the scheduler's records."),
     "controller": ("ringstead.commands.cloud.failover", "The active controller and its standbys."),
     "flavor": ("ringstead.commands.cloud.volumes", "Sizes that servers come in."),
     "host": ("ringstead.commands.cloud.pools", "Hosts of the pools."),

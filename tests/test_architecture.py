@@ -40,11 +40,9 @@ INSIDE: dict[str, frozenset[str]] = {
     "services/daemons": frozenset({"settings", "processes", "rings"}),
     "services/storage": frozenset({"settings", "processes", "rings"}),
     "node": frozenset({"settings", "processes", "rings", "one_machine"}),
-    "commands": frozenset({"node", "settings", "processes", "rings", "one_machine"}),
+    "commands": frozenset({"control_data", "node", "settings", "processes", "rings", "one_machine"}),
     "commands/cloud": frozenset({"settings", "processes", "rings", "one_machine", "services/controller", "commands"}),
-    "commands/cluster": frozenset(
-        {"control_data", "settings", "processes", "rings", "one_machine", "commands", "commands/ring"}
-    ),
+    "commands/cluster": frozenset({"settings", "processes", "rings", "one_machine", "commands", "commands/ring"}),
     "commands/node": frozenset(
         {"settings", "processes", "rings", "one_machine", "node", "services", "commands", "commands/cluster"}
     ),

@@ -22,6 +22,7 @@ from ringstead.commands.cloud.client import (
     wait_option,
 )
 from ringstead.commands.cloud.when import when_text
+from ringstead.commands.control_backup import backup_cluster
 from ringstead.errors import RingsteadError, UsageError
 
 _UNITS_S: Final = {"w": 7 * 86400, "d": 86400, "h": 3600, "m": 60, "s": 1}
@@ -81,7 +82,10 @@ _lock_option = click.option(
 
 @click.group()
 def backup() -> None:
-    """Backups of servers and volumes."""
+    """Backups of servers, volumes and the cluster's control data."""
+
+
+backup.add_command(backup_cluster)
 
 
 @backup.command()

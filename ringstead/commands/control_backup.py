@@ -1,0 +1,185 @@
+"""`ringstead backup cluster` and `ringstead restore`: settings, keys, topology, users and the scheduler's records."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Collection, Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO, Final
+
+import click
+
+from ringstead.commands.options import config_option, data_option
+from ringstead.commands.output import count_text
+from ringstead.errors import ClusterDown, RingsteadError, UsageError
+from ringstead.settings.config import ControllerConfig, ProxyConfig
+
+if TYPE_CHECKING:
+    from ringstead.control_data.archive import Backup, SavedRecord
+    from ringstead.control_data.restore import Step
+
+PARTS: Final = ("files", "users", "scheduler")
+EXIT_UNFINISHED: Final = 3
+
+
+@click.command(name="cluster")
+@click.argument("file", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True))
+@data_option
+@config_option
+def backup_cluster(file: Path, data: Path, config: Path | None) -> None:
+    """Write settings, keys, topology, users and the scheduler's records to a new FILE (- for a pipe).
+
+    Objects are not in it. `ringstead restore` reads it.
+    """
+    from ringstead.commands.access import Target, open_store, run_command
+    from ringstead.control_data import archive
+    from ringstead.control_data.backup import collect
+    from ringstead.control_data.sqlite_file import write_whole
+    from ringstead.node.location import node_file
+    from ringstead.one_machine.layout import DataDirectory
+
+    piped = str(file) == "-"
+    if piped and sys.stdout.isatty():
+        raise UsageError("a backup is not written to a terminal; name a file, or pipe it into a program")
+    if not piped and file.exists():
+        raise UsageError(f"{file} exists; give each backup a new name")
+    settings, directory = Target(data, config).settings(), DataDirectory(_folder(data, config))
+    more = [node_file()] if directory.member_file.exists() else []
+    if more and not more[0].exists():
+        raise UsageError(f"this node's settings are not at {more[0]}; name them in RINGSTEAD_NODE")
+
+    async def gather() -> Backup:
+        async with open_store(settings) as store:
+            return await collect(store, directory.path, config or directory.config_file("proxy-1"), more)
+
+    backup = run_command(gather)
+    try:
+        if piped:
+            click.echo(archive.dumps(backup), nl=False)
+        else:
+            write_whole(file, archive.dumps(backup))
+    except OSError as error:
+        raise RingsteadError(f"{file}: {error.strerror}") from error
+    users = count_text(sum(one.kind == "users" for one in backup.records), "user")
+    scheduler = "the scheduler's records" if backup.scheduler else "no scheduler records (none found from this machine)"
+    click.echo(f"Backed up {count_text(len(backup.files), 'file')}, {users} and {scheduler}.", err=piped)
+    click.echo("The backup holds the cluster's keys. Keep it secret, and outside this cluster.", err=piped)
+
+
+@click.command()
+@click.argument("file", type=click.File("rb"))
+@click.option("--only", type=click.Choice(PARTS, case_sensitive=False), multiple=True, help="Restore this part only.")
+@click.option("--replace", "overwrite", is_flag=True, help="Also replace settings and records that have changed.")
+@click.option("--dry-run", is_flag=True, help="Check the backup and show the plan.")
+@click.option("--yes", is_flag=True, help="Do not ask.")
+@data_option
+@config_option
+def restore(
+    file: BinaryIO, only: tuple[str, ...], overwrite: bool, dry_run: bool, yes: bool, data: Path, config: Path | None
+) -> None:
+    """Bring back what is missing from a FILE of `ringstead backup cluster` (- for a pipe).
+
+    Exit code 3: users are not restored yet. Start the cluster and run this again.
+    """
+    from ringstead.control_data import archive
+    from ringstead.control_data.restore import KEEP, moved
+
+    context = click.get_current_context()
+    backup = archive.loads(file.read(archive.BYTES_MAX))
+    named = config or context.get_parameter_source("data") is not click.core.ParameterSource.DEFAULT
+    if named or (data / "cluster.toml").exists():
+        backup = moved(backup, _folder(data, config))
+    click.echo(f"Backup of {backup.node}, made {datetime.fromtimestamp(backup.time_s, UTC):%Y-%m-%d %H:%M} UTC")
+    proxy_file = config or backup.places.proxy_file
+    steps, waiting = _plan(backup, proxy_file, only or PARTS, overwrite)
+    for step in steps:
+        click.echo(f"  {step.verb:8}{step.subject}")
+    changes = [step for step in steps if step.verb != KEEP]
+    if len(changes) < len(steps):
+        click.echo("What is kept may have changed since the backup; --replace restores it too.")
+    if changes and not dry_run:
+        if not yes and not sys.stdin.isatty():
+            raise UsageError("nothing was changed; add --yes to carry out this plan")
+        if not yes:
+            click.confirm("Restore?", abort=True)
+        _apply(changes, proxy_file)
+        click.echo(f"Restored {count_text(len(changes), 'item')}.")
+    elif not changes and not waiting:
+        click.echo("Nothing is missing.")
+    if waiting:
+        click.echo(f"Users are not restored yet: {waiting}. Run this again when the cluster is up.")
+        context.exit(0 if dry_run else EXIT_UNFINISHED)
+
+
+def _folder(data: Path, config: Path | None) -> Path:
+    """The cluster's folder on this machine."""
+    if config is None:
+        return data.absolute()
+    folder = config.absolute().parent
+    return folder.parent if (folder.parent / "cluster.toml").exists() else folder
+
+
+def _plan(backup: Backup, proxy_file: Path, parts: Collection[str], overwrite: bool) -> tuple[list[Step], str]:
+    """The steps, and why the store's records have to wait, if they do."""
+    from ringstead.commands.access import open_store, run_command
+    from ringstead.control_data import restore as plans
+    from ringstead.control_data.backup import normal
+    from ringstead.control_data.store_records import read_records
+    from ringstead.settings.master_keys import MasterKeyFile
+
+    proxy = plans.settings_after(backup, ProxyConfig, normal(proxy_file))
+    plans.check_cluster(backup, normal(proxy.cluster_key_file))
+    steps = []
+    if "scheduler" in parts and backup.scheduler:
+        path = backup.places.controller_file or proxy_file.with_name("controller.toml")
+        if path.exists() or (backup.places.controller_file and proxy.node == backup.node):
+            controller = plans.settings_after(backup, ControllerConfig, path)
+            steps.append(plans.scheduler_step(backup, controller, overwrite=overwrite))
+        else:
+            click.echo("No controller is set up here. On its machine, restore with --only scheduler.")
+    if "files" in parts:
+        if proxy.node != backup.node:
+            raise UsageError(
+                f"the files are those of {backup.node}, and this is {proxy.node}; leave them out with --only"
+            )
+        steps += plans.file_steps(backup, overwrite=overwrite)
+    if "users" not in parts:
+        return steps, ""
+    if not all(normal(path).exists() for path in (proxy_file, proxy.cluster_key_file, proxy.ring_file)):
+        return steps, "they are kept in the object store"
+
+    async def compare() -> list[Step]:
+        async with open_store(proxy) as store:
+            return plans.record_steps(backup, await read_records(store), MasterKeyFile(proxy).load, overwrite=overwrite)
+
+    try:
+        return steps + run_command(compare), ""
+    except ClusterDown as error:
+        return steps, str(error).partition(";")[0]
+
+
+def _apply(steps: Sequence[Step], proxy_file: Path) -> None:
+    from proxy.store.store import ObjectStore
+    from ringstead.commands.access import open_cluster, run_command
+    from ringstead.control_data.store_records import write_record
+    from ringstead.settings.config_file import load
+    from ringstead.settings.master_keys import MasterKeyFile
+
+    records: list[SavedRecord] = []
+    for step in steps:
+        if callable(step.action):
+            step.action()
+        else:
+            records.append(step.action)
+
+    async def write() -> None:
+        proxy = load(ProxyConfig, proxy_file)
+        async with open_cluster(proxy) as cluster:
+            store = ObjectStore(cluster, master_keys=MasterKeyFile(proxy).load)
+            with click.progressbar(records, file=sys.stderr) as shown:
+                for record in shown:
+                    await write_record(store, record)
+
+    if records:
+        run_command(write)

@@ -1,0 +1,112 @@
+"""Collects a backup on one machine of a running cluster: its files, the store's records and the scheduler's.
+
+Files are found by name in the cluster's folder, and through the settings that name them, so that certificates and master
+keys in other places are not forgotten.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from proxy.store.model import StoreError
+from proxy.store.store import ObjectStore
+from ring.moves import moving_dir
+from ringstead.control_data.archive import Backup, Places, SavedFile
+from ringstead.control_data.replication import read_marker
+from ringstead.control_data.sqlite_file import SqliteFile, sqlite_path
+from ringstead.control_data.store_records import read_records
+from ringstead.control_data.stored_database import StoredDatabase
+from ringstead.errors import ConfigError
+from ringstead.settings.cluster_key import load_cluster_key
+from ringstead.settings.config import ControllerConfig, ProxyConfig, ServiceConfig
+from ringstead.settings.config_file import load, load_any, read_document
+
+_PATTERNS: Final = ("*.toml", "*.ring", "*.memory", "node.json", "credentials.env")
+_BESIDE_KEY: Final = ("master.keys", "cluster.home", "cluster.copy", "tls/*")
+_READ_ATTEMPTS: Final = 5
+
+
+def normal(path: Path) -> Path:
+    """Absolute and without `..`; links are not followed."""
+    return Path(os.path.abspath(path))
+
+
+async def collect(store: ObjectStore, folder: Path, proxy_file: Path, more_files: Sequence[Path] = ()) -> Backup:
+    """`folder` is the cluster's on this machine. Raises RingsteadError, StoreError and OSError."""
+    folder, proxy_file = normal(folder), normal(proxy_file)
+    proxy = load(ProxyConfig, proxy_file)
+    services = {**dict(_services(proxy_file.parent)), proxy_file: proxy}
+    controller_file = next((path for path, one in services.items() if isinstance(one, ControllerConfig)), None)
+    controller = load(ControllerConfig, controller_file) if controller_file else None
+    records = await read_records(store)
+    scheduler = await _scheduler(controller, StoredDatabase(store, load_cluster_key(proxy.cluster_key_file)))
+    files = _files(folder, [*services, *more_files], list(services.values()), proxy.devices_dir)
+    places = Places(folder, proxy_file, normal(proxy.cluster_key_file), controller_file)
+    return Backup(store.now_us() // 1_000_000, proxy.node, places, files, tuple(records), scheduler)
+
+
+def _services(folder: Path) -> Iterator[tuple[Path, ServiceConfig]]:
+    for path in sorted(folder.glob("*.toml")):
+        if path.with_suffix(".memory").exists():
+            continue  # a topology, which may be larger than settings can be
+        if "service" in read_document(path):
+            yield path, load_any(path)
+        elif path.stem == "controller":
+            raise ConfigError(f'{path}: add the line service = "controller", so that its database is backed up')
+
+
+def _files(folder: Path, named: list[Path], services: list[ServiceConfig], devices: Path) -> tuple[SavedFile, ...]:
+    paths = {*named, *(path for pattern in _PATTERNS for path in folder.glob(pattern))}
+    for config in services:
+        paths.update(moving_dir(config.ring_file).glob("*"))
+        paths.update(path for pattern in _BESIDE_KEY for path in config.cluster_key_file.parent.glob(pattern))
+        for name, value in dataclasses.asdict(config).items():
+            if isinstance(value, Path) and name.endswith("_file") and name != "log_file":
+                paths.add(value)
+        if isinstance(config, ControllerConfig) and config.topology_file:
+            paths.update(config.topology_file.with_suffix(suffix) for suffix in (".memory", ".ring"))
+    files = [_saved(path) for path in sorted(set(map(normal, paths))) if path.is_file()]
+    links = [path for path in sorted(normal(devices).glob("*")) if path.is_symlink()]
+    return (*files, *(SavedFile(path, 0, *_owners(path.parent), link=os.readlink(path)) for path in links))
+
+
+def _saved(path: Path) -> SavedFile:
+    return SavedFile(path, path.stat().st_mode & 0o666, *_owners(path), data=path.read_bytes())
+
+
+def _owners(path: Path) -> tuple[str, str]:
+    """By name, since numbers differ between machines."""
+    try:
+        return path.owner(), path.group()
+    except KeyError:
+        return "", ""
+
+
+async def _scheduler(config: ControllerConfig | None, stored: StoredDatabase) -> bytes:
+    """From the database itself where that is the active one, else from its copy in the store."""
+    if config is not None:
+        path = sqlite_path(config)
+        if path is None:
+            from ringstead.control_data import postgresql
+
+            return await trio.to_thread.run_sync(postgresql.dump, config.database)
+        head = await stored.head()
+        with closing(SqliteFile(path)) as file:
+            if file.exists and (config.failover == "off" or read_marker(path).owns(head)):
+                return await trio.to_thread.run_sync(file.image)
+    for _ in range(_READ_ATTEMPTS - 1):
+        with suppress(StoreError):  # a busy controller overwrites blocks while they are read
+            return await _stored_image(stored)
+    return await _stored_image(stored)
+
+
+async def _stored_image(stored: StoredDatabase) -> bytes:
+    head = await stored.head()
+    return await stored.image(head) if head else b""

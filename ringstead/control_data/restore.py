@@ -1,0 +1,187 @@
+"""What a restore would change, as a list of steps that the operator sees before any is done.
+
+Problem: a backup is older than whatever has survived, and the operator who needs it is in a hurry.
+
+Idea: add what is missing, and replace what differs only when asked to. Files and the scheduler's records need no running
+cluster; the store's records do. The command does what is possible now and can be run again.
+
+Invariants:
+- Nothing is deleted, and a backup of another cluster changes nothing.
+- Keys, rings and the list of nodes are never replaced: objects written since depend on the present ones.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Final, TypeVar
+
+from proxy.store.encryption.keyring import unseal
+from ring.text import plain_utf8, text_of
+from ringstead.control_data.archive import Backup, Places, SavedFile, SavedRecord
+from ringstead.control_data.backup import normal
+from ringstead.control_data.replication import marker_path
+from ringstead.control_data.sqlite_file import SqliteFile, sqlite_path, write_whole
+from ringstead.control_data.store_records import KEYRING, NODES, OBJECTS, TABLES
+from ringstead.errors import ClusterDown, UsageError
+from ringstead.processes.control import ask, control_path
+from ringstead.settings.cluster_key import load_cluster_key
+from ringstead.settings.config import ControllerConfig, ServiceConfig
+from ringstead.settings.config_file import load, parse
+
+C = TypeVar("C", bound=ServiceConfig)
+
+ADD, REPLACE, KEEP = "add", "replace", "keep"
+_SCHEDULER: Final = "the scheduler's records"
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """One line of the plan."""
+
+    verb: str
+    subject: str
+    action: Callable[[], None] | SavedRecord
+    """A function that blocks, or a record to store."""
+
+
+def moved(backup: Backup, folder: Path) -> Backup:
+    """The backup, as if the cluster's folder had been this one. Raises UsageError."""
+    old, folder = backup.places, normal(folder)
+    if folder != old.folder and any(one.path == old.folder / "node.json" for one in backup.files):
+        raise UsageError(f"a node is restored to the folder that it had: name --data {old.folder}")
+
+    def move(path: Path) -> Path:
+        return folder / path.relative_to(old.folder) if path.is_relative_to(old.folder) else path
+
+    controller_file = move(old.controller_file) if old.controller_file else None
+    places = Places(folder, move(old.proxy_file), move(old.key_file), controller_file)
+    return replace(backup, places=places, files=tuple(replace(one, path=move(one.path)) for one in backup.files))
+
+
+def settings_after(backup: Backup, config_class: type[C], path: Path) -> C:
+    """The settings in that file; those of the backup if it is missing. Raises ConfigError."""
+    saved = _find(backup, path)
+    if path.exists() or saved is None:
+        return load(config_class, path)
+    return parse(config_class, text_of(saved.data), base=path.parent, source=str(path))
+
+
+def check_cluster(backup: Backup, key_file: Path) -> None:
+    """Raises UsageError if the key file is of another cluster."""
+    saved = _find(backup, backup.places.key_file)
+    if key_file.exists() and (
+        not saved or bytes.fromhex(plain_utf8(saved.data).decode()) != load_cluster_key(key_file)
+    ):
+        raise UsageError(f"{key_file} is the key of another cluster than the backup's; restore into an empty folder")
+
+
+def file_steps(backup: Backup, *, overwrite: bool) -> list[Step]:
+    """For files that are missing, and settings that differ. cluster.toml comes last: it says that the folder is whole."""
+    steps = []
+    has_cluster = (backup.places.folder / "cluster.toml").exists()
+    for one in sorted(backup.files, key=lambda one: (one.path.name == "cluster.toml", one.path.suffix == ".ring")):
+        path = one.path
+        if path.parent.suffix == ".moving" and path.parent.with_suffix("").exists():
+            continue  # of a move that has ended
+        if has_cluster and (one.link or path.name == "cluster.copy"):
+            continue  # removed on purpose
+        if not os.path.lexists(path):
+            steps.append(Step(ADD, str(path), partial(_write, one)))
+        elif path.suffix == ".toml" and not path.with_suffix(".memory").exists() and path.read_bytes() != one.data:
+            steps.append(Step(REPLACE if overwrite else KEEP, str(path), partial(_write, one)))
+    return steps
+
+
+def record_steps(
+    backup: Backup, present: Sequence[SavedRecord], master_keys: Callable[[], list[bytes]], *, overwrite: bool
+) -> list[Step]:
+    """For records that the store lacks or has with another content. Raises UsageError, KeysUnavailable."""
+    stored = {(one.kind, one.name): one.data for one in present}
+    steps = []
+    for one in backup.records:
+        if one.kind not in (*OBJECTS, *TABLES):
+            raise UsageError(f"the backup has records ({one.kind!r}) of a later version; restore it with that one")
+        data, subject = stored.get((one.kind, one.name)), f"{one.kind}/{one.name}"
+        if data is None:
+            steps.append(Step(ADD, subject, one))
+        elif data == one.data or one.kind == NODES:
+            continue
+        elif one.kind != KEYRING:
+            steps.append(Step(REPLACE if overwrite else KEEP, subject, one))
+        elif unseal(one.data, master_keys())[0].secrets.keys() - unseal(data, master_keys())[0].secrets.keys():
+            steps.append(Step(ADD, f"missing keys to {subject}", one))
+    return steps
+
+
+def scheduler_step(backup: Backup, config: ControllerConfig, *, overwrite: bool) -> Step:
+    """For the database that the settings name now, whichever it was. Raises RingsteadError."""
+    path = sqlite_path(config)
+    if path is None:
+        from ringstead.control_data import postgresql
+
+        used = postgresql.has_records(config.database)
+        action = partial(postgresql.load, config.database, backup.scheduler)
+    else:
+        # With a marker and no file, the controller fetches the store's copy, which is newer.
+        used = SqliteFile(path).exists or marker_path(path).exists()
+        action = partial(_install, backup, normal(path))
+    if used and not overwrite:
+        return Step(KEEP, _SCHEDULER, action)
+    if _runs(config):
+        raise UsageError(f"stop the controller before {_SCHEDULER} are restored, or leave them out with --only")
+    return Step(REPLACE if used else ADD, _SCHEDULER, action)
+
+
+def _runs(config: ControllerConfig) -> bool:
+    try:
+        ask(control_path(config.socket_dir, config.title), "controller.role")
+    except ClusterDown as error:
+        return not isinstance(error.__cause__, (FileNotFoundError, ConnectionRefusedError))
+    return True
+
+
+def _find(backup: Backup, path: Path) -> SavedFile | None:
+    return next((one for one in backup.files if one.path == path), None)
+
+
+def _install(backup: Backup, path: Path) -> None:
+    like = _find(backup, backup.places.key_file)
+    assert like is not None
+    _make_folder(path.parent, like)
+    SqliteFile(path).install(backup.scheduler)
+    _give(path, like)
+
+
+def _write(saved: SavedFile) -> None:
+    path = saved.path
+    _make_folder(path.parent, saved)
+    if path.name == "cluster.toml":
+        for name, mode in (("run", 0o700), ("logs", 0o750), ("devices", 0o750)):
+            _make_folder(path.with_name(name), saved, mode)
+    if saved.link:
+        path.symlink_to(saved.link)
+        return
+    if path.exists():
+        write_whole(path.with_name(f"{path.name}.replaced"), path.read_bytes())
+    write_whole(path, saved.data, saved.mode)
+    _give(path, saved)
+
+
+def _make_folder(path: Path, like: SavedFile, mode: int = 0o750) -> None:
+    if not path.is_dir():
+        _make_folder(path.parent, like, 0o755)
+        path.mkdir(mode)
+        _give(path, like)
+
+
+def _give(path: Path, like: SavedFile) -> None:
+    """What root restores belongs to its former owner, if this machine has that user."""
+    if os.geteuid() == 0:
+        with suppress(LookupError):
+            shutil.chown(path, like.owner, like.group)

@@ -1,0 +1,85 @@
+"""The records in the reserved account that a backup holds: users, projects, keys, nodes and event targets.
+
+They are copied as they are stored, with their secrets still encrypted. Queues, logs, images and what describes buckets are
+left out: they belong to the objects.
+
+Invariant: an answer that may be out of date is an error. A backup is complete or is not made.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Final
+
+from proxy.store.model import (
+    Consistency,
+    ListedObject,
+    ListQuery,
+    NoSuchContainer,
+    NoSuchObject,
+    PutObjectRequest,
+    Unavailable,
+)
+from proxy.store.names import RESERVED_ACCOUNT
+from proxy.store.row_table import RowTable
+from proxy.store.store import ObjectStore
+from proxy.store.streams import BytesBody
+from ringstead.control_data.archive import SavedRecord
+
+KEYRING: Final = "keys"
+NODES: Final = "nodes"
+OBJECTS: Final = ("users", "iam", "access-keys", "registry", "console-profiles", KEYRING, NODES)
+"""Users come before their access keys, so that a user who is added meanwhile is saved whole or not at all."""
+TABLES: Final = ("event-targets",)
+"""Kinds that are a `RowTable`."""
+
+
+async def read_records(store: ObjectStore) -> list[SavedRecord]:
+    """All of them. Raises StoreError."""
+    records = []
+    for kind in OBJECTS:
+        with suppress(NoSuchContainer):
+            records += await _read_objects(store, kind)
+    for kind in TABLES:
+        with suppress(NoSuchContainer):
+            _require((await store.head_container(RESERVED_ACCOUNT, _container(kind))).consistency)
+            rows = await RowTable(store.containers, _container(kind)).all()
+            records += [SavedRecord(kind, row.name.decode(), "", bytes(row.payload)) for row in rows]
+    return records
+
+
+async def write_record(store: ObjectStore, record: SavedRecord) -> None:
+    """Store one. A keyring is merged with the present one, whose newer keys objects may need. Raises StoreError."""
+    container, name = _container(record.kind), record.name.encode()
+    if record.kind == KEYRING:
+        await store.keys.restore(record.data)
+    elif record.kind in TABLES:
+        await RowTable(store.containers, container).put(name, record.data)
+    else:
+        await store.create_container(RESERVED_ACCOUNT, container, {})
+        request = PutObjectRequest(record.content_type)
+        await store.put_object(RESERVED_ACCOUNT, container, name, BytesBody(record.data), request)
+
+
+async def _read_objects(store: ObjectStore, kind: str) -> list[SavedRecord]:
+    records, query = [], ListQuery()
+    while True:
+        page = await store.list_objects(RESERVED_ACCOUNT, _container(kind), query)
+        _require(page.container.consistency)
+        for name in (item.name for item in page.items if isinstance(item, ListedObject)):
+            with suppress(NoSuchObject):
+                info, data = await store.read_object(RESERVED_ACCOUNT, _container(kind), name)
+                _require(info.consistency)
+                records.append(SavedRecord(kind, name.decode(), info.content_type, bytes(data)))
+        if not page.truncated:
+            return records
+        query = ListQuery(marker=page.next_marker)
+
+
+def _container(kind: str) -> bytes:
+    return b"\x00" + kind.encode()
+
+
+def _require(consistency: Consistency) -> None:
+    if consistency.degraded:
+        raise Unavailable("the records may be out of date; `ringstead status` says which devices are down or filling")

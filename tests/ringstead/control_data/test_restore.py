@@ -1,0 +1,155 @@
+"""`ringstead backup cluster` and `ringstead restore`, on real clusters and databases."""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import json
+import shutil
+import sqlite3
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+import requests
+import trio
+from sqlalchemy import text
+
+from ringstead.cli import cli
+from ringstead.commands.access import Target, open_store
+from ringstead.control_data import archive, postgresql
+from ringstead.control_data.store_records import read_records
+from ringstead.errors import RingsteadError, UsageError
+from ringstead.settings.cluster_key import make_cluster_key
+from scheduler.database import open_engine
+from tests.support.cluster import TestCluster
+from tests.support.postgresql import find_binaries, run_postgresql
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.cluster
+
+
+def run(data: Path, *words: object, code: int = 0) -> str:
+    with contextlib.redirect_stdout(io.StringIO()) as out:
+        assert (cli.main([*map(str, words), "--data", str(data)], standalone_mode=False) or 0) == code, out.getvalue()
+    return out.getvalue()
+
+
+def attempt(data: Path, *words: object) -> str:
+    """Empty while the cluster is not ready for it."""
+    try:
+        return run(data, *words)
+    except (RingsteadError, AssertionError, SystemExit):
+        return ""
+
+
+@pytest.fixture(scope="module")
+def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
+    folder = tmp_path_factory.mktemp("restore")
+    cluster = TestCluster(folder / "data", "--zones", "1", "--devices-per-zone", "1", "--workers", "1", xen=True)
+    yield cluster.start()
+    cluster.stop()
+
+
+@pytest.fixture(scope="module")
+def file(source: TestCluster) -> Path:
+    """A backup with a user, a master key, a named key, an event target and a server."""
+    data = source.data
+    run(data, "user", "add", "alice", "--project", "photos")
+    run(data, "key", "master", "add")
+    run(data, "key", "create", "payroll")
+    run(data, "notify", "add", "hook", f"{source.endpoint}/hook")
+    until(lambda: '"up"' in attempt(data, "pool", "list", "--json"), source.logs)
+    run(data, "server", "create", "web", "--flavor", "tiny", "--template", "Debian Bookworm 12", "--wait")
+    assert "2 users and the scheduler's records" in run(data, "backup", "cluster", data.parent / "backup.tgz")
+    return data.parent / "backup.tgz"
+
+
+def test_a_running_cluster_gets_only_what_it_lacks(source: TestCluster, file: Path) -> None:
+    """A removed user returns; newer users, keys and settings stay; nothing happens without consent."""
+    data, settings = source.data, source.data / "config" / "proxy-1.toml"
+    run(data, "user", "remove", "photos:alice")
+    run(data, "user", "add", "bob", "--project", "photos")
+    run(data, "key", "create", "newer")
+    run(data, "key", "master", "add")
+    master_keys, before = (data / "master.keys").read_text(), settings.read_text()
+    settings.write_text(f"{before}access_log = true\n")
+    assert "add     users/photos:alice" in run(data, "restore", file, "--dry-run")
+    with pytest.raises(UsageError, match="add --yes"):
+        run(data, "restore", file)
+    with pytest.raises(UsageError, match="stop the controller"):
+        run(data, "restore", file, "--replace", "--yes")
+    assert "alice" not in run(data, "user", "list")
+    assert f"keep    {settings}" in run(data, "restore", file, "--yes")
+    assert settings.read_text() != before
+    run(data, "restore", file, "--yes", "--replace", "--only", "files", "--only", "users")
+    assert (settings.read_text(), (data / "master.keys").read_text()) == (before, master_keys)
+    assert all(name in run(data, "user", "list") for name in ("alice", "bob"))
+    assert "newer" in run(data, "key", "list")
+
+
+def test_a_lost_machine_is_rebuilt(source: TestCluster, file: Path) -> None:
+    """From the backup alone: the old password works, all records are back, and they agree with the pool."""
+    data = source.data
+    source.stop()
+    pool = (data / "xensim").rename(data.parent / "pool")
+    shutil.rmtree(data)
+    assert "Run this again" in run(data, "restore", file, "--yes", code=3)
+    pool.rename(data / "xensim")
+    source.start()
+    until(lambda: attempt(data, "restore", file, "--yes"), source.logs)
+    assert "Nothing is missing" in run(data, "restore", file)
+    account, token = source.log_in()
+    assert requests.put(f"{account}/c", headers={"X-Auth-Token": token}).status_code == 201
+    assert "payroll" in run(data, "key", "list")
+    assert "hook" in run(data, "notify", "list")
+    until(lambda: attempt(data, "reconcile"), source.logs)
+    assert [one["name"] for one in json.loads(run(data, "server", "list", "--json"))] == ["web"]
+
+    async def names() -> set[str]:
+        async with open_store(Target(data).settings()) as store:
+            return {one.name for one in await read_records(store)}
+
+    assert trio.run(names) == {one.name for one in archive.loads(file.read_bytes()).records}
+
+
+def test_bad_backups_change_nothing(source: TestCluster, file: Path, tmp_path: Path) -> None:
+    """Damage, odd paths and another cluster's key are refused, and no backup is overwritten or readable by others."""
+    good = file.read_bytes()
+    backup = archive.loads(good)
+    odd = archive.dumps(replace(backup, files=(replace(backup.files[0], path=tmp_path / "a/../b"),)))
+    for bad in (b"", b"text", good[:-1], good[:999] + bytes([good[999] ^ 255]) + good[1000:], odd):
+        (tmp_path / "bad").write_bytes(bad)
+        with pytest.raises(UsageError, match="damaged, cut off"):
+            run(tmp_path, "restore", tmp_path / "bad", "--yes")
+    make_cluster_key(tmp_path / "cluster.key")
+    with pytest.raises(UsageError, match="another cluster"):
+        run(tmp_path, "restore", file, "--yes", "--replace")
+    assert {path.name for path in tmp_path.iterdir()} == {"bad", "cluster.key"}
+    with pytest.raises(UsageError, match="exists"):
+        run(source.data, "backup", "cluster", file)
+    assert file.stat().st_mode & 0o777 == 0o600
+
+
+@pytest.mark.skipif(find_binaries() is None, reason="needs PostgreSQL")
+def test_records_move_to_postgresql_and_back(file: Path, tmp_path: Path) -> None:
+    """Every row is the same afterwards, and new tasks get new numbers."""
+
+    def rows(image: bytes) -> set[str]:
+        (tmp_path / "db").write_bytes(image)
+        with contextlib.closing(sqlite3.connect(tmp_path / "db")) as connection:
+            return {line for line in connection.iterdump() if line.startswith("INSERT")}
+
+    run(tmp_path, "restore", file, "--yes", "--only", "files")
+    with run_postgresql() as server:
+        url = server.new_url()
+        with (tmp_path / "config" / "controller.toml").open("a") as settings:
+            settings.write(f'database = "{url}"\n')
+        for options, verb in (((), "add"), ((), "keep"), (("--replace",), "replace")):
+            assert f"  {verb} " in run(tmp_path, "restore", file, "--yes", "--only", "scheduler", *options)
+        assert rows(postgresql.dump(url)) == rows(archive.loads(file.read_bytes()).scheduler)
+        engine = open_engine(url)
+        with engine.begin() as connection:
+            assert connection.scalar(text("SELECT nextval(pg_get_serial_sequence('tasks', 'id')) > max(id) FROM tasks"))
+        engine.dispose()
