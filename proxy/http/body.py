@@ -21,7 +21,7 @@ from proxy.http.message import BodyError, BodyTimeout, ClientDisconnected
 from proxy.http.responses import CONTINUE
 from proxy.http.timeouts import Wait
 
-PIECE_BYTES_MAX: Final = 256 * 1024
+PIECE_BYTES_MAX: Final = 1024 * 1024
 FRAMED_READ_BYTES: Final = 64 * 1024
 
 

@@ -30,7 +30,7 @@ class BodyReader(Protocol):
         """Content-Length; None when the body is chunked; 0 when there is none."""
 
     async def read(self) -> bytes:
-        """The next piece, of any size up to 256 KiB; b"" at the end, and again after it.
+        """The next piece, of any size up to 1 MiB; b"" at the end, and again after it.
 
         The first call sends 100 Continue if the client waits for it. Raises `ClientDisconnected` where the connection
         ends early, `MalformedBody` for broken chunked framing, `BodyTimeout` when the client is silent for too long.

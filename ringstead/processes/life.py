@@ -30,6 +30,8 @@ from typing import Final
 
 import trio
 
+from ringstead.processes.heap import manage_heap
+
 PARENT_VARIABLE: Final = "RINGSTEAD_PARENT_PID"
 READY_VARIABLE: Final = "RINGSTEAD_READY_FD"
 READY_LINE: Final = b"ready\n"
@@ -148,6 +150,7 @@ def run_until_stopped(
 
                 nursery.start_soon(listen)
                 nursery.start_soon(follow_terminal)
+                nursery.start_soon(manage_heap)
                 await main(stop)
                 nursery.cancel_scope.cancel()
 

@@ -37,6 +37,7 @@ import lmdb
 import msgpack
 
 from storage_node.device.files.blob import CHUNK_BYTES, READ_BYTES_MAX, BlobWriter, ObjectReader, PutBlob
+from storage_node.device.files.buffers import BufferPool
 from storage_node.device.files.disk import Disk, RealDisk
 from storage_node.device.files.identity import Fence, create_directories, write_fence
 from storage_node.device.files.index import BLOB_TAG, POSITION, POSITION_KEY, STATISTICS_KEY, shared_process_id
@@ -94,6 +95,7 @@ DeviceWrite: TypeAlias = WriteOperation | PutBlob
 ROOM_CHECK_MS = 250
 ROOM_CHECK_BYTES = 8 << 20
 STATISTICS_MS = 1_000
+TRIM_BUFFERS_MS = 3_000
 TURNED_AWAY_MS = 60_000
 TURNED_AWAY_MS_MIN = 5_000
 MOVES_RETRY_MS = 1_000
@@ -135,6 +137,8 @@ class Device:
         self._decider = Decider(parts.view, parts.settings, now_ms, wall_us)
         self._decider.handlers[MarkFilled] = self._mark_filled
         self._upkeep = Upkeep(parts, now_ms, self._room, self._token)
+        self._buffers = BufferPool(parts.settings.inline_bytes_max)
+        self._trimmed_at_ms = now_ms()
         self._batch: Batch | None = None
         self._closed = False
         self._room_now = ROOM_FOR_ALL
@@ -484,6 +488,8 @@ class Device:
             self.settings.fallocate_bytes,
             self._make_room,
             self._blob_failed,
+            buffers=self._buffers,
+            direct=self.settings.direct_writes,
         )
 
     # ------------------------------------------------------------------------------------------------------------ reads
@@ -608,6 +614,9 @@ class Device:
         if now - self._statistics_at_ms >= STATISTICS_MS and self._batch is None:
             self._statistics_at_ms = now
             self._store_statistics()
+        if now - self._trimmed_at_ms >= TRIM_BUFFERS_MS:
+            self._trimmed_at_ms = now
+            self._buffers.trim()
         return self._upkeep.next_work()
 
     def checkpoint(self) -> bool:

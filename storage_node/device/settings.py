@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 KIB = 1024
 MIB = 1024 * KIB
@@ -21,6 +21,8 @@ class DeviceSettings:
     """Objects up to this size are log records; longer ones are files of their own."""
     fallocate_bytes: int = 8 * MIB
     """Long blob files are given room on the disk in steps of this, so that they lie in few pieces."""
+    direct_writes: bool = field(default=True, kw_only=True)
+    """Blob files are written past the page cache (O_DIRECT), where the file system can do that."""
 
     free_bytes_min: int = 512 * MIB
     """Below this much free space objects, rows and catalogs are refused as FULL."""

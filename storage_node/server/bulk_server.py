@@ -3,9 +3,8 @@
 A session holds one chunk of memory and at most one open BlobWriter or ObjectReader. Whatever ends it (the peer, a broken
 frame, a stall, the server's close), the writer is aborted: without its PutBlob nothing has a name.
 
-Data goes to the page cache in place while that is quick; when the kernel makes writers wait (too much dirty memory) it
-moves to a thread, by the same policy as syncs. The limit is higher than theirs: a thread that copies data competes with the
-event loop for the interpreter's lock at every chunk, which takes milliseconds where the copy takes 60 us.
+Data is collected in the writer's buffer, and each full buffer goes to the disk in a thread. An object that fits the buffer
+needs one thread for writing, syncing and renaming. The file is created in place while that is quick, as syncs are.
 """
 
 from __future__ import annotations
@@ -23,6 +22,9 @@ from storage_node.wire.frames import MESSAGE_BYTES_MAX, ProtocolError, raw_heade
 from storage_node.wire.operations import Answer, Found, Status, Written
 from storage_node.wire.settings import ServerSettings
 from storage_node.wire.transport import Transport, send_all, send_frame
+
+FRAMES_A_TURN = 32
+"""Taken in before other connections get their turn, however small they are."""
 
 
 class _Waiting:
@@ -64,7 +66,7 @@ class BulkSession:
         self._committer = committer
         self._transport = transport
         self._settings = settings
-        self._reader = BulkReader(transport, keep=False)
+        self._reader = BulkReader(transport, keep=False, before_wait=self._allow_silence)
         self._policy = InlinePolicy(settings.inline_write_s_max)
         self._scope = trio.CancelScope()
         self.last_writes: list[tuple[bytes, bytes]] = []
@@ -81,11 +83,11 @@ class BulkSession:
         with self._scope:
             while True:
                 self.busy = False
-                self._allow(self._settings.silence_s_max)
                 received = await self._reader.next()
                 if received is None:
                     return
                 self.busy = True
+                self._allow_silence()
                 is_data, payload = received
                 if is_data:
                     raise ProtocolError("object data outside of a transfer")
@@ -96,6 +98,9 @@ class BulkSession:
                     await self._read(transfer_id, value)
                 else:
                     raise ProtocolError("a commit without a transfer")
+
+    def _allow_silence(self) -> None:
+        self._allow(self._settings.transfer_stall_s_max if self.busy else self._settings.silence_s_max)
 
     def _allow(self, seconds: float) -> None:
         """Cut the session off unless something moves within that time."""
@@ -112,8 +117,13 @@ class BulkSession:
             except DeviceError as error:
                 failure = _failure(error)
                 await self._send_written(transfer_id, failure)
+            frame_count = 0
             while not isinstance(received := await self._next_of_write(transfer_id), PutBlobHeader):
-                if writer is not None and failure is None:
+                frame_count += 1
+                if not frame_count % FRAMES_A_TURN:
+                    self._allow_silence()
+                    await trio.lowlevel.checkpoint()
+                if writer is not None and failure is None and not writer.try_write(received):
                     try:
                         await self._store(writer, received)
                     except DeviceError as error:
@@ -127,7 +137,6 @@ class BulkSession:
 
     async def _next_of_write(self, transfer_id: int) -> memoryview | PutBlobHeader:
         """The next data of a write, or its end."""
-        self._allow(self._settings.transfer_stall_s_max)
         received = await self._reader.next()
         if received is None:
             raise ConnectionResetError("the peer closed the connection in the middle of a write")
@@ -141,9 +150,11 @@ class BulkSession:
         return value
 
     async def _store(self, writer: BlobWriter, data: memoryview) -> None:
-        if self._policy.inline:
+        if not writer.fits(len(data)):
+            self._allow_silence()
+            await trio.to_thread.run_sync(writer.write, data)
+        elif self._policy.inline:
             self._policy.record(_write(writer, data))
-            await trio.lowlevel.checkpoint()  # a fast peer must not keep all others waiting
         else:
             self._policy.record(await trio.to_thread.run_sync(_write, writer, data))
 

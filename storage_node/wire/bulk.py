@@ -24,6 +24,7 @@ next header behind it needs none).
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from enum import IntEnum
 from typing import NamedTuple
 
@@ -40,7 +41,7 @@ from storage_node.wire.frames import (
     raw_header,
 )
 from storage_node.wire.operations import Found, Written
-from storage_node.wire.transport import Transport, receive_into
+from storage_node.wire.transport import Transport
 
 CHUNK_BYTES = 256 * 1024
 """Most that one DATA frame carries, and what each end holds of a transfer. No message is longer
@@ -71,11 +72,13 @@ class BulkReader:
     """Reads frames from a bulk connection, the payload straight to where it stays.
 
     With `keep`, each DATA payload gets memory of its own; without, it is valid until the next frame is read.
+    `before_wait` is called once for each frame that has to be waited for, so that only those pay for a deadline.
     """
 
-    __slots__ = ("_buffer", "_header", "_header_bytes", "_keep", "_transport")
+    __slots__ = ("_before_wait", "_buffer", "_header", "_header_bytes", "_keep", "_transport")
 
-    def __init__(self, transport: Transport, keep: bool) -> None:
+    def __init__(self, transport: Transport, keep: bool, before_wait: Callable[[], None] = lambda: None) -> None:
+        self._before_wait = before_wait
         self._transport = transport
         self._keep = keep
         self._buffer = memoryview(bytearray(CHUNK_BYTES))
@@ -92,36 +95,40 @@ class BulkReader:
 
         Raises OSError when the connection breaks, ProtocolError for what is no frame.
         """
+        transport, waited = self._transport, False
         while self._header_bytes < HEADER_BYTES:
-            count = await receive_into(self._transport, (self._header[self._header_bytes :],))
-            if not count and not self._header_bytes:
+            count = transport.try_receive_into((self._header[self._header_bytes :],))
+            if count:
+                self._header_bytes += count
+            elif count == 0 and not self._header_bytes:
                 return None
-            self._demand(count)
-            self._header_bytes += count
+            else:
+                await self._wait(count, waited)
+                waited = True
         word, checksum = HEADER.unpack(self._header)
         self._header_bytes = 0
         is_data, length = bool(word & RAW_FLAG), word & ~RAW_FLAG
         if length > CHUNK_BYTES:
             raise ProtocolError(f"a frame of {length} bytes on a bulk connection; at most {CHUNK_BYTES} are allowed")
         payload = memoryview(bytearray(length)) if is_data and self._keep else self._buffer[:length]
-        await self._fill(payload)
+        have = 0
+        while have < length:  # the same calls take what has come of the next header
+            if count := transport.try_receive_into((payload[have:], self._header)):
+                have += count
+            else:
+                await self._wait(count, waited)
+                waited = True
+        self._header_bytes = have - length
         check_payload(word, checksum, payload)
         return is_data, payload
 
-    async def _fill(self, payload: memoryview) -> None:
-        """Receive the payload, and in the same calls what has come of the header behind it."""
-        have, length = 0, len(payload)
-        while have < length:
-            count = await receive_into(self._transport, (payload[have:], self._header))
-            self._demand(count)
-            have += count
-            if have > length:
-                self._header_bytes = have - length
-
-    @staticmethod
-    def _demand(count: int) -> None:
-        if not count:
+    async def _wait(self, count: int | None, waited: bool) -> None:
+        """After a read that gave nothing."""
+        if count == 0:
             raise ConnectionResetError("the peer closed the connection in the middle of a frame")
+        if not waited:
+            self._before_wait()
+        await self._transport.wait_readable()
 
 
 class Block(NamedTuple):

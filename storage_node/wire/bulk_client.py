@@ -18,7 +18,7 @@ none.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from math import inf
 from typing import Any
@@ -33,9 +33,11 @@ from storage_node.wire.frames import ANSWER_FRAME_BYTES_MAX, Buffer, FrameReader
 from storage_node.wire.handshake import HandshakeError, Purpose
 from storage_node.wire.operations import Entry, Found, Status, Written
 from storage_node.wire.settings import ClientSettings
-from storage_node.wire.transport import Transport, receive, send_all, send_frame
+from storage_node.wire.transport import Transport, receive, send_all
 
 _RECEIVE_BYTES = 64 * 1024
+_VECTOR_COUNT_MAX = 128
+"""Buffers in one sendmsg, well below the kernel's IOV_MAX."""
 
 
 class BulkFailed(Exception):
@@ -88,6 +90,13 @@ class BulkPool:
         self._places = trio.Semaphore(settings.bulk_connections_max)
         self.transfers: set[_Transfer] = set()
         """Those that have a connection."""
+
+    def try_acquire(self) -> _BulkConnection | None:
+        """A kept connection, if one is to be had without waiting."""
+        if not self._idle or not self._places.value or not self._idle[-1].alive:
+            return None
+        self._places.acquire_nowait()
+        return self._idle.pop()
 
     async def acquire(self, fresh: bool = False) -> _BulkConnection:
         """A connection of one's own; `fresh`: not one that was kept. Give it back by release() or discard().
@@ -171,8 +180,10 @@ class _Transfer:
             raise BulkFailed(Status.REFUSED, "this transfer is over")
         self.rests_since_s = inf
         try:
-            with trio.fail_after(timeout_s):
+            with trio.CancelScope(relative_deadline=timeout_s) as scope:
                 yield
+            if scope.cancelled_caught:
+                raise trio.TooSlowError
             self.rests_since_s = trio.current_time()
         except trio.TooSlowError:
             self._discard()
@@ -211,11 +222,13 @@ class BulkWrite(_Transfer):
     def __init__(self, pool: BulkPool, connection: _BulkConnection) -> None:
         super().__init__(pool, connection)
         self._answers = FrameReader(ANSWER_FRAME_BYTES_MAX)
+        self._unsent: list[Buffer] = [message(self._id, Kind.BEGIN_WRITE, BeginWrite(), self._version)]
+        self.rests_since_s = trio.current_time()
 
     async def begin(self) -> None:
-        """Announce the transfer. Called by open_write."""
+        """Announce the transfer now. Without this call the announcement leaves with the first data."""
         with self._guard(self._pool.settings.bulk_stall_s):
-            await send_all(self._transport, message(self._id, Kind.BEGIN_WRITE, BeginWrite(), self._version))
+            await self._send_unsent()
 
     async def send(self, data: Buffer) -> None:
         """Send the next bytes; waits while the device does not keep up. `data` is not kept.
@@ -228,16 +241,55 @@ class BulkWrite(_Transfer):
 
     async def send_block(self, block: Block) -> None:
         """The same for data that was made a block, so that several devices share its checksum. Raises BulkFailed."""
-        with self._guard(self._pool.settings.bulk_stall_s):
+        if not self.offer((block,)):
+            await self.flush()
+
+    def offer(self, blocks: Iterable[Block]) -> bool:
+        """Queue blocks and send what the socket takes at once. False: call `flush` next. Raises BulkFailed."""
+        if self._connection is None:
+            raise BulkFailed(Status.REFUSED, "this transfer is over")
+        for block in blocks:
+            self._unsent += block
+        self.rests_since_s = trio.current_time()
+        try:
             self._look_for_failure()
-            await send_frame(self._transport, block.header, block.data)
+            return self._push()
+        except (OSError, ProtocolError) as error:
+            self._discard()
+            raise BulkFailed(Status.UNREACHABLE, f"{self._pool.peer.address}: {error}") from None
+        except BulkFailed:
+            self._discard()
+            raise
+
+    async def flush(self) -> None:
+        """Wait until all that was offered is sent. Raises BulkFailed."""
+        with self._guard(self._pool.settings.bulk_stall_s):
+            await self._send_unsent()
+
+    async def _send_unsent(self) -> None:
+        while not self._push():
+            await self._transport.wait_writable()
+
+    def _push(self) -> bool:
+        """Send without waiting; whether nothing is left. Raises OSError."""
+        unsent, transport = self._unsent, self._transport
+        while unsent or transport.holds_output:
+            left = count = transport.try_send_vector(unsent[:_VECTOR_COUNT_MAX])
+            while unsent and left >= len(unsent[0]):
+                left -= len(unsent.pop(0))
+            if left:
+                unsent[0] = memoryview(unsent[0])[left:]
+            if not count:
+                break
+        return not unsent and not transport.holds_output
 
     def look_after(self, rested_s: float) -> None:
         """Show the server that somebody is still there: with data of no length, which changes nothing."""
         if rested_s >= self._pool.settings.bulk_pause_s:
+            if not self._unsent:
+                self._unsent.append(_NO_DATA)
             with suppress(OSError):  # the next bytes will find out
-                if 0 < self._transport.try_send(_NO_DATA) < len(_NO_DATA):
-                    self._discard()
+                self._push()
             self.rests_since_s = trio.current_time()
 
     async def commit(self, header: PutBlobHeader) -> Written:
@@ -248,7 +300,8 @@ class BulkWrite(_Transfer):
         with self._guard(self._pool.settings.bulk_commit_timeout_s):
             if not VALIDATORS[PutBlobHeader](header):
                 raise BulkFailed(Status.REFUSED, str(wrong("PutBlobHeader", tuple(header))))
-            await send_all(self._transport, message(self._id, Kind.COMMIT, header, self._version))
+            self._unsent.append(message(self._id, Kind.COMMIT, header, self._version))
+            await self._send_unsent()
             while True:
                 data = await receive(self._transport, _RECEIVE_BYTES)
                 written = self._take_answer(data)

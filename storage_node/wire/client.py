@@ -329,6 +329,11 @@ class DeviceClient:
 
     # --------------------------------------------------------------------------------------------------------- transfers
 
+    def try_open_write(self) -> BulkWrite | None:
+        """`open_write` on a connection that was kept; None if that would have to wait."""
+        connection = self._pool.try_acquire() if self._usable is not None else None
+        return None if connection is None else BulkWrite(self._pool, connection)
+
     async def open_write(self) -> BulkWrite:
         """Begin to send a large object's data. Raises BulkFailed at once when the device is not connected."""
         if self._usable is None:

@@ -18,7 +18,7 @@ import trio
 
 from storage_node.wire.transport import SocketTransport, TlsTransport, Transport
 
-SOCKET_BUFFER_BYTES = 1024 * 1024
+SOCKET_BUFFER_BYTES = 2 * 1024 * 1024
 """Kernel buffer of a Unix socket, each way, as far as the system allows: fewer wake-ups for a bulk transfer."""
 LISTEN_BACKLOG = 512
 USER_TIMEOUT_MS = 15_000

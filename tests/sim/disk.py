@@ -340,6 +340,9 @@ class SimDisk(RealDisk):
         if self._machine.full:
             raise OSError(errno.ENOSPC, "simulated: no room")
 
+    def set_direct(self, fd: int, direct: bool) -> None:
+        """See Disk. A direct write is no more durable than another."""
+
     def start_writeback(self, fd: int, offset: int, length: int) -> None:
         """See Disk."""
 

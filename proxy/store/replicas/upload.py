@@ -3,11 +3,13 @@
 Problem: a body of any size must reach three devices with bounded memory; one that stalls must not hold up the others for
 ever, and the MD5 (the slowest part: about 0.7 GB/s a core) must not wait for the network nor the network for it.
 
-Idea: the body is taken in rounds of about 1 MiB. In each round the last round's bytes go to all devices and into the MD5
+Idea: the body is taken in rounds of about 2 MiB. In each round the last round's bytes go to all devices and into the MD5
 (in a thread: hashlib lets go of the interpreter) while the next round is read. What came in small pieces is put together
 first, since a copy in memory costs less than a frame for each piece to each device; the frames' checksums are made once for
 all devices. A device that fails or stalls is dropped; while a majority is left the upload goes on. Nothing is visible
 before `commit`, which sends each device the metadata: it then syncs the file and logs it.
+
+A round leaves in one system call for each device. Only a device that has to be waited for gets a task and a deadline.
 
 Rejected: stopping at the first failed device (a retry of 5 GiB costs more than a copy that the replicator makes later);
 chaining devices (latency adds up, and one slow device stops all behind it).
@@ -31,11 +33,11 @@ from storage_node.wire.bulk import CHUNK_BYTES, Block, make_block
 from storage_node.wire.client import BulkFailed, BulkWrite, PutBlobHeader
 from storage_node.wire.operations import Status, Written
 
-ROUND_BYTES = 1024 * 1024
+ROUND_BYTES = 2 * 1024 * 1024
 SMALL_BYTES = 64 * 1024
 """Pieces of less are put together before they are sent."""
 STALL_S = 10.0
-"""A device that takes no byte for this long is dropped from the upload."""
+"""A device that takes longer than this for a round is dropped from the upload."""
 COMMIT_TIMEOUT_S = 30.0
 """Syncing gigabytes takes a slow disk its time."""
 
@@ -95,10 +97,17 @@ class Upload:
                     self._targets.append(_Target(replica, write, replica is primary, votes))
                     return
 
+        unconnected = []
+        for replica in self._placement.primaries:
+            if (kept := replica.client.try_open_write()) is None:
+                unconnected.append(replica)
+            else:
+                self._targets.append(_Target(replica, kept, True, self._placement.votes(replica)))
         try:
-            async with trio.open_nursery() as nursery:
-                for replica in self._placement.primaries:
-                    nursery.start_soon(open_one, replica)
+            if unconnected:
+                async with trio.open_nursery() as nursery:
+                    for replica in unconnected:
+                        nursery.start_soon(open_one, replica)
             self._check()
         except BaseException:
             await self.abort()
@@ -109,40 +118,54 @@ class Upload:
 
         Raises what the body raises, EntityTooLarge, Unavailable.
         """
-        pieces = _joined(first)
-        upcoming: list[bytes] = []
-        raised: list[BaseException] = []
+        pieces, ended = await _read_round(body, first)
+        raised: list[Exception] = []
 
-        async def read_round() -> None:
-            nonlocal upcoming
+        async def send_and_read(stored: Sequence[bytes]) -> None:
+            nonlocal pieces, ended
+            await trio.lowlevel.checkpoint()  # lets the MD5's thread start: what follows may never wait
             try:
-                upcoming = await _read_round(body)
-            except (trio.Cancelled, KeyboardInterrupt):
-                raise
-            except Exception as error:
+                await self._send_round(stored)
+                pieces, ended = await _read_round(body, ())
+            except Exception as error:  # the nursery would wrap it in a group
                 raised.append(error)
 
-        while pieces:
-            self.size_bytes += sum(map(len, pieces))
-            if self.size_bytes > OBJECT_SIZE_BYTES_MAX:
-                raise EntityTooLarge(f"one upload holds at most {OBJECT_SIZE_BYTES_MAX} bytes; use several parts")
-            upcoming = []
-            stored = pieces if encryptor is None else [encryptor.update(pieces)]
-            blocks = [block for piece in stored for block in _blocks(piece)]
+        while not ended:
+            stored = self._admit(pieces, encryptor)
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._hash, pieces)
-                for target in self._targets:
-                    nursery.start_soon(self._send_round, target, blocks)
-                nursery.start_soon(read_round)
+                nursery.start_soon(send_and_read, stored)
+                await trio.to_thread.run_sync(_update, self._md5, pieces)
             if raised:
                 raise raised[0]
-            self._drop_failed()
-            pieces = upcoming
-        if encryptor is not None:
-            blocks = list(_blocks(encryptor.finish()))
+        stored = self._admit(pieces, encryptor)
+        await self._send_round(stored if encryptor is None else [*stored, encryptor.finish()])
+        if pieces:
+            await trio.to_thread.run_sync(_update, self._md5, pieces)
+
+    def _admit(self, pieces: Sequence[bytes], encryptor: Encrypting | None) -> Sequence[bytes]:
+        """Count a round of plaintext; what the devices get for it. Raises EntityTooLarge."""
+        self.size_bytes += sum(map(len, pieces))
+        if self.size_bytes > OBJECT_SIZE_BYTES_MAX:
+            raise EntityTooLarge(f"one upload holds at most {OBJECT_SIZE_BYTES_MAX} bytes; use several parts")
+        return [encryptor.update(pieces)] if encryptor is not None and pieces else pieces
+
+    async def _send_round(self, stored: Sequence[bytes]) -> None:
+        """Send to every device, and drop those that fail. Raises Unavailable below a majority."""
+        blocks = [block for piece in stored for block in _blocks(piece)]
+        behind = []
+        for target in self._targets:
+            assert target.write is not None
+            try:
+                if not target.write.offer(blocks):
+                    behind.append(target)
+            except BulkFailed as error:
+                self._failed(error)
+                target.write = None
+        if behind:
             async with trio.open_nursery() as nursery:
-                for target in self._targets:
-                    nursery.start_soon(self._send_round, target, blocks)
+                for target in behind:
+                    nursery.start_soon(self._flush, target)
+        if self._failures:
             self._drop_failed()
 
     def _drop_failed(self) -> None:
@@ -200,6 +223,8 @@ class Upload:
     async def abort(self) -> None:
         """Discard what was sent. Nothing of it was visible."""
         targets, self._targets = self._targets, []
+        if not targets:
+            return
         with trio.move_on_after(1) as scope:
             scope.shield = True
             for target in targets:
@@ -220,15 +245,11 @@ class Upload:
         self._failures.append(error.status)
         self._cluster.note_failure()
 
-    async def _hash(self, pieces: Sequence[bytes]) -> None:
-        await trio.to_thread.run_sync(_update, self._md5, pieces)
-
-    async def _send_round(self, target: _Target, blocks: Sequence[Block]) -> None:
+    async def _flush(self, target: _Target) -> None:
         assert target.write is not None
         try:
             with trio.fail_after(STALL_S):
-                for block in blocks:
-                    await target.write.send_block(block)
+                await target.write.flush()
         except BulkFailed as error:
             self._failed(error)
             target.write = None
@@ -239,17 +260,17 @@ class Upload:
             await stalled.abort()
 
 
-async def _read_round(body: BodySource) -> list[bytes]:
-    """About ROUND_BYTES of the body, small pieces put together; empty at its end."""
-    pieces: list[bytes] = []
-    held = 0
+async def _read_round(body: BodySource, first: Sequence[bytes]) -> tuple[list[bytes], bool]:
+    """`first` and more of the body, about ROUND_BYTES with small pieces put together; and whether the body has ended."""
+    pieces = list(first)
+    held = sum(map(len, pieces))
     while held < ROUND_BYTES:
         piece = await body.read()
         if not piece:
             break
         pieces.append(piece)
         held += len(piece)
-    return _joined(pieces)
+    return _joined(pieces), held < ROUND_BYTES
 
 
 def _joined(pieces: Sequence[bytes]) -> list[bytes]:

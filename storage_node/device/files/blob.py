@@ -13,20 +13,24 @@ A file is written in incoming/, fdatasynced, renamed to blobs/<2 hex>/<id> and t
 it. Nothing in incoming/ survives the opening of a device. A small object never becomes a file: while all fits the log, it
 stays in memory.
 
+Data is collected in a buffer and written with O_DIRECT, which takes a quarter of the processor time that filling the page
+cache does. Only the file's last partial page goes through the cache (docs/decisions/uploads-bypass-the-page-cache.md).
+
 Rejected: a checksum tree (a range of one chunk then still takes the path of the tree; the table of 5 GiB is 160 KiB),
-checksums between the chunks (ranges then cross them), O_DIRECT (the next reader wants it in the page cache).
+checksums between the chunks (ranges then cross them).
 """
 
 from __future__ import annotations
 
 import contextlib
-import os
-from collections.abc import Callable, Iterator
+import errno
+from collections.abc import Callable
 from struct import Struct
 from typing import NamedTuple, NoReturn, Protocol
 
-from xxhash import xxh3_64, xxh3_64_intdigest
+from xxhash import xxh3_64_intdigest
 
+from storage_node.device.files.buffers import BufferPool
 from storage_node.device.files.disk import READ, WRITE_NEW, Disk, write_all
 from storage_node.device.files.log import PlaceGone
 from storage_node.errors import CorruptData, DeviceFull
@@ -43,7 +47,10 @@ FOOTER_BYTES = FOOTER.size + 8
 FALLOCATE_FIRST_BYTES = 1024 * 1024
 """Reserved at first; the file doubles, up to steps of the setting `fallocate_bytes`."""
 WRITEBACK_BYTES = 8 * 1024 * 1024
-"""The kernel is asked to begin writing whenever this much more has come."""
+"""Without direct I/O, the kernel is asked to begin writing whenever this much more has come."""
+DIRECT_ALIGNMENT_BYTES = 4096
+"""Of the offset and length of a direct write. A disk that needs more is written through the page cache."""
+_NO_BUFFER = memoryview(b"")
 
 
 def blob_path(root: str, blob_id: bytes) -> str:
@@ -197,7 +204,7 @@ def _check_range(start: int, stop: int, size: int) -> None:
 class BlobWriter:
     """An object's data on its way in, of a length that need not be known.
 
-    Not thread-safe, but may move between threads between calls: `write` is short (page cache), `finish` syncs.
+    Not thread-safe, but may move between threads between calls: `write` and `finish` may wait for the disk.
     """
 
     def __init__(
@@ -210,10 +217,14 @@ class BlobWriter:
         fallocate_bytes: int,
         make_room: Callable[[int, int], None],
         on_failure: Callable[[OSError, int], NoReturn],
+        *,
+        buffers: BufferPool | None = None,
+        direct: bool = True,
     ) -> None:
         """`make_room(bytes, held_bytes)` raises DeviceFull or DeviceFenced when the device must not grow by that.
 
-        Both it and `on_failure` are told how many bytes of the disk are held already.
+        Both it and `on_failure` are told how many bytes of the disk are held already. `buffers` must have room for
+        `inline_bytes_max`. `direct`: bypass the page cache where the file system can.
         """
         self.size_bytes = 0
         self.blob_id = blob_id
@@ -225,12 +236,16 @@ class BlobWriter:
         self._fallocate_bytes = fallocate_bytes
         self._make_room = make_room
         self._on_failure = on_failure
-        self._pieces: list[bytes] = []
+        self._direct = direct
+        self._buffers = buffers or BufferPool(inline_bytes_max)
+        self._buffer = self._buffers.take()
+        self._buffered = 0
+        self._written = 0
+        self._data = b""
         self._fd = -1
         self._path = ""
         self._reserved = 0
         self._flushed = 0
-        self._chunk = xxh3_64()
         self._table: list[bytes] = []
         self._state = "open"
 
@@ -244,63 +259,85 @@ class BlobWriter:
         """finish() has returned, and nothing has used the writer up yet."""
         return self._state == "finished"
 
+    def fits(self, length: int) -> bool:
+        """Whether the buffer has room for so many bytes: write() then at most creates the file and reserves room."""
+        return self._buffered + length <= len(self._buffer)
+
+    def try_write(self, data: bytes | bytearray | memoryview) -> bool:
+        """Take the next bytes if that needs no system call. False: none were taken, call write()."""
+        size_bytes, end = self.size_bytes + len(data), self._buffered + len(data)
+        if end > len(self._buffer) or size_bytes > (self._reserved or self._inline_bytes_max) or self._state != "open":
+            return False
+        self._buffer[self._buffered : end] = data
+        self.size_bytes, self._buffered = size_bytes, end
+        return True
+
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Take the next bytes. Raises DeviceFull, DeviceFenced; the writer can then only be aborted."""
         if self._state != "open":
             raise ValueError(f"write to a {self._state} BlobWriter")
         if self.size_bytes + len(data) > BLOB_BYTES_MAX:
             raise DeviceFull(f"an object of more than {BLOB_BYTES_MAX} bytes")
+        rest = memoryview(data)
+        try:
+            self._reserve(self.size_bytes + len(rest))
+            while not self.try_write(rest):
+                room = len(self._buffer) - self._buffered
+                self.try_write(rest[:room])
+                rest = rest[room:]
+                self._flush()
+        except OSError as error:
+            self._on_failure(error, self._reserved)
+
+    def _flush(self) -> memoryview:
+        """Checksum the buffer and write its whole pages. Returns the rest, which only the last buffer has."""
+        data = self._buffer[: self._buffered]
+        for at in range(0, len(data), CHUNK_BYTES):
+            self._table.append(xxh3_64_intdigest(data[at : at + CHUNK_BYTES]).to_bytes(8, "little"))
+        aligned = len(data) - len(data) % DIRECT_ALIGNMENT_BYTES
+        if aligned:
+            self._write_pages(data[:aligned])
+        self._written += aligned
+        self._buffered = 0
+        return data[aligned:]
+
+    def _reserve(self, end: int) -> None:
+        """See that there is a file with room up to `end`, unless that fits the log."""
+        if end <= (self._reserved or self._inline_bytes_max):
+            return
         if not self._path:
-            if self.size_bytes + len(data) <= self._inline_bytes_max:
-                self._pieces.append(bytes(data))
-                self.size_bytes += len(data)
-                return
-            self._spill()
-        self._write_file(data)
-
-    def _spill(self) -> None:
-        self._make_room(self._inline_bytes_max, 0)
-        path = f"{self._incoming}/{self.blob_id.hex()}"
-        with self._failing():
+            self._make_room(self._inline_bytes_max, 0)
+            path = f"{self._incoming}/{self.blob_id.hex()}"
             self._fd = self._disk.open(path, WRITE_NEW)
-        self._path = path
-        pieces, self._pieces, self.size_bytes = self._pieces, [], 0
-        for piece in pieces:
-            self._write_file(piece)
+            self._path = path
+        # A small file is not given what it would have to give back: that costs as much as writing half of it.
+        step = max(min(self._fallocate_bytes, max(self._reserved, FALLOCATE_FIRST_BYTES)), end - self._reserved)
+        self._make_room(step, self._reserved)
+        self._disk.fallocate(self._fd, self._reserved, step)
+        self._reserved += step
 
-    def _write_file(self, data: bytes | bytearray | memoryview) -> None:
-        end = self.size_bytes + len(data)
-        if end > self._reserved:
-            # A small file is not given what it would have to give back: that costs as much as writing half of it.
-            grown = max(self._reserved, FALLOCATE_FIRST_BYTES)
-            step = max(min(self._fallocate_bytes, grown), end - self._reserved)
-            self._make_room(step, self._reserved)
-            with self._failing():
-                self._disk.fallocate(self._fd, self._reserved, step)
-            self._reserved += step
-        with self._failing():
-            write_all(self._disk, self._fd, [data], self.size_bytes)
-            if end - self._flushed >= WRITEBACK_BYTES:
-                self._disk.start_writeback(self._fd, self._flushed, end - self._flushed)
-                self._flushed = end
-        self._add_to_table(data)
-        self.size_bytes = end
+    def _write_pages(self, data: memoryview) -> None:
+        if self._direct:
+            try:
+                if not self._written:
+                    self._disk.set_direct(self._fd, True)
+                write_all(self._disk, self._fd, [data], self._written)
+                return
+            except OSError as error:
+                # No direct I/O here, or the unaligned rest of a short write: neither is a fault of the disk.
+                if error.errno != errno.EINVAL:
+                    raise
+            self._end_direct()
+        write_all(self._disk, self._fd, [data], self._written)
+        end = self._written + len(data)
+        if end - self._flushed >= WRITEBACK_BYTES:
+            self._disk.start_writeback(self._fd, self._flushed, end - self._flushed)
+            self._flushed = end
 
-    def _add_to_table(self, data: bytes | bytearray | memoryview) -> None:
-        view = memoryview(data)
-        at = 0
-        room = CHUNK_BYTES - self.size_bytes % CHUNK_BYTES
-        while len(view) - at >= room:
-            self._chunk.update(view[at : at + room])
-            self._close_chunk()
-            at += room
-            room = CHUNK_BYTES
-        if at < len(view):
-            self._chunk.update(view[at:])
-
-    def _close_chunk(self) -> None:
-        self._table.append(self._chunk.intdigest().to_bytes(8, "little"))
-        self._chunk.reset()
+    def _end_direct(self) -> None:
+        if self._direct:
+            self._direct = False
+            self._disk.set_direct(self._fd, False)
 
     def finish(self) -> None:
         """Put what was written on stable storage, under its final name. Blocks on fdatasync: run it in a thread.
@@ -310,49 +347,57 @@ class BlobWriter:
         """
         if self._state != "open":
             raise ValueError(f"finish of a {self._state} BlobWriter")
-        if self._path:
-            if self.size_bytes % CHUNK_BYTES:
-                self._close_chunk()
-            tail = b"".join(self._table) + FOOTER.pack(MAGIC, CHUNK_BYTES, 0, self.size_bytes, self.blob_id)
-            self.table_checksum = xxh3_64_intdigest(tail)
-            target = blob_path(self._blobs, self.blob_id)
-            with self._failing():
-                write_all(self._disk, self._fd, [tail + self.table_checksum.to_bytes(8, "little")], self.size_bytes)
-                # Gives back what was reserved beyond the end.
-                self._disk.ftruncate(self._fd, self.size_bytes + len(tail) + 8)
-                self._disk.fdatasync(self._fd)
-                self._disk.rename(self._path, target)
-                self._path = target
-                self._disk.sync_directory(os.path.dirname(target))
-            self._disk.close(self._fd)
-            self._fd = -1
+        if self.in_memory:
+            self._data = bytes(self._buffer[: self._buffered])
+        else:
+            try:
+                self._finish_file()
+            except OSError as error:
+                self._on_failure(error, self._reserved)
+        self._release_buffer()
         self._state = "finished"
 
-    @contextlib.contextmanager
-    def _failing(self) -> Iterator[None]:
-        """An OSError becomes the device's own error; one that is not for want of room fences the device."""
-        try:
-            yield
-        except OSError as error:
-            self._on_failure(error, self._reserved)
+    def _finish_file(self) -> None:
+        disk = self._disk
+        rest = self._flush()
+        tail = b"".join(self._table) + FOOTER.pack(MAGIC, CHUNK_BYTES, 0, self.size_bytes, self.blob_id)
+        self.table_checksum = xxh3_64_intdigest(tail)
+        tail += self.table_checksum.to_bytes(8, "little")
+        self._end_direct()
+        write_all(disk, self._fd, [rest, tail], self._written)
+        if self._reserved > self.size_bytes + len(tail):
+            disk.ftruncate(self._fd, self.size_bytes + len(tail))
+        disk.fdatasync(self._fd)
+        target = blob_path(self._blobs, self.blob_id)
+        disk.rename(self._path, target)
+        self._path = target
+        disk.sync_directory(target.rpartition("/")[0])
+        fd, self._fd = self._fd, -1
+        disk.close(fd)
+
+    def _release_buffer(self) -> None:
+        buffer, self._buffer = self._buffer, _NO_BUFFER
+        if buffer is not _NO_BUFFER:
+            self._buffers.give_back(buffer)
 
     def take_data(self) -> bytes:
         """The whole data of a finished writer that is in memory."""
         assert self._state == "finished"
         assert not self._path
-        return b"".join(self._pieces)
+        return self._data
 
     def used(self) -> None:
         """The log names the blob now (or holds the data): nothing is left to abort."""
         self._state = "used"
-        self._pieces = []
+        self._data = b""
 
     def abort(self) -> None:
         """Throw it away; does nothing after a PutBlob has taken it. Idempotent."""
         if self._state in ("used", "aborted"):
             return
         self._state = "aborted"
-        self._pieces = []
+        self._data = b""
+        self._release_buffer()
         if self._fd >= 0:
             self._disk.close(self._fd)
             self._fd = -1

@@ -72,6 +72,10 @@ class Disk(Protocol):
         """A hint: begin to write this range, so that the fdatasync to come has less to wait for."""
         ...
 
+    def set_direct(self, fd: int, direct: bool) -> None:
+        """Switch O_DIRECT on or off. This call, or a later write, fails with EINVAL where that is not supported."""
+        ...
+
     def fdatasync(self, fd: int, /) -> None: ...
 
     def sync_directory(self, path: str) -> None: ...
@@ -135,6 +139,9 @@ class RealDisk:
     def start_writeback(self, fd: int, offset: int, length: int) -> None:
         # DONTNEED begins writeback of dirty pages and drops only clean ones: these have just been written, so none is.
         os.posix_fadvise(fd, offset, length, os.POSIX_FADV_DONTNEED)
+
+    def set_direct(self, fd: int, direct: bool) -> None:
+        fcntl.fcntl(fd, fcntl.F_SETFL, os.O_DIRECT if direct else 0)
 
     def sync_directory(self, path: str) -> None:
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)

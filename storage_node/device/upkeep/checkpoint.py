@@ -8,6 +8,9 @@ device keeps in memory (digests, counters, live bytes) is copied in the same mom
 from the snapshot, in slices, commit it with sync, and only then take out of `recent` what has not changed since the
 snapshot. A reader that looks into `recent` first and `index` second sees each value at least once at all times.
 
+The snapshot is copied first and let go. LMDB reuses no page while a reader is open, so the writes during a long checkpoint
+would spread over the whole map of `recent`, and all of it would stay in memory.
+
 Then what only the old index referred to may go: segments without a live byte, of numbers below P's.
 
 Crash at any point: before the commit the old index and its P hold; after it the new ones do; `recent` is rebuilt anyway.
@@ -20,6 +23,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
 import lmdb
+import msgpack
 
 from storage_node.device.files.index import POSITION, POSITION_KEY, REMOVED, STATE_KEY, STATISTICS_KEY, OpenEnvironment
 from storage_node.device.files.log import Position
@@ -32,6 +36,8 @@ if TYPE_CHECKING:
 
 FIRST_DEVICE_KEY = STATE_KEY
 """Keys from here on are the device's own, not entries."""
+COPY_SLICES = 16
+"""Slices that one step copies out of the snapshot: reading an entry costs a small part of writing it."""
 
 T = TypeVar("T")
 
@@ -70,6 +76,8 @@ class Checkpoint(SteppedWork):
         self._at_once = at_once
         self._worker = None if at_once else Worker("checkpoint")
         self._snapshot = owner.recent_env.env.begin()
+        self._copied: list[bytes] = []
+        """The snapshot's entries, packed: as Python objects they would take twice the memory, and keep it."""
         state = owner.state
         self._position = state.position
         self._state_items = state.snapshot()
@@ -86,6 +94,7 @@ class Checkpoint(SteppedWork):
 
     def _run(self) -> Steps:
         try:
+            yield from self._copy()
             yield from self._fill()
             if self._error is None:
                 self._blocking = self._commit
@@ -109,15 +118,27 @@ class Checkpoint(SteppedWork):
                 self._call(self._abort)
                 self._owner.state.changed_all()
             self._snapshot.abort()
+            self._copied.clear()
             if self._worker is not None:
                 self._worker.close()
 
+    def _copy(self) -> Steps:
+        entries = self._snapshot.cursor().iternext()
+        count = self._slice_entries * COPY_SLICES
+        while some := list(islice(entries, count)):
+            self._copied.append(msgpack.packb(some))
+            if len(some) < count:
+                break
+            yield Progress.MORE
+        self._snapshot.abort()
+
     def _entries(self) -> Iterator[tuple[bytes, bytes]]:
         """The snapshot's entries, in order."""
-        for key, value in self._snapshot.cursor().iternext():
-            if key >= FIRST_DEVICE_KEY:
-                return
-            yield key, value
+        for packed in self._copied:
+            for entry in msgpack.unpackb(packed, use_list=False):
+                if entry[0] >= FIRST_DEVICE_KEY:
+                    return
+                yield entry
 
     def _fill(self) -> Steps:
         entries = self._entries()
@@ -168,7 +189,6 @@ class Checkpoint(SteppedWork):
 
     def _wipe(self) -> None:
         """The index has all of `recent`: empty it, which needs next to no room."""
-        self._snapshot.abort()
         env = self._owner.recent_env.env
         with env.begin(write=True) as txn:
             statistics = txn.get(STATISTICS_KEY)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 import os
+from collections.abc import Sequence
 from pathlib import Path
 from random import Random
 from typing import NoReturn
@@ -21,6 +23,7 @@ from storage_node.device.files.blob import (
     blob_path,
     chunk_count,
 )
+from storage_node.device.files.buffers import BUFFER_BYTES, BufferPool
 from storage_node.device.files.disk import RealDisk
 from storage_node.device.files.log import PlaceGone
 from storage_node.errors import CorruptData, DeviceFull
@@ -31,7 +34,7 @@ BLOB_ID = bytes(range(16))
 DATA = Random(5).randbytes(3 * CHUNK_BYTES + 1000)
 
 
-def make_writer(path: Path, inline_bytes_max: int = 100) -> BlobWriter:
+def make_writer(path: Path, inline_bytes_max: int = 100, disk: RealDisk | None = None, buffers: BufferPool | None = None) -> BlobWriter:
     """A writer with directories of its own."""
     for name in ("incoming", "blobs/00"):
         (path / name).mkdir(parents=True, exist_ok=True)
@@ -40,7 +43,7 @@ def make_writer(path: Path, inline_bytes_max: int = 100) -> BlobWriter:
         raise error
 
     return BlobWriter(
-        RealDisk(),
+        disk or RealDisk(),
         str(path / "incoming"),
         str(path / "blobs"),
         BLOB_ID,
@@ -48,6 +51,7 @@ def make_writer(path: Path, inline_bytes_max: int = 100) -> BlobWriter:
         1 << 20,
         lambda length, held: None,
         fail,
+        buffers=buffers,
     )
 
 
@@ -227,3 +231,55 @@ def test_room_is_asked_for_before_it_is_taken(memory_path: Path) -> None:
 def test_chunks_are_counted_to_the_last_byte() -> None:
     """None for nothing, one more for one byte more."""
     assert [chunk_count(size) for size in (0, 1, CHUNK_BYTES, CHUNK_BYTES + 1)] == [0, 1, 1, 2]
+
+
+class NoDirectIo(RealDisk):
+    """A file system that refuses O_DIRECT."""
+
+    def set_direct(self, fd: int, direct: bool) -> None:
+        if direct:
+            raise OSError(errno.EINVAL, "no direct I/O")
+
+
+class ShortWrites(RealDisk):
+    """Writes a part of what it is given, so that the rest comes in unaligned memory."""
+
+    def pwritev(  # type: ignore[override]
+        self, fd: int, buffers: Sequence[bytes | bytearray | memoryview], offset: int, /
+    ) -> int:
+        return os.pwritev(fd, [memoryview(buffers[0])[:CHUNK_BYTES]], offset)
+
+
+@pytest.mark.parametrize("size", [101, 4096, BUFFER_BYTES - 1, BUFFER_BYTES, BUFFER_BYTES + 1, 2 * BUFFER_BYTES + 4097])
+def test_the_file_is_the_same_with_and_without_direct_io(tmp_path: Path, size: int) -> None:
+    """Also after short writes, and nothing of a buffer's last user gets into it."""
+    data, buffers, files = Random(size).randbytes(size), BufferPool(), set()
+    for number, disk in enumerate((RealDisk(), NoDirectIo(), ShortWrites())):
+        earlier = make_writer(tmp_path, buffers=buffers)
+        earlier.write(bytes([number]) * BUFFER_BYTES)
+        earlier.abort()
+        writer = make_writer(tmp_path, disk=disk, buffers=buffers)
+        writer.write(data[:77])
+        writer.write(data[77:])
+        writer.finish()
+        reader = open_blob(tmp_path, writer, size)
+        assert b"".join(read(reader, at, min(at + CHUNK_BYTES, size)) for at in range(0, size, CHUNK_BYTES)) == data
+        reader.close()
+        files.add(Path(blob_path(str(tmp_path / "blobs"), BLOB_ID)).read_bytes())
+    assert len(files) == 1
+
+
+def test_a_buffer_has_one_user_and_is_freed_when_idle(memory_path: Path) -> None:
+    """A writer that is finished and then aborted gives its buffer back once."""
+    buffers = BufferPool()
+    buffers.give_back(first := buffers.take())
+    writer = make_writer(memory_path, buffers=buffers)
+    writer.finish()
+    writer.abort()
+    buffers.trim()
+    assert buffers.take() is first
+    assert buffers.take() is not first
+    buffers.give_back(first)
+    buffers.trim()
+    buffers.trim()
+    assert buffers.take() is not first
