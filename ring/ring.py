@@ -143,7 +143,7 @@ class Ring:
 
         Versions of an object lie beside it: see versions.py.
         """
-        if VERSIONS_MARK in key:
+        if 0 in key and VERSIONS_MARK in key:  # looking for one byte is several times faster
             return hash_beside(key, self.seed)
         return xxhash.xxh3_128_digest(key, seed=self.seed)
 

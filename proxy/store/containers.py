@@ -86,8 +86,8 @@ class Containers:
         """When each was seen, and its settings."""
         self.watched: set[bytes] = set()
         """The names of those that were seen with access logs or notifications, in any account."""
-        self._home_cache: dict[tuple[str, bytes], tuple[float, int]] = {}
-        """For reads: until when that counts; a creation of 0 where it could not be found out."""
+        self._home_cache: dict[tuple[str, bytes], tuple[float, int, bool]] = {}
+        """For reads: until when that counts; its creation, 0 where that could not be found out; whether it has versions."""
 
     async def create_container(self, account: str, container: bytes, metadata: Metadata) -> bool:
         """Create a container, or merge metadata into it; True if it is new."""
@@ -205,7 +205,7 @@ class Containers:
         except Unavailable:
             if not stale:
                 raise
-            remember(self._home_cache, place, (self.cluster.monotonic() + HOME_CACHE_S, 0))
+            remember(self._home_cache, place, (self.cluster.monotonic() + HOME_CACHE_S, 0, False))
         return self._last_seen(place)
 
     async def versioning(self, target: ObjectName) -> str:
@@ -233,6 +233,14 @@ class Containers:
         cached = self._cache.get((account, container))
         return cached[1].created if cached is not None else 0
 
+    def plain_home(self, account: str, container: bytes) -> int:
+        """The creation timestamp of a container without versions that was seen in the last second; else 0.
+
+        All that the usual read needs of `cached_settings` and `is_home`, in one look-up.
+        """
+        cached = self._home_cache.get((account, container))
+        return 0 if cached is None or cached[2] or self.cluster.monotonic() > cached[0] else cached[1]
+
     def is_home(self, account: str, container: bytes, home: int) -> bool:
         """Whether an object that was written to the container created at `home` is in today's, as far as is known here."""
         cached = self._home_cache.get((account, container))
@@ -254,7 +262,7 @@ class Containers:
         except NoSuchContainer as error:
             gone = error
         except Unavailable:
-            remember(self._home_cache, (account, container), (self.cluster.monotonic() + HOME_CACHE_S, 0))
+            remember(self._home_cache, (account, container), (self.cluster.monotonic() + HOME_CACHE_S, 0, False))
             return False
         key = container_key(account, container)
         placement = self.cluster.place(key)
@@ -348,8 +356,8 @@ class Containers:
     ) -> tuple[Placement, PutRow]:
         """A row, and where it belongs."""
         placement = self.cluster.place(container_key(target.account, target.container))
-        row = (placement.hash, target.name, timestamp, sub_timestamp, deleted, 1, size_bytes, payload)
-        return placement, PutRow(CONTAINER, *row)
+        row = PutRow(CONTAINER, placement.hash, target.name, timestamp, sub_timestamp, deleted, 1, size_bytes, payload)
+        return placement, row
 
     async def _settle_no_catalog(
         self, account: str, container: bytes, placement: Placement, row: PutRow
@@ -385,7 +393,9 @@ class Containers:
         if settings.logging or settings.notifications:
             self.watched.add(container)
         remember(self._cache, (account, container), (now_s, settings))
-        remember(self._home_cache, (account, container), (now_s + HOME_CACHE_S, info.timestamp))
+        remember(
+            self._home_cache, (account, container), (now_s + HOME_CACHE_S, info.timestamp, bool(settings.versioning))
+        )
         self.cluster.clock.observe(info.timestamp)
 
     async def _put_account_row(

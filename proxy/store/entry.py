@@ -27,6 +27,8 @@ from storage_node.device.writes.retention import without_lock
 from storage_node.wire.operations import Entry, Row
 
 _unpack = msgpack.unpackb
+_pack = msgpack.Packer().pack
+"""For what every write packs: `packb` allocates a new buffer of 256 KiB each time."""
 _META_VERSION = 1
 _ENCRYPTED_META_VERSION = 2
 _MANIFEST_VERSION = 1
@@ -50,14 +52,14 @@ def pack_meta(
     envelope: Envelope | None = None,
 ) -> bytes:
     """An object's metadata as the devices keep it. `size_bytes` is what GET gives."""
-    items = {encode_text(name): encode_text(value) for name, value in metadata.items()}
+    items = {encode_text(name): encode_text(value) for name, value in metadata.items()} if metadata else {}
     if container_timestamp:
         items[_CONTAINER] = container_timestamp.to_bytes(8, "big")
     version = _META_VERSION
     if envelope is not None:
         version = _ENCRYPTED_META_VERSION
         items[_ENVELOPE] = pack_envelope(envelope)
-    packed: bytes = msgpack.packb((version, etag, encode_text(content_type), size_bytes, items))
+    packed: bytes = _pack((version, etag, encode_text(content_type), size_bytes, items))
     return packed
 
 
@@ -66,7 +68,7 @@ def object_info(
 ) -> ObjectInfo:
     """What HEAD says, from a device's entry."""
     try:
-        version, etag, content_type, size_bytes, items = msgpack.unpackb(without_lock(entry.meta))
+        version, etag, content_type, size_bytes, items = _unpack(without_lock(entry.meta))
         envelope = None
         if version != _META_VERSION:
             if version != _ENCRYPTED_META_VERSION:
@@ -182,7 +184,7 @@ def row_payload(etag: str, content_type: str, checksum_algorithm: str, modified:
     `modified`: the timestamp to show, where the row's own is not that of the object (see current_rows).
     """
     fields = (etag, content_type, checksum_algorithm)
-    packed: bytes = msgpack.packb((*fields, modified) if modified else fields)
+    packed: bytes = _pack((*fields, modified) if modified else fields)
     return packed
 
 

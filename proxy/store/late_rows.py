@@ -101,16 +101,21 @@ class LateRows:
         deleted: bool = False,
     ) -> WriteResult:
         """The same, with all that the devices said."""
-        result = WriteResult()
-        with trio.CancelScope(shield=True):
+        row = timestamp, changed, size_bytes, payload
+        try:
             try:
-                result = await self._store.write_row(target, timestamp, changed, size_bytes, payload, deleted=deleted)
-            except NoSuchContainer:
-                raise
-            except StoreError:
-                self.add(target.key)
-                raise
-        return result
+                return await self._store.write_row(target, *row, deleted=deleted)
+            except trio.Cancelled:
+                # Writing a row twice does no harm, so only a cancelled write pays for a shield. The caller's next
+                # checkpoint raises Cancelled again.
+                with trio.CancelScope(shield=True):
+                    return await self._store.write_row(target, *row, deleted=deleted)
+        except NoSuchContainer:
+            raise
+        except StoreError:
+            self.add(target.key)
+            raise
+        raise AssertionError("shielded")
 
     async def write_two_rows(
         self,

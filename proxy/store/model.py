@@ -95,9 +95,9 @@ class ContainerInfo:
         return microseconds(max(self.timestamp, self.meta_timestamp))
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class ObjectInfo:
-    """What HEAD says of an object."""
+    """What HEAD says of an object. Never changed, but not frozen: that costs eight times as much to make."""
 
     timestamp: int
     """Of its data. Last-Modified and X-Timestamp show `modified_us`."""
@@ -250,7 +250,7 @@ class Conditions:
     """Only while the object has this size, and was last modified in this second."""
 
     def __bool__(self) -> bool:
-        return bool(
+        return self is not NO_CONDITIONS and bool(
             self.if_match
             or self.if_none_match
             or self.if_modified_since_us is not None

@@ -48,4 +48,4 @@ class ObjectName(NamedTuple):
     @property
     def key(self) -> bytes:
         """What places it."""
-        return container_key(self.account, self.container) + b"/" + self.name
+        return b"/".join((b"", self.account.encode(), self.container, self.name))

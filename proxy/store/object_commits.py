@@ -40,7 +40,7 @@ from proxy.store.names import ObjectName
 from proxy.store.object_reads import Reads
 from proxy.store.replicas.cluster import Placement
 from proxy.store.replicas.locking import DeviceTime, Hold, hold_object
-from proxy.store.replicas.newest import Version, find_version
+from proxy.store.replicas.newest import Version, find_version, is_new_locally
 from proxy.store.replicas.newest_version import find_newest, name_of
 from proxy.store.replicas.quorum import WriteResult, shortage, write_newest
 from proxy.store.replicas.upload import Upload
@@ -96,10 +96,12 @@ class Commits:
 
     async def open_upload(self, target: ObjectName) -> Upload:
         """An upload to the target's devices, begun once this clock is past what they hold."""
-        version = await find_version(self._cluster, target.key, data=False)
-        if version.entry is not None:
-            self._cluster.clock.observe(version.entry.timestamp)
-        upload = Upload(self._cluster, version.placement)
+        placement = self._cluster.place(target.key)
+        if not is_new_locally(self._cluster, placement):
+            version = await find_version(self._cluster, target.key, data=False)
+            if version.entry is not None:
+                self._cluster.clock.observe(version.entry.timestamp)
+        upload = Upload(self._cluster, placement)
         await upload.open()
         return upload
 

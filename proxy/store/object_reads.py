@@ -208,7 +208,8 @@ class Reads:
             if (source := self.source_of(target)) is None or isinstance(missing, DeleteMarker):
                 raise
             info = await source.head(target, version)
-        self._check_time(info)
+        if info.metadata:
+            self._check_time(info)
         if conditions:
             check_read(conditions, info)
         return info
@@ -237,7 +238,8 @@ class Reads:
             opened = await source.open(target, version)
             check_read(conditions, opened.info)
             return opened
-        self._check_time(info)
+        if info.metadata:
+            self._check_time(info)
         if info.envelope is not None or customer_key is not None:
             return await self._open_encrypted(found, info, conditions, customer_key)
         if conditions is not NO_CONDITIONS:
@@ -262,6 +264,14 @@ class Reads:
         self, target: ObjectName, version: str | None, *, data: bool, newest: bool, raw_manifest: bool
     ) -> tuple[Version, ObjectInfo]:
         """What is to be read, and what HEAD says of it."""
+        if version is None and (created := self._containers.plain_home(target.account, target.container)):
+            found = await find_version(self.cluster, target.key, data=data, newest=newest)
+            entry = found.entry
+            if entry is not None and not (entry.deleted or entry.manifest or found.degraded):
+                info = object_info(entry)
+                if (info.container_timestamp or entry.timestamp) >= created and DLO not in info.metadata:
+                    return found, info
+            return found, await self.describe(target.account, target.container, found, raw_manifest)
         settings = self._containers.cached_settings(target.account, target.container)
         if settings is None and not internal(target.container):
             # Where a deletion of the container failed half way, objects are there as long as their rows are.

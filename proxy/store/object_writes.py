@@ -406,7 +406,8 @@ class Writes:
         md5 = md5_of(data) if len(data) < HASH_IN_THREAD_BYTES else await trio.to_thread.run_sync(md5_of, data)
         target = await self._versions.place(target, request.conditions.imported)
         etag, meta, due_s = self._seal(target, md5, len(data), request, key)
-        await self.announce_end(target, due_s)
+        if due_s is not None:
+            await self.announce_end(target, due_s)
         noted = await self._leftover_segments.before_put(target)
         stored = data if key is None else key.encrypt(data)
         timestamp, result = await self._commits.put_bytes(target, stored, meta, request.conditions)
@@ -461,13 +462,14 @@ class Writes:
         """List the object and forget what it replaced."""
         timestamp, result, noted, meta, manifest = written
         entry = Entry(timestamp, timestamp, False, size_bytes, meta, manifest is not None)
-        info = object_info(entry)
         try:
             if await self._containers.versioning(target):
-                info = replace(info, version=version_id(target))
+                info = object_info(entry, version_id=version_id(target))
                 row_degraded = await self._versions.list_written(target, entry)
             else:
-                row_degraded = await self._late_rows.write(target, timestamp, 0, info.size_bytes, payload_of(info))
+                info = object_info(entry)
+                row = await self._late_rows.write_row(target, timestamp, 0, info.size_bytes, payload_of(info))
+                row_degraded = row.degraded
         except NoSuchContainer:
             _, deleted = await self._commits.put_tombstone(target, self._cluster.place(target.key))
             await self._leftover_segments.after(target.key, noted, result)

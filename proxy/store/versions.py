@@ -52,7 +52,7 @@ class Versions:
         mode = await self._containers.versioning(target)
         if not mode:
             return target
-        newest = await self.newest(target)
+        newest = await find_newest(self._cluster, target, data=False, to_cover=mode == ENABLED)
         entry = newest.entry
         if entry is not None:
             self._cluster.clock.observe(max(entry.timestamp, entry.meta_timestamp))

@@ -143,14 +143,12 @@ class BulkPool:
 
     def look_after_paused(self) -> None:
         """See to transfers that nobody goes on with. Called every moment."""
-        now_s = trio.current_time()
         for transfer in list(self.transfers):
-            transfer.look_after(now_s - transfer.rests_since_s)
+            transfer.look_after(trio.current_time() - transfer.rests_since_s)
 
     def close_idle(self, older_than_s: float = 0.0) -> None:
         """Close what was not used for so long."""
-        now_s = trio.current_time()
-        while self._idle and now_s - self._idle[0].idle_since_s >= older_than_s:
+        while self._idle and trio.current_time() - self._idle[0].idle_since_s >= older_than_s:
             self._idle.popleft().transport.close()
 
 

@@ -99,6 +99,7 @@ __all__ = ["BulkFailed", "BulkRead", "BulkWrite", "DeviceClient", "PutBlobHeader
 TIMEOUT_S = 5.0
 FILLING_LOOK_S = 1.0
 PROGRESS_LOOK_S = 10.0
+_ARRAY_OF_3 = b"\x93"
 _STEADY_S = 1.0
 """A connection that lasted this long was no failed attempt."""
 
@@ -215,11 +216,16 @@ class DeviceClient:
     # ---------------------------------------------------------------------------------------------------------- requests
 
     def submit(
-        self, operation: Operation | Ping | GetRings, on_answer: Callable[[Any], None], timeout_s: float = TIMEOUT_S
+        self,
+        operation: Operation | Ping | GetRings,
+        on_answer: Callable[[Any], None],
+        timeout_s: float = TIMEOUT_S,
+        packed: bytes = b"",
     ) -> None:
         """Send a request; never blocks. `on_answer` gets its answer, once, perhaps before this returns.
 
         It must not raise (that would end `run`), and may submit. Time-outs are kept to about 0.1 s.
+        `packed`: what `pack_for_all` made of the operation.
         """
         route = ROUTES[type(operation)]
         connection = self._usable
@@ -230,10 +236,10 @@ class DeviceClient:
             detail = f"the device speaks version {self.version} of the protocol, which lacks {type(operation).__name__}"
             on_answer(route.answer(Status.REFUSED, detail=detail))
             return
-        if not route.valid(operation):
+        if not packed and not route.valid(operation):
             on_answer(route.answer(Status.REFUSED, detail=refusal(operation)))
             return
-        self._send(connection, route, operation, on_answer, int(timeout_s / TICK_S) + 2)
+        self._send(connection, route, operation, on_answer, int(timeout_s / TICK_S) + 2, packed)
 
     def _send(
         self,
@@ -242,9 +248,13 @@ class DeviceClient:
         operation: Operation | Ping | GetRings,
         on_answer: Callable[[Any], None],
         timeout_ticks: int,
+        packed: bytes = b"",
     ) -> None:
         request_id = self._next_id
-        message = pack((request_id, route.opcode, spoken(operation, self.version)))
+        if packed and self.version > 1:
+            message = _ARRAY_OF_3 + pack(request_id) + packed
+        else:
+            message = pack((request_id, route.opcode, spoken(operation, self.version)))
         size_bytes = len(message)
         waiting, settings = self._waiting, self._settings
         if len(waiting) >= settings.in_flight_max or self._waiting_bytes + size_bytes > settings.in_flight_bytes_max:
@@ -256,7 +266,7 @@ class DeviceClient:
         deadline_tick = now_tick + timeout_ticks
         if not waiting or deadline_tick < self._next_deadline_tick:
             self._next_deadline_tick = deadline_tick
-        waiting[request_id] = _Waiting(on_answer, route, now_tick, deadline_tick, size_bytes)
+        waiting[request_id] = tuple.__new__(_Waiting, (on_answer, route, now_tick, deadline_tick, size_bytes))
         connection.queue(message)
 
     @overload

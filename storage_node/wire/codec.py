@@ -187,6 +187,12 @@ def refusal(operation: Operation | Ping | GetRings) -> str:
     return str(wrong(type(operation).__name__, tuple(operation)))
 
 
+def pack_for_all(operation: Operation) -> bytes:
+    """A request behind its id, checked and packed once for all replicas; empty if it breaks a limit."""
+    route = ROUTES[type(operation)]
+    return pack(route.opcode) + pack(operation) if route.valid(operation) else b""
+
+
 def _unpack(payload: Buffer, array_count_max: int) -> object:
     """Unpack one msgpack value. The limit is on each array, so that a short frame can't claim gigabytes."""
     try:
@@ -235,7 +241,7 @@ def encode_answer(request_id: int, answer: Answer, version: int = VERSION) -> by
 
     A page too long for a message is cut short and says `truncated`; else REFUSED takes its place.
     """
-    packed = pack((request_id, spoken(answer, version)))
+    packed = pack((request_id, answer if version > 1 else spoken(answer, version)))
     while len(packed) > MESSAGE_BYTES_MAX:
         if isinstance(answer, FoundRows) and len(answer.items) > 1:
             answer = answer._replace(items=answer.items[: len(answer.items) // 2], truncated=True)

@@ -17,9 +17,8 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass
-from typing import Final
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
 
 from proxy.http.message import BodyReader, ClientDisconnected
 from proxy.s3.body.checksums import (
@@ -54,8 +53,7 @@ _WITH_TRAILER: Final = frozenset((STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_T
 _NO_METADATA: Final[Metadata] = {}
 
 
-@dataclass(frozen=True, slots=True)
-class Announcement:
+class Announcement(NamedTuple):
     """What the client says of its payload."""
 
     length: int | None
@@ -191,17 +189,18 @@ class _Examiner:
         self._sha256 = new_checksum("sha256") if announcement.sha256 is not None else None
         self._md5 = new_checksum("md5") if check_md5 and announcement.md5 is not None else None
         algorithm = announcement.algorithm or compute
-        at_hand = {"sha256": self._sha256, "md5": self._md5}.get(algorithm)
-        self._checksum: Checksum | None = at_hand or (new_checksum(algorithm) if algorithm else None)
-        sums = {id(part): part for part in (self._sha256, self._md5, self._checksum) if part is not None}
-        self._updates = [part.update for part in sums.values()]
-        if signatures is not None:
-            self._updates.append(signatures.update)
+        self._checksum: Checksum | None = None
+        if algorithm:
+            self._checksum = {"sha256": self._sha256, "md5": self._md5}.get(algorithm) or new_checksum(algorithm)
+        self._updates: list[Callable[[bytes], object]] = [] if signatures is None else [signatures.update]
+        self.thread_worthy = signatures is not None
+        """Hashing takes so long that a thread pays for large pieces; CRCs are done before a thread would begin."""
+        for part in {self._sha256, self._md5, self._checksum}:
+            if part is not None:
+                self._updates.append(part.update)
+                self.thread_worthy |= part.name not in FAST_ALGORITHMS
         self.is_idle = not self._updates
         """There is nothing to hash."""
-        slow = [part for part in sums.values() if part.name not in FAST_ALGORITHMS]
-        self.thread_worthy = bool(slow) or signatures is not None
-        """Hashing takes so long that a thread pays for large pieces; CRCs are done before a thread would begin."""
 
     def take(self, events: list[Event]) -> None:
         """What came next. Raises `S3Error`."""

@@ -52,6 +52,7 @@ from proxy.store.model import (
     Metadata,
     NoSuchObject,
     ObjectInfo,
+    Overwritten,
     PutObjectRequest,
     Segment,
     StoreError,
@@ -122,7 +123,10 @@ class Objects:
 
     async def get_object(self, call: Call) -> Response:
         """GetObject."""
-        return await looked_up_again(partial(self._get_object, call))
+        try:
+            return await self._get_object(call)
+        except Overwritten:
+            return await looked_up_again(partial(self._get_object, call))
 
     async def _get_object(self, call: Call) -> Response:
         """The object as it is now. Raises Overwritten."""

@@ -71,6 +71,7 @@ def _bucket_of_host(host: bytes, suffixes: tuple[str, ...]) -> bytes:
     return b""
 
 
+@lru_cache(maxsize=1024)
 def decode_bucket(raw: bytes) -> bytes:
     """A bucket's name, percent-decoded and fit for looking up; b"" for none."""
     name = unquote_to_bytes(raw) if _PERCENT in raw else raw

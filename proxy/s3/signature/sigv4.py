@@ -24,11 +24,14 @@ from __future__ import annotations
 import hashlib
 import hmac
 import re
+from binascii import hexlify
 from collections.abc import Mapping
-from dataclasses import dataclass
 from time import gmtime, strftime
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import quote_from_bytes, unquote_to_bytes
+
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.hmac import HMAC
 
 from proxy.forwarding import host_advice, other_ports
 from proxy.s3.errors import CODES, S3Error
@@ -67,8 +70,7 @@ KEYS_KEPT_MAX: Final = 4096
 _PLAIN_PATH: Final = re.compile(rb"[A-Za-z0-9/._~-]*")
 
 
-@dataclass(frozen=True, slots=True)
-class ChunkSigning:
+class ChunkSigning(NamedTuple):
     """What the signatures of a body's chunks hang on: the head's signature is the first of the chain."""
 
     signing_key: bytes
@@ -99,11 +101,10 @@ def canonical_query(query: bytes) -> bytes:
 
 def canonical_request(claim: Claim, method: str, path: bytes, query: bytes, headers: Mapping[bytes, bytes]) -> bytes:
     """What was signed of the request, as far as this request is the one that was signed."""
-    lines = [method.encode("ascii"), canonical_path(path), canonical_query(query)]
-    lines += [name + b":" + b" ".join(headers.get(name, b"").split()) for name in claim.signed_headers]
-    lines.append(b"")
-    lines.append(b";".join(claim.signed_headers))
-    lines.append(claim.payload.encode("ascii"))
+    lines = [method.encode(), canonical_path(path), query and canonical_query(query)]
+    for name in claim.signed_headers:
+        lines.append(name + b":" + b" ".join(headers.get(name, b"").split()))  # noqa: PERF401 (a comprehension is a call)
+    lines += b"", b";".join(claim.signed_headers), claim.payload.encode()
     return b"\n".join(lines)
 
 
@@ -129,18 +130,20 @@ class Verifier:
     def __init__(self, region: str | None = None, keys_kept_max: int = KEYS_KEPT_MAX) -> None:
         self._region = region
         self._keys_kept_max = keys_kept_max
-        self._keys: dict[tuple[str, str, str, str], bytes] = {}
+        self._keys: dict[tuple[str, str, str, str], tuple[bytes, HMAC]] = {}
+        """Each with an HMAC that is set up with it: a copy costs a third of a new one."""
 
     def signing_key(self, secret: str, date: str, region: str, service: str = "s3") -> bytes:
         """Like the function, remembered."""
         name = (secret, date, region, service)
-        key = self._keys.get(name)
-        if key is None:
-            key = signing_key(secret, date, region, service)
-            if len(self._keys) >= self._keys_kept_max:
-                del self._keys[next(iter(self._keys))]  # the oldest
-            self._keys[name] = key
-        return key
+        return (self._keys.get(name) or self._derive(name))[0]
+
+    def _derive(self, name: tuple[str, str, str, str]) -> tuple[bytes, HMAC]:
+        key = signing_key(*name)
+        if len(self._keys) >= self._keys_kept_max:
+            del self._keys[next(iter(self._keys))]  # the oldest
+        derived = self._keys[name] = key, HMAC(key, SHA256())
+        return derived
 
     def verify(
         self,
@@ -165,20 +168,23 @@ class Verifier:
         check_signed_headers(claim, headers)
         canonical = canonical_request(claim, method, path, query, headers)
         to_sign = string_to_sign(claim, canonical)
-        key = self.signing_key(secret, claim.date, claim.region, claim.service)
-        if not _signs(key, to_sign, claim):
+        name = (secret, claim.date, claim.region, claim.service)
+        key, keyed = self._keys.get(name) or self._derive(name)
+        if not _signs(keyed, to_sign, claim):
             # A proxy on the way may have changed the port in Host, on which nothing here hangs.
             for host in other_ports(headers):
                 other = canonical_request(claim, method, path, query, {**headers, b"host": host})
-                if _signs(key, string_to_sign(claim, other), claim):
+                if _signs(keyed, string_to_sign(claim, other), claim):
                     break
             else:
                 raise does_not_match(claim.access_key, claim.signature, to_sign, canonical, headers)
         return ChunkSigning(key, claim.signature, claim.amz_date, claim.scope)
 
 
-def _signs(key: bytes, to_sign: bytes, claim: Claim) -> bool:
-    return hmac.compare_digest(hmac.digest(key, to_sign, "sha256").hex().encode("ascii"), claim.signature)
+def _signs(keyed: HMAC, to_sign: bytes, claim: Claim) -> bool:
+    mac = keyed.copy()
+    mac.update(to_sign)
+    return hmac.compare_digest(hexlify(mac.finalize()), claim.signature)
 
 
 def check_time(claim: Claim, now_s: float) -> None:

@@ -9,6 +9,7 @@ Source: "Authenticating Requests (AWS Signature Version 4)" in the Amazon S3 API
 from __future__ import annotations
 
 import calendar
+import hashlib
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -31,6 +32,9 @@ STREAMING_SIGNED: Final = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"
 STREAMING_SIGNED_TRAILER: Final = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER"
 STREAMING_UNSIGNED_TRAILER: Final = "STREAMING-UNSIGNED-PAYLOAD-TRAILER"
 PAYLOAD_KINDS: Final = frozenset((UNSIGNED, STREAMING_SIGNED, STREAMING_SIGNED_TRAILER, STREAMING_UNSIGNED_TRAILER))
+_USUAL_PAYLOADS: Final[Mapping[bytes | None, str]] = {
+    kind.encode(): kind for kind in (*PAYLOAD_KINDS, hashlib.sha256().hexdigest())
+}
 
 QUERY_PARAMETERS: Final = (
     b"X-Amz-Algorithm", b"X-Amz-Credential", b"X-Amz-Signature", b"X-Amz-Date", b"X-Amz-SignedHeaders", b"X-Amz-Expires",
@@ -41,9 +45,9 @@ _SHA256_HEX: Final = re.compile(r"[0-9a-fA-F]{64}")
 _SIGNATURE: Final = re.compile(rb"[0-9a-f]{64}")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)
 class Claim:
-    """What a request says of its own signature."""
+    """What a request says of its own signature. Never changed, but not frozen: that costs eight times as much to make."""
 
     access_key: str
     date: str
@@ -76,7 +80,7 @@ def has_claim(query: bytes, headers: Mapping[bytes, bytes]) -> bool:
 def parse_claim(query: bytes, headers: Mapping[bytes, bytes], service: str = "s3") -> Claim:
     """The claim of a request that has one. Raises `S3Error` where it is malformed."""
     authorization = headers.get(b"authorization")
-    if b"X-Amz-Algorithm=" in query:
+    if query and b"X-Amz-Algorithm=" in query:
         if authorization is not None:
             raise only_one_mechanism(authorization)
         return _claim_of_query(query, headers, service)
@@ -110,22 +114,23 @@ def _claim_of_header(authorization: bytes, headers: Mapping[bytes, bytes], servi
     if not separator or not _SIGNATURE.fullmatch(signature):
         # The rare order, or an error: all three parts as one would read them.
         fixed, signature = _reordered(authorization)
+    access_key, date, region, signed_headers, amz_date, signed_s = _parse_dated(
+        fixed, service, headers.get(b"x-amz-date"), headers.get(b"date", b"")
+    )
+    payload = _USUAL_PAYLOADS.get(headers.get(b"x-amz-content-sha256")) or _payload_of_headers(headers)
+    return Claim(access_key, date, region, signed_headers, signature, amz_date, signed_s, payload, None, service)
+
+
+@lru_cache(REMEMBERED_MAX)
+def _parse_dated(
+    fixed: bytes, service: str, amz_date_header: bytes | None, date_header: bytes
+) -> tuple[str, str, str, tuple[bytes, ...], str, int]:
+    """`_parse_fixed` and the time of signing: what a client's requests of one second have in common."""
     access_key, date, region, signed_headers = _parse_fixed(fixed, service)
-    amz_date, signed_s = _time_of_headers(headers)
+    amz_date, signed_s = _time_of_headers(amz_date_header, date_header)
     if not amz_date.startswith(date):
         raise malformed(f'Invalid credential date "{date}". This date is not the same as X-Amz-Date: "{amz_date[:8]}".')
-    return Claim(
-        access_key,
-        date,
-        region,
-        signed_headers,
-        signature,
-        amz_date,
-        signed_s,
-        _payload_of_headers(headers),
-        None,
-        service,
-    )
+    return access_key, date, region, signed_headers, amz_date, signed_s
 
 
 def _reordered(authorization: bytes) -> tuple[bytes, bytes]:
@@ -204,13 +209,12 @@ def parse_amz_date(text: bytes) -> int:
     return calendar.timegm((year, month, day, hour, minute, second, 0, 0, 0))
 
 
-def _time_of_headers(headers: Mapping[bytes, bytes]) -> tuple[str, int]:
+def _time_of_headers(given: bytes | None, date_header: bytes) -> tuple[str, int]:
     """When a header's signature was made: x-amz-date, or else Date."""
-    given = headers.get(b"x-amz-date")
     try:
         if given is not None:
             return given.decode("latin-1"), parse_amz_date(given)
-        given = headers.get(b"date", b"")
+        given = date_header
         if _AMZ_DATE.fullmatch(given):
             return given.decode("ascii"), parse_amz_date(given)
         seconds = parse_date_header(given)

@@ -129,6 +129,8 @@ class Placement:
     def handoffs(self) -> Iterator[Replica]:
         """The other devices, in the order in which they stand in for a primary."""
         cluster = self._cluster
+        if all(replica in self.primaries for replica in cluster.replicas.values()):
+            return
         for device in cluster.ring.handoffs(cluster.ring.partition(self.hash)):
             replica = cluster.replicas[device.id]
             if replica not in self.primaries:  # it may be one if the rings have changed since
@@ -322,6 +324,12 @@ class Cluster:
         if self._new_until_s is None:
             self._new_until_s = now_s + self._cautious_s
         return now_s < self._new_until_s
+
+    def local_majority(self, placement: Placement) -> tuple[Replica, ...]:
+        """The primaries whose agreement decides a read without the wire; none unless all are local and all is well."""
+        if not self.all_local or placement.moving or self.monotonic() < self._cautious_until_s:
+            return ()
+        return placement.primaries if self.thorough else placement.primaries[: placement.need]
 
     def note_failure(self) -> None:
         """A device did not answer or took no write: be cautious for a while."""

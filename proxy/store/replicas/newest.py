@@ -20,7 +20,10 @@ from dataclasses import dataclass
 from proxy.store.model import Unavailable
 from proxy.store.replicas.cluster import Cluster, Placement, Replica
 from proxy.store.replicas.quorum import Gather, read
+from storage_node.device.reads.reader import LocalReader
 from storage_node.wire.operations import Answer, Entry, Found, GetObject, ReadOperation, Status
+
+_FOUND = int(Status.FOUND)
 
 
 @dataclass(slots=True)
@@ -46,11 +49,8 @@ async def find_version(cluster: Cluster, key: bytes, *, data: bool, newest: bool
     Raises Unavailable if no device answers.
     """
     placement = cluster.place(key)
-    if cluster.all_local and not newest and not cluster.cautious and not placement.moving:
-        quick = _find_locally(placement, key, data, len(placement.primaries) if cluster.thorough else placement.need)
-        if quick is not None:
-            return quick
-    return await _find_anywhere(cluster, placement, key, data, newest)
+    quick = None if newest else _find_locally(cluster, placement, key, data)
+    return quick or await _find_anywhere(cluster, placement, key, data, newest)
 
 
 async def find_certainly(cluster: Cluster, key: bytes) -> Version:
@@ -64,31 +64,39 @@ async def find_certainly(cluster: Cluster, key: bytes) -> Version:
     return version
 
 
-def _find_locally(placement: Placement, key: bytes, data: bool, ask: int) -> Version | None:
-    """The answer of the first `ask` primaries if all are local, have the object and agree; else None."""
-    primaries = placement.primaries
-    reader = primaries[0].reader
+def _find_locally(cluster: Cluster, placement: Placement, key: bytes, data: bool) -> Version | None:
+    """`find_version` without waiting, if enough primaries are local, have the object and agree; else None."""
+    asked = cluster.local_majority(placement)
+    if not asked:
+        return None
+    hash_, reader = placement.hash, asked[0].reader
     assert reader is not None
-    first = reader.read(GetObject(placement.hash, key, data))
-    if not isinstance(first, Found) or first.status != Status.FOUND:
+    first = reader.read(tuple.__new__(GetObject, (hash_, key, data)))
+    assert isinstance(first, Found)
+    status, entry, content, _ = first
+    if status != _FOUND or entry is None or reader.filling:
         return None
-    entry = first.entry
-    if entry is None or reader.filling:
-        return None
-    versions = GetObject(placement.hash, key, False)
-    for replica in primaries[1:ask]:
-        assert replica.reader is not None
-        other = replica.reader.read(versions)
-        if (
-            not isinstance(other, Found)
-            or other.status != Status.FOUND
-            or other.entry is None
-            or replica.reader.filling
-            or other.entry.timestamp != entry.timestamp
-            or other.entry.meta_timestamp != entry.meta_timestamp
-        ):
+    timestamps = entry[:2]
+    for replica in asked[1:]:
+        reader = replica.reader
+        assert reader is not None
+        if (reader.timestamps(hash_) or _read_timestamps(reader, hash_, key)) != timestamps:
             return None
-    return Version(placement, key, entry, first.data, primaries, False)
+    return Version(placement, key, entry, content, placement.primaries, False)
+
+
+def _read_timestamps(reader: LocalReader, hash_: bytes, key: bytes) -> tuple[int, int] | None:
+    found = reader.read(GetObject(hash_, key, False))
+    assert isinstance(found, Found)
+    return found.entry[:2] if found.status == _FOUND and found.entry is not None and not reader.filling else None
+
+
+def is_new_locally(cluster: Cluster, placement: Placement) -> bool:
+    """Whether all is well, and all primaries are local and have no entry of the name. Handoffs are not asked."""
+    return bool(cluster.local_majority(placement)) and all(
+        replica.reader is not None and replica.reader.timestamps(placement.hash) == ()
+        for replica in placement.primaries
+    )
 
 
 async def _find_anywhere(cluster: Cluster, placement: Placement, key: bytes, data: bool, newest: bool) -> Version:

@@ -23,19 +23,22 @@ from proxy.store.version_names import version_prefix
 from storage_node.wire.operations import SHARED_BYTES, Answer, FoundNewest, GetNewest, Status
 
 
-async def find_newest(cluster: Cluster, target: ObjectName, *, data: bool, newest: bool = False) -> Version:
+async def find_newest(
+    cluster: Cluster, target: ObjectName, *, data: bool, newest: bool = False, to_cover: bool = False
+) -> Version:
     """The newest version of an object, the null version perhaps, or its tombstone where no version is left.
 
     `newest` asks every primary and handoff that can be reached. Raises Unavailable if no device answers.
+    `to_cover`: for a writer of the next version. If a majority has none, no tombstone or handoff is searched for.
     """
     key, versions = target.key, version_prefix(target)
     placement = cluster.place(key)
     if not newest and not cluster.cautious:
         if cluster.all_local and not placement.moving:
             ask = len(placement.primaries) if cluster.thorough else placement.need
-            agreed = _agreed_locally(cluster, placement, ask, GetNewest(placement.hash, key, versions, data))
+            agreed = _agreed_locally(cluster, placement, ask, GetNewest(placement.hash, key, versions, data), to_cover)
         else:
-            agreed = await _agreed(cluster, placement, key, versions, data)
+            agreed = await _agreed(cluster, placement, key, versions, data, to_cover)
         if agreed is not None:
             return agreed
     own = await find_version(cluster, key, data=data, newest=newest)
@@ -54,13 +57,19 @@ async def find_newest(cluster: Cluster, target: ObjectName, *, data: bool, newes
         behind = found.placement.hash
 
 
-def _agreed_locally(cluster: Cluster, placement: Placement, ask: int, question: GetNewest) -> Version | None:
+def _agreed_locally(
+    cluster: Cluster, placement: Placement, ask: int, question: GetNewest, to_cover: bool
+) -> Version | None:
     """The same as `_agreed`, where all devices are on this machine: without a task, and the data from the first."""
     found: FoundNewest | None = None
+    missing = 0
     for replica in placement.primaries[:ask]:
         reader = replica.reader
         assert reader is not None
         answer = reader.read(question if found is None else question._replace(data=False))
+        if to_cover and answer.status == Status.MISSING and not reader.filling:
+            missing += 1
+            continue
         if (
             not isinstance(answer, FoundNewest)
             or answer.entry is None
@@ -74,12 +83,16 @@ def _agreed_locally(cluster: Cluster, placement: Placement, ask: int, question: 
         elif answer.key != found.key or answer.entry[:2] != entry[:2]:
             return None
     if found is None:
+        return Version(placement, question.key, None, None, (), False)
+    if missing:
         return None
     place = cluster.place_beside(placement, found.hash)
     return Version(place, found.key, entry, found.data, place.primaries, False)
 
 
-async def _agreed(cluster: Cluster, placement: Placement, key: bytes, versions: bytes, data: bool) -> Version | None:
+async def _agreed(
+    cluster: Cluster, placement: Placement, key: bytes, versions: bytes, data: bool, to_cover: bool
+) -> Version | None:
     """What the devices of a majority say alike; None where they differ, have nothing or are too few."""
     first = GetNewest(placement.hash, key, versions, data)
     others = first._replace(data=False)
@@ -87,6 +100,8 @@ async def _agreed(cluster: Cluster, placement: Placement, key: bytes, versions: 
         cluster, placement, lambda index: others if index else first, everyone=cluster.thorough
     )
     found = _found(answers)
+    if to_cover and not degraded and not found:
+        return Version(placement, key, None, None, (), False)
     if degraded or len(found) < len(answers):
         return None
     _, one = found[0]

@@ -38,6 +38,7 @@ import trio
 from proxy.store.model import InsufficientStorage, NameInvalid, ObjectLocked, Unavailable
 from proxy.store.replicas.cluster import Cluster, Placement, Replica
 from storage_node.device.writes.retention import DETAIL
+from storage_node.wire.codec import pack_for_all
 from storage_node.wire.operations import Answer, Operation, ReadOperation, Status, WriteOperation, Written
 
 WRITE_TIMEOUT_S = 5.0
@@ -79,12 +80,11 @@ class Waiter:
         if self._decided:
             return
         self._task = trio.lowlevel.current_task()
+        await trio.lowlevel.wait_task_rescheduled(self._abort)
 
-        def abort(_: trio.lowlevel.RaiseCancelT) -> trio.lowlevel.Abort:
-            self._task = None
-            return trio.lowlevel.Abort.SUCCEEDED
-
-        await trio.lowlevel.wait_task_rescheduled(abort)
+    def _abort(self, _: trio.lowlevel.RaiseCancelT) -> trio.lowlevel.Abort:
+        self._task = None
+        return trio.lowlevel.Abort.SUCCEEDED
 
 
 @dataclass(slots=True)
@@ -133,8 +133,10 @@ class _Write(Waiter):
         if not use_handoffs:
             self._handoffs = iter(())
         self._pending = self._pending_primaries = len(primaries)
+        operation, answered = self._operation, self._answered
+        packed = pack_for_all(operation)
         for replica in primaries:
-            replica.client.submit(self._operation, partial(self._answered, True, replica), WRITE_TIMEOUT_S)
+            replica.client.submit(operation, partial(answered, True, replica), WRITE_TIMEOUT_S, packed)
 
     async def outcome(self) -> WriteResult:
         """The result, once a majority has it or none can be had any more."""

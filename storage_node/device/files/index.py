@@ -86,6 +86,8 @@ FORGOTTEN = Struct("<IIIQ")
 """Place, and the log position (see `log_position`) before which nothing of the name counts."""
 
 unpack_entry = ENTRY.unpack_from
+unpack_timestamps = Struct("<16xQQ").unpack_from
+"""Of an entry: those of its data and of its metadata."""
 pack_entry = ENTRY.pack
 unpack_row = ROW.unpack_from
 pack_row = ROW.pack

@@ -42,7 +42,14 @@ import structlog
 from storage_node.device.files.blob import ObjectReader
 from storage_node.device.files.disk import Disk, RealDisk
 from storage_node.device.files.identity import Layout, read_filling, read_identity
-from storage_node.device.files.index import POSITION_KEY, STATISTICS_KEY, OpenEnvironment, open_index, shared_process_id
+from storage_node.device.files.index import (
+    POSITION_KEY,
+    STATISTICS_KEY,
+    OpenEnvironment,
+    open_index,
+    shared_process_id,
+    unpack_timestamps,
+)
 from storage_node.device.files.log import PlaceGone, SegmentCache
 from storage_node.device.reads.audit import Audited, AuditEntries, AuditRows, audit_entries, audit_rows
 from storage_node.device.reads.view import View, is_coarse
@@ -144,6 +151,8 @@ class LocalReader:
         kind = type(operation)
         if kind is GetObject:
             answer = self._attempt(View.get_object, operation)  # type: ignore[arg-type]  # chosen by type
+            if type(answer) is Found:
+                return answer
             if answer is Status.CORRUPT:
                 self._note_lost(operation.hash, operation.key)  # type: ignore[union-attr]  # it is one
         elif kind is ListRows:
@@ -156,7 +165,26 @@ class LocalReader:
             return FoundDigests(Status.REFUSED, detail="only the device keeps these digests: ask its server")
         else:
             answer = self._attempt(View.read, operation)
-        return _ANSWERS[kind](answer) if isinstance(answer, Status) else answer
+        return _ANSWERS[kind](answer) if type(answer) is Status else answer
+
+    def timestamps(self, hash_: bytes) -> tuple[int, ...] | None:
+        """Those of an object's data and metadata, to compare replicas by; () if it has no entry. None: ask `read`.
+
+        A third of the cost of `read`, to which it leaves opening, checking and a device that is being filled.
+        """
+        parts = self._parts
+        if parts is None or self.filling or self._now_ms() >= self._check_at_ms:
+            return None
+        key = b"\x00" + hash_
+        try:
+            with parts.recent_env.env.begin() as txn:
+                value = txn.get(key)
+            if value is None:
+                with parts.index_env.env.begin() as txn:
+                    value = txn.get(key)
+        except lmdb.Error:
+            return None
+        return unpack_timestamps(value) if value else ()
 
     def open_read(self, hash_: bytes, key: bytes, timestamp: int | None = None) -> ObjectReader | Status:
         """As Device.open_read; Status.UNREACHABLE as in read()."""

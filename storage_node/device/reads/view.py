@@ -17,6 +17,7 @@ import errno
 import os
 from collections.abc import Callable, Iterator
 from functools import partial
+from struct import Struct
 from typing import TYPE_CHECKING, Any
 
 from xxhash import xxh3_64_intdigest
@@ -82,7 +83,10 @@ _STRETCH_ROWS_MAX = 2048
 _FOUND = int(Status.FOUND)
 _MISSING = Found(Status.MISSING)
 _NONE = FoundNewest(Status.MISSING)
-_unpack_prefix = PREFIX.unpack_from
+_unpack_start = Struct(PREFIX.format + "II").unpack_from
+"""A record's magic, checksum, length and offset."""
+_new = tuple.__new__
+"""Makes a NamedTuple without a Python call."""
 
 
 class View:
@@ -150,14 +154,14 @@ class View:
         meta_start = start + key_bytes
         if value[start:meta_start] != key:
             return Found(Status.REFUSED, detail=COLLISION)
-        entry = Entry(
-            timestamp, meta_timestamp, kind == TOMBSTONE, size, value[meta_start:], flags & FLAG_MANIFEST != 0
+        entry = _new(
+            Entry, (timestamp, meta_timestamp, kind == TOMBSTONE, size, value[meta_start:], flags & FLAG_MANIFEST != 0)
         )
         if not with_data or kind == TOMBSTONE or size > SMALL_BYTES_MAX:
-            return Found(_FOUND, entry)
+            return _new(Found, (_FOUND, entry, None, ""))
         try:
             if kind == OBJECT:
-                return Found(_FOUND, entry, self.record(segment, offset, length)[length - size :])
+                return _new(Found, (_FOUND, entry, self.record(segment, offset, length)[length - size :], ""))
             reader = self.open_blob(hash_, decode_entry(value))
             try:
                 return Found(_FOUND, entry, bytes(reader.read(0, size)))
@@ -231,12 +235,12 @@ class View:
             raise
         if len(raw) != length or length < HEADER_BYTES:
             raise CorruptData(f"segment {segment} ends in the record at {offset}")
-        magic, checksum = _unpack_prefix(raw)
+        magic, checksum, stated_length, stated_offset = _unpack_start(raw)
         if (
             magic != MAGIC
             or xxh3_64_intdigest(memoryview(raw)[12:], opened.seed) != checksum
-            or int.from_bytes(raw[12:16], "little") != length
-            or int.from_bytes(raw[16:20], "little") != offset
+            or stated_length != length
+            or stated_offset != offset
         ):
             raise CorruptData(f"segment {segment}: the record at {offset} has a wrong checksum")
         return raw

@@ -34,7 +34,9 @@ BLOB_ID = bytes(range(16))
 DATA = Random(5).randbytes(3 * CHUNK_BYTES + 1000)
 
 
-def make_writer(path: Path, inline_bytes_max: int = 100, disk: RealDisk | None = None, buffers: BufferPool | None = None) -> BlobWriter:
+def make_writer(
+    path: Path, inline_bytes_max: int = 100, disk: RealDisk | None = None, buffers: BufferPool | None = None
+) -> BlobWriter:
     """A writer with directories of its own."""
     for name in ("incoming", "blobs/00"):
         (path / name).mkdir(parents=True, exist_ok=True)
