@@ -24,7 +24,7 @@ from typing import Any
 from bench.endings import unwind_on_signals
 from bench.limits import all_limits
 from bench.load import WrongAnswerError
-from bench.measure import Subject, compare, say
+from bench.measure import Series, Subject, compare, say
 from bench.others import run_parts
 from bench.plots import draw
 from bench.report import against_limits, machine, markdown, ratios
@@ -53,13 +53,13 @@ def main() -> int:
         _make_folder(arguments.folder)
     with tempfile.TemporaryDirectory(prefix="ringstead-bench-", dir=arguments.folder) as folder:
         report = run(Path(folder), workloads, arguments)
-    # Written before the parts run too: what was measured for hours is not lost with them.
-    _write(report, arguments.output)
-    if arguments.parts:
+        # Before the data is removed and the parts run: a signal during either must not lose it.
+        _write(report, arguments.output)
+    if arguments.parts and not report["exit_code"]:
         report["parts"] = run_parts()
         _write(report, arguments.output)
     print(markdown(report))
-    return 0 if report["systems"] else 1
+    return int(report["exit_code"] or not report["systems"])
 
 
 def _make_folder(folder: Path) -> None:
@@ -121,14 +121,24 @@ def run(folder: Path, workloads: list[Workload], arguments: argparse.Namespace) 
                 continue
             subject.measure_idle()
             subjects.append(subject)
-        found = compare(subjects, workloads, seconds=arguments.seconds, rounds=arguments.rounds)
-        systems = {subject.name: _about(subject) for subject in subjects}
+        found: dict[str, dict[str, Series]] = {}
+        systems: dict[str, Any] = {}
+        after, exit_code = before, None
+        try:
+            compare(subjects, workloads, seconds=arguments.seconds, rounds=arguments.rounds, found=found)
+            systems = {subject.name: _about(subject) for subject in subjects}
+            stack.close()
+            after = all_limits(folder)
+        except SystemExit as signalled:
+            exit_code = signalled.code
+            systems = systems or {subject.name: _about(subject) for subject in subjects}
     report = {
         "machine": about,
         "seconds": arguments.seconds,
         "rounds": arguments.rounds,
         "limits_before": before,
-        "limits_after": all_limits(folder),
+        "limits_after": after,
+        "exit_code": exit_code,
         "load_after": os.getloadavg()[0],
         "systems": systems,
         "absent": absent,

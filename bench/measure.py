@@ -30,9 +30,11 @@ from bench.plan import listed_name, make_plan, object_name
 from bench.systems.base import NotSupported, System, SystemFailed, wait_s
 from bench.systems.usage import disk_written_bytes
 from bench.verify import ask, verify
-from bench.workloads import KIB, Names, Workload, in_s3, with_s3
+from bench.workloads import KIB, MIB, Names, Workload, in_s3, with_s3
 
 WARM_UP_S: Final = 2.0
+LARGE_PUT_S_MIN: Final = 6.0
+"""Uploads that are under way when a run ends are not counted, so a run must hold many."""
 NAMES_MARGIN: Final = 1.6
 """Names made for a run that uses each once, over what the last run used: a quicker run must not end early."""
 NAMES_MIN_EACH: Final = 20
@@ -69,7 +71,7 @@ class Series:
     def summary(self) -> dict[str, Any]:
         """Medians and spread, as plain values; each run's own too. A series that a wrong answer ended is no result."""
         if self.problem or not self.runs:
-            return {"problem": self.problem}
+            return {"problem": self.problem or "no run has ended"}
         results = [run.result for run in self.runs]
         rates = sorted(result.rate for result in results)
         rate = statistics.median(rates)
@@ -242,25 +244,37 @@ def _container(workload: Workload) -> str:
 
 
 def compare(
-    subjects: Sequence[Subject], workloads: Sequence[Workload], *, seconds: float, rounds: int
+    subjects: Sequence[Subject],
+    workloads: Sequence[Workload],
+    *,
+    seconds: float,
+    rounds: int,
+    found: dict[str, dict[str, Series]] | None = None,
 ) -> dict[str, dict[str, Series]]:
-    """Title -> system -> its runs."""
-    found: dict[str, dict[str, Series]] = {}
+    """Title -> system -> its runs. Each run is added to `found` as it ends, so an interruption loses none."""
+    found = {} if found is None else found
     rebalanced: set[str] = set()
     workloads = with_s3(workloads, [subject.name for subject in subjects if subject.speaks_s3_alone])
     for condition in dict.fromkeys(workload.condition for workload in workloads):
         chosen = [workload for workload in workloads if workload.condition == condition]
         for workload in chosen:
-            found[workload.title] = _compare_one(subjects, workload, rebalanced, seconds, rounds)
+            series = found[workload.title] = {subject.name: Series(workload) for subject in subjects}
+            _compare_one(subjects, workload, series, rebalanced, seconds, rounds)
     return found
 
 
 def _compare_one(
-    subjects: Sequence[Subject], workload: Workload, rebalanced: set[str], seconds: float, rounds: int
-) -> dict[str, Series]:
+    subjects: Sequence[Subject],
+    workload: Workload,
+    series: dict[str, Series],
+    rebalanced: set[str],
+    seconds: float,
+    rounds: int,
+) -> None:
     """Runs of one workload. `rebalanced` are the systems whose data has begun to move: that happens once."""
     condition = workload.condition
-    series = {subject.name: Series(workload) for subject in subjects}
+    if workload.method == "PUT" and workload.size_bytes >= 64 * MIB:
+        seconds = max(seconds, LARGE_PUT_S_MIN)
     able = []
     for subject in subjects:
         if subject.speaks_s3_alone and workload.dialect == "swift":
@@ -297,7 +311,6 @@ def _compare_one(
     if condition == "node-dead":
         for subject in able:
             subject.system.revive_node()
-    return series
 
 
 def say(line: str) -> None:

@@ -31,8 +31,16 @@ AIMS: Final[dict[str, dict[str, float]]] = {
     "page of 1,000 of 100,000 names (4)": {"swift": 15},
     "PUT 1 MiB (8)": {"swift": 2.5},
     "GET 1 MiB (8)": {"swift": 4},
+    "S3 GET 4 KiB (32)": {"minio": 4, "swift": 40},
+    "S3 PUT 4 KiB (32)": {"minio": 8, "swift": 50},
+    "S3 PUT 1 MiB (8)": {"minio": 1.2},
+    "S3 PUT 64 MiB (2)": {"minio": 1.2},
 }
 """How many times a peer's rate is aimed at."""
+INTERRUPTED: Final = (
+    "**Interrupted.** These are the runs that had ended. The machine was not measured again, so *after* repeats *before*, "
+    "and memory may have been read while a system stopped."
+)
 CHEAP_SYNC_MS: Final = 0.5
 """Below this a sync costs less than what any of the systems computes for a PUT."""
 S3_SHARE_MIN: Final = 0.6
@@ -86,6 +94,7 @@ def _first_line(*command: str) -> str:
 def markdown(report: dict[str, Any]) -> str:
     """The whole report."""
     parts = [
+        INTERRUPTED if report.get("exit_code") else "",
         _heading(report),
         _limits(report),
         _systems(report),

@@ -111,6 +111,18 @@ COMPARED: Final = (
 
 S3: Final = tuple(in_s3(workload) for workload in (PUT4K, GET4K, of_size("HEAD", "4 KiB", 32), pages(100_000)))
 
+TARGETS: Final = tuple(
+    in_s3(workload)
+    for workload in (
+        PUT4K,
+        replace(GET4K, names=Names("read-few", 1_000, 4 * KIB)),
+        of_size("PUT", "4 KiB", 1),
+        of_size("PUT", "1 MiB", 8),
+        of_size("PUT", "64 MiB", 2),
+    )
+)
+"""The cases with a target against MinIO, and one writer. Few names, so that the slowest peer is filled in seconds."""
+
 CONDITIONS: Final = (
     replace(GET4K, title="GET 4 KiB hot keys (32)", draw="hot"),
     Workload("mixed 70/20/10 4 KiB (32)", "MIX", 32, 4 * KIB, names_of("4 KiB")),
@@ -133,6 +145,7 @@ bodies, nor more DELETEs than the disk has room for what is to be deleted."""
 
 SUITES: Final[dict[str, tuple[Workload, ...]]] = {
     "quick": (PUT4K, GET4K),
+    "targets": TARGETS,
     "peers": COMPARED,
     "standard": (*COMPARED, *S3, *CONDITIONS),
     "matrix": MATRIX,

@@ -1,6 +1,6 @@
 """Every system that the harness knows, by name.
 
-Ringstead, Swift and Ceph's gateway speak Swift's dialect and S3; MinIO, Garage and SeaweedFS speak S3 alone. All are
+Ringstead, Swift and Ceph's gateway speak Swift's dialect and S3; the others speak S3 alone. All are
 verified in each dialect before they are measured.
 """
 
@@ -15,6 +15,7 @@ from bench.systems.ceph import Ceph
 from bench.systems.garage import Garage
 from bench.systems.minio import Minio
 from bench.systems.ringstead import Ringstead
+from bench.systems.rustfs import Rustfs
 from bench.systems.seaweedfs import Seaweedfs
 from bench.systems.swift import Swift
 
@@ -23,6 +24,7 @@ SYSTEMS: Final[dict[str, Callable[[Path], System]]] = {
     "swift": Swift,
     "ceph-rgw": Ceph,
     "minio": Minio,
+    "rustfs": Rustfs,
     "garage": Garage,
     "seaweedfs": Seaweedfs,
 }

@@ -45,6 +45,8 @@ class Ringstead(System):
             str(self.port),
             "--no-xen",
         ]
+        if (self.checkout / "ringstead" / "api").is_dir():  # earlier versions have no such service, nor the option
+            command.append("--no-api")
         self.spawn([*command, *self.options], "up", {"PYTHONPATH": str(self.checkout), "PYTHONSAFEPATH": "1"})
         self.wait_http("/healthcheck")
         credentials = self._credentials()

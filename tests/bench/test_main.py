@@ -1,8 +1,11 @@
-"""What `python -m bench` says to arguments that can't be meant, before it measures anything."""
+"""What `python -m bench` says to arguments that can't be meant, and what it keeps when it is stopped."""
 
 from __future__ import annotations
 
+import json
+import os
 import shutil
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -45,3 +48,21 @@ def test_a_folder_that_cannot_be_written_to(tmp_path: Path, option: str) -> None
     file.touch()
     others = [] if option == "--output" else ["--output", str(tmp_path / "output")]
     assert "can't be written to" in complaint(option, str(file), *others)
+
+
+@pytest.mark.skipif(shutil.which("wrk") is None, reason="wrk is not installed (Debian: wrk)")
+@pytest.mark.skipif(not os.environ.get("RINGSTEAD_BENCH_RUN"), reason="a real run: set RINGSTEAD_BENCH_RUN=1")
+@pytest.mark.timeout(600)
+def test_an_interrupted_run_keeps_its_results(tmp_path: Path) -> None:
+    """The runs that had ended are in the report, which says that it is incomplete."""
+    options = ["--systems=ringstead", "--only=PUT 4 KiB (1)", "--seconds=2", "--rounds=100", f"--output={tmp_path}"]
+    with subprocess.Popen(
+        [sys.executable, "-m", "bench", *options], stderr=subprocess.PIPE, text=True, cwd=ROOT
+    ) as run:
+        assert run.stderr is not None
+        assert any("of CPU each" in line for line in run.stderr)
+        run.terminate()
+        assert run.wait() == 128 + signal.SIGTERM
+    row = json.loads((tmp_path / "report.json").read_text())["workloads"]["PUT 4 KiB (1)"]["ringstead"]
+    assert 1 <= row["runs"] < 100
+    assert (tmp_path / "report.md").read_text().startswith("**Interrupted.**")
