@@ -468,8 +468,7 @@ class Writes:
                 row_degraded = await self._versions.list_written(target, entry)
             else:
                 info = object_info(entry)
-                row = await self._late_rows.write_row(target, timestamp, 0, info.size_bytes, payload_of(info))
-                row_degraded = row.degraded
+                row_degraded = await self._late_rows.write(target, timestamp, 0, info.size_bytes, payload_of(info))
         except NoSuchContainer:
             _, deleted = await self._commits.put_tombstone(target, self._cluster.place(target.key))
             await self._leftover_segments.after(target.key, noted, result)

@@ -16,7 +16,7 @@ from proxy.store.store import ObjectStore
 from proxy.store.version_audit import mend_version_rows
 from proxy.store.version_listing import ListedVersion, list_versions
 from proxy.store.version_names import NULL, parse_id, version_name
-from storage_node.timestamp import wall_clock_us
+from storage_node.timestamp import Clock, wall_clock_us
 from tests.proxy.store.test_store import ACCOUNT
 from tests.proxy.store.test_versions import get, names, put, versions
 from tests.support.small_cluster import SmallCluster, small_cluster
@@ -172,3 +172,19 @@ async def test_a_version_between_its_rows_is_no_null_version(running: SmallClust
     with patch.object(store.versions, "show_current", return_value=False):
         await store.delete_object(ACCOUNT, b"c", b"y", version=only)
     assert [item.name for item in await versions(store) if isinstance(item, ListedVersion)] == [b"x"]
+
+
+@pytest.mark.parametrize("local", [True, False])
+async def test_a_first_version_follows_a_deletion_by_a_clock_that_is_ahead(local: bool) -> None:
+    """Its writer does not look for the tombstone, and the version is read and listed all the same."""
+    async with small_cluster(3, local=local) as cluster:
+        store = cluster.store
+        await store.create_container(ACCOUNT, b"c", {})
+        with patch.object(store.cluster, "clock", Clock(9, lambda: wall_clock_us() + 60_000_000)):
+            await put(store, b"x", b"null")
+            await store.delete_object(*X)
+        await store.update_container(ACCOUNT, b"c", {VERSIONING: ENABLED})
+        version = await put(store, b"x", b"first")
+        assert await get(store, b"x") == b"first"
+        assert await names(store) == [(b"x", 5)]
+        assert await lines(store) == [(version, True)]

@@ -1,12 +1,18 @@
-"""What an upload does with the pieces of a body before it sends them."""
+"""What an upload does with the pieces of a body."""
 
 from __future__ import annotations
+
+import hashlib
+from random import Random
 
 from hypothesis import given
 from hypothesis import strategies as st
 
-from proxy.store.replicas.upload import SMALL_BYTES, _blocks, _joined
+from proxy.store.replicas.upload import ROUND_BYTES, SMALL_BYTES, _blocks, _joined
 from storage_node.wire.bulk import CHUNK_BYTES
+from tests.proxy.store.test_store import ACCOUNT
+from tests.proxy.store.test_versions import get, put
+from tests.support.small_cluster import small_cluster
 
 SIZES = st.integers(0, 3 * CHUNK_BYTES) | st.integers(0, 200)
 
@@ -28,3 +34,15 @@ def test_a_piece_is_cut_into_frames(size: int) -> None:
     blocks = list(_blocks(piece[:size]))
     assert all(len(block.data) <= CHUNK_BYTES for block in blocks)
     assert b"".join(block.data for block in blocks) == piece[:size]
+
+
+async def test_bodies_that_end_around_a_round() -> None:
+    """Bytes and ETag are right, on new connections and on kept ones."""
+    async with small_cluster(3) as cluster:
+        store = cluster.store
+        await store.create_container(ACCOUNT, b"c", {})
+        for size in (ROUND_BYTES - 1, ROUND_BYTES, ROUND_BYTES + 1, 3 * ROUND_BYTES):
+            data = Random(size).randbytes(size)
+            await put(store, b"x", data)
+            assert await get(store, b"x") == data
+            assert (await store.head_object(ACCOUNT, b"c", b"x")).etag == hashlib.md5(data).hexdigest()

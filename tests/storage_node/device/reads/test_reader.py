@@ -305,3 +305,21 @@ def test_a_mark_that_cannot_be_read_stands(memory_path: Path, reader: LocalReade
     assert get(reader).status == Status.FOUND
     assert reader.filling
     device.close()
+
+
+def test_timestamps_are_those_of_a_read(memory_path: Path, clock: StillClock) -> None:
+    """Before and after a checkpoint; none are given while the reader has to look at the device's files first."""
+    device = make_device(memory_path / "timestamps")
+    reader = LocalReader(device.path, settings=SMALL, now_ms=clock)
+    assert reader.timestamps(hash_of(1)) is None
+    get(reader)
+    assert reader.timestamps(hash_of(1)) == ()
+    for timestamp in (5, 6):
+        device.apply([put(timestamp)._replace(meta_timestamp=9)])
+        assert reader.timestamps(hash_of(1)) == (timestamp, 9)
+        device.checkpoint()
+        assert reader.timestamps(hash_of(1)) == (timestamp, 9)
+    clock.now += CHECK_MS
+    assert reader.timestamps(hash_of(1)) is None
+    reader.close()
+    device.close()
