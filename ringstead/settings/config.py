@@ -128,6 +128,11 @@ class StorageConfig(ServiceConfig):
         minimum=0,
         maximum=4 * 1024**2,
     )
+    direct_writes: bool = setting(
+        True,
+        "Write large objects past the page cache (O_DIRECT). False: uploads cost more processor time, but "
+        "the first read comes from memory.",
+    )
     free_bytes_min: int = setting(
         512 * 1024**2,
         "With less free space than this on its file system a device takes no more data. Bytes.",

@@ -287,6 +287,7 @@ def open_device(config: StorageConfig, name: str) -> Device:
     try:
         settings = DeviceSettings(
             inline_bytes_max=config.inline_bytes_max,
+            direct_writes=config.direct_writes,
             free_bytes_min=config.free_bytes_min,
             free_bytes_min_delete=config.free_bytes_min_delete,
         )
