@@ -26,6 +26,7 @@ from ringstead.api.network.collection import (
 )
 from scheduler.lifecycle.networking.security_groups import NewRule
 from scheduler.networks.errors import Unenforceable
+from scheduler.networks.ports import DEFAULT_GROUP
 from scheduler.records.networks import Direction, RuleRecord
 from scheduler.records.store import NameTaken
 from scheduler.service import security_groups as groups
@@ -59,7 +60,11 @@ def _group(details: groups.SecurityGroupDetails) -> Json:
 
 
 async def _read_groups(call: Call, item_id: str) -> list[Json]:
-    wanted = groups.ListSecurityGroups(scope(call), default_of="" if item_id else call.project, with_servers=False)
+    # Every project has a group of this name, and an administrator who names no project means their own.
+    own = call.query.text("name", "") == DEFAULT_GROUP and not any(name in call.query for name in (*OWNER, "id"))
+    wanted = groups.ListSecurityGroups(
+        call.project if own else scope(call), default_of="" if item_id else call.project, with_servers=False
+    )
     return [_group(each) for each in await call.ask(wanted)]
 
 
