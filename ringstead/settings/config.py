@@ -507,7 +507,7 @@ class ApiConfig(ServiceConfig):
         "Where clients reach it, such as https://cloud.example.com. Empty: the scheme and host of each request.",
         check=check_public_url,
     )
-    region: str = setting("RegionOne", "The region in OpenStack's catalog.")
+    region: str = setting("one", "The region in OpenStack's catalog.")
     proxy_file: Path = setting(
         Path("proxy-1.toml"),
         "Settings of a proxy of this machine. They say where S3 is, and its master keys, trusted_proxies and "

@@ -61,7 +61,7 @@ def test_credentials_env_serves_both_clients(cloud: TestCluster, admin: Openstac
     assert listed.split() == [b"first"]
     assert admin.column("catalog list", "Type") == admin.column("service list", "Type")
     assert admin.column("endpoint list --service image --interface public", "URL") == [f"{cloud.api_url}/image"]
-    assert admin.column("region list", "Region") == ["RegionOne"]
+    assert admin.column("region list", "Region") == ["one"]
     assert admin.column("role list") == ["admin", "member", "reader"]
     assert "not supported" in admin.fails("role create auditor")
 
