@@ -2,8 +2,8 @@
 
 Problem: turning rows into values costs several times more than reading them, and between two polls few servers change.
 
-Idea: every list reads all its rows as plain tuples. A server whose rows equal those of the last list gets the same summary
-object again, so an API can also keep what it has rendered from it.
+Idea: every list reads each server's revision and the few columns that it needs of other tables, as plain tuples. Where they
+equal those of the last list, the server gets the same summary object again, so an API can keep what it has rendered from it.
 
 Rejected: a cache that writers invalidate. Other controllers write too. Here nothing can be out of date.
 """
@@ -16,7 +16,7 @@ from functools import cache
 from typing import Any, Final
 
 import orjson
-from sqlalchemy import JSON, Connection, Select, Text, bindparam, cast, select
+from sqlalchemy import Connection, Select, Text, bindparam, cast, select
 
 from scheduler.hypervisor import PoolInventory
 from scheduler.placement.resources import zone_name
@@ -27,8 +27,8 @@ from scheduler.records.types import ServerRecord, TaskState
 
 Row = tuple[Any, ...]
 
-_COLUMNS: Final = tuple(SERVERS.c.keys())
-_JSON_COLUMNS: Final = tuple(column.name for column in SERVERS.c if isinstance(column.type, JSON))
+SINGLE_READS_MAX: Final = 100
+"""If more servers have changed, one query for all is cheaper."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,14 +80,21 @@ class Summaries:
         cards, volumes, tasks = (_by_server(rows) for rows in related)
         groups = _group_names(connection, related[0])
         reported = {vm.server_id: vm.addresses for pool in pools for vm in pool.vms if vm.addresses}
-        last, found = self._last.get(project, {}), {}
+        last, found, changed = self._last.get(project, {}), {}, {}
         for row in servers:
             key = row[0]
             its_cards = cards.get(key, ())
             its_groups = [name for card in its_cards for name in groups[card[-1]]]
             rows = (row, its_cards, its_groups, reported.get(key, ()), volumes.get(key, ()), tasks.get(key, ()))
             known = last.get(key)
-            found[key] = known if known is not None and known[0] == rows else (rows, _summary(rows))
+            if known is not None and known[0] == rows:
+                found[key] = known
+            else:
+                changed[key] = rows
+        for each in [where] if len(changed) > SINGLE_READS_MAX else [{"id": key} for key in changed]:
+            for record in store.all_of(connection, ServerRecord, **each):
+                if record.id in changed:
+                    found[record.id] = changed[record.id], _summary(record, changed[record.id])
         if not server_id and (found or last):
             self._last[project] = found
         summaries = [summary for _, summary in found.values()]
@@ -130,7 +137,7 @@ def _queries(*filters: str) -> tuple[Select[Any], ...]:
             networks.RouterRecord,
         )
     )
-    own = [cast(column, Text) if column.name in _JSON_COLUMNS else column for column in SERVERS.c]
+    own = (SERVERS.c.id, SERVERS.c.created_s, SERVERS.c.revision)
     servers = (
         select(*own, POOLS.c.region, POOLS.c.zone, HOSTS.c.name, FLAVORS.c.id, cast(FIRST_BOOTS.c.key_pairs, Text))
         .outerjoin_from(SERVERS, POOLS, POOLS.c.id == SERVERS.c.pool_id)
@@ -157,12 +164,9 @@ def _queries(*filters: str) -> tuple[Select[Any], ...]:
     return tuple(map(filtered, (servers, cards, volumes, tasks.where(TASKS.c.state == TaskState.OPEN.value))))
 
 
-def _summary(rows: Row) -> ServerSummary:
+def _summary(record: ServerRecord, rows: Row) -> ServerSummary:
     row, cards, groups, reported, volumes, tasks = rows
-    values = dict(zip(_COLUMNS, row, strict=False))
-    values |= {name: orjson.loads(values[name]) for name in _JSON_COLUMNS}
-    record = store.from_values(ServerRecord, values | {"shelved": bool(values["shelved"])})
-    region, zone, host, flavor_id, key_pairs = row[len(_COLUMNS) :]
+    *_, region, zone, host, flavor_id, key_pairs = row
     _, _, kind, action, progress = max(tasks, default=("", 0, "", "", 0.0))
     allocated = _allocated(cards)
     macs, names = {each.mac for each in allocated}, {mac: network for _, _, network, mac, *_ in cards}

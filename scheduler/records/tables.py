@@ -21,6 +21,7 @@ from sqlalchemy import (
     Text,
     UniqueConstraint,
     false,
+    text,
 )
 
 from scheduler.metadata import METADATA
@@ -163,6 +164,7 @@ SERVERS = Table(
     Column("shelved", Boolean, nullable=False, server_default=false()),
     Column("resized_from", JSON, nullable=False, server_default="{}"),
     Column("updated_s", Float, nullable=False, server_default="0"),
+    Column("revision", BigInteger, nullable=False, server_default="0", onupdate=text("revision + 1")),
     UniqueConstraint("project", "name"),
 )
 SNAPSHOTS = Table(

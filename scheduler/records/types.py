@@ -268,6 +268,8 @@ class ServerRecord:
     """The fields that it had before a resize that is not confirmed yet."""
     updated_s: float = field(default=0.0, compare=False)
     """0 until its first change."""
+    revision: int = field(default=0, compare=False)
+    """Every UPDATE raises it, so that lists read only the servers that changed."""
 
     @property
     def boots_from_volume(self) -> bool:

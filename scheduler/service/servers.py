@@ -287,7 +287,8 @@ class ListServers(Request[tuple[ServerDetails, ...]]):
 
 @dataclass(frozen=True)
 class SummarizeServers(Request[tuple[ServerSummary, ...]]):
-    """All, those of a project, or the one with an id; newest first and without routers. Much cheaper than `ListServers`."""
+    """All, those of a project, or the one with an id; newest first and without routers. Much cheaper than `ListServers`;
+    `may` is asked about each project, not about each server."""
 
     action: ClassVar[str] = "server.summary-list"
     project: str = ""
@@ -297,7 +298,8 @@ class SummarizeServers(Request[tuple[ServerSummary, ...]]):
         controller = context.controller
         pools = [link.inventory for link in controller.tools.pools.links.values() if link.inventory]
         found = await controller.read(lambda c: controller.summaries.read(c, pools, self.project, self.id))
-        return tuple(each for each in found if context.sees("server", each.record.name, each.record.project))
+        allowed = {name for name in {each.record.project for each in found} if context.sees("server", self.id, name)}
+        return tuple(each for each in found if each.record.project in allowed)
 
 
 @dataclass(frozen=True)

@@ -26,6 +26,7 @@ def upgrade() -> None:
     for table, name in (("servers", "shelved"), ("volumes", "bootable"), ("volumes", "delete_with_server")):
         op.add_column(table, sa.Column(name, sa.Boolean(), nullable=False, server_default=sa.false()))
     op.add_column("servers", sa.Column("updated_s", sa.Float(), nullable=False, server_default="0"))
+    op.add_column("servers", sa.Column("revision", sa.BigInteger(), nullable=False, server_default="0"))
     op.execute("UPDATE volumes SET bootable = (image_id <> '' OR id IN (SELECT disk_id FROM servers))")
     op.create_table(
         "aggregates",

@@ -25,4 +25,6 @@ def test_only_what_changed_is_summarized_again(engine: Engine) -> None:
         tasks.submit(connection, "power", "a", "demo", {"action": "REBOOT"}, 2.0)
         same, changed = summaries.read(connection, [], "demo", "")
         assert (same is second, changed.work) == (True, "REBOOT")
+        store.change(connection, ServerRecord, "b", fault="lost")
+        assert [each.record.fault for each in summaries.read(connection, [], "demo", "")] == ["lost", ""]
         assert summaries.read(connection, [], "other", "a") == []
