@@ -1,0 +1,166 @@
+"""What the Compute API costs: creating servers, listing them, and mixed reads.
+
+    python -m bench.openstack [--servers 1000] [--pools 3] [--folder DIR]
+
+A cluster of `ringstead up` with simulated pools that answer at once. Each server is made from an image, with an address on a
+managed network and a config drive, and counts when it is ACTIVE. CPU time is that of the controller's whole process, which
+serves the API, so it includes the background work.
+"""
+
+from __future__ import annotations
+
+import argparse
+import http.client
+import itertools
+import json
+import os
+import re
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any
+
+from bench.endings import unwind_on_signals
+from bench.load import WrongAnswerError
+from bench.measure import say
+from bench.systems.base import READY_TIMEOUT_S, SystemFailed, wait_s
+from bench.systems.ringstead import Ringstead
+from ringstead.one_machine.http_service import api_url
+from ringstead.one_machine.layout import DataDirectory
+from ringstead.processes.control import ask, control_path
+
+COMPUTE = "/compute/v2.1"
+CLIENTS = 16
+LISTS = 50
+READS = 1000
+
+
+class Cloud:
+    """A running cluster, as its first user sees it."""
+
+    def __init__(self, system: Ringstead) -> None:
+        assert system.swift is not None
+        supervisor = control_path(system.data / "run", "supervisor")
+        ask(supervisor, "wait", timeout_s=60.0, within_s=55.0)
+        services = ask(supervisor, "status", timeout_s=60.0)["services"]
+        self._pid = next(each["pid"] for each in services if each["kind"] == "controller")
+        self._data = system.data
+        self._address = api_url(DataDirectory(system.data)).removeprefix("http://")
+        self._headers = {"X-Auth-Token": system.swift.token, "OpenStack-API-Version": "compute latest"}
+
+    def command(self, *words: str) -> str:
+        """What `ringstead WORDS` prints."""
+        command = [sys.executable, "-m", "ringstead", *words, "--data", str(self._data)]
+        return subprocess.check_output(command, text=True, env={**os.environ, "RINGSTEAD_POOL_PASSWORD": "root"})
+
+    def call(self, path: str, body: object = None) -> Any:
+        """GET, or POST with a body; on a new connection."""
+        with closing(http.client.HTTPConnection(self._address, timeout=300)) as connection:
+            connection.request("POST" if body else "GET", path, json.dumps(body) if body else None, self._headers)
+            answer = connection.getresponse()
+            if answer.status >= 300:
+                raise WrongAnswerError(f"{path}: {answer.read()!r}")
+            return json.load(answer)
+
+    def cpu_s(self) -> float:
+        """Of the controller, by the clock that `clock_getcpuclockid` gives: /proc counts only hundredths."""
+        return time.clock_gettime(~self._pid << 3 | 2)
+
+    @contextmanager
+    def measuring(self, what: str, count: int) -> Iterator[None]:
+        """Print rate and CPU time of a block that does something `count` times."""
+        began_s, before_s = time.monotonic(), self.cpu_s()
+        yield
+        rate, each_s = count / (time.monotonic() - began_s), (self.cpu_s() - before_s) / count
+        say(f"{what}: {each_s * 1000:.1f} ms of CPU each, {1 / each_s:.0f}/s on one core; {rate:.1f}/s by the clock")
+
+
+def _await_lines(log: Path, pattern: str, count: int) -> list[str]:
+    deadline_s = time.monotonic() + READY_TIMEOUT_S
+    while len(found := re.findall(pattern, log.read_text())) < count:
+        if time.monotonic() > deadline_s:
+            raise SystemFailed(log.read_text())
+        wait_s(0.2)
+    return found[:count]
+
+
+def prepare(system: Ringstead, pools: int) -> Cloud:
+    """Replace the small pools of `up` by large ones."""
+    options = f"--port 0 --pools {pools} --hosts 4 --cpus 128 --memory-gib 512 --latency 0"
+    system.spawn([sys.executable, "-m", "ringstead", "xensim", *options.split()], "xensim", {})
+    _await_lines(system.folder / "up.log", "Ringstead is up", 1)
+    cloud = Cloud(system)
+    for pool in json.loads(cloud.command("pool", "list", "--json")):
+        cloud.command("pool", "remove", pool["name"])
+    urls = _await_lines(system.folder / "xensim.log", r"http://[\d.:]+", 4 * pools)
+    for zone, url in enumerate(urls[::4], 1):
+        cloud.command("pool", "add", f"large{zone}", url, "--zone", f"z{zone}")
+    (system.folder / "image.raw").write_bytes(b"an operating system".ljust(1 << 20, b"."))
+    cloud.command("image", "create", "bench", str(system.folder / "image.raw"))
+    cloud.command("network", "create", "bench", "--vlan", "77", "--subnet", "10.77.0.0/16", "--shared")
+    cloud.call(f"{COMPUTE}/flavors", {"flavor": {"id": "bench", "name": "bench", "ram": 256, "vcpus": 1, "disk": 1}})
+    return cloud
+
+
+def create(cloud: Cloud, count: int) -> list[str]:
+    """Returns the paths of the servers."""
+    wanted = {"flavorRef": "bench", "imageRef": "bench", "networks": [{"uuid": "bench"}]}
+    bodies = [{"server": {"name": f"web-{number}", **wanted}} for number in range(count)]
+    say(f"creating {count} servers")
+    with cloud.measuring("create a server", count), ThreadPoolExecutor(CLIENTS) as clients:
+        made = list(clients.map(cloud.call, itertools.repeat(f"{COMPUTE}/servers"), bodies))
+        while cloud.call(f"{COMPUTE}/servers?status=BUILD")["servers"]:
+            wait_s(0.5)
+    if failed := cloud.call(f"{COMPUTE}/servers/detail?status=ERROR")["servers"]:
+        raise WrongAnswerError(f"{len(failed)} builds failed: {failed[0]['fault']}")
+    return [f"{COMPUTE}/servers/{each['server']['id']}" for each in made]
+
+
+def read(cloud: Cloud, servers: list[str]) -> None:
+    """Lists with one change before each, a list after all have changed, and what clients poll."""
+
+    def list_ms(changed: list[str]) -> float:
+        for server in changed:
+            cloud.call(f"{server}/metadata", {"metadata": {"at": str(time.time())}})
+        before_s = cloud.cpu_s()
+        cloud.call(f"{COMPUTE}/servers/detail")
+        return (cloud.cpu_s() - before_s) * 1000
+
+    say(f"list with details, all servers changed: {list_ms(servers):.1f} ms of CPU")
+    times = [list_ms([server]) for server in servers[:LISTS]]
+    say(
+        f"list with details, one changed: median {statistics.median(times):.1f}, mean {statistics.mean(times):.1f} ms of CPU"
+    )
+    others = [f"{COMPUTE}/{path}" for path in ("servers/detail?limit=20", "flavors/detail", "limits", "os-keypairs")]
+    others.append("/volume/v3/volumes/detail")
+    pairs = zip(itertools.cycle(servers), itertools.cycle(others))
+    with cloud.measuring("mixed reads", READS), ThreadPoolExecutor(4) as clients:
+        list(clients.map(cloud.call, itertools.islice(itertools.chain.from_iterable(pairs), READS)))
+
+
+def main() -> int:
+    """Measure once."""
+    parser = argparse.ArgumentParser(
+        prog="python -m bench.openstack", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--servers", type=int, default=1000)
+    parser.add_argument("--pools", type=int, default=3, help="of four hosts each")
+    parser.add_argument("--folder", type=Path, help="where the data goes")
+    arguments = parser.parse_args()
+    unwind_on_signals()
+    with tempfile.TemporaryDirectory(prefix="ringstead-openstack-", dir=arguments.folder) as folder:
+        system = Ringstead(Path(folder), "--devices-per-zone", "1", "--workers", "1", "--xen", "--api")
+        with system:
+            cloud = prepare(system, arguments.pools)
+            read(cloud, create(cloud, arguments.servers))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
