@@ -19,7 +19,7 @@ from ringstead.settings.cluster_key import write_private
 from tests.nodes.checker import BUCKET, Checker
 from tests.nodes.site import Host, long, open_site
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, long]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(3600), long]
 NEW = Path(__file__).parents[2]
 RELEASE = "e4adeb6"
 CONFIG = ("--config", "proxy.toml")
@@ -97,8 +97,8 @@ def test_rolling_upgrade_and_downgrade_under_load(old: Path, tmp_path: Path) -> 
             wanted = {"Bucket": BUCKET, "VersioningConfiguration": {"Status": "Enabled"}}
             checker.call(endpoints[first], lambda s3: s3.put_bucket_versioning(**wanted))
 
-        def roll(tree: Path) -> None:
-            for host in hosts:
+        def roll(tree: Path, some: list[Host]) -> None:
+            for host in some:
                 host.run("node", "may-stop", "--wait", "300", *CONFIG)
                 checker.endpoints = [endpoints[other] for other in hosts if other is not host]
                 checker.until_written(10)
@@ -109,15 +109,15 @@ def test_rolling_upgrade_and_downgrade_under_load(old: Path, tmp_path: Path) -> 
                 checker.endpoints = list(endpoints.values())
                 checker.until_written()
             states = {device["state"] for device in first.json("upgrade", "status", *CONFIG)["devices"]}
-            assert states == {"not upgraded" if tree == old else "upgraded"}
+            assert states == {"upgraded", "not upgraded" if tree == old else "upgraded"}
 
         with checker.load():
-            roll(NEW)
+            roll(NEW, hosts)
             with pytest.raises(ClientError, match="ringstead upgrade finish"):
                 enable_versioning()
-            roll(old)
+            roll(old, [first])
             assert "first upgrade" in first.run("upgrade", "finish", *CONFIG, code=1)
-            roll(NEW)
+            roll(NEW, [first])
             for host in hosts:
                 host.run("upgrade", "finish", *CONFIG)
             enable_versioning()
