@@ -7,13 +7,17 @@ import subprocess
 from contextlib import closing
 from pathlib import Path
 
+import boto3
 import pytest
+from botocore.exceptions import ClientError
 
 from ringstead.cli import cli
 from ringstead.services.storage.service import open_device
 from ringstead.settings.config import StorageConfig
 from scheduler.records.schema import open_database
 from storage_node.device.files.old_format import enable_format_2, is_format_1
+from tests.nodes.site import long
+from tests.support.cluster import TestCluster
 from tests.support.command_line import call
 
 
@@ -62,3 +66,23 @@ def test_the_database_is_copied_before_its_schema_changes(tmp_path: Path) -> Non
         assert old.execute("SELECT version_num, (SELECT count(*) FROM servers) FROM alembic_version").fetchall() == [
             ("0003", 1)
         ]
+
+
+@long
+@pytest.mark.cluster
+def test_finish_enables_the_new_format_in_a_running_cluster(tmp_path: Path) -> None:
+    """Versioning is refused with the command's name until it was run, and works without a restart afterwards."""
+    data = sample(1, tmp_path)
+    (data / "cluster.copy").touch()  # a copy takes no ports for its devices; another test may run the same sample
+    cluster = TestCluster(data, "--workers", "1").start()
+    try:
+        keys = cluster.credentials
+        session = boto3.Session(keys["AWS_ACCESS_KEY_ID"], keys["AWS_SECRET_ACCESS_KEY"], region_name="us-east-1")
+        s3 = session.client("s3", endpoint_url=cluster.endpoint)
+        s3.create_bucket(Bucket="later")
+        with pytest.raises(ClientError, match="ringstead upgrade finish"):
+            s3.put_bucket_versioning(Bucket="later", VersioningConfiguration={"Status": "Enabled"})
+        assert call(cli, ["upgrade", "finish", "--data", str(cluster.data)]).out.count("has format 2") >= 3
+        s3.put_bucket_versioning(Bucket="later", VersioningConfiguration={"Status": "Enabled"})
+    finally:
+        cluster.stop()

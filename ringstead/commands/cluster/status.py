@@ -27,7 +27,9 @@ from ringstead.commands.cluster.device_status import (
 from ringstead.commands.figures import size_text
 from ringstead.commands.output import count_text
 from ringstead.errors import ClusterDown
+from ringstead.one_machine.layout import DataDirectory
 from ringstead.processes.control import ask, control_path
+from ringstead.processes.sockets import tcp_address
 from ringstead.settings.config import ProxyConfig
 
 if TYPE_CHECKING:
@@ -105,9 +107,11 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
     daemons = _ask_process(settings, "daemons", "status").get("daemons", {})
     unsettled = daemons.get("replicator", {}).get("statistics", {}).get("backlog", 0)
     problem = _ring_problem(settings) or behind
-    host = f"[{settings.listen}]" if ":" in settings.listen else settings.listen
+    on_node = DataDirectory(settings.ring_file.parent).member_file.exists()
+    host = settings.node if on_node and settings.listen in ("0.0.0.0", "::") else settings.listen
+    scheme = "https" if on_node and settings.tls_certificate_file else "http"
     return ClusterStatus(
-        f"http://{host}:{settings.port}",
+        f"{scheme}://{tcp_address(host, settings.port)}",
         rings[0].epoch,
         rings[0].replica_count,
         with_reasons(devices, settings),

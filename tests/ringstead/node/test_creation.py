@@ -162,6 +162,7 @@ def test_a_node_tells_systemd_and_speaks_tls_at_every_port() -> None:
             for port in (6200, 6201, 6480, 6481):
                 with context.wrap_socket(socket.create_connection((ADDRESS, port)), server_hostname=ADDRESS) as tls:
                     assert tls.version() == "TLSv1.3"
+            assert f"https://{ADDRESS}:6480" in call(cli, ["status"]).out
             assert "admin" in call(cli, ["user", "list"]).out
             assert json.loads(call(cli, ["node", "list", "--json"]).out)["nodes"][0]["node"] == "n1"
             with pytest.raises(RingsteadError, match="not the node that issued"):
