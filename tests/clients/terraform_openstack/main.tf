@@ -23,7 +23,7 @@ resource "openstack_images_image_v2" "shop" {
 }
 
 resource "openstack_networking_network_v2" "shop" {
-  name        = local.name
+  name        = "shop" # the provider finds the cards of an instance by this name, so it stays
   description = local.name
   tags        = [local.name]
 }
