@@ -76,10 +76,21 @@ class Summaries:
     ) -> list[ServerSummary]:
         """Newest first, without routers. An empty `project` or `server_id` means any."""
         where = {name: value for name, value in (("project", project), ("id", server_id)) if value}
+        reported = {vm.server_id: vm.addresses for pool in pools for vm in pool.vms if vm.addresses}
+        if server_id or connection.dialect.name != "sqlite":
+            return self._read(connection, reported, where)
+        # SQLite tells each connection whether it, or anybody else, has written since its last list.
+        writes = connection.exec_driver_sql("SELECT data_version, total_changes() FROM pragma_data_version").one()
+        state, known = (tuple(writes), project, reported), connection.info.get(self)
+        if known is None or known[0] != state:
+            known = connection.info[self] = state, self._read(connection, reported, where)
+        return list(known[1])
+
+    def _read(self, connection: Connection, reported: Mapping[str, Row], where: dict[str, str]) -> list[ServerSummary]:
+        project = where.get("project", "")
         servers, *related = (_rows(connection, query, where) for query in _queries(*where))
         cards, volumes, tasks = (_by_server(rows) for rows in related)
         groups = _group_names(connection, related[0])
-        reported = {vm.server_id: vm.addresses for pool in pools for vm in pool.vms if vm.addresses}
         last, found, changed = self._last.get(project, {}), {}, {}
         for row in servers:
             key = row[0]
@@ -95,7 +106,7 @@ class Summaries:
             for record in store.all_of(connection, ServerRecord, **each):
                 if record.id in changed:
                     found[record.id] = changed[record.id], _summary(record, changed[record.id])
-        if not server_id and (found or last):
+        if "id" not in where and (found or last):
             self._last[project] = found
         summaries = [summary for _, summary in found.values()]
         summaries.sort(key=lambda each: (each.record.created_s, each.record.id), reverse=True)

@@ -28,3 +28,9 @@ def test_only_what_changed_is_summarized_again(engine: Engine) -> None:
         store.change(connection, ServerRecord, "b", fault="lost")
         assert [each.record.fault for each in summaries.read(connection, [], "demo", "")] == ["lost", ""]
         assert summaries.read(connection, [], "other", "a") == []
+    with engine.connect() as reader:
+        for fault in ("one", "two"):
+            with engine.begin() as writer:
+                store.change(writer, ServerRecord, "b", fault=fault)
+            with reader.begin():
+                assert summaries.read(reader, [], "demo", "")[0].record.fault == fault
