@@ -1,0 +1,174 @@
+"""Screenshots of the console, from a cluster that is started for them.
+
+    python -m tests.ringstead.api.console.screenshots docs             the five in docs/images
+    python -m tests.ringstead.api.console.screenshots matrix FOLDER    every page, and the console's speed
+
+The matrix follows links from the first page, with zero, ten and ten thousand items, at three widths, light and dark. It
+fails if anything overlaps or is cut off, a script fails, or axe-core finds a violation.
+"""
+
+from __future__ import annotations
+
+import io
+import statistics
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import product
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import click
+from PIL import Image
+
+from tests.ringstead.api.console import sample_data
+from tests.ringstead.api.console.browser import CHROMIUM, Tab, chromium
+from tests.support.cluster import TestCluster
+
+IMAGES = Path(__file__).parents[4] / "docs" / "images"
+SCREENS = ((390, 844), (2560, 1440), (1280, 800))
+DOWNLOADS = ("/export", "/download", "/view", "/zip")
+OBJECTS = f"/buckets/browse?bucket={sample_data.BUCKET}"
+LONG_LISTS = {OBJECTS: "scan-987", "/users": "user-987", "/projects": "team-987", "/servers": "worker-987"}
+_WATCH_FRAMES = """
+() => {
+  let last = null;
+  window.longestFrameMs = 0;
+  requestAnimationFrame(function frame(now) {
+    longestFrameMs = Math.max(longestFrameMs, now - (last ?? now));
+    last = now;
+    requestAnimationFrame(frame);
+  });
+}
+"""
+
+
+@contextmanager
+def new_console() -> Iterator[Tab]:
+    if CHROMIUM is None:
+        raise click.ClickException("chromium is not installed")
+    with tempfile.TemporaryDirectory() as folder, chromium() as browser:
+        cluster = TestCluster(Path(folder, "data"), "--devices-per-zone", "1", "--workers", "1", xen=True, api=True)
+        try:
+            tab = Tab(browser, cluster.start())
+            tab.sign_in()
+            tab.open("/hosts")
+            tab.sees("r1z3")
+            yield tab
+        finally:
+            cluster.stop()
+
+
+def take_five(tab: Tab) -> None:
+    def save(name: str, path: str, scheme: str = "light") -> None:
+        tab.page.emulate_media(color_scheme=scheme)
+        tab.open(path)
+        Image.open(io.BytesIO(tab.page.screenshot())).save(IMAGES / f"console-{name}.png", optimize=True)
+        click.echo(IMAGES / f"console-{name}.png")
+
+    IMAGES.mkdir(exist_ok=True)
+    tab.page.set_viewport_size({"width": 1360, "height": 880})
+    save("overview", "/")
+    save("topology", "/topology?zone=r1z2&lose=1", "dark")
+    save("objects", OBJECTS)
+    save("servers", "/servers", "dark")
+    tab.open("/devices")
+    tab.click("Add device")
+    tab.submit(zone="4")
+    tab.page.wait_for_url("**/ring")
+    save("ring", "/ring")
+
+
+def pages(tab: Tab) -> Iterator[str]:
+    """Open one page of each kind that links lead to; yields a name for it."""
+    waiting, seen = ["/", "/topology?zone=r1z1", "/topology?zone=r1z1&lose=1"], {"/"}
+    for path in waiting:
+        tab.open(path)
+        for link in tab.page.evaluate("[...document.links].map((link) => link.href)"):
+            kind = urlsplit(link).path.removeprefix("/console")
+            if link.startswith(tab.url) and kind not in seen and not kind.endswith(DOWNLOADS):
+                seen.add(kind)
+                waiting.append(link.removeprefix(tab.url))
+        yield (
+            (urlsplit(path).path[1:].replace("/", "-") or "overview")
+            + "-zone" * ("zone=" in path)
+            + "-lost" * ("lose=" in path)
+        )
+
+
+def inspect(tab: Tab, folder: Path, name: str, *, axe: bool) -> int:
+    """Photograph and check the open page; -> the number of faults."""
+    status = tab.page.evaluate("performance.getEntriesByType('navigation')[0].responseStatus")
+    faults = [f"status {status}"] * (status != 200)
+    for (width, height), scheme in product(SCREENS, ("dark", "light")):
+        tab.page.set_viewport_size({"width": width, "height": height})
+        tab.page.emulate_media(color_scheme=scheme)
+        tab.page.screenshot(path=folder / f"{name}-{width}-{scheme}.jpg", caret="initial")
+        found = tab.layout_faults() if scheme == "light" else []
+        if axe and (width, scheme) in ((390, "dark"), (1280, "light")):
+            found += tab.accessibility_faults()
+        faults += [f"{width} {scheme}: {fault}" for fault in found]
+    faults += tab.faults
+    tab.faults.clear()
+    click.echo("\n  ".join([f"{folder.name} items, {name}: {len(faults)} faults", *faults[:6]]))
+    return len(faults)
+
+
+def measure_first_page(tab: Tab) -> None:
+    times_ms = []
+    for _ in range(11):
+        tab.open("/")
+        timing = tab.page.evaluate("performance.getEntriesByType('navigation')[0].toJSON()")
+        times_ms.append(timing["serverTiming"][0]["duration"])
+    size_bytes = tab.page.evaluate("performance.getEntries().reduce((sum, e) => sum + (e.encodedBodySize ?? 0), 0)")
+    click.echo(
+        f"first page: {size_bytes} bytes, median {statistics.median(times_ms):.0f} ms, most {max(times_ms):.0f} ms"
+    )
+
+
+def measure_lists(tab: Tab) -> None:
+    for path, words in LONG_LISTS.items():
+        tab.open(path)
+        tab.page.get_by_role("searchbox").click()
+        tab.page.evaluate(_WATCH_FRAMES)
+        for step in (*[200] * 10, *[-200] * 10):
+            tab.page.mouse.wheel(0, step)
+        tab.page.keyboard.type(words, delay=200)
+        tab.sees(f"{words}6")
+        click.echo(f"{path}: longest frame {tab.page.evaluate('longestFrameMs'):.0f} ms")
+
+
+@click.group(help=__doc__)
+def main() -> None:
+    pass
+
+
+@main.command()
+def docs() -> None:
+    """Write the five screenshots of the documentation."""
+    with new_console() as tab:
+        sample_data.add_ten(tab.cluster)
+        take_five(tab)
+
+
+@main.command()
+@click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
+def matrix(folder: Path) -> None:
+    """Photograph and check every page."""
+    stages = {0: (), 10: (sample_data.add_ten, sample_data.add_awkward), sample_data.MANY: (sample_data.add_many,)}
+    with new_console() as tab:
+        stranger = Tab(tab.page.context.browser, tab.cluster)
+        stranger.open("/sign-in")
+        fault_count = inspect(stranger, folder / "0", "sign-in", axe=True)
+        for count, steps in stages.items():
+            for step in steps:
+                step(tab.cluster)
+            fault_count += sum(inspect(tab, folder / str(count), name, axe=count == 10) for name in pages(tab))
+            measure_first_page(tab)
+        measure_lists(tab)
+    if fault_count:
+        raise click.ClickException(f"{fault_count} faults")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,169 @@
+"""Signing in, administration and the cluster's pages, in Chromium, on a cluster of real processes."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+
+import pytest
+from playwright.sync_api import expect
+
+from ringstead.api.console.security import codes
+from tests.ringstead.api.console.browser import ODD_NAME, ODD_NAME_SHOWN, Tab
+from tests.ringstead.api.support import PASSWORD
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+FIRST_PAGE_BYTES_MAX = 150_000
+
+
+def sign_out(tab: Tab) -> None:
+    tab.page.locator(".user").click()
+    tab.click("Sign out")
+    tab.page.wait_for_url("**/sign-in*")
+
+
+def test_signing_in_by_keyboard(tab: Tab):
+    """A wrong password is explained, and the right one leads to a small overview that loads nothing from elsewhere."""
+    tab.enter_password("nobody", "wrong")
+    tab.sees("Wrong user or password.")
+    tab.check()
+    tab.sign_in()
+    tab.sees("All data has 3 copies")
+    loaded = tab.page.evaluate("Object.fromEntries(performance.getEntries().map((e) => [e.name, e.decodedBodySize]))")
+    assert all(name.startswith(tab.url) for name in loaded if "://" in name)
+    assert 0 < sum(filter(None, loaded.values())) < FIRST_PAGE_BYTES_MAX
+    tab.page.keyboard.press("Tab")
+    tab.page.keyboard.press("Enter")
+    expect(tab.page.get_by_role("main")).to_be_focused()
+    tab.check()
+
+
+def test_second_factors(tab: Tab):
+    """An app and a passkey are set up, the passkey's answer and a recovery code sign in, and a command removes all."""
+    tab.cluster.ringstead("user", "add", "carol", "--password", PASSWORD)
+    device = tab.page.context.new_cdp_session(tab.page)
+    device.send("WebAuthn.enable")
+    device.send("WebAuthn.addVirtualAuthenticator", {"options": {"protocol": "ctap2", "transport": "usb"}})
+    tab.sign_in("carol", PASSWORD)
+    tab.open("/account")
+    tab.click("Set up an app")
+    app = codes.totp(tab.dialog.locator("code").inner_text().replace(" ", ""))
+    tab.check()
+    tab.submit(password=PASSWORD, code=app.generate(time.time() + codes.STEP_S).decode())
+    tab.sees("Save these recovery codes")
+    recovery_code = tab.dialog.locator("code").inner_text().split()[0]
+    tab.click("Close")
+    tab.click("Add passkey")
+    tab.submit(name="Key\x07 <b>東京", password=PASSWORD)
+    tab.sees("Key␇ <b>東京")
+    sign_out(tab)
+
+    tab.enter_password("carol", PASSWORD)
+    tab.sees("From your authenticator app")
+    with tab.page.expect_request("**/session") as sent:
+        tab.click("Use a passkey")
+    tab.page.wait_for_url(tab.url + "/")
+    sign_out(tab)
+    replay = (
+        "(body) => fetch('session', {method: 'POST', body, headers: {'X-CSRF-Token': 'none'}}).then((r) => r.status)"
+    )
+    assert tab.page.evaluate(replay, sent.value.post_data) == 403
+
+    tab.enter_password("carol", PASSWORD)
+    tab.sees("From your authenticator app")
+    tab.page.get_by_label("Code").fill(recovery_code)
+    tab.page.keyboard.press("Enter")
+    tab.page.wait_for_url(tab.url + "/")
+    tab.cluster.ringstead("user", "reset-second-factor", "carol")
+    tab.page.wait_for_url("**/sign-in*")
+    tab.sign_in("carol", PASSWORD)
+
+
+def test_lists_with_odd_names(tab: Tab):
+    """Markup stays text, a selection survives filtering, and a bulk action says which item failed and why."""
+    tab.sign_in()
+    tab.open("/projects")
+    tab.click("Create project")
+    tab.submit(name="<b>", description=ODD_NAME)
+    tab.sees("the project '<b>' must be")
+    tab.submit(name="東京")
+    tab.page.wait_for_url("**/projects/show*")
+    tab.sees("Object storage")
+    tab.open("/projects")
+    tab.sees(ODD_NAME_SHOWN)
+    tab.page.get_by_label("Select 東京").check()
+    tab.page.get_by_label("Filter").fill("ZÜRICH")
+    expect(tab.page.locator("tbody tr")).to_have_count(1)
+    expect(tab.page.get_by_label("Filter")).to_be_focused()
+    tab.page.get_by_label("Filter").fill("")
+    tab.page.get_by_label("Select admin").check()
+    tab.sees("2 selected")
+    tab.check()
+    tab.click("Delete")
+    tab.submit()
+    tab.sees("admin: You are working in this project")
+    tab.open("/audit")
+    tab.sees("Deleted the project 東京")
+
+
+def test_a_failure_shows_without_reloading(tab: Tab):
+    """The overview reports a dead device, and the simulated loss of another zone takes it into account."""
+    tab.sign_in()
+    tab.sees("All data is safe")
+    tab.cluster.kill("storage", 0, hold=True)
+    try:
+        tab.sees("Device z1d1 is down.")
+        tab.page.set_viewport_size({"width": 390, "height": 800})
+        tab.page.emulate_media(color_scheme="dark")
+        tab.click("Menu")
+        for link in ("Topology", "Zone r1z2", "Simulate its loss"):
+            tab.page.get_by_role("link", name=link).first.click()
+        tab.sees("Requests for objects would fail")
+        tab.check()
+    finally:
+        tab.cluster.release("storage", 0)
+    tab.sees("All objects could still be read and written")
+
+
+def test_fencing_a_device_and_slowing_a_service(tab: Tab):
+    """The orders reach the processes."""
+    tab.sign_in()
+    tab.open("/devices")
+    tab.click("Fence", row="z3d1")
+    tab.submit(reason="clicking noises")
+    tab.sees("clicking noises")
+    tab.click("Release", row="z3d1")
+    expect(tab.page.get_by_role("main")).not_to_contain_text("clicking noises")
+    tab.open("/services")
+    tab.click("Limit speed", row="auditor")
+    tab.submit(bytes_per_s="3 MiB")
+    tab.sees("3.0 MiB/s")
+
+
+def test_adding_a_device(tab: Tab):
+    """Only the plan that was shown is started, and afterwards the device serves."""
+    tab.sign_in()
+    tab.open("/devices")
+    tab.click("Remove", row="z1d1")
+    tab.submit()
+    tab.sees("z1d1 works and holds data")
+    tab.click("Cancel")
+    tab.click("Add device")
+    tab.submit(zone="4")
+    tab.page.wait_for_url("**/ring")
+    tab.click("Start the move")
+    expect(tab.dialog).to_contain_text("z4d1")
+    tab.check()
+    tab.cluster.command("ring", "-f", str(tab.cluster.data / "ring.toml"), "set_weight", "z4", "50")
+    tab.submit()
+    tab.sees("The plan has changed meanwhile")
+    tab.click("Cancel")
+    tab.click("Start the move")
+    tab.submit(rate="100 MiB")
+    expect(tab.dialog).to_be_hidden()
+    expect(tab.page.get_by_role("main")).to_contain_text(re.compile("Data is moving|No data is moving"))
+    tab.cluster.wait_ready()
+    devices = json.loads(tab.cluster.ringstead("device", "list", "--json").stdout)
+    assert [device["name"] for device in devices if device["up"]] == ["z1d1", "z2d1", "z3d1", "z4d1"]
