@@ -21,6 +21,7 @@ from ringstead.node.location import NODE_VARIABLE, SYSTEM_FILE, service_user
 from ringstead.node.state import Node
 from ringstead.one_machine.up import SUPERVISOR
 from ringstead.processes.control import Answer, ask, control_path
+from ringstead.processes.pidfd import pidfd_open, pidfd_send_signal
 
 UNIT: Final = "ringstead.service"
 _LOOK_S: Final = 0.2
@@ -89,9 +90,9 @@ def stop(node: Node) -> None:
         _systemctl("stop")
     if pid := _supervisor(node).get("pid"):
         with suppress(ProcessLookupError):
-            handle = os.pidfd_open(pid)
+            handle = pidfd_open(pid)
             try:
-                signal.pidfd_send_signal(handle, signal.SIGTERM)
+                pidfd_send_signal(handle, signal.SIGTERM)
                 select.select([handle], [], [])
             finally:
                 os.close(handle)

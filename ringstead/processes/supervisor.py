@@ -34,6 +34,7 @@ import trio
 from ringstead.errors import ServiceFailed
 from ringstead.processes.fork_server import PASSED_FD, ForkedProcess, ForkServer, ForkServerGone
 from ringstead.processes.life import PARENT_VARIABLE, READY_LINE, READY_VARIABLE, Stop
+from ringstead.processes.pidfd import pidfd_open
 from ringstead.processes.restart import HOPELESS_DEATHS, RestartPolicy
 
 STOP_S: Final = 20.0
@@ -182,7 +183,7 @@ class Supervised:
             os.close(ready_write)
         self.pid = process.pid
         log.info("service started", name=self.spec.name, child=process.pid)
-        ended = os.pidfd_open(process.pid)
+        ended = pidfd_open(process.pid)
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._watch_ready, ready_read)

@@ -129,7 +129,7 @@ class RealDisk:
     def pread_cached(self, fd: int, buffer: bytearray, offset: int) -> int:
         try:
             return os.preadv(fd, [buffer], offset, os.RWF_NOWAIT)
-        except OSError:
+        except (OSError, AttributeError):  # conda-forge's Python lacks the flag
             # EAGAIN: not in memory. EOPNOTSUPP: this file system can't tell; the thread that then reads finds any fault.
             return -1
 
