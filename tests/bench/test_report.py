@@ -104,9 +104,9 @@ def test_s3_is_held_against_the_token_path():
         "minio": {**row(4_000, 270), "dialect": "s3"},
     }
     report["systems"]["minio"] = report["systems"]["swift"]
-    assert "| 50% of the token path, aim 60%: missed |" in markdown(report)
+    assert "| 4 x minio: reached; 50% of the token path, aim 60%: missed |" in markdown(report)
     report["workloads"]["S3 GET 4 KiB (32)"]["ringstead"]["rate_per_s"] = 30_000
-    assert "| 75% of the token path, aim 60%: reached |" in markdown(report)
+    assert "| 4 x minio: reached; 75% of the token path, aim 60%: reached |" in markdown(report)
 
 
 def test_plots_are_drawn(tmp_path: Path):
