@@ -19,7 +19,7 @@ from proxy.access.policy import BUCKET_ARN, Statement
 from proxy.store.grants import EVERYBODY, FULL_CONTROL, READ, USERS
 from proxy.store.settings import ContainerSettings
 
-_ANYONE: Final = "anyone, without signing in,"
+_ANYONE: Final = "anyone, signed in or not,"
 _USERS: Final = "every user of this cluster"
 _ALL: Final = "read all objects"
 _LIST: Final = "list the names"
@@ -45,8 +45,11 @@ def readers_of(settings: ContainerSettings, names_by_id: Mapping[str, str]) -> R
     if (_ANYONE, _ALL) in found:
         sentence = "Anyone can read this bucket, without signing in"
     elif others:
-        clauses = "; ".join(f"{_joined(whos)} can {what}" for what, whos in others.items())
-        sentence = f"Besides {owners} and administrators, {clauses}"
+        rights: dict[str, list[str]] = {}
+        for what, whos in others.items():
+            rights.setdefault(_joined(whos), []).append(what)
+        clauses = "; ".join(f"{who} can {', and '.join(whats)}" for who, whats in rights.items())
+        sentence = f"Administrators and {owners} can read this bucket; {clauses}"
     else:
         sentence = f"Only {owners} and administrators can read this bucket"
     if settings.policy and any(not one.allows and _reads(one) for one in compiled(settings.policy).statements):

@@ -25,6 +25,8 @@ from scheduler.service.servers import CreateServer, ListGroups
 
 routes = Routes()
 
+_BLANK: Final = "Other install media"
+_NO_IMAGES: Final = "There are no images yet, so this server gets an empty disk. Upload one under Images."
 STORAGES: Final = {"": "Any", "local": "Local to the host", "shared": "Shared"}
 
 
@@ -63,7 +65,7 @@ async def _form(visit: Visit) -> Form:
         Field("disk", "Root disk", help="Such as 40 GiB. Empty means the flavor's size.", advanced=True),
         select("storage", "Storage", STORAGES, advanced=True),
         select("boot_volume", "Boot from a volume instead", {"": "No"} | volumes, advanced=True),
-        Field("template", "Clone a pool's template instead", advanced=True),
+        Field("template", "Clone a pool's template instead", value="" if images else _BLANK, advanced=bool(images)),
         Field("volumes", "Volumes to attach", "checkboxes", choices=volumes, advanced=True),
         Field("addresses", "Fixed address", advanced=True),
         Field("security_groups", "Security groups", "checkboxes", choices=filters, advanced=True),
@@ -72,7 +74,7 @@ async def _form(visit: Visit) -> Form:
         Field("tags", "Tags", help="Separated by commas.", advanced=True),
         Field("stopped", "Do not start it", "checkbox", advanced=True),
     ]
-    return Form(fields, preview="/servers/preview")
+    return Form(fields, "" if images else _NO_IMAGES, preview="/servers/preview")
 
 
 def _wanted(visit: Visit) -> NewServer:

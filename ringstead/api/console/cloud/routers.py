@@ -23,7 +23,7 @@ _FLOATING: Final = "/networks/floating-ips"
 def _state(router: routers.RouterDetails) -> Cell:
     if router.starting:
         return Badge("starting", "busy")
-    return (Badge("problem", "bad"), router.problem) if router.problem else Badge("active", "good")
+    return (Badge("not ready", "warn"), router.problem) if router.problem else Badge("active", "good")
 
 
 @routes.page(_ROUTERS, "Routers", cloud("router.list"))

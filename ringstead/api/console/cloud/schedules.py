@@ -36,7 +36,9 @@ async def schedules(visit: Visit) -> Page:
             "Name": lambda one: one.record.name,
             **things.project_column(visit),
             "Covers": lambda one: (
-                f"{len(one.covers):,} servers and volumes" if one.covers[_NAMES_SHOWN:] else ", ".join(one.covers)
+                f"{len(one.covers):,} servers and volumes"
+                if one.covers[_NAMES_SHOWN:]
+                else ", ".join(one.covers) or Badge("nothing", "warn")
             ),
             "Every": lambda one: _duration(one.record.every_s),
             "Keeps": lambda one: ", ".join(

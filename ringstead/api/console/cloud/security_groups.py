@@ -98,7 +98,7 @@ async def _rule_form(visit: Visit) -> Form:
         [
             select("direction", "Direction", _DIRECTIONS),
             select("protocol", "Protocol", {"tcp": "TCP", "udp": "UDP", "icmp": "ICMP", "any": "Any"}),
-            Field("ports", "Ports", choices=_SERVICES, help="For TCP and UDP: such as 443, or 8000-8100."),
+            Field("ports", "Ports", choices=_SERVICES, help="For TCP and UDP: such as 443, or 8000-8010."),
             Field("cidr", "Remote addresses", help="Such as 192.0.2.0/24. Empty means anywhere."),
             select(
                 "group", "Or the servers of a group", {"": "No"} | {one.record.id: one.record.name for one in found}
@@ -111,7 +111,7 @@ async def _rule_form(visit: Visit) -> Form:
 async def allow(visit: Visit) -> Done:
     span = re.fullmatch(r"([0-9]{1,5})(?:\s*[-:]\s*([0-9]{1,5}))?", visit.text("ports", ""))
     if span is None and visit.text("ports", ""):
-        raise Refused("Enter one port, or a range such as 8000-8100.", field="ports")
+        raise Refused("Enter one port, or a range such as 8000-8010.", field="ports")
     ports = (int(span[1]), int(span[2] or span[1])) if span else None
     direction = things.member_of(visit, "direction", Direction)
     wanted = NewRule(direction, visit.text("protocol"), ports, visit.text("cidr", ""), visit.text("group", ""))

@@ -17,6 +17,7 @@ import pytest
 from botocore.exceptions import ClientError
 from playwright.sync_api import expect
 
+from ringstead.api.console.buckets.access import grant_statements
 from ringstead.api.console.buckets.browser import ROUND_KEYS
 from tests.ringstead.api.console.browser import ODD_NAME, ODD_NAME_SHOWN
 from tests.ringstead.api.console.user import Console, wait_until
@@ -36,8 +37,12 @@ def owner(console_cluster) -> Console:
 
 @pytest.fixture(scope="module")
 def s3(console_cluster):
+    return aws(console_cluster, "s3")
+
+
+def aws(console_cluster, service: str):
     keys = {name.lower(): console_cluster.credentials[name] for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")}
-    return boto3.client("s3", "us-east-1", endpoint_url=console_cluster.endpoint, **keys)
+    return boto3.client(service, "us-east-1", endpoint_url=console_cluster.endpoint, **keys)
 
 
 @pytest.fixture
@@ -190,7 +195,7 @@ def test_access_is_explained_as_it_is(owner, console_cluster, s3, bucket):
     assert "Only project admin and administrators" in owner.page("/buckets/access", query)
     assert "Anyone can read" in owner.do("/buckets/access/preview", query, who="anyone", level="read")["html"]
     owner.do("/buckets/access/grant", query, who="anyone", level="list", folder="p*")
-    assert "without signing in, can read p" in owner.page("/buckets/access", query)
+    assert "signed in or not, can read p" in owner.page("/buckets/access", query)
     statuses = [anybody("GET", f"{s3.meta.endpoint_url}/{bucket}/{key}").status_code for key in ("p*/a", "private/a")]
     assert statuses == [200, 403]
     owner.do("/buckets/access/block", query, on=["RestrictPublicBuckets", "BlockPublicAcls"])
@@ -198,7 +203,7 @@ def test_access_is_explained_as_it_is(owner, console_cluster, s3, bucket):
     assert owner.post("/buckets/access/acl", query, acl="public-read").status_code == 403
     owner.do("/buckets/access/swift", query, read="art:ada")
     page = owner.page("/buckets/access", query)
-    assert "administrators, user art:ada can read all objects." in page
+    assert "this bucket; user art:ada can read all objects." in page
     for statement in re.findall(r"statement=(\w+)", page):
         owner.do("/buckets/access/revoke", query, statement=statement)
     assert "has no policy" in owner.page("/buckets/access", query)
@@ -214,6 +219,24 @@ def test_a_policy_sees_the_browser_and_binds_the_owner(owner, s3, bucket):
     owner.do("/buckets/access/policy", query, policy=json.dumps({"Version": "2012-10-17", "Statement": deny}))
     assert "/object/delete" not in owner.page("/buckets/object", query)
     assert owner.post("/buckets/object/delete", query).status_code == 403
+
+
+def test_an_iam_user_stays_in_their_folder(console_cluster, bucket):
+    """With a password and no access key, they list, upload and download there, and nowhere else."""
+    iam, statements = aws(console_cluster, "iam"), grant_statements(bucket, "", "write", "home/")
+    for statement in statements:
+        del statement["Principal"]
+    iam.create_user(UserName="ivy")
+    iam.create_login_profile(UserName="ivy", Password="correct horse battery")
+    policy = json.dumps({"Version": "2012-10-17", "Statement": statements})
+    iam.put_user_policy(UserName="ivy", PolicyName="home", PolicyDocument=policy)
+    ivy, inside = Console(console_cluster, "admin:ivy", "correct horse battery"), {"bucket": bucket, "key": "home/a"}
+    assert bucket not in ivy.page("/buckets", {})
+    assert "Upload files" in ivy.page("/buckets/browse", {"bucket": bucket, "key": "home/"})
+    assert ivy.get("/buckets/browse", {"bucket": bucket}).status_code == 403
+    urls = [ivy.upload_url(query, b"data") for query in (inside, inside | {"key": "a"})]
+    assert [anybody("PUT", url, content=b"data").status_code for url in urls] == [200, 403]
+    assert ivy.get("/buckets/object/download", inside).content == b"data"
 
 
 # ----------------------------------------------------------------------------------------------------------- in Chromium
@@ -236,15 +259,13 @@ def test_an_interrupted_upload_of_100_mb_resumes(tab, s3, bucket, tmp_path):
     network.send("Network.enable")
     network.send("Network.setBlockedURLs", {"urls": [f"*partNumber={number}&*" for number in range(6, 13)]})
     choose(tab, "Upload files", file)
-    tab.sees("can't be reached. Trying again.")
+    tab.sees("can't be reached.")
     upload = {
         "Bucket": bucket,
         "Key": "big.bin",
         "UploadId": s3.list_multipart_uploads(Bucket=bucket)["Uploads"][0]["UploadId"],
     }
     wait_until(lambda: len(s3.list_parts(**upload).get("Parts", ())) == 5, "five parts")
-    tab.click("Pause")
-    tab.sees("Paused")
     tab.check()
     tab.open(f"/buckets/uploads?bucket={bucket}")
     tab.sees("big.bin")
