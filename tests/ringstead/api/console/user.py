@@ -5,24 +5,20 @@ from __future__ import annotations
 import base64
 import html
 import re
-import time
 import zlib
 from html.parser import HTMLParser
 from urllib.parse import urlencode
 
 import httpx
 
-from tests.ringstead.api.console.browser import TIMEOUT_MS
+from tests.support.waiting import until
 
 
 def wait_until(condition, what: str):
     """The first true value of the condition."""
-    deadline_s = time.monotonic() + TIMEOUT_MS / 1000
-    pause_s = 0.05
-    while not (found := condition()):
-        assert time.monotonic() < deadline_s, f"waited in vain for {what}"
-        time.sleep(pause_s := min(2 * pause_s, 2.0))
-    return found
+    found = []
+    until(lambda: found.append(condition()) or found[-1], lambda: f"waited in vain for {what}")
+    return found[-1]
 
 
 class _Defaults(HTMLParser):
