@@ -106,7 +106,9 @@ class Websites:
         target = f"/{quote(bucket)}/{quote(key)}".encode()
         headers = {name: value for name, value in visit.headers.items() if name in passed}
         request = Request(method, target, headers, EMPTY_BODY, visit.client, visit.transaction_id, visit.scheme)
-        return await self._s3(request)
+        response = await self._s3(request)
+        visit.account = visit.account or request.account
+        return response
 
 
 @lru_cache(maxsize=1024)

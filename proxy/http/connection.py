@@ -177,10 +177,19 @@ class Connection:
                 status, goes_on = await self._respond_to_failure(request, head, body, error)
             finally:
                 if has_log:
-                    self._log_access(head.method, head.target, status, sent_before, started_s, transaction_id)
+                    self._log_access(
+                        head.method, head.target, status, sent_before, started_s, transaction_id, request.account
+                    )
 
     def _log_access(
-        self, method: str, target: bytes, status: int, sent_before: int, started_s: float, transaction_id: str
+        self,
+        method: str,
+        target: bytes,
+        status: int,
+        sent_before: int,
+        started_s: float,
+        transaction_id: str,
+        account: str = "",
     ) -> None:
         """Tell the owner of a request that is over."""
         wire = self.wire
@@ -190,7 +199,10 @@ class Connection:
         received_bytes = used_bytes - self._accounted_bytes
         self._accounted_bytes = used_bytes
         duration_s = time.perf_counter() - started_s
-        access_log(method, target, status, received_bytes, wire.sent_bytes - sent_before, duration_s, transaction_id)
+        sent_bytes = wire.sent_bytes - sent_before
+        if account:
+            self._service.meter(account, method, received_bytes, sent_bytes)
+        access_log(method, target, status, received_bytes, sent_bytes, duration_s, transaction_id)
 
     def _log_rejection(self, request: Request, status: int, reason: str) -> None:
         """Tell the owner why a request was turned down."""

@@ -73,6 +73,7 @@ class Request:
     """One HTTP request, its head parsed and its body unread."""
 
     __slots__ = (
+        "account",
         "body",
         "caller",
         "client",
@@ -110,6 +111,8 @@ class Request:
         self.scheme = scheme
         self.caller: Caller | None = None
         """Set by the dialect once it has authenticated the request."""
+        self.account = ""
+        """Whose usage it is. Set by the dialect once it has let the request in."""
         self.form_key = b""
         """Set by the dialect for a form upload, whose path names no object."""
 

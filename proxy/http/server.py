@@ -35,7 +35,7 @@ from proxy.http.leaders import TaskPool
 from proxy.http.limits import HttpLimits
 from proxy.http.message import Handler, Response
 from proxy.http.responses import Stamps, render_last
-from proxy.http.service import AccessLog, Counters, ErrorRenderer, RejectionLog, Service
+from proxy.http.service import AccessLog, Counters, ErrorRenderer, Meter, RejectionLog, Service, no_meter
 from proxy.http.timeouts import Wait
 from proxy.http.tls_socket import Tls
 
@@ -93,6 +93,7 @@ class HttpServer:
         clock: Callable[[], float] = time.time,
         random_bytes: Callable[[int], bytes] = os.urandom,
         tls: Tls | None = None,
+        meter: Meter = no_meter,
     ) -> None:
         self._limits = limits
         self._connections: dict[Connection, None] = {}
@@ -115,6 +116,7 @@ class HttpServer:
             access_log=access_log,
             counters=self._counters,
             rejection_log=rejection_log,
+            meter=meter,
             tls=tls,
         )
 

@@ -14,6 +14,12 @@ from proxy.http.tls_socket import Tls
 
 ErrorRenderer: TypeAlias = Callable[[HttpError, str], Response]
 """Makes the response to a request that failed before, or beside, its handler: error and transaction id in."""
+Meter: TypeAlias = Callable[[str, str, int, int], None]
+"""Called beside the access log for a request with an account: account, method, received and sent bytes."""
+
+
+def no_meter(account: str, method: str, received_bytes: int, sent_bytes: int) -> None:
+    """Counts nothing."""
 
 
 class AccessLog(Protocol):
@@ -68,3 +74,4 @@ class Service:
     """Responses from now on close their connections."""
     tls: Tls | None = None
     """For connections from now on."""
+    meter: Meter = no_meter

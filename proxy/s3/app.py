@@ -210,6 +210,7 @@ class S3App:
             call.settings = settings
         if IMPORT in headers:
             await admit_import(self._store, self._access, call)
+        request.account = call.account
         return await run(call)
 
     async def _admit(self, call: Call) -> None:

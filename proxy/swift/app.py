@@ -155,6 +155,7 @@ class SwiftApp:
         if user is not None:
             settings = owned(service.store, user, target.account, target.container, action, target.name, call)
         call.settings = settings or await authorized(service, call, action, *target)
+        request.account = target.account
         response = await operation(service, call)
         if signed:
             tempurl.hide_metadata(response.headers)

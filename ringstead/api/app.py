@@ -10,15 +10,17 @@ from starlette.types import ASGIApp
 from ringstead.api.compute.api import API as COMPUTE
 from ringstead.api.console.app import console_routes
 from ringstead.api.core.backend import Backend
+from ringstead.api.ec2.api import ec2_routes
 from ringstead.api.identity.api import API as IDENTITY
 from ringstead.api.image.api import API as IMAGE
 from ringstead.api.network.api import API as NETWORK
+from ringstead.api.usage.api import API as USAGE
 from ringstead.api.volume.api import API as VOLUME
 
-OPENSTACK_APIS: Final = (IDENTITY, COMPUTE, VOLUME, IMAGE, NETWORK)
+OPENSTACK_APIS: Final = (IDENTITY, USAGE, COMPUTE, VOLUME, IMAGE, NETWORK)
 
 
 def make_app(backend: Backend) -> ASGIApp:
     """The application for one cluster."""
     routes = [route for api in OPENSTACK_APIS for route in api.mounted(backend)]
-    return Router([*console_routes(backend), *routes], redirect_slashes=False)
+    return Router([*console_routes(backend), *routes, *ec2_routes(backend)], redirect_slashes=False)

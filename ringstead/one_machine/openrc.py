@@ -31,4 +31,4 @@ def with_openstack(directory: DataDirectory, credentials: dict[str, str]) -> dic
     project, _, user = credentials["ST_USER"].partition(":")
     region = load(ApiConfig, directory.config_file(API)).region
     found = variables(url, region, user, project, ("Default", "Default"))
-    return credentials | found | {"OS_PASSWORD": credentials["ST_KEY"]}
+    return credentials | found | {"OS_PASSWORD": credentials["ST_KEY"], "AWS_ENDPOINT_URL_EC2": f"{url}/ec2"}

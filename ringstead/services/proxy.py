@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import asdict
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -22,6 +23,9 @@ from proxy.http.server import HttpServer
 from proxy.iam.app import IamApp
 from proxy.iam.issuers import Issuers, fetch_document
 from proxy.identity.identity import Identity
+from proxy.identity.projects import Projects
+from proxy.metering.counters import Counters
+from proxy.metering.ledger import Ledger
 from proxy.migration.read_through import ReadThrough
 from proxy.monitoring.health.asking import is_readable
 from proxy.monitoring.health.watch import HealthWatch, replicator_backlog
@@ -31,6 +35,7 @@ from proxy.reports.activity import Activity
 from proxy.s3.app import S3App
 from proxy.s3.settings import S3Settings
 from proxy.server import ProxyServer
+from proxy.store.model import StoreError
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
 from proxy.swift.app import SwiftApp
@@ -56,7 +61,7 @@ if TYPE_CHECKING:  # what parses certificates is loaded only where there is one
 DRAIN_S: Final = 10.0
 """How long running requests may take to finish when it is told to stop."""
 FLUSH_S: Final = 3.0
-"""How long storing the buckets' access logs may take after that."""
+"""How long storing the buckets' access logs and the usage may take after that."""
 
 
 def log_access(
@@ -131,7 +136,11 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
     )
     limits = http_limits(config, raise_file_limit())
     handle = tracing.handler(proxy_server.handle) if tracing else proxy_server.handle
-    server = HttpServer(handle, limits, access_log=proxy_server.observe, rejection_log=Rejections().record)
+    counters = Counters(config.socket_dir)
+    ledger = Ledger(store, counters)
+    server = HttpServer(
+        handle, limits, access_log=proxy_server.observe, rejection_log=Rejections().record, meter=counters.count
+    )
     serve_https(config, server, metrics, stop)
 
     async def statistics(_: Mapping[str, Any]) -> Answer:
@@ -141,6 +150,9 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
             "epochs": [ring.epoch for ring in cluster.rings],
             "ring_problem": follower.problem,
         }
+
+    async def accounts() -> set[str]:
+        return {f"AUTH_{project.name}" for project in await Projects(identity).all()}
 
     sources = partial(sources_of, cluster.replicas)
 
@@ -154,6 +166,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         nursery.start_soon(follower.run, (cluster,), sources)
         await nursery.start(metrics.run)
         nursery.start_soon(health.run)
+        nursery.start_soon(ledger.run, accounts)
         nursery.start_soon(activity.logs.run, config.bucket_log_interval_s)
         await nursery.start(serve_control, control_path(config.socket_dir, config.title), {"statistics": statistics})
         async with trio.open_nursery() as serving:
@@ -161,8 +174,10 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
             ready()
             await stop.wait()
             server.stop(DRAIN_S)
-        with trio.move_on_after(FLUSH_S):
+        with trio.move_on_after(FLUSH_S), suppress(StoreError, OSError):
             await activity.logs.flush()
+            counters.close()
+            await ledger.publish()
             if tracing is not None:
                 await trio.to_thread.run_sync(tracing.close, abandon_on_cancel=True)
         nursery.cancel_scope.cancel()

@@ -33,8 +33,9 @@ from typing import TypeVar
 from sqlalchemy import Connection, Engine, bindparam, delete, insert, select, update
 from sqlalchemy.exc import DBAPIError, IntegrityError
 
-from scheduler.claims.check import change, check_batch, check_growth, grown, moved, resized
+from scheduler.claims.check import Outcome, change, check_batch, check_growth, grown, moved, resized
 from scheduler.claims.claim import Guard
+from scheduler.claims.history import record_change
 from scheduler.claims.rows import SELECT_CLAIMS, USAGE_FIELDS, Picture, asked_digest, claims_of, host_of, parts, sr_of
 from scheduler.claims.tables import CLAIMS, HOSTS, KEYS, PROJECTS, SRS
 from scheduler.claims.write import Raced, write
@@ -80,7 +81,7 @@ class _Waiting:
 class SqlClaims:
     """Claims in a database; see `Claims`. Thread-safe: each call takes a connection of the engine's pool.
 
-    now_s          gives the time for the age of idempotency keys
+    now_s          gives the time for the age of idempotency keys and for the history of claims
     default_quota  of projects that no quota was set for
     """
 
@@ -113,7 +114,7 @@ class SqlClaims:
         def work(connection: Connection) -> Change:
             picture = self._picture(connection, wanted)
             gone = [claim for owner in wanted for claim in picture.of(owner)]
-            return write(connection, picture, change(gone, (), picture), gone)
+            return self._write(connection, picture, change(gone, (), picture), gone)
 
         return self._transact("release", work, guard)
 
@@ -130,7 +131,7 @@ class SqlClaims:
             gone = [claim for pair in moving for claim in pair]
             come = [moved(*pair) for pair in moving]
             keys = [picture.keys[target.owner, Role.TARGET] for _, target in moving]
-            done = write(connection, picture, change(gone, come, picture), gone, come, keys)
+            done = self._write(connection, picture, change(gone, come, picture), gone, come, keys)
             now = {claim.owner: claim for claim in come}
             claims = tuple(now.get(owner) or picture.of(owner)[0] for owner in wanted)
             return Change(claims, done.gone, done.hosts, done.srs)
@@ -144,7 +145,7 @@ class SqlClaims:
         def work(connection: Connection) -> Change:
             picture = self._picture(connection, wanted)
             gone = [claim for owner in wanted for claim in picture.of(owner) if claim.role is Role.TARGET]
-            done = write(connection, picture, change(gone, (), picture), gone)
+            done = self._write(connection, picture, change(gone, (), picture), gone)
             held = tuple(picture.of(owner)[0] for owner in wanted if picture.of(owner))
             return Change(held, done.gone, done.hosts, done.srs)
 
@@ -168,7 +169,7 @@ class SqlClaims:
             new = alter(claims[0])
             outcome = check_growth(claims[0], new, picture)
             key = picture.keys[owner, Role.HELD]
-            return write(connection, picture, outcome, claims, (new,), (key,))
+            return self._write(connection, picture, outcome, claims, (new,), (key,))
 
         return self._transact(owner, work, guard)
 
@@ -307,6 +308,19 @@ class SqlClaims:
             resource=what,
         )
 
+    def _write(
+        self,
+        connection: Connection,
+        picture: Picture,
+        outcome: Outcome,
+        gone: Sequence[Claim],
+        come: Sequence[Claim] = (),
+        keys: Sequence[str] = (),
+    ) -> Change:
+        done = write(connection, picture, outcome, gone, come, keys)
+        record_change(connection, gone, come, self._now_s())
+        return done
+
     def _commit_waiting(self) -> None:
         """Commit what waits, in one transaction. A batch that is refused has written nothing, so the others stand."""
         group = [self._queue.popleft() for _ in range(min(len(self._queue), GROUP_MAX))]
@@ -352,7 +366,7 @@ class SqlClaims:
         outcome = check_batch(batch, picture)
         row = {"key": batch.key, "asked": asked_digest(batch), "owners": json.dumps(owners), "used_at_s": self._now_s()}
         connection.execute(_INSERT_KEY, row)
-        return write(connection, picture, outcome, (), batch.claims, [batch.key] * len(batch.claims))
+        return self._write(connection, picture, outcome, (), batch.claims, [batch.key] * len(batch.claims))
 
     def _made(self, connection: Connection, key: str, owners: Sequence[str]) -> Change:
         picture = Picture(self._default_quota)

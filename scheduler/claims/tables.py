@@ -116,3 +116,19 @@ KEYS = Table(
     Column("used_at_s", Float, nullable=False),
 )
 """Idempotency keys: a digest of what was asked, and whose claims it made (a JSON list)."""
+
+SPANS = Table(
+    "claim_spans",
+    METADATA,
+    Column("id", Integer, primary_key=True),
+    Column("owner", _ID, nullable=False, index=True),
+    Column("project", _ID, nullable=False),
+    Column("vcpus", BigInteger, nullable=False),
+    Column("memory_mib", BigInteger, nullable=False),
+    Column("disk_bytes", BigInteger, nullable=False),
+    Column("start_s", Float, nullable=False),
+    Column("end_s", Float, index=True),
+    Column("name", _ID, nullable=False, server_default=""),
+    Column("flavor", _ID, nullable=False, server_default=""),
+)
+"""What was held when. A server's name and flavor are copied in when its span ends."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 import subprocess
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -13,6 +14,7 @@ import botocore.exceptions
 import pytest
 import trio
 
+from storage_node.device.settings import DeviceSettings
 from tests.faults.workload import token_of
 from tests.support.cluster import TestCluster
 from tests.support.http_client import HttpClient
@@ -73,6 +75,10 @@ async def test_a_full_disk_refuses_and_loses_nothing(
             assert (status, content) == (200, bytes([int(number) % 256]) * int(size))
         _, _, listing = await client.request("GET", f"{account}/full?limit=10000")
         assert sorted(listing.decode().split()) == sorted(name.rpartition("/")[2] for name in stored)
+        # Refused uploads give their space back, so the disk hovers at its limit. Go halfway to where deletes fail too.
+        total_bytes, _, free_bytes = shutil.disk_usage(small_disk)
+        left_bytes = sum(DeviceSettings().kept_back_bytes(total_bytes)) // 2
+        (small_disk / "other-data").write_bytes(bytes(max(0, free_bytes - left_bytes)))
         await trio.to_thread.run_sync(check_s3_says_503, cluster)
         await trio.to_thread.run_sync(check_status_says_full, cluster)
         for name in stored:

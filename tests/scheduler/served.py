@@ -29,6 +29,7 @@ from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord, TaskRecord, TaskState
 from scheduler.service import images, servers
 from scheduler.service.service import Caller, CloudService, Request
+from scheduler.service.tasks import ListTasks
 from scheduler.xensim.model.database import Row
 from tests.scheduler.lifecycle.world import Shelf
 from tests.scheduler.xen.simulated import MIB, Simulation, content_of, simulation
@@ -58,6 +59,11 @@ class ServedCloud:
         task = await self.attempt(request)
         assert task.state is TaskState.DONE, task
         return task
+
+    async def idle(self) -> None:
+        """Until no task is open."""
+        while tasks := await self.ask(ListTasks()):
+            await self.controller.await_task(tasks[0].id, math.inf)
 
     async def create(self, name: str, **wanted: Any) -> None:
         """A server in the project `demo`."""

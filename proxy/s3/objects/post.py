@@ -108,6 +108,7 @@ class Posting:
             facts=RequestFacts(request.client, request.scheme == "https", request.headers | headers),
         )
         settings = await self._access.admit(who, Action.PUT_OBJECT, bucket, key)
+        request.account = settings.account
         if user.iam and shares_by_acl(headers):
             await self._access.admit(who, Action.PUT_OBJECT_ACL, bucket, key)
         if (settings.policy or user.iam) and TAGGING in metadata:

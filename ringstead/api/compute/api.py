@@ -22,6 +22,7 @@ from ringstead.api.compute import (
 )
 from ringstead.api.core.errors import fault_body
 from ringstead.api.core.routes import Api
+from ringstead.api.usage import api as usage
 
 API: Final = Api(
     "compute",
@@ -39,6 +40,7 @@ API: Final = Api(
         labels.routes,
         quotas.routes,
         servers.routes,
+        usage.compute_routes,
         versions.routes,
     ],
     fault_body,

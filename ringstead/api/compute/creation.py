@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
@@ -71,14 +70,14 @@ async def _create(call: Call) -> Response:
     told = drive or wanted.first_boot != FirstBoot()
     boots = {name: replace(wanted.first_boot, hostname=hostname_for(name) if told else "") for name in names}
     with references():
-        first = await _create_all(call, [replace(wanted, name=name, first_boot=boots[name]) for name in names], least)
+        first = await create_all(call, [replace(wanted, name=name, first_boot=boots[name]) for name in names], least)
     own = links(call, f"servers/{first}")
     return json_response(
         {"server": {"id": first, "links": own, DISK_CONFIG: "MANUAL"}}, 202, {"location": own[0]["href"]}
     )
 
 
-async def _create_all(call: Call, servers: Sequence[NewServer], least: int) -> str:
+async def create_all(call: Call, servers: Sequence[NewServer], least: int) -> str:
     """As many as there is room for, but `least` or none. Returns the ID of the first."""
     made: list[str] = []
     try:
@@ -126,11 +125,7 @@ def flavor_reference(body: Fields) -> str:
 
 def first_boot(body: Fields) -> FirstBoot:
     """Key pair and user data."""
-    try:
-        text = body.text("user_data", "", chars_max=USER_DATA_CHARS_MAX)
-        user_data = base64.b64decode("".join(text.split()), validate=True)
-    except ValueError:
-        raise body.wrong("user_data", "must be Base64") from None
+    user_data = body.binary("user_data", USER_DATA_CHARS_MAX)
     key_name = body.text("key_name", "")
     return FirstBoot(key_pairs=(key_name,) if key_name else (), user_data=user_data)
 
@@ -183,14 +178,16 @@ def _volume(entry: Fields, source: str, *, boot: bool) -> BlockDevice:
 
 
 async def _cards(call: Call, body: Fields) -> list[NewCard]:
-    """If none is named: on the project's only network, else on the only shared one, else none that is managed."""
     word = body.values.get("networks")
     if word in ("auto", "none"):
         offered(call, body, networks=37)
     elif entries := [entry.only("uuid", "port", "fixed_ip") for entry in body.parts("networks")]:
         return [new_card(each.text("uuid", ""), each.text("port", ""), [each.text("fixed_ip", "")]) for each in entries]
-    if word == "none":
-        return []
+    return [] if word == "none" else await usual_cards(call)
+
+
+async def usual_cards(call: Call) -> list[NewCard]:
+    """If none is named: on the project's only network, else on the only shared one, else none that is managed."""
     networks = [each.record for each in await call.ask(ListNetworks(call.project))]
     usable = [each for each in networks if each.project == call.project] or [each for each in networks if each.shared]
     if len(usable) > 1:

@@ -6,6 +6,7 @@ may come as text, which OpenStack accepts and its clients use.
 
 from __future__ import annotations
 
+import base64
 import re
 from collections.abc import Mapping
 from typing import Any, Final
@@ -47,6 +48,13 @@ class Fields:
     def text(self, name: str, default: str | None = None, *, chars_max: int = TEXT_CHARS_MAX) -> str:
         """Text without NUL, which PostgreSQL can't store."""
         return self._text(name, self._get(name, default), chars_max)
+
+    def binary(self, name: str, chars_max: int) -> bytes:
+        """Bytes in Base64; empty if absent."""
+        try:
+            return base64.b64decode("".join(self.text(name, "", chars_max=chars_max).split()), validate=True)
+        except ValueError:
+            raise self.wrong(name, "must be Base64") from None
 
     def choice(self, name: str, choices: tuple[str, ...], default: str | None = None) -> str:
         """One of some words."""

@@ -137,7 +137,7 @@ class Api:
             refusal = refusal_for(call, error, self.quota_status)
             response = json_response(self.error_body(refusal), refusal.status, refusal.headers)
         if call.authenticated is not None and call.request.method not in ("GET", "HEAD", "OPTIONS"):
-            await call.backend.audit.record(_audit_entry(call, f"{self.name} API", response.status_code))
+            await call.backend.audit.record(audit_entry(call, f"{self.name} API", response.status_code))
         headers = {"x-openstack-request-id": call.request_id}
         if response.status_code == 401:
             headers["www-authenticate"] = f'Keystone uri="{call.url}/identity"'
@@ -216,7 +216,8 @@ def dotted(version: Version) -> str:
     return f"{version[0]}.{version[1]}"
 
 
-def _audit_entry(call: Call, api: str, status: int) -> Entry:
+def audit_entry(call: Call, api: str, status: int) -> Entry:
+    """What the audit log keeps of a request."""
     request = call.request
     return Entry(
         time_s=call.backend.clock(),

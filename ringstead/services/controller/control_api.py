@@ -47,6 +47,7 @@ from scheduler.service import (
 )
 from scheduler.service.errors import ErrorKind, explain
 from scheduler.service.service import Caller, CloudService, Request, Resource
+from scheduler.service.usage import ShowUsage
 
 A = TypeVar("A")
 
@@ -75,6 +76,9 @@ def control_operations(cloud: CloudService) -> dict[str, Operation]:
         **_key_pairs(serve),
         **_volumes(serve),
         **storage_operations(serve),
+        "usage.show": serve(
+            lambda m: ShowUsage(m["start_s"], m["end_s"], m["project"]), lambda found: {"projects": found.totals()}
+        ),
         **backup_operations(serve),
         **_adoption(serve),
         **network_operations(serve),

@@ -1,0 +1,179 @@
+"""What instances are made from and where: regions, zones, instance types, images, VPCs and subnets. A VPC is a network."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+from ringstead.api.core.call import Call, Json, time_z
+from ringstead.api.core.cloud import gibibytes, zone_label
+from ringstead.api.core.fields import Fields
+from ringstead.api.core.routes import Rule
+from ringstead.api.ec2.protocol import DONE, Actions
+from ringstead.api.ec2.resources import LISTING, Kind, ec2_id, from_words, tag_set
+from scheduler.lifecycle.display_names import displayed
+from scheduler.records.networks import SubnetRecord
+from scheduler.records.types import ImageRecord, ImageState, Visibility
+from scheduler.service.hosts import ListZones
+from scheduler.service.images import DeleteImage, ListFlavors, ListImages
+from scheduler.service.networks import ListNetworks, ListSubnets
+
+ROOT_DEVICE: Final = "/dev/xvda"
+PLATFORM: Final[Json] = {
+    "architecture": "x86_64",
+    "hypervisor": "xen",
+    "virtualizationType": "hvm",
+    "rootDeviceName": ROOT_DEVICE,
+    "rootDeviceType": "ebs",
+}
+"""Of images and instances. `ebs` tells clients that the root disk survives a stop."""
+CLOUD_OWNER: Final = "ringstead"
+_IMAGE_STATES: Final = {ImageState.READY: "available", ImageState.ERROR: "failed"}
+
+actions = Actions()
+
+
+async def _regions(call: Call) -> list[tuple[None, Json]]:
+    return [(None, {"regionName": call.backend.proxy.s3_region, "regionEndpoint": f"{call.url}/ec2"})]
+
+
+async def _zones(call: Call) -> list[tuple[None, Json]]:
+    same = {"regionName": call.backend.proxy.s3_region, "zoneType": "availability-zone"}
+    states = {each.zone: "available" if each.hosts_up else "unavailable" for each in await call.ask(ListZones())}
+    return [
+        (None, {"zoneName": zone_label(zone), "zoneId": zone, "zoneState": state, **same})
+        for zone, state in states.items()
+    ]
+
+
+async def _types(call: Call) -> list[tuple[None, Json]]:
+    return [
+        (
+            None,
+            {
+                "instanceType": each.name,
+                "vCpuInfo": {"defaultVCpus": each.vcpus},
+                "memoryInfo": {"sizeInMiB": each.memory_mib},
+            },
+        )
+        for each in await call.ask(ListFlavors())
+    ]
+
+
+async def _images(call: Call) -> list[tuple[ImageRecord, Json]]:
+    return [(image, _image_view(image)) for image in await call.ask(ListImages(call.project))]
+
+
+def _image_view(image: ImageRecord) -> Json:
+    tags = dict(image.properties)
+    return {
+        "imageId": ec2_id("ami", image.id),
+        "name": displayed(image),
+        "description": tags.pop("description", None),
+        "imageState": _IMAGE_STATES.get(image.state, "pending"),
+        "stateReason": {"message": image.fault} if image.fault else None,
+        "imageOwnerId": image.project or CLOUD_OWNER,
+        "isPublic": image.visibility is Visibility.PUBLIC,
+        "imageType": "machine",
+        "creationDate": time_z(image.created_s),
+        "blockDeviceMapping": [{"deviceName": ROOT_DEVICE, "ebs": {"volumeSize": gibibytes(image.disk_bytes)}}],
+        "tagSet": tag_set(tags),
+        **PLATFORM,
+    }
+
+
+async def _vpcs(call: Call) -> list[tuple[None, Json]]:
+    views = [
+        {
+            "vpcId": ec2_id("vpc", each.record.id),
+            "ownerId": each.record.project,
+            "state": "pending" if each.task_id else "available",
+            "cidrBlock": next((one.record.cidr for one in each.subnets if "." in one.record.cidr), None),
+            "isDefault": False,
+            "tagSet": tag_set(from_words(each.record.tags), displayed(each.record)),
+        }
+        for each in await call.ask(ListNetworks(call.project))
+    ]
+    return [(None, view) for view in views]
+
+
+async def _subnets(call: Call) -> list[tuple[SubnetRecord, Json]]:
+    return [
+        (
+            each.record,
+            {
+                "subnetId": ec2_id("subnet", each.record.id),
+                "vpcId": ec2_id("vpc", each.record.network_id),
+                "ownerId": each.record.project,
+                "state": "available",
+                "cidrBlock": each.record.cidr,
+                "availableIpAddressCount": each.free_count,
+                "tagSet": tag_set(from_words(each.record.tags), displayed(each.record)),
+            },
+        )
+        for each in await call.ask(ListSubnets(call.project))
+        if "." in each.record.cidr
+    ]
+
+
+_IMAGE_FILTERS: Final = {
+    "architecture": "architecture",
+    "description": "description",
+    "image-id": "imageId",
+    "image-type": "imageType",
+    "is-public": "isPublic",
+    "name": "name",
+    "owner-id": "imageOwnerId",
+    "root-device-type": "rootDeviceType",
+    "state": "imageState",
+    "virtualization-type": "virtualizationType",
+}
+_NETWORK_FILTERS: Final = {"cidr": "cidrBlock", "cidr-block": "cidrBlock", "state": "state", "vpc-id": "vpcId"}
+REGIONS: Final = Kind("InvalidParameterValue", "regionName", {"region-name": "regionName"}, _regions)
+ZONES: Final = Kind("InvalidParameterValue", "zoneName", {"state": "zoneState", "zone-name": "zoneName"}, _zones)
+TYPES: Final = Kind("InvalidInstanceType", "instanceType", {"instance-type": "instanceType"}, _types)
+IMAGES: Final = Kind("InvalidAMIID.NotFound", "imageId", _IMAGE_FILTERS, _images)
+VPCS: Final = Kind("InvalidVpcID.NotFound", "vpcId", {**_NETWORK_FILTERS, "is-default": "isDefault"}, _vpcs)
+SUBNETS: Final = Kind("InvalidSubnetID.NotFound", "subnetId", {**_NETWORK_FILTERS, "subnet-id": "subnetId"}, _subnets)
+
+
+@actions.add("DescribeRegions", Rule.READER, "Filter RegionName AllRegions")
+async def _describe_regions(call: Call, given: Fields) -> Json:
+    return await REGIONS.describe(call, given, "regionInfo", RegionName="regionName")
+
+
+@actions.add("DescribeAvailabilityZones", Rule.READER, "Filter ZoneName ZoneId AllAvailabilityZones")
+async def _describe_zones(call: Call, given: Fields) -> Json:
+    return await ZONES.describe(call, given, "availabilityZoneInfo", ZoneName="zoneName", ZoneId="zoneId")
+
+
+@actions.add("DescribeInstanceTypes", Rule.READER, f"{LISTING} InstanceType")
+async def _describe_types(call: Call, given: Fields) -> Json:
+    return await TYPES.describe(call, given, "instanceTypeSet", InstanceType="instanceType")
+
+
+@actions.add("DescribeVpcs", Rule.READER, f"{LISTING} VpcId")
+async def _describe_vpcs(call: Call, given: Fields) -> Json:
+    return await VPCS.describe(call, given, "vpcSet", VpcId="vpcId")
+
+
+@actions.add("DescribeSubnets", Rule.READER, f"{LISTING} SubnetId")
+async def _describe_subnets(call: Call, given: Fields) -> Json:
+    return await SUBNETS.describe(call, given, "subnetSet", SubnetId="subnetId")
+
+
+@actions.add("DescribeImages", Rule.READER, f"{LISTING} ImageId Owner IncludeDeprecated IncludeDisabled")
+async def _describe_images(call: Call, given: Fields) -> Json:
+    owners = {call.project if owner == "self" else owner for owner in given.texts("Owner")}
+
+    async def owned(call: Call) -> list[tuple[ImageRecord, Json]]:
+        return [each for each in await _images(call) if not owners or each[1]["imageOwnerId"] in owners]
+
+    return await replace(IMAGES, load=owned).describe(call, given, "imagesSet", ImageId="imageId")
+
+
+@actions.add("DeregisterImage", Rule.MEMBER, "ImageId")
+async def _deregister_image(call: Call, given: Fields) -> Json:
+    image, _ = await IMAGES.find(call, given.text("ImageId"))
+    await call.ask(DeleteImage(image.id, image.project))
+    return DONE

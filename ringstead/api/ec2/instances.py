@@ -1,0 +1,217 @@
+"""EC2's instances: their description, and changes of their state.
+
+Clients wait for the state `terminated`, and a deleted server has no record. The history of claims supplies those of the last
+hour.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from typing import Final
+
+from ringstead.api.core.call import Call, Json, time_z
+from ringstead.api.core.cloud import finish, zone_label
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.fields import Fields
+from ringstead.api.core.routes import Rule
+from ringstead.api.ec2.catalog import PLATFORM
+from ringstead.api.ec2.protocol import DONE, Actions
+from ringstead.api.ec2.resources import LISTING, Kind, ec2_id, tag_set, wanted_tags
+from ringstead.api.ec2.security_groups import GROUPS
+from ringstead.api.volume.volumes import device_path
+from scheduler.hypervisor import PowerAction
+from scheduler.lifecycle.display_names import displayed
+from scheduler.lifecycle.summaries import ServerSummary
+from scheduler.records.types import ServerState, VolumeRecord
+from scheduler.service.changes import ResizeServer
+from scheduler.service.images import CaptureImage
+from scheduler.service.ports import ListPorts, PortDetails
+from scheduler.service.security_groups import ChangeServerGroups
+from scheduler.service.servers import DeleteServer, SummarizeServers, SwitchServer
+from scheduler.service.usage import ShowUsage
+from scheduler.service.volumes import ListVolumes
+
+TERMINATED_SHOWN_S: Final = 3600.0
+_CODES: Final = {"pending": 0, "running": 16, "shutting-down": 32, "terminated": 48, "stopping": 64, "stopped": 80}
+_STATES: Final = {
+    ServerState.BUILDING: "pending",
+    ServerState.ACTIVE: "running",
+    ServerState.ERROR: "terminated",
+    ServerState.DELETING: "shutting-down",
+}
+"""All others are stopped."""
+_STARTS: Final = {ServerState.PAUSED: PowerAction.UNPAUSE, ServerState.SUSPENDED: PowerAction.RESUME}
+_CHANGING: Final = {
+    **{power.name: "pending" for power in (PowerAction.START, *_STARTS.values())},
+    **{power.name: "stopping" for power in (PowerAction.SHUT_DOWN, PowerAction.CUT, PowerAction.SUSPEND)},
+}
+_FILTERS: Final = {
+    "availability-zone": "placement.availabilityZone",
+    "block-device-mapping.volume-id": "blockDeviceMapping.ebs.volumeId",
+    "image-id": "imageId",
+    "instance-id": "instanceId",
+    "instance-state-code": "instanceState.code",
+    "instance-state-name": "instanceState.name",
+    "instance-type": "instanceType",
+    "instance.group-id": "groupSet.groupId",
+    "instance.group-name": "groupSet.groupName",
+    "ip-address": "ipAddress",
+    "key-name": "keyName",
+    "private-ip-address": "privateIpAddress",
+    "subnet-id": "subnetId",
+    "vpc-id": "vpcId",
+}
+
+actions = Actions()
+
+
+async def _load(call: Call) -> list[tuple[ServerSummary, Json]]:
+    servers = await call.ask(SummarizeServers(call.project))
+    ports = {port.record.server_id: port for port in reversed(await call.ask(ListPorts(call.project)))}
+    groups = {view["groupName"]: view["groupId"] for _, view in await GROUPS.load(call)}
+    volumes = defaultdict(list)
+    for volume in await call.ask(ListVolumes(call.project)):
+        volumes[volume.record.server_id].append(volume.record)
+    return [(each, _view(each, ports.get(each.record.id), groups, volumes[each.record.id])) for each in servers]
+
+
+async def _load_with_terminated(call: Call) -> list[tuple[ServerSummary | None, Json]]:
+    found: dict[str, tuple[ServerSummary | None, Json]] = {each[0].record.id: each for each in await _load(call)}
+    now_s = call.backend.clock()
+    history = await call.ask(ShowUsage(now_s - TERMINATED_SHOWN_S, now_s, call.project))
+    for span in {span.owner: span for span in history.spans}.values():
+        if span.vcpus and span.end_s is not None:
+            view = {"instanceId": ec2_id("i", span.owner), "instanceType": span.flavor}
+            found.setdefault(span.owner, (None, {**view, "instanceState": _state("terminated")}))
+    return list(found.values())
+
+
+def _state(name: str) -> Json:
+    return {"code": _CODES[name], "name": name}
+
+
+def _view(server: ServerSummary, port: PortDetails | None, groups: dict[str, str], volumes: list[VolumeRecord]) -> Json:
+    record, instance_id = server.record, ec2_id("i", server.record.id)
+    addresses = {each.floating: each.address for each in reversed(server.addresses) if "." in each.address}
+    return {
+        "instanceId": instance_id,
+        "imageId": ec2_id("ami", record.image_id),
+        "instanceType": record.flavor,
+        "instanceState": _state(_CHANGING.get(server.work) or _STATES.get(record.state, "stopped")),
+        "stateReason": {"code": "Server.InternalError", "message": record.fault} if record.fault else None,
+        "launchTime": time_z(record.created_s),
+        "placement": {"availabilityZone": zone_label(server.zone), "tenancy": "default"},
+        "keyName": next(iter(server.key_pairs), None),
+        "privateIpAddress": addresses.get(False),
+        "ipAddress": addresses.get(True),
+        "vpcId": ec2_id("vpc", port.network.id) if port else None,
+        "subnetId": ec2_id("subnet", port.addresses[0].subnet_id) if port and port.addresses else None,
+        "groupSet": [{"groupId": groups.get(name), "groupName": name} for name in server.security_groups],
+        "blockDeviceMapping": [{"deviceName": device_path(each), "ebs": attachment(each)} for each in volumes],
+        "monitoring": {"state": "disabled"},
+        "tagSet": tag_set(record.metadata, "" if record.name == instance_id else displayed(record)),
+        **PLATFORM,
+    }
+
+
+def attachment(volume: VolumeRecord, status: str = "attached") -> Json:
+    """What both an instance and its volume say of it."""
+    return {"volumeId": ec2_id("vol", volume.id), "status": status, "deleteOnTermination": volume.delete_with_server}
+
+
+INSTANCES: Final = Kind("InvalidInstanceID.NotFound", "instanceId", _FILTERS, _load)
+_RECENT: Final = Kind(INSTANCES.missing, INSTANCES.key, _FILTERS, _load_with_terminated)
+
+
+def reservation(call: Call, views: list[Json]) -> Json:
+    """Named after its first instance."""
+    return {"reservationId": "r" + views[0]["instanceId"][1:], "ownerId": call.project, "instancesSet": views}
+
+
+@actions.add("DescribeInstances", Rule.READER, f"{LISTING} InstanceId")
+async def _describe(call: Call, given: Fields) -> Json:
+    found = await _RECENT.describe(call, given, "reservationSet", InstanceId="instanceId")
+    return {**found, "reservationSet": [reservation(call, [view]) for view in found["reservationSet"]]}
+
+
+def _ids(given: Fields) -> tuple[str, ...]:
+    if not given.texts("InstanceId"):
+        raise given.wrong("InstanceId", "is required")
+    return given.texts("InstanceId")
+
+
+def _change(view: Json, state: str) -> Json:
+    return {"instanceId": view["instanceId"], "previousState": view["instanceState"], "currentState": _state(state)}
+
+
+async def _switch(call: Call, given: Fields, power: PowerAction, reached: tuple[str, ...]) -> Json:
+    """Those that are in one of the states `reached` are left alone; the others enter the first of them."""
+    chosen = INSTANCES.chosen(await _load(call), _ids(given))
+    for _, view in chosen:
+        if (state := view["instanceState"]["name"]) not in (*reached, "running", "stopped"):
+            raise ApiError(400, f"{view['instanceId']} is {state}", "IncorrectInstanceState")
+    changes = []
+    for server, view in chosen:
+        if (state := view["instanceState"]["name"]) not in reached:
+            own = _STARTS.get(server.record.state, power) if power is PowerAction.START else power
+            await call.ask(SwitchServer(server.record.id, call.project, own, or_hard=own is PowerAction.SHUT_DOWN))
+            state = reached[0]
+        changes.append(_change(view, state))
+    return {"instancesSet": changes}
+
+
+@actions.add("StartInstances", Rule.MEMBER, "InstanceId")
+async def _start(call: Call, given: Fields) -> Json:
+    return await _switch(call, given, PowerAction.START, ("pending", "running"))
+
+
+@actions.add("StopInstances", Rule.MEMBER, "InstanceId Force Hibernate", SkipOsShutdown="false")
+async def _stop(call: Call, given: Fields) -> Json:
+    power = PowerAction.CUT if given.flag("Force", False) else PowerAction.SHUT_DOWN
+    power = PowerAction.SUSPEND if given.flag("Hibernate", False) else power
+    return await _switch(call, given, power, ("stopping", "stopped"))
+
+
+@actions.add("RebootInstances", Rule.MEMBER, "InstanceId")
+async def _reboot(call: Call, given: Fields) -> Json:
+    for server, _ in INSTANCES.chosen(await _load(call), _ids(given)):
+        await call.ask(SwitchServer(server.record.id, call.project, PowerAction.REBOOT, or_hard=True))
+    return DONE
+
+
+@actions.add("TerminateInstances", Rule.MEMBER, "InstanceId Force SkipOsShutdown")
+async def _terminate(call: Call, given: Fields) -> Json:
+    changes = []
+    for server, view in _RECENT.chosen(await _RECENT.load(call), _ids(given)):
+        if server is not None and server.record.state is not ServerState.DELETING:
+            await call.ask(DeleteServer(server.record.id, call.project))
+        changes.append(_change(view, "shutting-down" if server else "terminated"))
+    return {"instancesSet": changes}
+
+
+@actions.add("ModifyInstanceAttribute", Rule.MEMBER, "InstanceId InstanceType GroupId")
+async def _modify(call: Call, given: Fields) -> Json:
+    server, view = await INSTANCES.find(call, given.text("InstanceId"))
+    if ("InstanceType" in given) == ("GroupId" in given):
+        raise ApiError(400, "name either InstanceType or the groups", "InvalidParameterCombination")
+    if "GroupId" in given:
+        wanted = tuple(group.record.name for group, _ in GROUPS.chosen(await GROUPS.load(call), given.texts("GroupId")))
+        others = tuple(name for name in server.security_groups if name not in wanted)
+        await call.ask(ChangeServerGroups(server.record.id, call.project, wanted, others))
+    elif server.record.state is not ServerState.STOPPED:
+        raise ApiError(400, f"{view['instanceId']} must be stopped to change its type", "IncorrectInstanceState")
+    elif (flavor := given.part("InstanceType").text("Value")) != server.record.flavor:
+        work = await call.ask(ResizeServer(server.record.id, call.project, flavor))
+        await finish(call, work.task_id, call.project)
+    return {}
+
+
+@actions.add("CreateImage", Rule.MEMBER, "InstanceId Name Description NoReboot TagSpecification")
+async def _create_image(call: Call, given: Fields) -> Json:
+    server, view = await INSTANCES.find(call, given.text("InstanceId"))
+    if server.record.state is ServerState.ACTIVE and not given.flag("NoReboot", False):
+        message = f"{view['instanceId']} is not rebooted for an image: stop it first, or set NoReboot"
+        raise ApiError(400, message, "IncorrectInstanceState")
+    tags = wanted_tags(given, "image") | ({"description": given.text("Description")} if "Description" in given else {})
+    work = await call.ask(CaptureImage(given.text("Name"), call.project, server.record.id, "vhd", tags))
+    return {"imageId": ec2_id("ami", work.image.id)}

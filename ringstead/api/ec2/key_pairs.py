@@ -1,0 +1,68 @@
+"""EC2's key pairs."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ringstead.api.core.call import Call, Json, time_z
+from ringstead.api.core.fields import Fields
+from ringstead.api.core.routes import Rule
+from ringstead.api.ec2.protocol import DONE, Actions
+from ringstead.api.ec2.resources import Kind, ec2_id
+from scheduler.first_boot.keys import generate
+from scheduler.records.first_boot import KeyPairRecord
+from scheduler.service.key_pairs import CreateKeyPair, DeleteKeyPair, ListKeyPairs
+
+KEY_CHARS_MAX: Final = 32 * 1024
+
+actions = Actions()
+
+
+def _names(record: KeyPairRecord) -> Json:
+    return {"keyPairId": ec2_id("key", record.id), "keyName": record.name, "keyFingerprint": record.fingerprint}
+
+
+def _view(record: KeyPairRecord) -> Json:
+    key_type = record.public_key.split()[0].removeprefix("ssh-")
+    return {
+        **_names(record),
+        "keyType": key_type,
+        "publicKey": record.public_key,
+        "createTime": time_z(record.created_s),
+    }
+
+
+async def _load(call: Call) -> list[tuple[KeyPairRecord, Json]]:
+    return [(record, _view(record)) for record in await call.ask(ListKeyPairs(call.project))]
+
+
+_FILTERS: Final = {"fingerprint": "keyFingerprint", "key-name": "keyName", "key-pair-id": "keyPairId"}
+KEY_PAIRS: Final = Kind("InvalidKeyPair.NotFound", "keyPairId", _FILTERS, _load)
+
+
+@actions.add("DescribeKeyPairs", Rule.READER, "Filter KeyName KeyPairId IncludePublicKey")
+async def _describe(call: Call, given: Fields) -> Json:
+    return await KEY_PAIRS.describe(call, given, "keySet", KeyName="keyName", KeyPairId="keyPairId")
+
+
+@actions.add("CreateKeyPair", Rule.MEMBER, "KeyName", KeyType="ed25519", KeyFormat="pem")
+async def _create(call: Call, given: Fields) -> Json:
+    public, private = generate(given.text("KeyName"))
+    record = await call.ask(CreateKeyPair(given.text("KeyName"), call.project, public.line))
+    return {**_names(record), "keyMaterial": private}
+
+
+@actions.add("ImportKeyPair", Rule.MEMBER, "KeyName PublicKeyMaterial")
+async def _import(call: Call, given: Fields) -> Json:
+    text = given.binary("PublicKeyMaterial", KEY_CHARS_MAX).decode("utf-8-sig", "replace")
+    return _names(await call.ask(CreateKeyPair(given.text("KeyName"), call.project, text)))
+
+
+@actions.add("DeleteKeyPair", Rule.MEMBER, "KeyName KeyPairId")
+async def _delete(call: Call, given: Fields) -> Json:
+    """As at AWS, one that is not there is no error."""
+    key, value = ("keyPairId", given.text("KeyPairId")) if "KeyPairId" in given else ("keyName", given.text("KeyName"))
+    for record, view in await _load(call):
+        if view[key] == value:
+            await call.ask(DeleteKeyPair(record.id, call.project))
+    return DONE

@@ -1,0 +1,98 @@
+"""RunInstances, translated into `NewServer`."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from ringstead.api.compute.creation import COUNT_MAX, USER_DATA_CHARS_MAX, create_all, new_card, usual_cards
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.cloud import GIB
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.fields import Fields
+from ringstead.api.core.routes import Rule
+from ringstead.api.ec2.catalog import IMAGES, ROOT_DEVICE, SUBNETS
+from ringstead.api.ec2.instances import INSTANCES, reservation
+from ringstead.api.ec2.key_pairs import KEY_PAIRS
+from ringstead.api.ec2.protocol import Actions
+from ringstead.api.ec2.resources import ec2_id, repeatable_id, wanted_tags
+from ringstead.api.ec2.security_groups import GROUPS
+from ringstead.api.ec2.volumes import PLAIN_TYPE, wanted_snapshot, wanted_type
+from scheduler.first_boot.servers import FirstBoot
+from scheduler.lifecycle.labels import Labels
+from scheduler.lifecycle.operations import BlockDevice, NewServer
+from scheduler.networks.ports import NewCard
+
+actions = Actions()
+
+
+@actions.add(
+    "RunInstances",
+    Rule.MEMBER,
+    "ImageId InstanceType MinCount MaxCount KeyName UserData Placement SubnetId PrivateIpAddress SecurityGroup "
+    "SecurityGroupId BlockDeviceMapping TagSpecification ClientToken",
+    Monitoring={"Enabled": "false"},
+    EbsOptimized="false",
+    DisableApiTermination="false",
+    DisableApiStop="false",
+    InstanceInitiatedShutdownBehavior="stop",
+)
+async def _run(call: Call, given: Fields) -> Json:
+    least = given.integer("MinCount", minimum=1, maximum=COUNT_MAX)
+    most = given.integer("MaxCount", minimum=least, maximum=COUNT_MAX)
+    wanted = await _with_disks(call, given, await _new_server(call, given))
+    ids = [repeatable_id(call, given, number) for number in range(most)]
+    await create_all(call, [replace(wanted, id=each, name=wanted.name or ec2_id("i", each)) for each in ids], least)
+    views = {server.record.id: view for server, view in await INSTANCES.load(call)}
+    return reservation(call, [views[each] for each in ids if each in views])
+
+
+async def _new_server(call: Call, given: Fields) -> NewServer:
+    image, _ = await IMAGES.find(call, given.text("ImageId"))
+    keys = [(await KEY_PAIRS.find(call, given.text("KeyName"), "keyName"))[0].name] if "KeyName" in given else []
+    known = await GROUPS.load(call)
+    groups = GROUPS.chosen(known, given.texts("SecurityGroupId"))
+    groups += GROUPS.chosen(known, given.texts("SecurityGroup"), "groupName")
+    placement = given.part("Placement", required=False).only("AvailabilityZone", Tenancy="default")
+    tags = wanted_tags(given, "instance")
+    return NewServer(
+        tags.get("Name", ""),
+        call.project,
+        given.text("InstanceType"),
+        image=image.id,
+        zone=placement.text("AvailabilityZone", ""),
+        first_boot=FirstBoot(key_pairs=tuple(keys), user_data=given.binary("UserData", USER_DATA_CHARS_MAX)),
+        labels=Labels(metadata=tags),
+        cards=await _cards(call, given),
+        security_groups=[group.record.id for group, _ in groups],
+        any_name=True,
+    )
+
+
+async def _cards(call: Call, given: Fields) -> list[NewCard]:
+    address = given.text("PrivateIpAddress", "")
+    if not address and "SubnetId" not in given:
+        return await usual_cards(call)
+    subnets = await SUBNETS.load(call)
+    [(subnet, _)] = SUBNETS.chosen(subnets, [given.text("SubnetId")])
+    if not address and sum(each.network_id == subnet.network_id for each, _ in subnets) > 1:
+        raise ApiError(400, "this subnet shares its network with others, so PrivateIpAddress is required")
+    return [new_card(subnet.network_id, addresses=[address])]
+
+
+async def _with_disks(call: Call, given: Fields, wanted: NewServer) -> NewServer:
+    for entry in given.parts("BlockDeviceMapping"):
+        ebs = entry.only("DeviceName", "Ebs").part("Ebs")
+        size_bytes = ebs.integer("VolumeSize", 0, minimum=1) * GIB
+        if entry.text("DeviceName") in (ROOT_DEVICE, "/dev/sda1"):
+            ebs.only("VolumeSize", DeleteOnTermination="true", Encrypted="false", VolumeType=PLAIN_TYPE)
+            wanted = replace(wanted, disk_bytes=size_bytes)
+        else:
+            ebs.only("VolumeSize", "SnapshotId", "VolumeType", "DeleteOnTermination", Encrypted="false")
+            device = BlockDevice(
+                snapshot=await wanted_snapshot(call, ebs),
+                size_bytes=size_bytes,
+                type=wanted_type(ebs),
+                delete_with_server=ebs.flag("DeleteOnTermination", True),
+            )
+            wanted = replace(wanted, block_devices=[*wanted.block_devices, device])
+    return wanted

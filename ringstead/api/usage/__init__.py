@@ -1,0 +1,1 @@
+"""Usage by project: the report, and its routes."""
