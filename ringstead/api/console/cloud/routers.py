@@ -110,8 +110,11 @@ async def _edit_form(visit: Visit) -> Form:
 
 @routes.action(f"{_ROUTERS}/edit", "Edit", cloud("router.update"), form=_edit_form)
 async def edit(visit: Visit) -> Done:
-    name = visit.text("new_name")
-    tasks = await visit.ask(routers.UpdateRouter(*target(visit), name, routers.Gateway(visit.text("external", ""))))
+    name, external = visit.text("new_name"), visit.text("external", "")
+    found = await visit.ask(routers.ListRouters(things.project_of(visit)))
+    router = things.the_named(visit, [one.record for one in found])
+    gateway = None if external == router.network_id else routers.Gateway(external)
+    tasks = await visit.ask(routers.UpdateRouter(*target(visit), name, gateway))
     return Done(f"Change router {name}", task_id=max(tasks, default=None))
 
 
