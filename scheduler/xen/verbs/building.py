@@ -214,8 +214,7 @@ class Building:
         await self._context.call("VM.set_name_label", vm, spec.name)
         await self._context.call("VM.set_affinity", vm, host_ref)
         await set_hardware(self._context, vm, spec.hardware)
-        if spec.template or spec.hardware.platform:  # otherwise it was created at its size
-            await set_size(self._context, vm, spec.memory_bytes, spec.vcpu_count)
+        await set_size(self._context, vm, spec.memory_bytes, spec.vcpu_count)
 
     async def _interfaces(self, vm: str, spec: ServerSpec, picture: Picture) -> None:
         for vif in await self._context.call("VM.get_VIFs", vm) if spec.template else ():
