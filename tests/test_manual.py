@@ -100,6 +100,8 @@ def problem_of(line: str) -> str:
     context = click.Context(command, info_name="ringstead")
     before = ""
     for word in shlex.split(line, comments=True)[1:]:
+        if word == "|":
+            break
         if re.match(r"--?[A-Za-z]", word):
             if word.partition("=")[0] not in options_of(command, context):
                 return f"{context.command_path} has no option {word}"

@@ -18,7 +18,7 @@ from tests.ringstead.api.console.user import Console, wait_until
 
 pytestmark = pytest.mark.cluster
 
-long = pytest.mark.skipif(not os.environ.get("CONSOLE_ACTIONS"), reason="long; set CONSOLE_ACTIONS=1")
+long = pytest.mark.skipif(not os.environ.get("RINGSTEAD_CONSOLE_ACTIONS"), reason="long; set CONSOLE_ACTIONS=1")
 
 DISK = b"an operating system".ljust(1 << 20, b".")
 _LIT = "canvas => canvas.getContext('2d').getImageData(0, 0, canvas.width, canvas.height).data.reduce((a, b) => a + b)"

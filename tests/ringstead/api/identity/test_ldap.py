@@ -5,7 +5,6 @@ from __future__ import annotations
 import shutil
 import socket
 import subprocess
-import time
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import asdict, replace
 
@@ -26,6 +25,7 @@ from ringstead.settings.config import ApiConfig
 from ringstead.settings.config_file import load
 from tests.support.cluster import free_port
 from tests.support.small_cluster import CLUSTER_KEY, small_cluster
+from tests.support.waiting import until
 
 SLAPD = shutil.which("slapd") or shutil.which("/usr/sbin/slapd")
 pytestmark = pytest.mark.skipif(not SLAPD, reason="slapd is not installed")
@@ -62,6 +62,11 @@ class Slapd:
         self.root.add(DEVS, "groupOfNames", {"member": [CAROL]})
 
 
+def listens(port):
+    with socket.socket() as probe:
+        return not probe.connect_ex(("127.0.0.1", port))
+
+
 @pytest.fixture
 def slapd(tmp_path) -> Iterator[Slapd]:
     """A server with the user Carol in the group Devs."""
@@ -82,12 +87,7 @@ def slapd(tmp_path) -> Iterator[Slapd]:
     )
     with subprocess.Popen([SLAPD, "-d", "0", "-f", "slapd.conf", "-h", " ".join(urls)], cwd=tmp_path) as process:
         try:
-            while True:
-                assert process.poll() is None
-                with socket.socket() as probe:
-                    if not probe.connect_ex(("127.0.0.1", port)):
-                        break
-                time.sleep(0.02)
+            until(lambda: listens(port), lambda: f"slapd does not listen; exit code {process.poll()}")
             yield Slapd(config, urls[1])
         finally:
             process.kill()
