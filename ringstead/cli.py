@@ -42,6 +42,7 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "reconcile": ("ringstead.commands.cloud.pools", "Hold what is recorded against what the pools run."),
     "server": ("ringstead.commands.cloud.servers", "Virtual machines."),
     "task": ("ringstead.commands.cloud.pools", "Work on servers and volumes."),
+    "usage": ("ringstead.commands.cloud.usage", "Server hours, storage, requests and traffic by project."),
     "volume": ("ringstead.commands.cloud.volumes", "Disks that outlive servers."),
     "zone": ("ringstead.commands.cloud.zones", "What a zone holds, and what would be lost with it."),
     "bucket": ("ringstead.commands.cluster.buckets", "Usage and quotas of buckets and projects."),
@@ -76,6 +77,7 @@ _LOGGING = frozenset(
         "status",
         "up",
         "upgrade",
+        "usage",
         "user",
         "xensim",
     }

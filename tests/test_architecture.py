@@ -41,7 +41,9 @@ INSIDE: dict[str, frozenset[str]] = {
     "services/storage": frozenset({"settings", "processes", "rings"}),
     "node": frozenset({"settings", "processes", "rings", "one_machine"}),
     "commands": frozenset({"control_data", "node", "settings", "processes", "rings", "one_machine"}),
-    "commands/cloud": frozenset({"settings", "processes", "rings", "one_machine", "services/controller", "commands"}),
+    "commands/cloud": frozenset(
+        {"settings", "processes", "rings", "one_machine", "services/controller", "api", "commands"}
+    ),
     "commands/cluster": frozenset({"settings", "processes", "rings", "one_machine", "commands", "commands/ring"}),
     "commands/node": frozenset(
         {"settings", "processes", "rings", "one_machine", "node", "services", "commands", "commands/cluster"}

@@ -39,6 +39,11 @@ def memory_claim_mib(memory_mib: int, vcpus: int) -> int:
     return memory_mib + SERVER_OVERHEAD_MIB + vcpus + -(-memory_mib // 100)
 
 
+def guest_memory_mib(claimed_mib: int, vcpus: int) -> int:
+    """The inverse of `memory_claim_mib`; 0 for a claim without memory."""
+    return max(0, claimed_mib - SERVER_OVERHEAD_MIB - vcpus) * 100 // 101
+
+
 def request_of(
     server: ServerRecord,
     volumes: Iterable[VolumeRecord],

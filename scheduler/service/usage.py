@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import ClassVar
 
 from scheduler.claims.history import Span, spans_between
+from scheduler.lifecycle.requests import guest_memory_mib
 from scheduler.service.service import Context, Request
 
 
 @dataclass(frozen=True, slots=True)
 class UsageHistory:
-    """The spans that reach into a period. The period ends now at the latest."""
+    """The spans that reach into a period, without Xen's own memory. The period ends now at the latest."""
 
     start_s: float
     end_s: float
@@ -52,4 +53,5 @@ class ShowUsage(Request[UsageHistory]):
     async def perform(self, context: Context) -> UsageHistory:
         end_s = min(self.end_s, context.controller.tools.now_s())
         spans = await context.controller.read(lambda c: spans_between(c, self.start_s, end_s, self.project))
+        spans = [replace(span, memory_mib=guest_memory_mib(span.memory_mib, span.vcpus)) for span in spans]
         return UsageHistory(self.start_s, end_s, context.visible("usage", spans))

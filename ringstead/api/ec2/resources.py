@@ -120,7 +120,7 @@ def tag_set(tags: Mapping[str, str], name: str = "") -> list[Json]:
 
 def wanted_tags(given: Fields, resource_type: str) -> dict[str, str]:
     """Those that a request gives to what it creates."""
-    tags = {}
+    tags: dict[str, str] = {}
     for entry in given.parts("TagSpecification"):
         entry.choice("ResourceType", (resource_type,))
         tags |= {tag.text("Key"): tag.text("Value", "") for tag in entry.parts("Tag")}

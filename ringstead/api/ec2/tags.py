@@ -79,7 +79,7 @@ _FILTERS: Final = {"key": "key", "resource-id": "resourceId", "resource-type": "
 
 @actions.add("DescribeTags", Rule.READER, LISTING)
 async def _describe(call: Call, given: Fields) -> Json:
-    views = {}
+    views: Json = {}
     for tagged in _BY_PREFIX.values():
         for _, view in await tagged.kind.load(call):
             owner = {"resourceId": view[tagged.kind.key], "resourceType": tagged.type}
