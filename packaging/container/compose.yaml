@@ -1,0 +1,22 @@
+# One node; use this file on each machine. See docs/packages.md.
+name: ringstead
+
+services:
+  node:
+    image: localhost/ringstead
+    build:
+      context: ../..
+      dockerfile: packaging/container/Containerfile
+    network_mode: host # the ring names the machine's address
+    restart: unless-stopped
+    stop_grace_period: 3m
+    read_only: true
+    cap_drop: [ALL]
+    security_opt: ["no-new-privileges:true"]
+    ulimits:
+      nofile: 524288
+    tmpfs: [/tmp]
+    volumes:
+      # Folders of the host, so that `down --volumes` deletes no keys. Disks are mounted below /srv/ringstead.
+      - {type: bind, source: /var/lib/ringstead, target: /var/lib/ringstead}
+      - {type: bind, source: /srv/ringstead, target: /srv/ringstead, bind: {propagation: rslave}}
