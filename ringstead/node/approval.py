@@ -5,7 +5,7 @@ Invariant: what is stored is the plan that was shown. If nodes or ring have chan
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Sequence, Set
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -16,7 +16,7 @@ from ring.builder.move_preview import MovePreview, preview
 from ring.moves import give_orders
 from ring.ring import Ring
 from ringstead.errors import RingsteadError
-from ringstead.node.planning import Change, plan_change
+from ringstead.node.planning import Change, holders, plan_change
 from ringstead.node.protocol import Report, ask_reports
 from ringstead.node.record import Disk, Member, Record
 from ringstead.node.registry import Registry, put_in_force
@@ -55,8 +55,48 @@ class Survey:
         disks = tuple(replace(each, draining=not undo) if each in chosen else each for each in member.disks)
         return self.record.with_member(replace(member, disks=disks)).members
 
+    def without(self, member: Member, disk: str | None, *, dead: bool) -> tuple[Member, ...]:
+        """All members once this one, or one of its disks, has left. Raises RingsteadError if it is still needed."""
+        chosen = member.disks_named(disk)
+        what, words = (f"{disk} of {member}", f"{member.name} --disk {disk}") if disk else (str(member), member.name)
+        lost = [each for each in chosen if each.id in self.devices and not self._works(each)]
+        if self.holds_data([each for each in chosen if each not in lost]):
+            raise RingsteadError(f"{what} still holds data; run `ringstead node drain {words} --wait` first")
+        if lost and not dead:
+            raise RingsteadError(f"{lost[0].name} of {member} is down or fenced; if it is lost for good, add --dead")
+        rest = replace(member, disks=tuple(each for each in member.disks if each not in chosen))
+        if disk and not rest.disks:
+            raise RingsteadError(f"{disk} is the last disk of {member}; add another, or let the whole node leave")
+        return (self.record.with_member(rest) if disk else self.record.without(member.number)).members
+
+    def _works(self, disk: Disk) -> bool:
+        figures = self.devices.get(disk.id)
+        return figures is not None and not figures.fenced
+
+    def holds_data(self, disks: Sequence[Disk]) -> bool:
+        """Whether any has partitions, or copies that their new places have not confirmed yet."""
+        figures = [self.devices.get(disk.id) for disk in disks]
+        placed = holders(self.rings).intersection(disk.id for disk in disks)
+        return bool(placed) or any(
+            each.object_count or each.tombstone_count or each.row_count for each in figures if each
+        )
+
+    def disk_state(self, disk: Disk, placed: Set[int]) -> str:
+        """In a word or two. `placed` are the `holders` of the rings."""
+        figures = self.devices.get(disk.id)
+        if figures is None:
+            return "down" if disk.id in self.devices else "new"
+        if figures.fenced:
+            return "fenced"
+        if disk.draining:
+            return "draining" if disk.id in placed or figures.object_count or figures.row_count else "drained"
+        return "full" if figures.full else "filling" if figures.filling else "in use"
+
     def plan(self, members: tuple[Member, ...]) -> Change | None:
         """How the ring gets to these members; None if it is there. Raises RingsteadError."""
+        in_ring = {member for member in self.record.members if any(disk.id in self.devices for disk in member.disks)}
+        if len(members) < len(self.record.members) and in_ring <= set(members) and self.record.rollout is None:
+            return None  # only newcomers go: no ring knows them, and other new nodes need not be ready for this
         for member, disk in self.missing(members):
             raise RingsteadError(f"the new disk {disk.name} of {member} does not answer; start it, or `node leave` it")
         return plan_change(members, self.record.replicas, self.rings)

@@ -56,9 +56,12 @@ class Request:
 
 def new_token(node: Node) -> Token:
     """A token that leads to this node. It is valid once the record has an invitation for its secret."""
-    at = node.member.place
-    pin = Authority(load_cluster_key(node.directory.key_file)).pin(at.address)
-    return Token(at.address, at.port, pin, secrets.token_bytes(SECRET_BYTES))
+    return token_for(node.member.place, load_cluster_key(node.directory.key_file))
+
+
+def token_for(at: Place, cluster_key: bytes) -> Token:
+    """A new token that leads to the member at this place."""
+    return Token(at.address, at.port, Authority(cluster_key).pin(at.address), secrets.token_bytes(SECRET_BYTES))
 
 
 def found(request: Request, replicas: int, part_power: int) -> tuple[Node, list[Token]]:

@@ -90,17 +90,21 @@ def server_details(connection: Connection, server: ServerRecord) -> ServerDetail
 
 def with_silence(details: ServerDetails, links: Mapping[str, PoolLink]) -> ServerDetails:
     """The same, saying whether its host answers and its VM is there."""
-    server = details.record
+    silence = silence_of(details.record, links)
+    return replace(details, silence=silence) if silence else details
+
+
+def silence_of(server: ServerRecord, links: Mapping[str, PoolLink]) -> str:
+    """See `ServerDetails.silence`."""
     link = links.get(server.pool_id)
     if link is not None and server.id in link.missing:
-        return replace(details, silence="VM missing")
+        return "VM missing"
     if link is None or server.state not in (ServerState.ACTIVE, ServerState.PAUSED):
-        return details
+        return ""
     if link.problem:
-        return replace(details, silence="pool down")
+        return "pool down"
     hosts = () if link.inventory is None else link.inventory.hosts
-    is_dead = any(host.uuid == server.host_id and not host.live for host in hosts)
-    return replace(details, silence="dead") if is_dead else details
+    return "dead" if any(host.uuid == server.host_id and not host.live for host in hosts) else ""
 
 
 def _observed(

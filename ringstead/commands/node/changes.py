@@ -5,8 +5,7 @@ from __future__ import annotations
 import json
 import sys
 import threading
-from collections.abc import Callable, Sequence
-from dataclasses import replace
+from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
 import click
@@ -17,8 +16,8 @@ from ringstead.commands.options import RateCommand, json_option
 from ringstead.commands.output import count_text, print_table
 from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.node.approval import Survey
-from ringstead.node.planning import Change, holders, plan_change, warnings
-from ringstead.node.record import Disk, Member
+from ringstead.node.planning import Change, plan_change, warnings
+from ringstead.node.record import Member
 from ringstead.node.state import Node
 from ringstead.rings.change import progress
 from ringstead.rings.files import RingFiles
@@ -85,7 +84,7 @@ def drain(name: str, disk: str | None, undo: bool, yes: bool, rate: str | None, 
     _carry_out(node, found, found.drained(member, chosen, undo=undo), yes, rate)
     if wait:
         _wait(node)
-        while not undo and _holds_data(survey(node), chosen):
+        while not undo and survey(node).holds_data(chosen):
             click.echo("the old copies are being removed")
             threading.Event().wait(5 * _LOOK_S)
     if not undo:
@@ -103,46 +102,19 @@ def leave(name: str, disk: str | None, dead: bool, yes: bool, rate: str | None, 
     node = this_node()
     found = survey(node)
     member = found.record.member(name)
-    chosen = member.disks_named(disk)
-    what, words = (f"{disk} of {member}", f"{member.name} --disk {disk}") if disk else (str(member), member.name)
-    lost = [each for each in chosen if each.id in found.devices and not _works(found, each)]
-    if _holds_data(found, [each for each in chosen if each not in lost]):
-        raise RingsteadError(f"{what} still holds data; run `ringstead node drain {words} --wait` first")
-    if lost and not dead:
-        raise RingsteadError(f"{lost[0].name} of {member} is down or fenced; if it is lost for good, add --dead")
-    rest = replace(member, disks=tuple(each for each in member.disks if each not in chosen))
-    if disk and not rest.disks:
-        raise RingsteadError(f"{disk} is the last disk of {member}; add another, or let the whole node leave")
+    members = found.without(member, disk, dead=dead)
     controllers = [number for number, report in found.reports.items() if report.controller]
     if not disk and controllers == [member.number]:
         click.echo(f"Warning: {member} runs the only controller; set run_controller = true on another node.")
-    wanted = found.record.with_member(rest) if disk else found.record.without(member.number)
-    _carry_out(node, found, wanted.members, yes, rate)
+    _carry_out(node, found, members, yes, rate)
     if wait:
         _wait(node)
-    click.echo(f"{what} has left the cluster.")
-
-
-def _works(found: Survey, disk: Disk) -> bool:
-    figures = found.devices.get(disk.id)
-    return figures is not None and not figures.fenced
-
-
-def _holds_data(found: Survey, disks: Sequence[Disk]) -> bool:
-    """Whether any has partitions, or copies that their new places have not confirmed yet."""
-    figures = [found.devices.get(disk.id) for disk in disks]
-    placed = holders(found.rings).intersection(disk.id for disk in disks)
-    return bool(placed) or any(each.object_count or each.tombstone_count or each.row_count for each in figures if each)
+    click.echo(f"{f'{disk} of {member}' if disk else member} has left the cluster.")
 
 
 def _carry_out(node: Node, found: Survey, members: tuple[Member, ...], yes: bool, rate: str | None) -> None:
     bytes_per_s = None if rate is None else parse_rate(rate)
-    in_ring = [member for member in found.record.members if any(disk.id in found.devices for disk in member.disks)]
-    only_newcomers_go = len(members) < len(found.record.members) and set(in_ring) <= set(members)
-    if only_newcomers_go and found.record.rollout is None:
-        change = None  # no ring knows them, and other new nodes need not be ready for this
-    else:
-        change = found.plan(members)
+    change = found.plan(members)
     if change is None and members == found.record.members:
         click.echo(_NOTHING)
         return

@@ -25,7 +25,7 @@ from ringstead.node import maintenance
 from ringstead.node.approval import Survey
 from ringstead.node.planning import holders
 from ringstead.node.protocol import ask_reports
-from ringstead.node.record import Disk, Member, canonical
+from ringstead.node.record import Member, canonical
 from ringstead.node.registry import Registry
 from ringstead.processes.control import ask, control_path
 from ringstead.settings.config import ProxyConfig
@@ -76,24 +76,13 @@ def _describe(found: Survey, member: Member, placed: Set[int]) -> dict[str, Any]
         "disks": [
             {
                 "name": disk.name,
-                "state": _state(found, disk, placed),
+                "state": found.disk_state(disk, placed),
                 "used_bytes": (figures := found.devices.get(disk.id)) and figures.log_live_bytes + figures.blob_bytes,
                 "size_bytes": round(disk.weight * 1e9),
             }
             for disk in member.disks
         ],
     }
-
-
-def _state(found: Survey, disk: Disk, placed: Set[int]) -> str:
-    figures = found.devices.get(disk.id)
-    if figures is None:
-        return "down" if disk.id in found.devices else "new"
-    if figures.fenced:
-        return "fenced"
-    if disk.draining:
-        return "draining" if disk.id in placed or figures.object_count or figures.row_count else "drained"
-    return "full" if figures.full else "filling" if figures.filling else "in use"
 
 
 @click.command("may-stop")
