@@ -11,16 +11,20 @@ Invariant: no error message contains a URL's path, a token or a password.
 
 from __future__ import annotations
 
+import json
 import logging
+import re
 import ssl
+import time
 from base64 import b64encode
-from contextlib import suppress
+from contextlib import closing, suppress
 from typing import Any, Final, NamedTuple, Protocol
 from urllib.parse import unquote, urlsplit
 
 TIMEOUT_S: Final = 10.0
 ANSWER_BYTES_MAX: Final = 64 * 1024
 """After a longer answer of a webhook the connection is closed instead of read to its end."""
+URL_CHARS_MAX: Final = 2048
 SCHEMES: Final = ("http", "https", "amqp", "amqps")
 
 
@@ -43,6 +47,28 @@ class Endpoint(NamedTuple):
         """Verifies the target's certificate."""
         return ssl.create_default_context(cadata=self.ca_pem or None)
 
+    def problem(self, secret_input: str, ca_input: str) -> str:
+        """Why it can't be used; empty if it can. The arguments say where the user gave secret and certificates."""
+        try:
+            url = urlsplit(self.url)
+            valid = url.scheme in SCHEMES and (url.hostname or "").encode("idna") and url.port != 0
+        except ValueError:
+            valid = False
+        if not valid or not re.fullmatch(f"[!-~]{{1,{URL_CHARS_MAX}}}", self.url):
+            return "that is no URL of a target: write https://HOST/PATH or amqps://USER@HOST/VHOST"
+        if url.password is not None:
+            return f"a URL is not kept secret: move the URL's password to {secret_input}"
+        if not (self.secret.isprintable() and (url.username or self.secret.isascii())):
+            return f"{secret_input} must hold one line, and a token ASCII characters only"
+        if max(len(self.exchange.encode()), len(self.routing_key.encode())) > 255:
+            return "an exchange or a routing key has 255 bytes at most"
+        try:
+            if self.ca_pem:
+                self.tls()
+        except (OSError, TypeError):
+            return f"{ca_input} holds no certificate in PEM format"
+        return ""
+
 
 class Sender(Protocol):
     """A connection to one target, opened with the first message."""
@@ -57,6 +83,13 @@ class Sender(Protocol):
 def sender_for(endpoint: Endpoint) -> Sender:
     """By the URL's scheme."""
     return _Broker(endpoint) if urlsplit(endpoint.url).scheme.startswith("amqp") else _Webhook(endpoint)
+
+
+def send_test_event(endpoint: Endpoint, now_s: float) -> None:
+    """On a connection of its own. Raises NotDelivered."""
+    now = time.strftime("%Y-%m-%dT%H:%M:%S.000Z", time.gmtime(now_s))
+    with closing(sender_for(endpoint)) as sender:
+        sender.send(json.dumps({"Service": "Ringstead", "Event": "s3:TestEvent", "Time": now}).encode())
 
 
 class _Webhook:

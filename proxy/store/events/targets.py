@@ -6,14 +6,17 @@ firewall. The URL and its secret are encrypted (proxy.reports.notifier), so prox
 
 from __future__ import annotations
 
+import re
 from typing import Final, NamedTuple
 
 import msgpack
 
+from proxy.concurrency import for_each
 from proxy.store.containers import Containers
 from proxy.store.row_table import RowTable
 
 TARGETS_MAX: Final = 1000
+NAME: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_-]{0,79}")
 
 
 class Target(NamedTuple):
@@ -60,3 +63,10 @@ class Targets:
         """Forget one."""
         if (row := await self._table.get(name.encode())) is not None:
             await self._table.remove(row)
+
+    async def discard(self, name: str) -> None:
+        """Forget one, and the events that wait for it."""
+        await self.remove(name)
+        queue = self.queue(name)
+        while rows := await queue.page(1000):
+            await for_each(rows, queue.remove, 100)

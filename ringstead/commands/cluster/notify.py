@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import json
-import re
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, TypeVar
-from urllib.parse import urlsplit
 
 import click
 
@@ -25,7 +23,6 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 FILE_BYTES_MAX: Final = 16 * 1024
-URL_CHARS_MAX: Final = 2048
 
 
 @click.group()
@@ -58,15 +55,16 @@ def add(
 ) -> None:
     """Add the target NAME: https://HOST/PATH, or amqps://USER@HOST/VHOST."""
     from proxy.reports.senders import Endpoint
-    from proxy.store.events.targets import TARGETS_MAX
+    from proxy.store.events.targets import NAME, TARGETS_MAX
 
-    if not re.fullmatch(r"[A-Za-z0-9_][A-Za-z0-9_-]{0,79}", name):
+    if not NAME.fullmatch(name):
         raise UsageError(f"{name!r} is no name for a target: use up to 80 letters, digits, dashes and underscores")
     if (exchange or routing_key) and not url.lower().startswith("amqp"):
         raise UsageError("--exchange and --routing-key are for amqp:// and amqps:// targets only")
     key = name if routing_key is None else routing_key
     endpoint = Endpoint(url.strip(), _text(secret_file), _text(ca_file), exchange, key)
-    _check(endpoint)
+    if problem := endpoint.problem("--secret-file", "--ca-file"):
+        raise UsageError(problem)
 
     async def run(notifier: Notifier) -> Target:
         known = await notifier.targets.all()
@@ -118,19 +116,15 @@ def list_(data: Path, config: Path | None, as_json: bool) -> None:
 @config_option
 def try_(name: str, data: Path, config: Path | None) -> None:
     """Send a test event to the target NAME, from this machine."""
-    from proxy.reports.senders import NotDelivered, sender_for
+    from proxy.reports.senders import NotDelivered, send_test_event
 
     async def run(notifier: Notifier) -> Endpoint:
         return notifier.endpoint(await _find(notifier, name))
 
-    sender = sender_for(_with_notifier(data, config, run))
-    now = time.strftime("%Y-%m-%dT%H:%M:%S.000Z", time.gmtime())
     try:
-        sender.send(json.dumps({"Service": "Ringstead", "Event": "s3:TestEvent", "Time": now}).encode())
+        send_test_event(_with_notifier(data, config, run), time.time())
     except NotDelivered as error:
         raise RingsteadError(f"{error}; repair it, or change the target with `notify add --replace`") from error
-    finally:
-        sender.close()
     click.echo(f"{name} has confirmed the test event")
 
 
@@ -158,15 +152,12 @@ def skip(name: str, data: Path, config: Path | None) -> None:
 @config_option
 def remove(name: str, discard: bool, data: Path, config: Path | None) -> None:
     """Remove the target NAME. Rules that name it send nothing any more."""
-    from proxy.concurrency import for_each
 
     async def run(notifier: Notifier) -> None:
-        queue = notifier.targets.queue((await _find(notifier, name)).name)
+        await _find(notifier, name)
         if (backlog := await notifier.backlog(name)) and not discard:
             raise RingsteadError(f"{name} has {count_text(backlog[0], 'undelivered event')}; wait, or add --discard")
-        await notifier.targets.remove(name)
-        while rows := await queue.page(1000):
-            await for_each(rows, queue.remove, 100)
+        await notifier.targets.discard(name)
 
     _with_notifier(data, config, run)
     click.echo(f"removed {name}")
@@ -210,26 +201,3 @@ def _text(file: BinaryIO | None) -> str:
         return text_of(content).strip()
     except NotText as error:
         raise UsageError(f"{file.name}: {error}") from None
-
-
-def _check(endpoint: Endpoint) -> None:
-    from proxy.reports.senders import SCHEMES
-
-    try:
-        url = urlsplit(endpoint.url)
-        valid = url.scheme in SCHEMES and (url.hostname or "").encode("idna") and url.port != 0
-    except ValueError:
-        valid = False
-    if not valid or not re.fullmatch(f"[!-~]{{1,{URL_CHARS_MAX}}}", endpoint.url):
-        raise UsageError("that is no URL of a target: write https://HOST/PATH or amqps://USER@HOST/VHOST")
-    if url.password is not None:
-        raise UsageError("other users can read a command line: move the URL's password to --secret-file")
-    if not (endpoint.secret.isprintable() and (url.username or endpoint.secret.isascii())):
-        raise UsageError("--secret-file must hold one line, and a token ASCII characters only")
-    if max(len(endpoint.exchange.encode()), len(endpoint.routing_key.encode())) > 255:
-        raise UsageError("an exchange or a routing key has 255 bytes at most")
-    try:
-        if endpoint.ca_pem:
-            endpoint.tls()
-    except (OSError, TypeError):
-        raise UsageError("--ca-file holds no certificate in PEM format") from None
