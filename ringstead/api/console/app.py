@@ -7,11 +7,11 @@ from typing import Final
 from starlette.responses import RedirectResponse
 from starlette.routing import BaseRoute, Route
 
-from ringstead.api.console.admin import access_keys, audit_log, policies, projects, roles, users
+from ringstead.api.console.admin import access_keys, audit_log, event_targets, policies, projects, roles, usage, users
 from ringstead.api.console.buckets import pages as buckets
 from ringstead.api.console.cloud import pages as cloud
 from ringstead.api.console.cloud.screens import screen_routes
-from ringstead.api.console.cluster import devices, hosts, overview, ring_changes, services, topology
+from ringstead.api.console.cluster import devices, hosts, nodes, overview, ring_changes, services, topology
 from ringstead.api.console.frame.site import Site
 from ringstead.api.console.frame.view import ROOT, url
 from ringstead.api.console.security import account, sign_in
@@ -22,6 +22,8 @@ ROUTES: Final = (
     *account.routes,
     *overview.routes,
     *topology.routes,
+    *usage.routes,
+    *nodes.routes,
     *devices.routes,
     *ring_changes.routes,
     *hosts.routes,
@@ -32,6 +34,7 @@ ROUTES: Final = (
     *access_keys.routes,
     *policies.routes,
     *audit_log.routes,
+    *event_targets.routes,
     *buckets.routes,
     *cloud.routes,
 )

@@ -85,7 +85,11 @@ async def buckets(visit: Visit) -> Page:
         marker=marker,
         filter_label="Name begins with",
     )
-    buttons = [*account.button(Action.CREATE_BUCKET, "/buckets/create", primary=True), Button("/buckets/open")]
+    buttons = [
+        *account.button(Action.CREATE_BUCKET, "/buckets/create", primary=True),
+        Button("/buckets/open"),
+        Button("/buckets/targets"),
+    ]
     return Page("Buckets", [table], subtitle=f"S3 endpoint: {visit.backend.store_url(visit.request)}", buttons=buttons)
 
 

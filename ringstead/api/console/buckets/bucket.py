@@ -36,6 +36,7 @@ _TABS: Final = (
     ("Access", "/buckets/access", Action.GET_BUCKET_POLICY),
     ("Lifecycle", "/buckets/lifecycle", Action.GET_LIFECYCLE_CONFIGURATION),
     ("CORS", "/buckets/cors", Action.GET_BUCKET_CORS),
+    ("Events", "/buckets/events", Action.GET_BUCKET_NOTIFICATION),
     ("Unfinished uploads", "/buckets/uploads", Action.LIST_BUCKET_MULTIPART_UPLOADS),
     ("Settings", "/buckets/settings", Action.LIST_BUCKET),
 )

@@ -1,4 +1,4 @@
-"""Lifecycle and CORS rules, edited one at a time.
+"""Lifecycle, CORS and notification rules, edited one at a time.
 
 S3 replaces all rules at once, so the others are sent back as they were read. A rule is named by a digest of its XML: if
 somebody else has changed it meanwhile, the edit is refused.
@@ -10,20 +10,26 @@ import hashlib
 import re
 from collections.abc import Iterator
 from typing import Final
+from urllib.parse import quote_plus, unquote_plus
 from xml.etree.ElementTree import Element, tostring
 
 from proxy.access.actions import Action
 from proxy.s3.xml import document, element
 from proxy.store.cors import S3_METHODS
+from proxy.store.events.rules import target_of
 from ringstead.api.console.buckets.bucket import bucket_of, client_of
 from ringstead.api.console.frame.routes import MEMBER, SIGNED_IN, Routes
-from ringstead.api.console.frame.view import Badge, Done, Field, Form, Page, Refused, Table
+from ringstead.api.console.frame.view import Badge, Button, Done, Field, Form, Page, Refused, Table
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import exact_size, pairs, pairs_field
 
 routes = Routes()
 
-_ROOTS: Final = {"lifecycle": "LifecycleConfiguration", "cors": "CORSConfiguration"}
+_ROOTS: Final = {
+    "lifecycle": "LifecycleConfiguration",
+    "cors": "CORSConfiguration",
+    "notification": "NotificationConfiguration",
+}
 _SIZES: Final = {"ObjectSizeGreaterThan": "larger than", "ObjectSizeLessThan": "smaller than"}
 
 
@@ -47,7 +53,8 @@ async def _replace(visit: Visit, setting: str, new: str) -> None:
     """Put `new` in the place of the rule that the visit names, or behind all others."""
     rules = await _rules(visit, setting)
     texts = {name: tostring(rule, "unicode").replace("\r", "&#xD;") for name, rule in rules.items()}
-    if content := "".join((texts | {visit.exact("rule", ""): new}).values()):
+    content = "".join((texts | {visit.exact("rule", ""): new}).values())
+    if content or setting == "notification":  # which has no DELETE
         await client_of(visit).ask("PUT", "", {setting: ""}, document(_ROOTS[setting], content))
     else:
         await client_of(visit).ask("DELETE", "", {setting: ""})
@@ -225,3 +232,87 @@ async def remove_cors_rule(visit: Visit) -> Done:
     visit.exact("rule")
     await _replace(visit, "cors", "")
     return Done("Removed the CORS rule")
+
+
+# -------------------------------------------------------------------------------------------------------- notifications
+
+_EVENTS: Final = {
+    "s3:ObjectCreated:*": "created",
+    "s3:ObjectRemoved:*": "deleted",
+    "s3:LifecycleExpiration:*": "expired",
+    "s3:ObjectTagging:*": "tags changed",
+    "s3:ObjectAcl:Put": "ACL changed",
+    "s3:ObjectAccessed:*": "read",
+}
+
+
+def _target(rule: Element) -> str:
+    return target_of(_text(rule, "Queue") or _text(rule, "Topic"))
+
+
+def _events(rule: Element) -> dict[str, str]:
+    return {node.text: _EVENTS.get(node.text, node.text) for node in rule.iter("Event") if node.text}
+
+
+def _ends(rule: Element) -> tuple[str, str]:
+    """Prefix and suffix, which S3 keeps URL-encoded."""
+    ends = {_text(one, "Name").lower(): unquote_plus(_text(one, "Value")) for one in rule.iter("FilterRule")}
+    return ends.get("prefix", ""), ends.get("suffix", "")
+
+
+@routes.page("/buckets/events", "Events", SIGNED_IN)
+async def events(visit: Visit) -> Page:
+    rules, bucket = await _rules(visit, "notification"), await bucket_of(visit)
+    add = bucket.button(Action.PUT_BUCKET_NOTIFICATION, "/buckets/events/add", primary=True)
+    table = Table(
+        list(rules.values()),
+        {
+            "Target": _target,
+            "Events": lambda rule: ", ".join(_events(rule).values()),
+            "Applies to": lambda rule: "*".join(_ends(rule)) if any(_ends(rule)) else "all objects",
+        },
+        empty="No rules. A rule reports changes of objects to a webhook or a message broker.",
+        key=lambda rule: {**bucket.query, "rule": _id_of(rule)},
+        actions=["/buckets/events/edit", "/buckets/events/remove"] if add else [],
+    )
+    return bucket.page([table], [*add, Button("/buckets/targets")])
+
+
+async def _event_form(visit: Visit) -> Form:
+    bucket = (await bucket_of(visit)).require(Action.PUT_BUCKET_NOTIFICATION)
+    rule, targets = await _rule(visit, "notification"), await visit.backend.store.events.targets.all()
+    choices = {name: name for name, one in targets.items() if one.is_open_to(bucket.settings.account)}
+    if not choices:
+        raise Refused("This project has no webhook or broker yet. An administrator adds one under Event targets.", 409)
+    chosen, (prefix, suffix) = _events(rule), _ends(rule)
+    fields = [
+        Field("target", "Target", "select", value=_target(rule), choices=choices),
+        Field("Event", "Events of objects", "checkboxes", value=[*chosen] or [*_EVENTS][:2], choices=_EVENTS | chosen),
+        Field("prefix", "Prefix", value=prefix, help="Such as photos/."),
+        Field("suffix", "Suffix", value=suffix, help="Such as .jpg."),
+        Field("Id", "Name", value=_text(rule, "Id"), advanced=True),
+    ]
+    return Form(fields, "Saving takes five seconds. After that no event is missed.", submit="Save")
+
+
+@routes.action("/buckets/events/add", "Add rule", MEMBER, form=_event_form)
+@routes.action("/buckets/events/edit", "Edit rule", MEMBER, form=_event_form)
+async def save_event_rule(visit: Visit) -> Done:
+    if not visit.all("Event"):
+        raise Refused("Choose at least one event.", field="Event")
+    ends = "".join(
+        _within("FilterRule", element("Name", end) + element("Value", quote_plus(visit.exact(end), safe="/")))
+        for end in ("prefix", "suffix")
+        if visit.exact(end, "")
+    )
+    content = _given(visit, "Id") + element("Queue", f"arn:aws:sqs:::{visit.text('target')}")
+    content += "".join(element("Event", one) for one in visit.all("Event")) + _within("Filter", _within("S3Key", ends))
+    await _replace(visit, "notification", _within("QueueConfiguration", content))
+    return Done("Saved the notification rule")
+
+
+@routes.action("/buckets/events/remove", "Remove rule", MEMBER, danger=True, bulk=True)
+async def remove_event_rule(visit: Visit) -> Done:
+    visit.exact("rule")
+    await _replace(visit, "notification", "")
+    return Done("Removed the notification rule")

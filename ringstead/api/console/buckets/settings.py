@@ -1,9 +1,10 @@
-"""A bucket's versioning, object lock, encryption, quota and tags."""
+"""A bucket's versioning, object lock, encryption, quota, tags and access log."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Final
+from xml.etree.ElementTree import tostring
 
 from proxy.access.actions import Action
 from proxy.s3.xml import document, element
@@ -14,8 +15,9 @@ from proxy.store.settings import ENABLED, SUSPENDED
 from ringstead.api.console.buckets.bucket import Bucket, bucket_of, client_of
 from ringstead.api.console.buckets.client import BucketClient
 from ringstead.api.console.buckets.copies import tags_in
+from ringstead.api.console.buckets.website import website_facts
 from ringstead.api.console.frame.routes import MEMBER, SIGNED_IN, Routes
-from ringstead.api.console.frame.view import Badge, Beside, Cell, Done, Facts, Field, Form, Meter, Page
+from ringstead.api.console.frame.view import Badge, Beside, Cell, Done, Facts, Field, Form, Link, Meter, Page
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import exact_size, pairs, pairs_field
 from ringstead.settings.figures import size_text
@@ -67,6 +69,14 @@ async def show(visit: Visit) -> Page:
     if bucket.may(Action.GET_BUCKET_TAGGING):
         tags = tags_in(await client_of(visit).setting("tagging"))
         card("Tags", tags or {"No tags": ""}, Action.PUT_BUCKET_TAGGING, "/buckets/tags")
+    if bucket.may(Action.GET_BUCKET_LOGGING):
+        to, prefix, _ = await _logging(visit)
+        facts = (
+            {"Written to": Link(f"{to}/{prefix}", "/buckets/browse", {"bucket": to})} if to else {"State": Badge("off")}
+        )
+        card("Access log", facts, Action.PUT_BUCKET_LOGGING, "/buckets/logging")
+    if bucket.may(Action.GET_BUCKET_WEBSITE):
+        card("Website", await website_facts(bucket), Action.PUT_BUCKET_WEBSITE, "/buckets/website")
     buttons = bucket.button(Action.DELETE_OBJECT, "/buckets/empty") + bucket.button(
         Action.DELETE_BUCKET, "/buckets/delete"
     )
@@ -175,3 +185,28 @@ async def set_tags(visit: Visit) -> Done:
     tags = pairs(visit, "tags")
     await client_of(visit).ask("PUT" if tags else "DELETE", "", {"tagging": ""}, tagging(tags) if tags else b"")
     return Done("Saved the tags")
+
+
+async def _logging(visit: Visit) -> tuple[str, str, str]:
+    """Bucket, prefix, and the XML of the key format."""
+    status = (await client_of(visit).ask("GET", "", {"logging": ""})).xml
+    key_format = "".join(tostring(one, "unicode") for one in status.iter("TargetObjectKeyFormat"))
+    return status.findtext("*/TargetBucket", ""), status.findtext("*/TargetPrefix", ""), key_format
+
+
+async def _logging_form(visit: Visit) -> Form:
+    to, prefix, _ = await _logging(visit)
+    fields = [
+        Field("to", "Bucket for the log", value=to, help="Empty turns the log off."),
+        Field("prefix", "Prefix", value=prefix if to else f"{visit.exact('bucket')}/"),
+    ]
+    return Form(fields, "The log has a line for each request to this bucket.", submit="Save")
+
+
+@routes.action("/buckets/logging", "Set access log", MEMBER, form=_logging_form)
+async def set_logging(visit: Visit) -> Done:
+    to, (*_, key_format) = visit.text("to", ""), await _logging(visit)
+    target = element("TargetBucket", to) + element("TargetPrefix", visit.text("prefix", "")) + key_format
+    content = to and f"<LoggingEnabled>{target}</LoggingEnabled>"
+    await client_of(visit).ask("PUT", "", {"logging": ""}, document("BucketLoggingStatus", content))
+    return Done(f"The access log is {'on' if to else 'off'}")

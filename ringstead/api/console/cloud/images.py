@@ -1,4 +1,4 @@
-"""Images: from a file of the browser or an object of a bucket. The cloud service detects, checks and converts the format."""
+"""Images: from a file of the browser, an object or a URL. The cloud service detects, checks and converts the format."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import re
 from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 import trio
@@ -14,10 +15,13 @@ from starlette.responses import Response
 from ringstead.api.console.buckets.bucket import client_of
 from ringstead.api.console.buckets.previews import disposition
 from ringstead.api.console.cloud import things
-from ringstead.api.console.frame.routes import Menu, Routes, cloud
-from ringstead.api.console.frame.view import Done, Field, Form, Page, Refused, Size, Table, Time
+from ringstead.api.console.cloud.image_downloads import ImageDownloads
+from ringstead.api.console.frame.routes import CLOUD_ADMIN, Menu, Routes, cloud
+from ringstead.api.console.frame.view import Badge, Done, Field, Form, Meter, Page, Refused, Size, Table, Time
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core.image_transfer import Download, uploaded_pieces
+from scheduler.errors import RequestError
+from scheduler.images.download import Checksum, is_url, public_part
 from scheduler.lifecycle.display_names import displayed
 from scheduler.records.types import Firmware, ImageRecord, ImageState, Visibility
 from scheduler.service.errors import ServiceError
@@ -57,7 +61,22 @@ async def images(visit: Visit) -> Page:
         actions=["/servers/create", "/images/download", "/images/edit", "/images/delete"],
         offers=offers,
     )
-    return Page("Images", [table], buttons=things.list_buttons(visit, "/images/upload", "/images/import"))
+    downloads = Table(
+        list(visit.shared(ImageDownloads).listed.values()) if visit.admin else [],
+        {
+            "Name": lambda one: one.name,
+            "From": lambda one: one.source,
+            "State": lambda one: (
+                (Badge("failed", "bad"), one.error) if one.error else Meter(one.share, one.step, progress=True)
+            ),
+        },
+        title="Downloads",
+        key=lambda one: {"name": one.name},
+        actions=["/images/fetch/discard"],
+        name="download-",
+    )
+    buttons = things.list_buttons(visit, "/images/upload", "/images/import", "/images/fetch")
+    return Page("Images", [downloads, table] if downloads.items else [table], buttons=buttons)
 
 
 def _option_fields(visit: Visit, firmware: str = "", public: bool = False) -> list[Field]:
@@ -72,17 +91,27 @@ def _with_options(visit: Visit, settings: ImageSettings) -> ImageSettings:
 
 async def _new_form(visit: Visit) -> Form:
     if visit.path == "/images/upload":
-        source = Field("file", "File", "file", required=True, help="To be able to resume, upload it to a bucket first.")
+        source = [
+            Field("file", "File", "file", required=True, help="To be able to resume, upload it to a bucket first.")
+        ]
+    elif visit.path == "/images/fetch":
+        checksum = Field("checksum", "Checksum", required=True, help="SHA-256 or SHA-512, as the publisher gives it.")
+        source = [Field("url", "URL", required=True), checksum]
     else:
-        source = Field("object", "Object", required=True, help="Such as s3://isos/debian.qcow2.")
+        source = [Field("object", "Object", required=True, help="Such as s3://isos/debian.qcow2.")]
     name = Field("new_name", "Name", help="Empty means that of the file.")
-    return Form([source, name, *_option_fields(visit)], "A disk image or an ISO. The format is detected.")
+    return Form([*source, name, *_option_fields(visit)], "A disk image or an ISO. The format is detected.")
+
+
+def _new_name(visit: Visit, file_name: str) -> str:
+    return visit.text("new_name", re.sub(r"[^A-Za-z0-9._]+", "-", file_name.rsplit(".", 1)[0]).strip("-._"))
 
 
 async def _create(visit: Visit, file_name: str, pieces: AsyncIterator[bytes], size_bytes: int) -> Done:
     """A failure leaves no image."""
-    name = visit.text("new_name", re.sub(r"[^A-Za-z0-9._]+", "-", file_name.rsplit(".", 1)[0]).strip("-._"))
-    image = await visit.ask(QueueImage(name, visit.project, _with_options(visit, ImageSettings())))
+    image = await visit.ask(
+        QueueImage(_new_name(visit, file_name), visit.project, _with_options(visit, ImageSettings()))
+    )
     try:
         await visit.ask(UploadImage(image.id, visit.project, pieces, size_bytes))
     except BaseException:
@@ -107,6 +136,27 @@ async def from_bucket(visit: Visit) -> Done:
     size_bytes = int((await s3.ask("HEAD", key)).headers["content-length"])
     async with aclosing(s3.read(key, {})) as pieces:
         return await _create(visit, key.rpartition("/")[2], pieces, size_bytes)
+
+
+@routes.action("/images/fetch", "From a URL", CLOUD_ADMIN, form=_new_form)
+async def from_url(visit: Visit) -> Done:
+    if not is_url(address := visit.text("url")):
+        raise Refused("The URL must begin with https:// or http://.", field="url")
+    try:
+        checksum = Checksum.parse(visit.text("checksum"))
+    except RequestError as error:
+        raise Refused(str(error), field="checksum") from None
+    file_name = public_part(address).rpartition("/")[2]
+    if not (name := _new_name(visit, file_name)):
+        raise Refused("Give the image a name.", field="new_name")
+    visit.shared(ImageDownloads).start(name, address, checksum, partial(_create, visit, file_name))
+    return Done(f"Downloading {public_part(address)}")
+
+
+@routes.action("/images/fetch/discard", "Discard", CLOUD_ADMIN)
+async def discard_download(visit: Visit) -> Done:
+    visit.shared(ImageDownloads).discard(visit.exact("name"))
+    return Done(f"Discarded the download of {visit.exact('name')}")
 
 
 @routes.page("/images/download", "Download", cloud(DownloadImage.action))

@@ -46,6 +46,8 @@ def first_boot(visit: Visit) -> FirstBoot:
 
 
 async def _form(visit: Visit) -> Form:
+    if not (flavors := await things.flavor_choices(visit)):
+        raise Refused("There is no flavor (size of server) yet. An administrator creates one on the tab Flavors.", 409)
     images, networks = await things.image_choices(visit), await things.network_choices(visit)
     groups = {
         one.record.id: f"{one.record.name} ({one.record.policy})" for one in await visit.ask(ListGroups(visit.project))
@@ -58,7 +60,7 @@ async def _form(visit: Visit) -> Form:
         things.new_id_field(),
         things.name_field(things.free_name("server", (await things.server_choices(visit)).values())),
         select("image", "Image", images | {"": "None"}, visit.exact("name", next(iter(images), ""))),
-        select("flavor", "Flavor", await things.flavor_choices(visit)),
+        select("flavor", "Flavor", flavors),
         select("network", "Network", networks | {"": "The pool's default"}, next(iter(networks), "")),
         *await first_boot_fields(visit, preselect=True),
         select("zone", "Zone", await things.zone_choices(visit), advanced=True),

@@ -34,7 +34,16 @@ from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.networking.status import ServerStatus
 from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.records.networks import Protection
-from scheduler.service.servers import CreateGroup, DeleteGroup, ListGroups, ServerDetails, ShowServer, SummarizeServers
+from scheduler.records.types import ServerRecord
+from scheduler.service.servers import (
+    CreateGroup,
+    DeleteGroup,
+    ListGroups,
+    ServerDetails,
+    ShowServer,
+    SummarizeServers,
+    silence_of,
+)
 
 routes = Routes()
 
@@ -57,6 +66,11 @@ _POLICIES: Final = {
 }
 
 
+def _state(record: ServerRecord, silence: str) -> Badge:
+    """A server that can't be seen must not look healthy."""
+    return Badge("host down" if silence == "dead" else silence, "bad") if silence else state_badge(record.state)
+
+
 def list_page(table: Block, buttons: Sequence[Button]) -> Page:
     """One of the tabs under "Servers"."""
     return Page("Servers", [table], buttons=buttons, tabs=_LIST_TABS)
@@ -64,16 +78,19 @@ def list_page(table: Block, buttons: Sequence[Button]) -> Page:
 
 @routes.page("/servers", "Servers", cloud("server.list"), menu=Menu("Compute", "server", 10))
 async def servers(visit: Visit) -> Page:
-    admin = visit.admin
+    assert visit.backend.cloud is not None
+    admin, pools = visit.admin, visit.backend.cloud.tools.pools.links
 
     def state(one: ServerSummary) -> Cell:
         if one.work:
             return Meter(one.progress, things.work_text(one.work), progress=True)
         marks = {"locked": one.record.locked_by, "rescue": one.record.rescue_image}
-        return (state_badge(one.record.state), *(Badge(mark) for mark, on in marks.items() if on))
+        return (_state(one.record, silence_of(one.record, pools)), *(Badge(mark) for mark, on in marks.items() if on))
 
+    found = await visit.ask(SummarizeServers(things.scope(visit)))
+    elsewhere = admin and not found and bool(await visit.ask(SummarizeServers()))
     table = Table(
-        await visit.ask(SummarizeServers(things.scope(visit))),
+        found,
         {
             "Name": lambda one: link(one.record, "/servers/show"),
             **things.project_column(visit),
@@ -83,7 +100,7 @@ async def servers(visit: Visit) -> Page:
             "Place": lambda one: f"{one.zone} · {one.host}" if admin and one.host else one.zone,
             "Tags": lambda one: ", ".join(one.record.tags),
         },
-        empty="This project has no servers yet.",
+        empty="This project has no servers yet." + " Others have: choose All projects." * elsewhere,
         key=lambda one: key_of(one.record),
         actions=ACTIONS,
         offers=lambda one, path: offers(one.record, path, busy=bool(one.work), admin=admin),
@@ -98,7 +115,7 @@ def server_page(visit: Visit, server: ServerDetails, blocks: Sequence[Block]) ->
     return Page(
         displayed(record),
         [*_notices(server), *blocks],
-        subtitle=(state_badge(record.state), record.description),
+        subtitle=(_state(record, server.silence), record.description),
         buttons=[
             Button(path, {**key, "leave": "1" * path.endswith("delete")})
             for path in paths
@@ -114,7 +131,7 @@ def _notices(server: ServerDetails) -> Iterator[Notice]:
     if server.task:
         yield Notice("A task is running", "busy", [things.state_cell(record.state, server.task), server.task.error])
     if server.silence:
-        yield Notice(_SILENCES[server.silence], "bad", ["The state is the last one that was seen."])
+        yield Notice(_SILENCES[server.silence], "bad", [f"When it was last seen, it was {record.state.value}."])
     if record.fault:
         yield Notice("Something went wrong", "bad", [record.fault])
     if server.status and server.status.filter_problem:

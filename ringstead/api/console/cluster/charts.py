@@ -26,7 +26,9 @@ def chart(
 
 
 def _points(times_s: Sequence[float], values: Sequence[float], top: float) -> str:
-    """In a box of 100 by 100. Where samples are merged, the peak stays."""
+    """In a box of 100 by 100. Where samples are merged, the peak stays. A series of zeros draws nothing."""
+    if not any(values):
+        return ""
     step, span_s = -(-len(values) // POINTS_MAX), times_s[-1] - times_s[0] or 1
     points = [((times_s[at] - times_s[0]) / span_s, max(values[at : at + step])) for at in range(0, len(values), step)]
     return " ".join(f"{100 * x:.1f},{100 - 100 * value / top:.1f}" for x, value in [*points, (1, values[-1])])

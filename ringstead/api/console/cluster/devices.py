@@ -47,7 +47,9 @@ async def devices(visit: Visit) -> Page:
     blocks: list[Block] = [disk_table(visit, (await survey(visit)).disks)]
     if is_node(visit):
         advice = "To add a disk, run this on its machine. Then approve the plan."
-        blocks.append(Notice(advice, details=[Code("ringstead node add-disk PATH")], buttons=[Button("/ring")]))
+        blocks.append(
+            Notice(advice, details=[Code("ringstead node add-disk PATH")], buttons=[Button("/nodes"), Button("/ring")])
+        )
     buttons = [Button("/devices/add", primary=True)]
     return Page("Devices", blocks, subtitle="The disks of the object store.", buttons=buttons)
 

@@ -57,7 +57,7 @@ async def hosts(visit: Visit) -> Page:
         actions=["/hosts/enable", "/hosts/disable", "/hosts/ratio", "/hosts/evacuate"],
         offers=lambda host, path: path != ("/hosts/enable" if host.state == "up" else "/hosts/disable"),
     )
-    buttons = [Button("/hosts/level"), Button("/pools/add", primary=True)]
+    buttons = [Button("/pools/add", primary=True), Button("/hosts/level")]
     return Page("Hosts", [table], subtitle="The machines that run servers.", buttons=buttons)
 
 
@@ -133,7 +133,7 @@ async def pools(visit: Visit) -> Page:
         key=lambda pool: {"name": pool.name},
         actions=["/pools/remove"],
     )
-    buttons = [Button("/pools/reconcile"), Button("/pools/add", primary=True)]
+    buttons = [Button("/pools/add", primary=True), Button("/pools/reconcile")]
     return Page("Pools", [table], subtitle="XCP-ng and XenServer pools.", buttons=buttons)
 
 

@@ -7,7 +7,6 @@ Invariant: the page is most needed when something is broken. A part that fails o
 
 from __future__ import annotations
 
-import time
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -18,9 +17,9 @@ import trio
 from proxy.monitoring.health.forecast import forecast, rough_duration
 from proxy.monitoring.health.room_history import RoomHistory
 from proxy.monitoring.health.verdict import Level
-from proxy.store.cache import Cache
 from proxy.store.model import NoSuchAccount, StoreError
 from proxy.store.quota_limits import ACCOUNT_QUOTA, quota_of
+from ringstead.api.console.cluster.backup_summary import BackupSummaries
 from ringstead.api.console.cluster.charts import chart
 from ringstead.api.console.cluster.survey import TONES, Survey, sentence, survey
 from ringstead.api.console.frame.routes import SIGNED_IN, Menu, Routes, cloud
@@ -41,9 +40,8 @@ from ringstead.api.console.frame.view import (
     Time,
 )
 from ringstead.api.console.frame.visit import Visit
-from ringstead.api.core.backend import Backend
 from ringstead.settings.figures import age_text, size_text
-from scheduler.service.backups import Protection, ShowProtection
+from scheduler.service.backups import ShowProtection
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.hosts import ListHosts
 from scheduler.service.quotas import QuotaDetails, ShowQuota
@@ -52,7 +50,6 @@ from scheduler.service.tasks import ListTasks, WaitForTask
 routes = Routes()
 
 PART_S_MAX: Final = 4.0
-BACKUPS_FRESH_S: Final = 30.0
 CONCERNS_SHOWN: Final = 8
 HEADLINES: Final = {
     Level.WELL: "All data is safe",
@@ -212,23 +209,24 @@ async def _hosts(visit: Visit, parts: _Parts) -> None:
     parts.concerns += [Link(f"Host {one.name}: {one.state}.", "/hosts") for one in hosts if one.state != "up"]
     share = sum(one.memory_mib for one in hosts) / (sum(one.memory_limit_mib for one in hosts) or 1)
     parts.tiles.append(
-        Tile("Servers", sum(one.servers for one in hosts), Meter(share, f"{share:.0%} of hosts' memory"))
+        Tile(
+            "Servers",
+            Link(f"{sum(one.servers for one in hosts):,}", "/servers", {"all": "1"}),
+            Meter(share, f"{share:.0%} of hosts' memory"),
+        )
     )
 
 
-def _protections(backend: Backend) -> Cache[tuple[Protection, ...]]:
-    """By project. Working them out reads every server, volume and backup."""
-    return Cache(time.monotonic, BACKUPS_FRESH_S)
-
-
 async def _backups(visit: Visit, parts: _Parts) -> None:
-    found = await visit.shared(_protections).get(parts.project, lambda project: visit.ask(ShowProtection(project)))
-    parts.concerns += [
-        Link(f"Backup of {one.name}: {one.problem}.", "/backups") for one in found if one.problem and one.schedules
-    ]
-    ages_s = [one.age_s for one in found if one.age_s is not None]
-    note = f"{len(ages_s):,} of {len(found):,} backed up" if found else "Nothing to back up"
-    parts.tiles.append(Tile("Backup age", Link(f"≤ {age_text(max(ages_s))}" if ages_s else "None", "/backups"), note))
+    found = await visit.shared(BackupSummaries).get(parts.project, lambda: visit.ask(ShowProtection(parts.project)))
+    if found is None:
+        parts.tiles.append(Tile("Backup age", "…", "Counting backups"))
+        return
+    parts.concerns += [Link(problem, "/backups") for problem in found.problems]
+    if found.count is not None:
+        note = f"{len(found.ages_s):,} of {found.count:,} backed up" if found.count else "Nothing to back up"
+        age = f"≤ {age_text(max(found.ages_s))}" if found.ages_s else "None"
+        parts.tiles.append(Tile("Backup age", Link(age, "/backups"), note))
 
 
 async def _tasks(visit: Visit, parts: _Parts) -> None:

@@ -14,6 +14,7 @@ import trio
 from proxy.store.model import StoreError
 from ring.builder.measure import device_counts
 from ring.moves import MoveOrders, give_orders
+from ring.ring import Ring
 from ring.topology import Device, tier_name
 from ringstead.api.console.cluster.ring_plans import ONE_MACHINE, Plan, directory_of, next_plan, with_topology
 from ringstead.api.console.cluster.survey import sentence
@@ -65,11 +66,29 @@ async def ring_page(visit: Visit) -> Page:
         elif not found.under_way:
             advice = "" if directory_of(visit).exists else "Plan changes with `ringstead rebalance plan`."
             blocks.append(Notice("No data is moving", "good", [advice]))
+        if not plan:
+            blocks.append(_distribution(ring))
         if ONE_MACHINE.allows(visit):
             blocks.append(await _history(visit))
     except (Refused, RingsteadError, StoreError) as error:
         blocks.append(Notice("No change can be planned", "warn", [sentence(str(error))]))
     return Page("Ring", blocks, subtitle="Which devices hold which data.", buttons=[Button("/devices/add")])
+
+
+def _distribution(ring: Ring) -> Table[Device]:
+    counts = [int(count) for count in device_counts(ring.table, len(ring.devices))]
+    shares = [count / ring.part_count for count in counts]
+    return Table(
+        sorted(ring.disks, key=lambda disk: disk.tiers),
+        {
+            "Device": lambda disk: disk.name,
+            "Zone": lambda disk: tier_name(disk.tiers[1]),
+            "Weight": lambda disk: f"{disk.weight:g}",
+            "Partitions": lambda disk: counts[disk.id],
+            "Has a copy of": lambda disk: Meter(shares[disk.id], f"{shares[disk.id]:.1%} of all data", progress=True),
+        },
+        title="Distribution",
+    )
 
 
 def _progress(found: Progress) -> Notice:
@@ -85,7 +104,7 @@ def _progress(found: Progress) -> Notice:
 def _summary(plan: Plan, orders: MoveOrders) -> str:
     moves, rate = plan.moves, orders.bytes_per_s or DEFAULT_RATES[0]
     if not moves.replicas:
-        return "No data moves; only the ring changes."
+        return "No data moves."
     duration = age_text(max(1, moves.duration_s(rate, orders.device_bytes_per_s or DEFAULT_RATES[1])))
     return f"{moves.replicas:,} replicas move: {size_text(moves.size_bytes)}, about {duration} at {size_text(rate)}/s."
 
@@ -156,7 +175,9 @@ async def approve(visit: Visit, plan: Plan | None) -> str:
     if plan is None or plan.digest != visit.text("plan"):
         raise Refused("The plan has changed meanwhile. Nothing was started; look at it again.", 409)
     await plan.start(rate)
-    return f"Started the move to epoch {plan.after.epoch}"
+    return (
+        f"Started the move to epoch {plan.after.epoch}" if plan.moves.replicas else "Changed the cluster; no data moves"
+    )
 
 
 async def _start_form(visit: Visit) -> Form:

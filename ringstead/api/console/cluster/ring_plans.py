@@ -21,8 +21,9 @@ from ringstead.api.console.cluster.survey import survey
 from ringstead.api.console.frame.routes import Rule
 from ringstead.api.console.frame.view import Refused
 from ringstead.api.console.frame.visit import Visit
-from ringstead.node.approval import take_survey
+from ringstead.node.approval import Survey, take_survey
 from ringstead.node.planning import warnings
+from ringstead.node.record import Member
 from ringstead.node.registry import Registry
 from ringstead.one_machine.builder import ensure_builder
 from ringstead.one_machine.device_changes import DeviceChanges, start_new_services
@@ -89,23 +90,36 @@ async def next_plan(visit: Visit) -> Plan | None:
 
 async def plan_of_nodes(visit: Visit, drain: Device | None = None, *, undo: bool = False) -> Plan | None:
     """What `ringstead node apply` would do, or `ringstead node drain` for one disk. Raises as `next_plan`."""
-    registry, directory = Registry(visit.backend.store), directory_of(visit)
-    found = await take_survey(registry, visit.backend.cluster, directory.key_file)
-    members, rollout = found.record.members, found.record.rollout
+    found = await survey_of_nodes(visit)
+    members = found.record.members
     if drain is not None:
         member = found.record.member(drain.node)
         members = found.drained(member, member.disks_named(drain.name), undo=undo)
-    if rollout is not None and rollout.members == members:
+    return await plan_for(visit, found, members)
+
+
+async def survey_of_nodes(visit: Visit) -> Survey:
+    """Ask every node and device. Raises StoreError."""
+    return await take_survey(Registry(visit.backend.store), visit.backend.cluster, directory_of(visit).key_file)
+
+
+async def plan_for(visit: Visit, found: Survey, members: tuple[Member, ...]) -> Plan | None:
+    """How the cluster gets to these members. Raises as `next_plan`."""
+    registry, directory, rollout = Registry(visit.backend.store), directory_of(visit), found.record.rollout
+    if rollout is not None and rollout.members == members == found.record.members:
         return None  # approved already
     change = await trio.to_thread.run_sync(found.plan, members)
-    if change is None:
+    if change is None and members == found.record.members:
         return None
 
     async def start(bytes_per_s: float) -> None:
         with trio.CancelScope(shield=True):
             record = await registry.change(lambda stored: found.approved(stored, members, change))
-            await trio.to_thread.run_sync(found.begin, record, change, directory.ring_file, bytes_per_s)
+            if change is not None:
+                await trio.to_thread.run_sync(found.begin, record, change, directory.ring_file, bytes_per_s)
 
+    if change is None:
+        return Plan(found.rings[0], found.rings[0], found.moves(found.rings[0]), [], start)
     moves = found.moves(change.end)
     notes = [f"Warning: {text}." for text in (*warnings(change), *found.too_small(change, moves))]
     return Plan(change.before, change.end, moves, notes, start)

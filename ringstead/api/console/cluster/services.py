@@ -25,7 +25,7 @@ async def services(visit: Visit) -> Page:
             "State": lambda name: _state(daemons[name]),
             "Purpose": lambda name: daemons[name]["text"],
             "Backlog": lambda name: _backlog(daemons[name]["statistics"]),
-            "Limits": lambda name: tuple(Badge(rate_text(*rate)) for rate in _rates(daemons[name]).items()),
+            "Limits": lambda name: tuple(Badge(_limit(*rate)) for rate in _rates(daemons[name]).items()),
         },
         title="Background services",
         empty="Their process does not answer.",
@@ -58,11 +58,19 @@ def _state(daemon: Mapping[str, Any]) -> Cell:
         return Badge("failing", "bad"), daemon["last_failure"]
     if figures["backlog"] or figures.get("silent"):
         return Badge("behind" if figures["backlog"] else "waiting", "busy")
-    return Badge("well", "good")
+    return Badge("running", "good")
 
 
 def _backlog(figures: Mapping[str, Any]) -> Cell:
     return f"{figures['backlog']:,} for {age_text(figures['oldest_s'])}" if figures["backlog"] else "0"
+
+
+def _limit(name: str, value: float) -> str:
+    """With what it counts: `200 objects/s`."""
+    text, unit = rate_text(name, value), name.removesuffix("_per_s")
+    if unit.endswith("bytes"):
+        return text + " a device" * unit.startswith("device")
+    return text.replace("/s", f" {unit}/s")
 
 
 def _rates(daemon: Mapping[str, Any]) -> dict[str, float]:

@@ -154,7 +154,7 @@ def _servers_without(zone: ZoneDetails) -> Notice:
     if running:
         details.append(
             f"The other zones have {'room' if room.enough else 'no room'}: {size_text(room.needed_memory_mib << 20)} and "
-            f"{room.needed_vcpus} vCPUs needed, {size_text(room.free_memory_mib << 20)} and {room.free_vcpus} free."
+            f"{room.needed_vcpus} vCPUs needed, {size_text(room.free_memory_mib << 20)} and {room.free_vcpus} vCPUs free."
         )
     if zone.volumes:
         details.append(f"Volumes out of reach: {len(zone.volumes):,}.")

@@ -46,7 +46,7 @@ def window(table: Table[Any], inputs: Inputs) -> Window:
 
 def text_of(cell: Cell) -> str:
     """The words of a cell."""
-    if isinstance(cell, str | int):
+    if isinstance(cell, str | int | float):
         return str(cell)
     if isinstance(cell, tuple):
         return " ".join(map(text_of, cell))
@@ -56,7 +56,9 @@ def text_of(cell: Cell) -> str:
 def _rank(cell: Cell) -> tuple[float, str]:
     """Figures by value, and text so that web-2 comes before web-10."""
     match cell:
-        case int(value) | Size(value) | Time(value) | Meter(value):
+        case int() | float():
+            return cell, ""
+        case Size(value) | Time(value) | Meter(value):
             return value, ""
         case _:
             return -1, _DIGITS.sub(lambda digits: digits[0].zfill(20), text_of(cell).casefold())

@@ -100,7 +100,7 @@ class Button:
     primary: bool = False
 
 
-Cell: TypeAlias = "str | int | Link | Badge | Code | Size | Time | Meter | Button | tuple[Cell, ...]"
+Cell: TypeAlias = "str | int | float | Link | Badge | Code | Size | Time | Meter | Button | tuple[Cell, ...]"
 
 # --------------------------------------------------------------------------------------------------------------- blocks
 

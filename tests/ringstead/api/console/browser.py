@@ -61,7 +61,9 @@ class Tab:
     def __init__(self, browser: Browser, cluster: TestCluster) -> None:
         self.cluster = cluster
         self.url = cluster.api_url.replace("127.0.0.1", "localhost") + "/console"
-        self.page: Page = browser.new_page(viewport={"width": 1280, "height": 800}, locale="en-GB", timezone_id="UTC")
+        self.page: Page = browser.new_page(
+            viewport={"width": 1280, "height": 800}, locale="en-GB", timezone_id="UTC", ignore_https_errors=True
+        )
         self.page.set_default_timeout(TIMEOUT_MS)
         self.faults: list[str] = []
         self.page.on("pageerror", lambda error: self.faults.append(str(error)))

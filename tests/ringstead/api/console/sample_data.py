@@ -103,6 +103,7 @@ def add_many(cluster: TestCluster) -> None:
             for first in range(64):
                 nursery.start_soon(add_some, identity, range(first, MANY, 64))
 
+    s3_of(cluster).create_bucket(Bucket=BUCKET)
     run_command(add)
     engine = open_database(sqlite_url(next(cluster.data.rglob("controller.db"))))
     with engine.begin() as connection:

@@ -2,6 +2,7 @@
 
     python -m tests.ringstead.api.console.screenshots docs             the five in docs/images
     python -m tests.ringstead.api.console.screenshots matrix FOLDER    every page, and the console's speed
+    python -m tests.ringstead.api.console.screenshots speed            the speed alone
 
 The matrix follows links from the first page, with zero, ten and ten thousand items, at three widths, light and dark. It
 fails if anything overlaps or is cut off, a script fails, or axe-core finds a violation.
@@ -10,6 +11,8 @@ fails if anything overlaps or is cut off, a script fails, or axe-core finds a vi
 from __future__ import annotations
 
 import io
+import json
+import math
 import statistics
 import tempfile
 from collections.abc import Iterator
@@ -21,6 +24,7 @@ from urllib.parse import urlsplit
 import click
 from PIL import Image
 
+from ringstead.api.console.cluster.survey import FRESH_S
 from tests.ringstead.api.console import sample_data
 from tests.ringstead.api.console.browser import CHROMIUM, Tab, chromium
 from tests.support.cluster import TestCluster
@@ -116,7 +120,8 @@ def inspect(tab: Tab, folder: Path, name: str, *, axe: bool) -> int:
 
 def measure_first_page(tab: Tab) -> None:
     times_ms = []
-    for _ in range(11):
+    for _ in range(7):
+        tab.page.wait_for_timeout(1000 * FRESH_S)  # so that each asks the devices again
         tab.open("/")
         timing = tab.page.evaluate("performance.getEntriesByType('navigation')[0].toJSON()")
         times_ms.append(timing["serverTiming"][0]["duration"])
@@ -127,15 +132,21 @@ def measure_first_page(tab: Tab) -> None:
 
 
 def measure_lists(tab: Tab) -> None:
+    browser = tab.page.context.browser
     for path, words in LONG_LISTS.items():
         tab.open(path)
         tab.page.get_by_role("searchbox").click()
         tab.page.evaluate(_WATCH_FRAMES)
+        browser.start_tracing(categories=["toplevel"])
         for step in (*[200] * 10, *[-200] * 10):
             tab.page.mouse.wheel(0, step)
         tab.page.keyboard.type(words, delay=200)
         tab.sees(f"{words}6")
-        click.echo(f"{path}: longest frame {tab.page.evaluate('longestFrameMs'):.0f} ms")
+        frame_ms = tab.page.evaluate("longestFrameMs")
+        events = json.loads(browser.stop_tracing())["traceEvents"]
+        pages = {one["tid"] for one in events if one.get("args", {}).get("name") == "CrRendererMain"}
+        cpu_ms = max((one.get("tdur", 0) for one in events if one.get("tid") in pages), default=math.nan) / 1000
+        click.echo(f"{path}: longest frame {frame_ms:.0f} ms; longest task of the page {cpu_ms:.0f} ms of CPU")
 
 
 @click.group(help=__doc__)
@@ -153,9 +164,11 @@ def docs() -> None:
 
 @main.command()
 @click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
-def matrix(folder: Path) -> None:
+@click.option("--items", type=click.Choice(["0", "10", str(sample_data.MANY)]), help="Only with this many.")
+def matrix(folder: Path, items: str | None) -> None:
     """Photograph and check every page."""
     stages = {0: (), 10: (sample_data.add_ten, sample_data.add_awkward), sample_data.MANY: (sample_data.add_many,)}
+    stages = {count: steps for count, steps in stages.items() if items in (None, str(count))}
     with new_console() as tab:
         stranger = Tab(tab.page.context.browser, tab.cluster)
         stranger.open("/sign-in")
@@ -163,11 +176,22 @@ def matrix(folder: Path) -> None:
         for count, steps in stages.items():
             for step in steps:
                 step(tab.cluster)
-            fault_count += sum(inspect(tab, folder / str(count), name, axe=count == 10) for name in pages(tab))
             measure_first_page(tab)
-        measure_lists(tab)
+            if count == sample_data.MANY:
+                measure_lists(tab)
+            fault_count += sum(inspect(tab, folder / str(count), name, axe=count == 10) for name in pages(tab))
     if fault_count:
         raise click.ClickException(f"{fault_count} faults")
+
+
+@main.command()
+def speed() -> None:
+    """Measure the first page, and lists of ten thousand items."""
+    with new_console() as tab:
+        measure_first_page(tab)
+        sample_data.add_many(tab.cluster)
+        measure_first_page(tab)
+        measure_lists(tab)
 
 
 if __name__ == "__main__":

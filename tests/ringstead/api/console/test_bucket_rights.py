@@ -27,6 +27,7 @@ from tests.ringstead.api.support import served_api
 ABOUT = {"bucket": "photos", "key": "a"}
 _FORM = ABOUT | {"name": "photos", "confirm": "photos", "place": "photos", "to": "b", "version": "null", "life": "900"}
 _FORM |= {"size": "0", "upload": "1", "parts": "a:b", "rule": "r", "AllowedMethod": "GET", "acl": "private"}
+_FORM |= {"Event": "s3:ObjectCreated:*", "target": "hook"}
 
 
 async def alices_client(api):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import csv
 import html
 import io
 import json
@@ -21,6 +22,7 @@ from ringstead.api.console.buckets.access import grant_statements
 from ringstead.api.console.buckets.browser import ROUND_KEYS
 from tests.ringstead.api.console.browser import ODD_NAME, ODD_NAME_SHOWN
 from tests.ringstead.api.console.user import Console, wait_until
+from tests.support.webhook import webhook
 
 pytestmark = pytest.mark.cluster
 
@@ -185,6 +187,61 @@ def test_settings_are_those_of_the_s3_api(owner, s3, bucket):
     owner.do("/buckets/quota", query, size="1 GiB", objects="0")
     assert all(word in owner.page("/buckets/settings", query) for word in ("research", "SSE-S3", "0 of 0"))
     assert "quota" in owner.post("/buckets/folder/create", query, name="more").json()["error"].lower()
+
+
+def test_a_website_and_its_access_log_are_set_up(owner, console_cluster, s3, bucket):
+    """The address that is shown serves the page, and routing rules survive an edit."""
+    page, query = f"/buckets/settings?bucket={bucket}", {"bucket": bucket}
+    s3.put_object(Bucket=bucket, Key="index.html", Body=b"hello", ACL="public-read")
+    rules = [{"Condition": {"KeyPrefixEquals": "a&"}, "Redirect": {"ReplaceKeyWith": "b"}}]
+    s3.put_bucket_website(Bucket=bucket, WebsiteConfiguration={"IndexDocument": {"Suffix": "x"}, "RoutingRules": rules})
+    owner.do("/buckets/website", query, on=1, index="index.html", error="404.html")
+    host = re.search(r'data-copy="http://([^/]+)', owner.client.get(page).text)[1]
+    wait_until(lambda: anybody("GET", console_cluster.endpoint, headers={"Host": host}).text == "hello", "the website")
+    assert s3.get_bucket_website(Bucket=bucket)["RoutingRules"] == rules
+    owner.do("/buckets/website", query, on=1, redirect="HTTPS://www.example.org/")
+    assert ">https://www.example.org<" in owner.client.get(page).text
+    owner.do("/buckets/website", query)
+    assert host not in owner.client.get(page).text
+    assert owner.post("/buckets/logging", query, to="no-such-bucket").status_code == 400
+    owner.do("/buckets/logging", query, to=bucket, prefix="log/")
+    assert f">{bucket}/log/<" in owner.client.get(page).text
+    owner.do("/buckets/logging", query)
+    assert "LoggingEnabled" not in s3.get_bucket_logging(Bucket=bucket)
+
+
+def test_events_reach_a_target_that_was_added_here(owner, s3, bucket):
+    """The prefix is taken as typed, and the secret is not shown again."""
+    page = f"/buckets/events?bucket={bucket}"
+    with webhook() as hook:
+        for wrong in ({"name": "a b"}, {"url": "hook"}, {"projects": "nobody"}, {"ca": "x"}):
+            assert owner.post("/buckets/targets/add", {}, **{"name": "a", "url": hook.url} | wrong).status_code == 400
+        owner.press("/buckets/targets", "Add target", name="hook", url=hook.url, secret="s3cret", projects="admin")
+        owner.press("/buckets/targets", "Send a test event")
+        assert (hook.messages.get(timeout=300)["Event"], hook.authorization) == ("s3:TestEvent", "Bearer s3cret")
+        owner.press(page, "Add rule", prefix="c++/")
+        for key in ("other", "c++/a"):
+            s3.put_object(Bucket=bucket, Key=key)
+        assert hook.messages.get(timeout=300)["Records"][0]["s3"]["object"]["key"] == "c%2B%2B/a"
+        assert "s3cret" not in owner.page("/buckets/targets", {}) + owner.page("/audit", {})
+        owner.press(page, "Remove rule")
+        owner.press("/buckets/targets", "Remove", discard="on")
+    assert "No rules" in owner.client.get(page).text
+    assert "No targets" in owner.page("/buckets/targets", {})
+
+
+def test_usage_is_shown_by_month_and_project(owner, s3, bucket):
+    """An upload counts in this month only."""
+
+    def received_bytes(month: str) -> int:
+        lines = csv.DictReader(owner.page("/usage/export", {"month": month}).splitlines())
+        return sum(int(line["received_bytes"]) for line in lines if line["project"] == "admin")
+
+    wait_until(lambda: s3.put_object(Bucket=bucket, Key="a", Body=bytes(999)) and received_bytes("") > 999, "usage")
+    assert received_bytes("2024-02") == 0
+    assert "GiB-hours" in owner.page("/usage", {})
+    assert re.findall(r"month=([\d-]+)", owner.page("/usage", {"month": "2024-1"})) == ["2023-12", "2024-02", "2024-01"]
+    assert owner.get("/usage", {"month": "soon"}).status_code == 400
 
 
 def test_access_is_explained_as_it_is(owner, console_cluster, s3, bucket):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 import os
 import re
@@ -18,7 +19,9 @@ from tests.ringstead.api.console.user import Console, wait_until
 
 pytestmark = pytest.mark.cluster
 
-long = pytest.mark.skipif(not os.environ.get("RINGSTEAD_CONSOLE_ACTIONS"), reason="long; set CONSOLE_ACTIONS=1")
+long = pytest.mark.skipif(
+    not os.environ.get("RINGSTEAD_CONSOLE_ACTIONS"), reason="long; set RINGSTEAD_CONSOLE_ACTIONS=1"
+)
 
 DISK = b"an operating system".ljust(1 << 20, b".")
 _LIT = "canvas => canvas.getContext('2d').getImageData(0, 0, canvas.width, canvas.height).data.reduce((a, b) => a + b)"
@@ -62,7 +65,7 @@ def test_a_server_goes_through_its_actions(member):
     member.press(page, "Resize", disk="8 MiB")
     member.press(page, "Rename", new_name="my shop")
     member.press(page, "Save as image", new_name="golden")
-    for label in ("Migrate", "Rebuild", "Lock"):
+    for label in ("Migrate", "Rebuild", "Rescue", "End rescue", "Lock"):
         member.press(page, label)
     assert "/servers/delete" not in member.client.get(page).text
     member.press(page, "Unlock")
@@ -79,6 +82,7 @@ def test_volumes_are_copied_backed_up_and_restored(member):
     member.press("/volumes", "Create volume", new_name="data", size="2 MiB")
     page = "/volumes/show?name=data"
     member.press(page, "Extend", size="4 MiB")
+    member.press(page, "Move", zone="z3" if "r1z2" in member.client.get(page).text else "z2")
     member.press(page, "Edit", description="Orders")
     member.press(page, "Take snapshot", new_name="before")
     member.press(page, "Copy to new volume", "before", new_name="copy")
@@ -123,8 +127,23 @@ def test_a_router_is_built_with_the_defaults(member):
     member.press("/networks", "Create network")
     member.press("/networks/routers", "Create router", subnets=["network-1"])
     member.press("/networks/routers", "Edit", new_name="edge")
+    for label in ("Disconnect subnet", "Connect subnet", "Disconnect subnet"):
+        member.press("/networks/routers", label)
     member.press("/networks/routers", "Delete", "edge")
     assert "No routers" in member.page("/networks/routers", {})
+
+
+@long
+def test_a_server_is_disowned_and_adopted(admin):
+    """Before that it gets a volume and gives it back."""
+    page = admin.press("/servers", "Create server", new_name="old", zone="z1", network="", stopped="on")["go"]
+    admin.press("/volumes", "Create volume", new_name="spare", size="2 MiB", near="old")
+    admin.press("/volumes", "Attach", "spare")
+    admin.press("/volumes", "Detach", "spare")
+    admin.press(page.removeprefix("/console"), "Disown")
+    admin.press("/servers", "Adopt VM", pool="pool1", vm="old", new_name="adopted")
+    admin.press("/servers", "Delete", "adopted")
+    assert ">adopted<" not in admin.page("/servers", {})
 
 
 def test_previews_name_hosts_to_administrators_only(admin, member):
@@ -140,6 +159,7 @@ def test_previews_name_hosts_to_administrators_only(admin, member):
 def test_no_route_reaches_into_another_project(admin, member):
     """Naming the project in the query opens nothing, and a member's lists stay their own."""
     admin.press("/volumes", "Create volume", new_name="secret", size="2 MiB")
+    assert re.findall(r"\n(\w+),", member.page("/usage/export", {"project": "admin"})) == ["demo"]
     theirs = {"name": "secret", "project": "admin", "all": "1"}
     for route in pages.routes:
         if route.kind == "page":
@@ -162,6 +182,28 @@ def test_a_refused_image_leaves_nothing(admin):
     admin.press("/images", "From a bucket", object="s3://isos/a/bsd.img")
     admin.press("/images", "Edit", "bsd", new_name="unix")
     assert admin.get("/images/download", {"name": "unix"}).content == DISK
+
+
+def test_an_image_comes_from_a_url_if_its_checksum_matches(admin, member):
+    """Only for administrators, and the URL's signature is shown nowhere."""
+    admin.press("/buckets", "Create bucket", name="mirror")
+    file = {"bucket": "mirror", "key": "plan9.img"}
+    httpx.put(admin.upload_url(file, DISK), content=DISK, timeout=300, trust_env=False).raise_for_status()
+    good = {
+        "url": admin.do("/buckets/object/share", file, life="3600")["link"],
+        "checksum": hashlib.sha256(DISK).hexdigest(),
+    }
+    assert member.post("/images/fetch", {}, **good).status_code == 403
+    for field in good:
+        assert admin.post("/images/fetch", {}, **good | {field: "x"}).json()["field"] == field
+    admin.press("/images", "From a URL", **good | {"checksum": "0" * 64})
+    wait_until(lambda: "not the one given" in admin.page("/images", {}), "the refusal")
+    assert "Signature" not in admin.page("/images", {}) + admin.page("/audit", {})
+    admin.press("/images", "Discard")
+    assert "plan9" not in admin.page("/images", {})
+    admin.press("/images", "From a URL", **good)
+    wait_until(lambda: "Downloads" not in admin.page("/images", {}), "the download")
+    assert admin.get("/images/download", {"name": "plan9"}).content == DISK
 
 
 def test_a_server_is_created_watched_given_a_volume_and_deleted(tab, admin):
@@ -210,3 +252,11 @@ def test_a_server_is_created_watched_given_a_volume_and_deleted(tab, admin):
     expect(tab.page.get_by_role("link", name=name)).to_have_count(0)
     tab.open("/volumes")
     expect(tab.page.get_by_role("row", name="disk")).to_contain_text("available")
+
+
+def test_a_server_whose_pool_is_down_does_not_look_active(admin, console_cluster):
+    """The list says so, as the command line does. The simulator stays down, so this is the last test."""
+    admin.press("/servers", "Create server", new_name="unseen", network="")
+    wait_until(lambda: " backed up" in admin.page("/", {}), "the overview's count of backups")
+    console_cluster.kill("xensim", hold=True)
+    wait_until(lambda: ">pool down<" in admin.page("/servers", {"q": "unseen"}), "the pool's state")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import html
 import re
+import ssl
 import zlib
 from html.parser import HTMLParser
 from urllib.parse import urlencode
@@ -47,9 +48,11 @@ class _Defaults(HTMLParser):
 class Console:
     """A signed-in user. Queries are given as a mapping, form fields as keywords."""
 
-    def __init__(self, cluster, user: str, password: str) -> None:
+    def __init__(self, cluster, user: str, password: str, trust: ssl.SSLContext | bool = True) -> None:
         headers = {"X-CSRF-Token": "none", "Origin": cluster.api_url}
-        self.client = httpx.Client(base_url=f"{cluster.api_url}/console", headers=headers, timeout=300, trust_env=False)
+        self.client = httpx.Client(
+            base_url=f"{cluster.api_url}/console", headers=headers, timeout=300, trust_env=False, verify=trust
+        )
         self.do("/session", {}, user=user, password=password)
         self.client.headers["X-CSRF-Token"] = re.search(r'csrf-token" content="(\w+)', self.page("/account", {}))[1]
 

@@ -1,0 +1,72 @@
+"""How well a project is backed up, for the first page.
+
+Problem: working it out reads every server, volume and backup, and the first page must not wait for that.
+
+Idea: it is worked out in the background. A page shows the last result, and the next live update brings the new one.
+
+Invariant: no result older than SHOWN_S_MAX is shown.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+import trio
+
+from proxy.store.cache import remember
+from ringstead.api.console.frame.site import explained
+from ringstead.api.core.backend import Backend
+from scheduler.service.backups import Protection
+
+FRESH_S: Final = 30.0
+SHOWN_S_MAX: Final = 90.0
+WAIT_S: Final = 0.03
+"""Enough for a small cloud's first result."""
+Load: TypeAlias = Callable[[], Awaitable[Sequence[Protection]]]
+
+
+@dataclass(frozen=True, slots=True)
+class BackupSummary:
+    """`ages_s` are of those among `count` servers and volumes that have a backup. `count` is None after a failure."""
+
+    at_s: float
+    count: int | None
+    ages_s: Sequence[float]
+    problems: Sequence[str]
+
+
+class BackupSummaries:
+    """By project."""
+
+    def __init__(self, backend: Backend) -> None:
+        self._nursery = backend.cluster.background
+        self._known: dict[str, BackupSummary] = {}
+        self._loading: dict[str, trio.Event] = {}
+
+    async def get(self, project: str, load: Load) -> BackupSummary | None:
+        """None while there is no recent one."""
+        if not self._within(project, FRESH_S) and project not in self._loading:
+            assert self._nursery is not None
+            loaded = self._loading[project] = trio.Event()
+            self._nursery.start_soon(self._load, project, load)
+            with trio.move_on_after(0 if self._within(project, SHOWN_S_MAX) else WAIT_S):
+                await loaded.wait()
+        return self._within(project, SHOWN_S_MAX)
+
+    def _within(self, project: str, age_s: float) -> BackupSummary | None:
+        known = self._known.get(project)
+        return known if known and trio.current_time() < known.at_s + age_s else None
+
+    async def _load(self, project: str, load: Load) -> None:
+        try:
+            found = await load()
+        except Exception as error:  # it would end the service's other background work
+            summary = BackupSummary(trio.current_time(), None, (), [f"Backups can't be shown: {explained(error)}"])
+        else:
+            problems = [f"Backup of {one.name}: {one.problem}." for one in found if one.problem and one.schedules]
+            ages_s = [one.age_s for one in found if one.age_s is not None]
+            summary = BackupSummary(trio.current_time(), len(found), ages_s, problems)
+        remember(self._known, project, summary)
+        self._loading.pop(project).set()
