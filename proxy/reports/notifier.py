@@ -41,6 +41,13 @@ class Notifier:
         await self.targets.put(target)
         return target
 
+    async def discard(self, name: str) -> None:
+        """Forget a target, and the events that wait for it. Raises Unavailable."""
+        await self.targets.remove(name)
+        queue = self.targets.queue(name)
+        while rows := await queue.page(1000):
+            await for_each(rows, queue.remove, 100)
+
     def endpoint(self, target: Target) -> Endpoint:
         """How to reach a target."""
         return Endpoint(*msgpack.unpackb(self._sealer.open(target.sealed, target.name.encode())))

@@ -11,7 +11,6 @@ from typing import Final, NamedTuple
 
 import msgpack
 
-from proxy.concurrency import for_each
 from proxy.store.containers import Containers
 from proxy.store.row_table import RowTable
 
@@ -63,10 +62,3 @@ class Targets:
         """Forget one."""
         if (row := await self._table.get(name.encode())) is not None:
             await self._table.remove(row)
-
-    async def discard(self, name: str) -> None:
-        """Forget one, and the events that wait for it."""
-        await self.remove(name)
-        queue = self.queue(name)
-        while rows := await queue.page(1000):
-            await for_each(rows, queue.remove, 100)

@@ -157,7 +157,7 @@ def remove(name: str, discard: bool, data: Path, config: Path | None) -> None:
         await _find(notifier, name)
         if (backlog := await notifier.backlog(name)) and not discard:
             raise RingsteadError(f"{name} has {count_text(backlog[0], 'undelivered event')}; wait, or add --discard")
-        await notifier.targets.discard(name)
+        await notifier.discard(name)
 
     _with_notifier(data, config, run)
     click.echo(f"removed {name}")

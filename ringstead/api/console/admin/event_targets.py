@@ -118,5 +118,5 @@ async def remove(visit: Visit) -> Done:
     name, notifier = (await _target(visit)).name, _notifier(visit)
     if await notifier.backlog(name) and not visit.flag("discard"):
         raise Refused(f"Events still wait for {name}. Wait, or discard them.", 409, field="discard")
-    await notifier.targets.discard(name)
+    await notifier.discard(name)
     return Done(f"Removed the target {name}")
