@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from sqlite3 import SQLITE_BUSY, OperationalError
 from sqlite3 import Connection as SqliteConnection
@@ -37,12 +37,17 @@ LOCK_LOOK_S = 0.01
 
 THREADS_MAX: Final = 8
 """Transactions of one `Database` at the same time."""
+_ONE_CONNECTION: Final = {"pool_size": 1, "max_overflow": 0, "pool_timeout": None}
 
 
-def open_engine(url: str) -> Engine:
-    """An engine for `sqlite:///PATH` or `postgresql+psycopg://…`. Threads may share it; it connects at first use."""
+def open_engine(url: str, *, one_connection: bool = False) -> Engine:
+    """An engine for `sqlite:///PATH` or `postgresql+psycopg://…`. Threads may share it; it connects at first use.
+
+    With `one_connection`, threads queue for one SQLite connection. SQLite's own way to wait is to sleep longer and longer,
+    so under load a transaction can be passed over until its task's lease has run out.
+    """
     if make_url(url).get_backend_name() == "sqlite":
-        return _open_sqlite(url)
+        return _open_sqlite(url, _ONE_CONNECTION if one_connection else {})
     return create_engine(url, pool_pre_ping=True)
 
 
@@ -56,9 +61,9 @@ def with_snapshots(engine: Engine) -> Engine:
     return engine.execution_options(isolation_level="REPEATABLE READ")
 
 
-def _open_sqlite(url: str) -> Engine:
+def _open_sqlite(url: str, pool: Mapping[str, Any]) -> Engine:
     # `isolation_level` None: the driver begins nothing by itself.
-    engine = create_engine(url, connect_args={"isolation_level": None, "timeout": LOCK_TIMEOUT_S})
+    engine = create_engine(url, connect_args={"isolation_level": None, "timeout": LOCK_TIMEOUT_S}, **pool)
 
     @event.listens_for(engine, "connect")
     def set_pragmas(connection: SqliteConnection, _: Any) -> None:

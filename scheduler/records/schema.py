@@ -32,7 +32,7 @@ def sqlite_url(path: Path) -> str:
     return f"sqlite:///{path}"
 
 
-def open_database(url: str) -> Engine:
+def open_database(url: str, *, one_connection: bool = False) -> Engine:
     """An engine on a database with the present schema; a SQLite file is made, readable by its owner only."""
     from alembic.util.exc import CommandError
 
@@ -48,7 +48,7 @@ def open_database(url: str) -> Engine:
         except sqlite3.Error as error:
             raise DatabaseUnusable(f"{path} cannot be copied before its schema is upgraded: {error}") from error
     try:
-        engine = open_engine(url)
+        engine = open_engine(url, one_connection=one_connection)
         with engine.begin() as connection:
             migrate(connection)
     except DBAPIError as error:

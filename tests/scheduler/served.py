@@ -108,7 +108,7 @@ async def served_cloud(folder: Path, may=lambda *question: True) -> AsyncIterato
         def connect(record: PoolRecord, password: str = "") -> Any:
             return sim.xen_pool(record.zone - 1)
 
-        engine, shelf = open_database(sqlite_url(folder / "controller.db")), Shelf()
+        engine, shelf = open_database(sqlite_url(folder / "controller.db"), one_connection=True), Shelf()
         with engine.begin() as connection:
             for zone in (1, 2):
                 store.add(connection, PoolRecord(f"p{zone}", f"p{zone}", "simulated", "root", "off", 1, zone, 0.0))

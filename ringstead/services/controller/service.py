@@ -158,7 +158,7 @@ async def _control(
 ) -> None:
     """Be an active controller until told to stop."""
     try:
-        engine = open_database(config.database or sqlite_url(config.data_dir / "controller.db"))
+        engine = open_database(config.database or sqlite_url(config.data_dir / "controller.db"), one_connection=True)
     except SchedulerError as error:
         raise RingsteadError(str(error)) from error
     cluster = objects.cluster

@@ -1,0 +1,20 @@
+"""Transactions of many threads on SQLite."""
+
+from __future__ import annotations
+
+import trio
+
+from scheduler import database
+
+
+async def test_threads_with_one_connection_never_find_the_file_locked(tmp_path, monkeypatch):
+    """They queue in the process, so all succeed even if SQLite waits for nobody."""
+    monkeypatch.setattr(database, "LOCK_TIMEOUT_S", 0.0)
+    engine = database.open_engine(f"sqlite:///{tmp_path}/test.db", one_connection=True)
+    transact = database.Database(engine).transact
+    await transact(lambda connection: connection.exec_driver_sql("CREATE TABLE t (n)"))
+    async with trio.open_nursery() as nursery:
+        for _ in range(40):
+            nursery.start_soon(transact, lambda c: c.exec_driver_sql("INSERT INTO t SELECT count(*) FROM t"))
+    assert await transact(lambda c: c.exec_driver_sql("SELECT n FROM t").scalars().all()) == list(range(40))
+    engine.dispose()
