@@ -13,7 +13,6 @@ import argparse
 import http.client
 import itertools
 import json
-import os
 import re
 import statistics
 import subprocess
@@ -57,7 +56,14 @@ class Cloud:
     def command(self, *words: str) -> str:
         """What `ringstead WORDS` prints."""
         command = [sys.executable, "-m", "ringstead", *words, "--data", str(self._data)]
-        return subprocess.check_output(command, text=True, env={**os.environ, "RINGSTEAD_POOL_PASSWORD": "root"})
+        return subprocess.check_output(command, text=True)
+
+    def ask(self, operation: str, **arguments: Any) -> Any:
+        """At the controller's socket, as the commands do."""
+        answer = ask(control_path(self._data / "run", "controller"), operation, timeout_s=300.0, **arguments)
+        if "error" in answer:
+            raise WrongAnswerError(f"{operation}: {answer['error']}")
+        return answer
 
     def call(self, path: str, body: object = None) -> Any:
         """GET, or POST with a body; on a new connection."""
@@ -96,11 +102,12 @@ def prepare(system: Ringstead, pools: int) -> Cloud:
     system.spawn([sys.executable, "-m", "ringstead", "xensim", *options.split()], "xensim", {})
     _await_lines(system.folder / "up.log", "Ringstead is up", 1)
     cloud = Cloud(system)
-    for pool in json.loads(cloud.command("pool", "list", "--json")):
-        cloud.command("pool", "remove", pool["name"])
+    _await_lines(system.data / "logs" / "controller.log", "pools are added", 1)
+    for pool in cloud.ask("pool.list")["pools"]:
+        cloud.ask("pool.remove", name=pool["name"])
     urls = _await_lines(system.folder / "xensim.log", r"http://[\d.:]+", 4 * pools)
     for zone, url in enumerate(urls[::4], 1):
-        cloud.command("pool", "add", f"large{zone}", url, "--zone", f"z{zone}")
+        cloud.ask("pool.add", name=f"large{zone}", url=url, zone=f"z{zone}", user="root", password="root")
     (system.folder / "image.raw").write_bytes(b"an operating system".ljust(1 << 20, b"."))
     cloud.command("image", "create", "bench", str(system.folder / "image.raw"))
     cloud.command("network", "create", "bench", "--vlan", "77", "--subnet", "10.77.0.0/16", "--shared")
@@ -114,7 +121,11 @@ def create(cloud: Cloud, count: int) -> list[str]:
     bodies = [{"server": {"name": f"web-{number}", **wanted}} for number in range(count)]
     say(f"creating {count} servers")
     with cloud.measuring("create a server", count), ThreadPoolExecutor(CLIENTS) as clients:
-        made = list(clients.map(cloud.call, itertools.repeat(f"{COMPUTE}/servers"), bodies))
+        made = []
+        for answer in clients.map(cloud.call, itertools.repeat(f"{COMPUTE}/servers"), bodies):
+            made.append(answer)
+            if len(made) % 100 == 0:
+                say(f"{len(made)} are placed")
         while cloud.call(f"{COMPUTE}/servers?status=BUILD")["servers"]:
             wait_s(0.5)
     if failed := cloud.call(f"{COMPUTE}/servers/detail?status=ERROR")["servers"]:

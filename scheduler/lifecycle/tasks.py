@@ -40,9 +40,21 @@ _DUE: Final = (
     .order_by(TASKS.c.id)
     .limit(8)
 )
-_CARRY_ON: Final = update(TASKS).where(
+_TAKE: Final = (
+    update(TASKS)
+    .where(
+        TASKS.c.id == bindparam("number"),
+        TASKS.c.lease_until_s <= bindparam("lease_now_s"),
+        TASKS.c.state == TaskState.OPEN.value,
+    )
+    .values(fence=TASKS.c.fence + 1)
+)
+_HELD: Final = and_(
     TASKS.c.id == bindparam("held_id"), TASKS.c.fence == bindparam("held_fence"), TASKS.c.state == TaskState.OPEN.value
 )
+_CARRY_ON: Final = update(TASKS).where(_HELD)
+_RENEW: Final = _CARRY_ON.returning(TASKS.c.cancelled)
+_LOCK: Final = select(TASKS.c.id).where(_HELD).with_for_update()
 
 
 def submit(
@@ -104,24 +116,16 @@ def take(
     leases' clock, where that is another one."""
     lease_now_s = now_s if lease_now_s is None else lease_now_s
     for number in connection.scalars(_DUE, {"now_s": now_s, "lease_now_s": lease_now_s}).all():
-        taken = connection.execute(
-            update(TASKS)
-            .where(TASKS.c.id == number, TASKS.c.lease_until_s <= lease_now_s, TASKS.c.state == TaskState.OPEN.value)
-            .values(lease_owner=owner, lease_until_s=lease_now_s + lease_s, fence=TASKS.c.fence + 1)
-        )
-        if taken.rowcount == 1:
+        lease = {"lease_owner": owner, "lease_until_s": lease_now_s + lease_s}
+        if connection.execute(_TAKE, {**lease, "number": number, "lease_now_s": lease_now_s}).rowcount == 1:
             return store.find(connection, TaskRecord, number)
     return None
 
 
 def renew(connection: Connection, task: TaskRecord, now_s: float, lease_s: float, progress: float) -> tuple[bool, bool]:
     """Hold the task for longer. Whether it is still held, and whether somebody wants it cancelled."""
-    row = connection.execute(
-        update(TASKS)
-        .where(_held(task))
-        .values(lease_until_s=now_s + lease_s, progress=progress)
-        .returning(TASKS.c.cancelled)
-    ).one_or_none()
+    changes = {"lease_until_s": now_s + lease_s, "progress": progress}
+    row = connection.execute(_RENEW, {**changes, **_held(task)}).one_or_none()
     return row is not None, row is not None and bool(row.cancelled)
 
 
@@ -137,12 +141,12 @@ def carry_on(connection: Connection, held: TaskRecord, after: TaskRecord, *, kee
     changes |= {"state": after.state.value, "data": dict(after.data), "lease_until_s": keep_until_s}
     if not keep_until_s:
         changes["lease_owner"] = ""
-    return connection.execute(_CARRY_ON, {**changes, "held_id": held.id, "held_fence": held.fence}).rowcount == 1
+    return connection.execute(_CARRY_ON, {**changes, **_held(held)}).rowcount == 1
 
 
 def is_held(connection: Connection, task: TaskRecord) -> bool:
     """Whether the task's fence is still the one that it was taken with; until the transaction ends nobody can take it."""
-    return connection.execute(select(TASKS.c.id).where(_held(task)).with_for_update()).one_or_none() is not None
+    return connection.execute(_LOCK, _held(task)).one_or_none() is not None
 
 
 def give_back_all(connection: Connection, owner: str) -> int:
@@ -167,5 +171,5 @@ def with_data(task: TaskRecord, data: Mapping[str, Any]) -> TaskRecord:
     return dataclasses.replace(task, data={**task.data, **data}) if data else task
 
 
-def _held(task: TaskRecord) -> Any:
-    return and_(TASKS.c.id == task.id, TASKS.c.fence == task.fence, TASKS.c.state == TaskState.OPEN.value)
+def _held(task: TaskRecord) -> dict[str, int]:
+    return {"held_id": task.id, "held_fence": task.fence}

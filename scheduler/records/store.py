@@ -160,10 +160,8 @@ def all_of(connection: Connection, kind: type[R], **where: Any) -> list[R]:
 
 def count_of(connection: Connection, kind: type[R], **where: Any) -> int:
     """How many there are."""
-    table = TABLES[kind]
-    query = select(func.count()).select_from(table)
-    query = query.where(*(table.c[name] == _plain(value) for name, value in where.items()))
-    return int(connection.execute(query).scalar_one())
+    values = {name: _plain(value) for name, value in where.items()}
+    return int(connection.execute(_count(TABLES[kind], *where), values).scalar_one())
 
 
 def named(connection: Connection, kind: type[R], name: str, project: str = "", *, lock: bool = False) -> R:
@@ -212,6 +210,11 @@ def _insert(table: Table) -> Executable:
 @cache
 def _update(table: Table) -> Executable:
     return update(table).where(table.c.id == bindparam("record_id"))
+
+
+@cache
+def _count(table: Table, *where: str) -> Executable:
+    return select(func.count()).select_from(table).where(*(table.c[name] == bindparam(name) for name in where))
 
 
 @cache

@@ -13,7 +13,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, Final
-from xml.etree.ElementTree import Element, ParseError
+from xml.etree.ElementTree import XML, Element, ParseError
 from xml.sax.saxutils import escape
 
 import orjson
@@ -24,6 +24,7 @@ from scheduler.xensim.model.failure import Failure
 from scheduler.xensim.model.schema import SmallInt, Stamp
 
 _DEPTH_MAX: Final = 40
+_SHORT_TYPES: Final = frozenset({bool, int, SmallInt, Stamp})
 _NOT_XML: Final = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff]")
 
 
@@ -44,7 +45,8 @@ class MethodCall:
 def read_xml(body: bytes) -> MethodCall:
     """A call in XML-RPC. Raises BadRequest."""
     try:
-        root = fromstring(body)
+        # Without a declaration there is no entity to expand, and the parser in C is several times quicker.
+        root = fromstring(body) if b"<!" in body or b"\x00" in body else XML(body)
     except (ParseError, DefusedXmlException, ValueError) as error:
         raise BadRequest(f"not XML: {error}") from None
     name = root.findtext("methodName")
@@ -131,6 +133,9 @@ def _write_value(parts: list[str], value: Any) -> None:
         case Mapping():
             parts.append("<value><struct>")
             for name, item in value.items():
+                if type(item) in _SHORT_TYPES or item == () or (type(item) is str and len(item) <= 64):
+                    parts.append(_short_member(name, item))
+                    continue
                 parts.append(f"<member><name>{_escaped(str(name))}</name>")
                 _write_value(parts, item)
                 parts.append("</member>")
@@ -142,6 +147,12 @@ def _write_value(parts: list[str], value: Any) -> None:
             parts.append("</data></array></value>")
         case _:
             raise TypeError(f"no XML-RPC for {value!r}")
+
+
+@lru_cache(1 << 14, typed=True)
+def _short_member(name: object, value: object) -> str:
+    """Most fields of a record are the same in each of its events."""
+    return f"<member><name>{_escaped(str(name))}</name>{result_text(value)}</member>"
 
 
 def _escaped(text: str) -> str:

@@ -78,6 +78,8 @@ class Building:
     async def create(self, spec: ServerSpec, host: str, progress: Progress = nothing) -> VmFacts:
         """See `Hypervisor.create_server`."""
         context = self._context
+        if min(spec.memory_bytes, spec.vcpu_count) < 1:  # `VM.create` would take it
+            raise Refused(f"server {spec.server_id} needs memory and at least one vCPU")
         picture = await context.now()
         for _, vm in context.vms_of(picture, spec.server_id):
             if not tags.is_unfinished(vm, context.cluster):
@@ -214,7 +216,8 @@ class Building:
         await self._context.call("VM.set_name_label", vm, spec.name)
         await self._context.call("VM.set_affinity", vm, host_ref)
         await set_hardware(self._context, vm, spec.hardware)
-        await set_size(self._context, vm, spec.memory_bytes, spec.vcpu_count)
+        if spec.template or spec.hardware.platform:  # otherwise it was created at its size
+            await set_size(self._context, vm, spec.memory_bytes, spec.vcpu_count)
 
     async def _interfaces(self, vm: str, spec: ServerSpec, picture: Picture) -> None:
         for vif in await self._context.call("VM.get_VIFs", vm) if spec.template else ():

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from itertools import takewhile
 from typing import Any, Final, Protocol
 
 from scheduler.xensim.model.failure import Failure
@@ -224,8 +225,8 @@ class Database:
                 break
             changed.append(row)
         changed.reverse()
-        removed = [stone for stone in self._removed if stone.generation > generation >= stone.created]
-        return Changes(changed, removed)
+        newer = takewhile(lambda stone: stone.generation > generation, reversed(self._removed))
+        return Changes(changed, [stone for stone in newer if generation >= stone.created][::-1])
 
     def one(self, cls: str) -> Row:
         """The only row of a class, as a pool is."""

@@ -83,7 +83,7 @@ def balance(pool: Pool, host: Row) -> None:
         target = high if share >= 1.0 else low + int((high - low) * share)
         pool.database.set(vm, memory_target=target)
         metrics = pool.database.find("VM_metrics", vm["metrics"])
-        if metrics is not None:
+        if metrics is not None and metrics["memory_actual"] != target:
             pool.database.set(metrics, memory_actual=target, last_updated=pool.now())
 
 

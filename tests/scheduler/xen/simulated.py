@@ -106,6 +106,7 @@ class Simulation:
             "addresses": (address,),
             "username": "root",
             "password": "opensesame",
+            "verify": self.scheme == "https",  # loading the system's authorities takes longer than many a test
             "call_timeout_s": 20.0,
             "connect_timeout_s": 2.0,
             **self.settings,
