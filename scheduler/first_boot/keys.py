@@ -18,6 +18,7 @@ from typing import Final
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.asymmetric.rsa import generate_private_key
 
 from scheduler.errors import RequestError
 
@@ -60,13 +61,12 @@ def public_keys(text: str) -> tuple[PublicKey, ...]:
     return tuple(keys)
 
 
-def generate(comment: str) -> tuple[PublicKey, str]:
-    """A new Ed25519 key: its public half, and its private half as an OpenSSH file."""
-    key = Ed25519PrivateKey.generate()
+def generate(comment: str, *, rsa: bool = False) -> tuple[PublicKey, str]:
+    """A new Ed25519 or RSA key: its public half, and its private half as a file for `ssh -i`. RSA can take a second."""
+    key = generate_private_key(65537, 3072) if rsa else Ed25519PrivateKey.generate()
+    form = serialization.PrivateFormat.TraditionalOpenSSL if rsa else serialization.PrivateFormat.OpenSSH
     public = key.public_key().public_bytes(serialization.Encoding.OpenSSH, serialization.PublicFormat.OpenSSH)
-    private = key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.OpenSSH, serialization.NoEncryption()
-    )
+    private = key.private_bytes(serialization.Encoding.PEM, form, serialization.NoEncryption())
     return _from_line(f"{public.decode()} {comment}", "the key's name"), private.decode()
 
 

@@ -16,7 +16,7 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
 from ringstead.api.ec2.catalog import PLATFORM
 from ringstead.api.ec2.protocol import DONE, Actions
-from ringstead.api.ec2.resources import LISTING, Kind, ec2_id, tag_set, wanted_tags
+from ringstead.api.ec2.resources import LISTING, Kind, ec2_id, page, tag_set, wanted_tags
 from ringstead.api.ec2.security_groups import GROUPS
 from ringstead.api.volume.volumes import device_path
 from scheduler.hypervisor import PowerAction
@@ -27,7 +27,7 @@ from scheduler.service.changes import ResizeServer
 from scheduler.service.images import CaptureImage
 from scheduler.service.ports import ListPorts, PortDetails
 from scheduler.service.security_groups import ChangeServerGroups
-from scheduler.service.servers import DeleteServer, SummarizeServers, SwitchServer
+from scheduler.service.servers import DeleteServer, ListServers, ServerDetails, SummarizeServers, SwitchServer
 from scheduler.service.usage import ShowUsage
 from scheduler.service.volumes import ListVolumes
 
@@ -60,6 +60,12 @@ _FILTERS: Final = {
     "private-ip-address": "privateIpAddress",
     "subnet-id": "subnetId",
     "vpc-id": "vpcId",
+}
+_STATUS_FILTERS: Final = {
+    "availability-zone": "availabilityZone",
+    "instance-state-name": "instanceState.name",
+    "instance-status.status": "instanceStatus.status",
+    "system-status.status": "systemStatus.status",
 }
 
 actions = Actions()
@@ -134,6 +140,49 @@ async def _describe(call: Call, given: Fields) -> Json:
     return {**found, "reservationSet": [reservation(call, [view]) for view in found["reservationSet"]]}
 
 
+@actions.add("DescribeInstanceAttribute", Rule.READER, "InstanceId Attribute")
+async def _describe_attribute(call: Call, given: Fields) -> Json:
+    server, view = await INSTANCES.find(call, given.text("InstanceId"))
+    values = {
+        **{name: view[name] for name in ("instanceType", "rootDeviceName")},
+        **dict.fromkeys(("disableApiTermination", "disableApiStop"), bool(server.record.locked_by)),
+        "ebsOptimized": False,
+        "instanceInitiatedShutdownBehavior": "stop",
+    }
+    name = given.choice("Attribute", (*values, "groupSet", "blockDeviceMapping"))
+    return {"instanceId": view["instanceId"], name: {"value": values[name]} if name in values else view[name]}
+
+
+@actions.add("DescribeInstanceStatus", Rule.READER, f"{LISTING} InstanceId IncludeAllInstances")
+async def _describe_status(call: Call, given: Fields) -> Json:
+    found = await _load(call)
+    details = {each.record.id: each for each in await call.ask(ListServers(call.project))}
+    views = {
+        view["instanceId"]: _status(view, details[server.record.id])
+        for server, view in INSTANCES.chosen(found, given.texts("InstanceId")) or found
+        if server.record.id in details
+        if view["instanceState"]["name"] == "running" or given.flag("IncludeAllInstances", False)
+    }
+    return page(given, "instanceStatusSet", views, _STATUS_FILTERS)
+
+
+def _status(view: Json, server: ServerDetails) -> Json:
+    """The system is `ok` while its host answers, and the instance once its guest tools report."""
+    if view["instanceState"]["name"] != "running":
+        system = instance = "not-applicable"
+    elif server.silence:
+        system, instance = "impaired", "insufficient-data"
+    else:
+        system, instance = "ok", "ok" if server.status and server.status.guest_tools else "initializing"
+    return {
+        "instanceId": view["instanceId"],
+        "availabilityZone": view["placement"]["availabilityZone"],
+        "instanceState": view["instanceState"],
+        "systemStatus": {"status": system},
+        "instanceStatus": {"status": instance},
+    }
+
+
 def _ids(given: Fields) -> tuple[str, ...]:
     if not given.texts("InstanceId"):
         raise given.wrong("InstanceId", "is required")
@@ -189,8 +238,13 @@ async def _terminate(call: Call, given: Fields) -> Json:
     return {"instancesSet": changes}
 
 
-@actions.add("ModifyInstanceAttribute", Rule.MEMBER, "InstanceId InstanceType GroupId")
+@actions.add("ModifyInstanceAttribute", Rule.MEMBER, "InstanceId InstanceType GroupId Attribute Value")
 async def _modify(call: Call, given: Fields) -> Json:
+    if "Attribute" in given or "Value" in given:
+        given.choice("Attribute", ("instanceType",))
+        if "InstanceType" in given:
+            raise ApiError(400, "name either Attribute or InstanceType", "InvalidParameterCombination")
+        given = Fields({**given.values, "InstanceType": {"Value": given.text("Value")}})
     server, view = await INSTANCES.find(call, given.text("InstanceId"))
     if ("InstanceType" in given) == ("GroupId" in given):
         raise ApiError(400, "name either InstanceType or the groups", "InvalidParameterCombination")

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
+
+import trio
 
 from ringstead.api.core.call import Call, Json, time_z
 from ringstead.api.core.fields import Fields
@@ -45,9 +48,10 @@ async def _describe(call: Call, given: Fields) -> Json:
     return await KEY_PAIRS.describe(call, given, "keySet", KeyName="keyName", KeyPairId="keyPairId")
 
 
-@actions.add("CreateKeyPair", Rule.MEMBER, "KeyName", KeyType="ed25519", KeyFormat="pem")
+@actions.add("CreateKeyPair", Rule.MEMBER, "KeyName KeyType", KeyFormat="pem")
 async def _create(call: Call, given: Fields) -> Json:
-    public, private = generate(given.text("KeyName"))
+    rsa = given.choice("KeyType", ("ed25519", "rsa"), "ed25519") == "rsa"
+    public, private = await trio.to_thread.run_sync(partial(generate, given.text("KeyName"), rsa=rsa))
     record = await call.ask(CreateKeyPair(given.text("KeyName"), call.project, public.line))
     return {**_names(record), "keyMaterial": private}
 

@@ -29,7 +29,7 @@ actions = Actions()
     "RunInstances",
     Rule.MEMBER,
     "ImageId InstanceType MinCount MaxCount KeyName UserData Placement SubnetId PrivateIpAddress SecurityGroup "
-    "SecurityGroupId BlockDeviceMapping TagSpecification ClientToken",
+    "SecurityGroupId NetworkInterface BlockDeviceMapping TagSpecification ClientToken",
     Monitoring={"Enabled": "false"},
     EbsOptimized="false",
     DisableApiTermination="false",
@@ -39,11 +39,25 @@ actions = Actions()
 async def _run(call: Call, given: Fields) -> Json:
     least = given.integer("MinCount", minimum=1, maximum=COUNT_MAX)
     most = given.integer("MaxCount", minimum=least, maximum=COUNT_MAX)
-    wanted = await _with_disks(call, given, await _new_server(call, given))
+    wanted = await _with_disks(call, given, await _new_server(call, _with_interface(given)))
     ids = [repeatable_id(call, given, number) for number in range(most)]
     await create_all(call, [replace(wanted, id=each, name=wanted.name or ec2_id("i", each)) for each in ids], least)
     views = {server.record.id: view for server, view in await INSTANCES.load(call)}
     return reservation(call, [views[each] for each in ids if each in views])
+
+
+def _with_interface(given: Fields) -> Fields:
+    """Many clients name subnet, address and groups inside the one network interface."""
+    if not (interfaces := given.parts("NetworkInterface")):
+        return given
+    names, interface = ("SubnetId", "PrivateIpAddress", "SecurityGroupId"), interfaces[0]
+    if len(interfaces) > 1 or any(name in given for name in names):
+        message = "name one network interface at most, and no subnet, address or groups beside it"
+        raise ApiError(400, message, "InvalidParameterCombination")
+    if interface.flag("AssociatePublicIpAddress", False):
+        raise interface.wrong("AssociatePublicIpAddress", "is not supported; use AllocateAddress and AssociateAddress")
+    interface.only(*names, "AssociatePublicIpAddress", DeviceIndex="0", DeleteOnTermination="true")
+    return Fields({**given.values, **interface.values})
 
 
 async def _new_server(call: Call, given: Fields) -> NewServer:
@@ -91,7 +105,7 @@ async def _with_disks(call: Call, given: Fields, wanted: NewServer) -> NewServer
             device = BlockDevice(
                 snapshot=await wanted_snapshot(call, ebs),
                 size_bytes=size_bytes,
-                type=wanted_type(ebs),
+                type=await wanted_type(call, ebs),
                 delete_with_server=ebs.flag("DeleteOnTermination", True),
             )
             wanted = replace(wanted, block_devices=[*wanted.block_devices, device])

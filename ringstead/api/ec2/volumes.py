@@ -12,6 +12,7 @@ from ringstead.api.core.routes import Rule
 from ringstead.api.ec2.instances import INSTANCES, attachment
 from ringstead.api.ec2.protocol import Actions
 from ringstead.api.ec2.resources import LISTING, Kind, ec2_id, repeatable_id, tag_set, wanted_tags
+from ringstead.api.volume.storage import find_type, stored_type
 from ringstead.api.volume.volumes import device_path
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import Labels
@@ -96,10 +97,10 @@ async def _describe_snapshots(call: Call, given: Fields) -> Json:
     return await SNAPSHOTS.describe(call, given, "snapshotSet", SnapshotId="snapshotId")
 
 
-def wanted_type(given: Fields) -> str:
+async def wanted_type(call: Call, given: Fields) -> str:
     """As the cloud service calls it."""
     name = given.text("VolumeType", "")
-    return "" if name == PLAIN_TYPE else name
+    return "" if name in ("", PLAIN_TYPE) else stored_type((await find_type(call, name))["name"])
 
 
 async def wanted_snapshot(call: Call, given: Fields) -> str:
@@ -126,7 +127,7 @@ async def _create(call: Call, given: Fields) -> Json:
         call.project,
         given.integer("Size", 0 if snapshot else None, minimum=1) * GIB,
         zone=given.text("AvailabilityZone", ""),
-        type=wanted_type(given),
+        type=await wanted_type(call, given),
         id=repeatable_id(call, given),
         snapshot=snapshot,
         notes=_notes(given, "volume"),

@@ -96,6 +96,7 @@ async def test_instances_from_launch_to_termination(api):
     """A repeated launch makes no more; tags are text; AWS's waiters see each state."""
     ec2 = await ec2_of(api)
     assert "PRIVATE KEY" in (await ec2("CreateKeyPair", KeyName="me"))["KeyMaterial"]
+    assert "RSA PRIVATE KEY" in (await ec2("CreateKeyPair", KeyName="old", KeyType="rsa"))["KeyMaterial"]
     public = (await ec2("DescribeKeyPairs", KeyNames=["me"]))["KeyPairs"][0]["PublicKey"]
     assert await ec2.refusal("ImportKeyPair", KeyName="me", PublicKeyMaterial=public) == "InvalidKeyPair.Duplicate"
     tags = [{"ResourceType": "instance", "Tags": [{"Key": "Name", "Value": "<wéb> [1]"}]}]
@@ -113,7 +114,11 @@ async def test_instances_from_launch_to_termination(api):
     assert await ec2.refusal("ModifyInstanceAttribute", **larger) == "IncorrectInstanceState"
     await ec2("StopInstances", InstanceIds=ids[:1])
     await ec2.wait("instance_stopped", InstanceIds=ids[:1])
-    await ec2("ModifyInstanceAttribute", **larger)
+    await ec2("ModifyInstanceAttribute", InstanceId=ids[0], Attribute="instanceType", Value="large")
+    attribute = await ec2("DescribeInstanceAttribute", InstanceId=ids[0], Attribute="instanceType")
+    assert attribute["InstanceType"] == larger["InstanceType"]
+    await ec2.wait("instance_status_ok", InstanceIds=ids[1:])
+    assert [each["InstanceId"] for each in (await ec2("DescribeInstanceStatus"))["InstanceStatuses"]] == ids[1:]
     image = (await ec2("CreateImage", InstanceId=ids[0], Name="golden"))["ImageId"]
     await ec2.wait("image_available", ImageIds=[image])
     await ec2("CreateTags", Resources=[image, *ids], Tags=[{"Key": "team", "Value": "a"}])
@@ -140,6 +145,7 @@ async def test_volumes_and_snapshots(api):
     """A volume is attached, grown and copied through a snapshot, and never takes a snapshot with it."""
     ec2 = await ec2_of(api)
     [instance] = await ec2.launch(Placement={"AvailabilityZone": "z1"})
+    assert await ec2.refusal("CreateVolume", Size=1, VolumeType="gp3") == "InvalidParameterValue"
     volume = (await ec2("CreateVolume", AvailabilityZone="z1", Size=1))["VolumeId"]
     await ec2.wait("volume_available", VolumeIds=[volume])
     await ec2("AttachVolume", VolumeId=volume, InstanceId=instance, Device="/dev/sdf")
@@ -179,14 +185,15 @@ async def test_security_groups_and_addresses(api):
     assert shown["IpPermissions"] == [{**ssh, "UserIdGroupPairs": []}]
 
     [subnet] = (await ec2("DescribeSubnets", Filters=[{"Name": "cidr", "Values": ["10.1.*"]}]))["Subnets"]
-    [instance] = await ec2.launch(SubnetId=subnet["SubnetId"], PrivateIpAddress="10.1.0.9", SecurityGroupIds=[group])
+    card = {"DeviceIndex": 0, "SubnetId": subnet["SubnetId"], "PrivateIpAddress": "10.1.0.9", "Groups": [group]}
+    [instance] = await ec2.launch(NetworkInterfaces=[card])
     address = await ec2("AllocateAddress", Domain="vpc")
     joined = await ec2("AssociateAddress", AllocationId=address["AllocationId"], InstanceId=instance)
     [shown] = await ec2.instances(**{"instance.group-id": group, "vpc-id": subnet["VpcId"]})
     assert (shown["PrivateIpAddress"], shown["PublicIpAddress"]) == ("10.1.0.9", address["PublicIp"])
     assert await ec2.refusal("DeleteSecurityGroup", GroupId=group) == "DependencyViolation"
     stranger = await ec2_of(api, "other", admin=True)
-    for action in (name for name in ACTIONS if name.startswith("Describe")):
+    for action in (name for name in ACTIONS if name.startswith("Describe") and not name.endswith("Attribute")):
         await ec2(action)
         text = str(await stranger(action))
         assert not any(each in text for each in (instance, group, subnet["VpcId"], address["AllocationId"])), action
