@@ -50,7 +50,7 @@ class SetNetworkQuota(Request[NetworkQuota]):
     check_use: bool = False
 
     async def perform(self, context: Context) -> NetworkQuota:
-        context.require("pool", "")  # no project raises its own limits
+        context.require_operator("set quotas")
 
         def work(transaction: TransactionContext) -> NetworkQuota:
             ports.lock(transaction.connection)

@@ -109,7 +109,7 @@ class CreateNetwork(InProject[NetworkDetails]):
     any_name: bool = False
 
     async def perform(self, context: Context) -> NetworkDetails:
-        context.require("pool", "")  # wires and VLANs belong to no project
+        context.require_operator("choose the VLAN or the physical network")
         protection = context.controller.self_service.protection if self.usual_protection else self.wanted.protection
         return await _create(context, self, replace(self.wanted, protection=protection))
 
@@ -128,7 +128,7 @@ class CreateProjectNetwork(InProject[NetworkDetails]):
 
     async def perform(self, context: Context) -> NetworkDetails:
         if self.shared or self.external:
-            context.require("pool", "")
+            context.require_operator("create a shared or external network")
         offer = context.controller.self_service
         if not offer.vlans:
             raise RequestError(
@@ -207,7 +207,7 @@ class ExtendNetwork(InProject[NetworkDetails]):
     action: ClassVar[str] = "network.extend"
 
     async def perform(self, context: Context) -> NetworkDetails:
-        context.require("pool", "")
+        context.require_operator("extend a network to more pools")
         data = _vlan_task(context.controller.tools.pools)
 
         def extend(transaction: TransactionContext) -> NetworkDetails:
@@ -287,7 +287,7 @@ class UpdateNetwork(InProject[NetworkRecord]):
             ports.lock(connection)
             network = store.named(connection, NetworkRecord, self.name, self.project)
             if self.shared not in (None, network.shared) or self.external not in (None, network.external):
-                context.require("pool", "")
+                context.require_operator("change whether a network is shared or external")
                 network = subnets.set_access(connection, network, self.shared, self.external)
             network = rename(connection, network, self.new_name)
             subnets.check_network_name(network.name)

@@ -56,7 +56,7 @@ class ImageSettings:
 def _checked(context: Context, connection: Connection, image: ImageRecord, wanted: ImageSettings) -> dict[str, Any]:
     """The new values of the record's fields."""
     if wanted.visibility is Visibility.PUBLIC and image.visibility is not Visibility.PUBLIC:
-        context.require("pool", "")  # every project would be offered it
+        context.require_operator("make an image public")
     if wanted.upload_format != image.upload_format and image.state is not ImageState.QUEUED:
         raise WrongStateForThis(f"image {image.name} has its file already, so its format stays")
     if wanted.upload_format not in ("", *receive.FORMATS):

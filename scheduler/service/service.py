@@ -100,6 +100,11 @@ class Context:
             what = " ".join(word for word in (kind, name) if word)
             raise ServiceError(ErrorKind.FORBIDDEN, f"{self.caller.user} may not do {self.action} with {what}{where}")
 
+    def require_operator(self, deed: str) -> None:
+        """The same for what concerns all projects: it needs the right to the pools. ServiceError."""
+        if not self.sees("pool", ""):
+            raise ServiceError(ErrorKind.FORBIDDEN, f"only administrators may {deed}")
+
     def sees(self, kind: str, name: str, project: str = "") -> bool:
         """Whether the caller may have that in an answer."""
         return self.may(self.caller, self.action, Resource(kind, name, project))
