@@ -8,6 +8,7 @@ from starlette.routing import Router
 from starlette.types import ASGIApp
 
 from ringstead.api.compute.api import API as COMPUTE
+from ringstead.api.compute.placement import API as PLACEMENT
 from ringstead.api.console.app import console_routes
 from ringstead.api.core.backend import Backend
 from ringstead.api.ec2.api import ec2_routes
@@ -17,7 +18,7 @@ from ringstead.api.network.api import API as NETWORK
 from ringstead.api.usage.api import API as USAGE
 from ringstead.api.volume.api import API as VOLUME
 
-OPENSTACK_APIS: Final = (IDENTITY, USAGE, COMPUTE, VOLUME, IMAGE, NETWORK)
+OPENSTACK_APIS: Final = (IDENTITY, USAGE, COMPUTE, VOLUME, IMAGE, NETWORK, PLACEMENT)
 
 
 def make_app(backend: Backend) -> ASGIApp:

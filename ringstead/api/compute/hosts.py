@@ -61,7 +61,7 @@ async def _list_zone_details(call: Call) -> Json:
     return {"availabilityZoneInfo": [zone | {"hosts": hosts.get(zone["zoneName"], {})} for zone in zones]}
 
 
-def _capacity(hosts: Sequence[HostDetails], storage: Sequence[StorageDetails]) -> Json:
+def capacity(hosts: Sequence[HostDetails], storage: Sequence[StorageDetails]) -> Json:
     """Of some hosts together. An SR that several of them reach counts once."""
     srs = [sr for sr in storage if any(host.id in sr.host_ids for host in hosts)]
     size, free = sum(sr.size_bytes for sr in srs) // GIB, sum(min(sr.free_bytes, sr.size_bytes) for sr in srs) // GIB
@@ -81,7 +81,7 @@ def _capacity(hosts: Sequence[HostDetails], storage: Sequence[StorageDetails]) -
 
 def _details(call: Call, host: HostDetails, storage: Sequence[StorageDetails]) -> Json:
     major, minor, patch, *_ = [*map(int, re.findall("[0-9]{1,3}", host.version)), 0, 0, 0]
-    return _capacity([host], storage) | {
+    return capacity([host], storage) | {
         "hypervisor_type": "XenServer",
         "hypervisor_version": major * 1_000_000 + minor * 1000 + patch,
         "host_ip": host.node,
@@ -122,7 +122,7 @@ async def _list_hypervisors(call: Call) -> Json:
 @routes.get("/os-hypervisors/statistics", Rule.ADMIN)
 async def _show_statistics(call: Call) -> Json:
     hosts, storage = await call.ask(ListHosts()), await call.ask(ListStorage())
-    return {"hypervisor_statistics": {"count": len(hosts)} | _capacity(hosts, storage)}
+    return {"hypervisor_statistics": {"count": len(hosts)} | capacity(hosts, storage)}
 
 
 @routes.get("/os-hypervisors/{host}", Rule.ADMIN)

@@ -31,6 +31,7 @@ def _services(call: Call, project: str = _ANY_PROJECT) -> list[Service]:
         Service("block-storage", "cinder", f"{call.url}/volume/v3/{project}"),
         Service("image", "glance", f"{call.url}/image"),
         Service("network", "neutron", f"{call.url}/network"),
+        Service("placement", "placement", f"{call.url}/placement"),
     ]
     return [
         Service("identity", "keystone", f"{call.url}/identity"),

@@ -53,6 +53,18 @@ async def _show_type(call: Call) -> Json:
     return {"volume_type": await find_type(call, DEFAULT_TYPE if wanted == "default" else wanted)}
 
 
+@routes.get("/types/{volume_type}/encryption", Rule.ADMIN)
+async def _show_encryption(call: Call) -> Json:
+    """No type has encryption or QoS. Horizon lists types only if it can ask."""
+    await _show_type(call)
+    return {}
+
+
+@routes.get("/qos-specs", Rule.ADMIN)
+async def _list_qos(call: Call) -> Json:
+    return {"qos_specs": []}
+
+
 @routes.get("/os-availability-zone", Rule.READER)
 async def _list_zones(call: Call) -> Json:
     return {"availabilityZoneInfo": await availability_zones(call)}

@@ -112,3 +112,14 @@ async def test_a_guest_without_tools_is_stopped_too(demo: Demo, monkeypatch: pyt
     await demo.call("POST", f"{server}/action", {"os-stop": None})
     await demo.settle()
     assert [vm["power_state"] for vm in demo.api.cloud.rows("VM", "web")] == ["Halted"]
+
+
+async def test_placement_shows_what_hosts_hold(demo: Demo) -> None:
+    """A server's vCPU is counted on its host, which has an inventory of each class that is used."""
+    host = (await demo.root.get(await demo.server())).json()["server"]["OS-EXT-SRV-ATTR:host"]
+    path = "/placement/resource_providers"
+    [provider] = (await demo.root.get(path, params={"name": host})).json()["resource_providers"]
+    used = (await demo.root.get(f"{path}/{provider['uuid']}/usages")).json()["usages"]
+    inventories = (await demo.root.get(f"{path}/{provider['uuid']}/inventories")).json()["inventories"]
+    assert used["VCPU"] == 1
+    assert all(amount <= inventories[name]["total"] for name, amount in used.items())

@@ -50,11 +50,12 @@ server.serve_forever()
 MEMBER_PAGES = (
     "project/api_access", "project/key_pairs", "project/volumes", "project/snapshots", "project/networks", "project/routers",
     "project/security_groups", "project/floating_ips", "identity/application_credentials",
-    "api/glance/images", "api/swift/containers",
+    "project", "api/glance/images", "api/swift/containers",
 )  # fmt: skip
 ADMIN_PAGES = (
     "admin/aggregates", "admin/instances", "admin/flavors", "admin/volumes", "admin/networks",
-    "identity", "identity/users", "identity/groups",
+    "admin", "admin/hypervisors", "admin/info", "admin/defaults", "admin/routers", "admin/floating_ips",
+    "admin/snapshots", "admin/volume_types", "identity", "identity/users", "identity/groups",
 )  # fmt: skip
 
 
@@ -75,7 +76,7 @@ def horizon(folder: Path, cluster: TestCluster) -> Iterator[str]:
 
 def log_in(page: Page, name: str, password: str) -> None:
     """By the form."""
-    page.goto("/auth/login/")
+    page.goto("/auth/login/", timeout=3 * TIMEOUT_MS)  # the first page compiles the style sheets
     page.fill("#id_username", name)
     page.fill("#id_password", password)
     page.click("#loginBtn")
