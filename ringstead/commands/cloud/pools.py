@@ -352,6 +352,13 @@ def _prospect(remedy: str) -> str:
 @click.option("--memory", type=LIMIT, metavar="SIZE", help="Memory of all servers, such as 64G.")
 @click.option("--volumes", type=int, help="Number of volumes.")
 @click.option("--disk", type=LIMIT, metavar="SIZE", help="Disks and volumes together, such as 2T.")
+@click.option("--networks", type=int, help="Number of networks.")
+@click.option("--subnets", type=int, help="Number of subnets.")
+@click.option("--ports", type=int, help="Number of ports (network cards).")
+@click.option("--routers", type=int, help="Number of routers.")
+@click.option("--floating-ips", type=int, help="Number of floating IPs.")
+@click.option("--security-groups", type=int, help="Number of security groups.")
+@click.option("--rules", type=int, help="Number of rules in all security groups.")
 @cloud_command
 def quota(
     project: str | None,
@@ -363,6 +370,7 @@ def quota(
     data: Path,
     config: Path | None,
     as_json: bool,
+    **networking: int | None,
 ) -> None:
     """Show what a project may hold and holds; with options, set it."""
     wanted = {
@@ -373,7 +381,15 @@ def quota(
         "disk_bytes": disk,
     }
     operation = "quota.show" if all(value is None for value in wanted.values()) else "quota.set"
-    answer = Controller(data, config).ask(operation, project=project, **wanted)
+    limits = {kind: limit for kind, limit in networking.items() if limit is not None}
+    for kind, limit in limits.items():
+        if limit < -1:  # before the other limits are set
+            raise UsageError(f"{kind} {limit}: a quota is a number, or -1 for none")
+    controller = Controller(data, config)
+    answer = controller.ask(operation, project=project, **wanted)
+    network = controller.ask("quota.network-set" if limits else "quota.network-show", project=project, limits=limits)
+    answer["usage"] |= network["used"]
+    answer["quota"] |= {kind: network["limits"].get(kind) for kind in network["used"]}
     if as_json:
         click.echo(json.dumps(answer))
         return
@@ -384,6 +400,7 @@ def quota(
         ("memory_mib", "memory"),
         ("volumes", "volumes"),
         ("disk_bytes", "disk"),
+        *((kind, kind.replace("_ips", " IPs").replace("_", " ")) for kind in network["used"]),
     ):
         used, limit = answer["usage"][field], answer["quota"][field]
         rows.append([label, _amount(field, used), "no limit" if limit is None else _amount(field, limit)])

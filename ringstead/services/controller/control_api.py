@@ -38,6 +38,7 @@ from scheduler.service import (
     hosts,
     images,
     key_pairs,
+    network_quotas,
     pools,
     projects,
     quotas,
@@ -324,6 +325,8 @@ def _zones_and_the_rest(serve: Serve) -> dict[str, Operation]:
             ),
             asdict,
         ),
+        "quota.network-show": serve(lambda m: network_quotas.ShowNetworkQuota(project(m)), asdict),
+        "quota.network-set": serve(lambda m: network_quotas.SetNetworkQuota(project(m), m["limits"]), asdict),
         "statistics": serve(lambda m: quotas.ShowStatistics(), answers.statistics),
         "task.wait": serve(
             lambda m: tasks.WaitForTask(int(m["task"]), float(m.get("within_s", 0.0))), answers.awaited_task

@@ -303,7 +303,9 @@ def test_a_server_that_fits_nowhere_fails_and_leaves_nothing(cloud: Cloud) -> No
     cloud.run("quota", "--project", "poor", "--servers", "0")
     spec = ("--flavor", "tiny", "--image", "debian", "--project", "poor")
     assert "quota" in cloud.refused("server", "create", "one-too-many", *spec)
-    cloud.run("quota", "--project", "poor", "--volumes", "0")
+    limits = cloud.run("quota", "--project", "poor", "--volumes", "0", "--security-groups", "0")["quota"]
+    assert (limits["servers"], limits["security_groups"], limits["ports"]) == (0, 0, None)
+    assert "quota of 0" in cloud.refused("security-group", "create", "web", "--project", "poor")
     assert "quota" in cloud.refused("volume", "create", "huge", "--size", "1G", "--project", "poor")
     assert cloud.run("host", "list") == before
     assert not {"giant", "one-too-many"} & {server["name"] for server in cloud.run("server", "list")}
