@@ -13,6 +13,7 @@ itself, never because a pool does not answer.
 from __future__ import annotations
 
 import dataclasses
+import threading
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
@@ -25,6 +26,8 @@ from ringstead.one_machine.layout import DataDirectory
 from scheduler.errors import SchedulerError
 
 COMMAND: Final = "controller enters hosts and SRs"
+_TURN: Final = threading.Lock()
+"""The builder's lock refuses instead of waiting, so the controller's own threads take turns before it."""
 
 
 class TopologyUnwritable(SchedulerError):
@@ -34,10 +37,11 @@ class TopologyUnwritable(SchedulerError):
 def enter(path: Path, found: Iterable[Device]) -> dict[str, int]:
     """Make the file's hosts and SRs these; the number of each by its name (the pool's uuid). Blocks. TopologyUnwritable."""
     try:
-        if not path.exists() and path.name == TOPOLOGY_NAME:
-            ensure_builder(DataDirectory(path.parent))
+        with _TURN:
+            if not path.exists() and path.name == TOPOLOGY_NAME:
+                ensure_builder(DataDirectory(path.parent))
         files = builder_files(path)
-        with files.lock(COMMAND):
+        with _TURN, files.lock(COMMAND):
             state = files.read()
             taken = [] if state.memory is None else [d.id for d in state.memory.ring.devices if d is not None]
             topology = with_compute(state.design.topology, list(found), taken)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -45,6 +46,15 @@ def test_a_one_machine_clusters_file_is_made_and_kept(tmp_path: Path) -> None:
     assert len(builder_files(path).versions()) == versions
     kinds = [device.kind for device in builder_files(path).read().design.topology]
     assert kinds == ["disk", "disk", "disk", "host", "sr"]
+
+
+def test_a_controller_does_not_lock_itself_out(tmp_path: Path) -> None:
+    """A new pool and the periodic look may enter hosts at the same moment."""
+    directory = DataDirectory(tmp_path / "data")
+    open_directory(directory, {"zones": 3, "devices_per_zone": 1, "xen": False})
+    with ThreadPoolExecutor(4) as pool:
+        entered = list(pool.map(lambda _: enter(directory.path / "ring.toml", [host("a")]), range(4)))
+    assert entered == [{"a": 3}] * 4
 
 
 def test_a_file_that_cannot_be_read_is_said(tmp_path: Path) -> None:
