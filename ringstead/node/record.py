@@ -185,9 +185,13 @@ class Record:
         """Use a token up; the new member is the last one."""
         invitation = self.invitation(secret, now_s)
         used = replace(self, invitations=tuple(other for other in self.invitations if other != invitation))
-        return used.without(invitation.replaces).with_node(place, disks)
+        # Until the move ends, every process of the cluster redials the lost disks. A closed port refuses that for free;
+        # a new disk at the same port would spend its time on their TLS handshakes.
+        old = self.numbered(invitation.replaces)
+        dialed = [disk.port for disk in old.disks] if old and old.place.address == place.address else []
+        return used.without(invitation.replaces).with_node(place, disks, dialed[: DISKS_MAX - len(disks)])
 
-    def with_node(self, place: Place, disks: Sequence[NewDisk]) -> Record:
+    def with_node(self, place: Place, disks: Sequence[NewDisk], busy_ports: Collection[int] = ()) -> Record:
         """With a new last member."""
         for other in self.members:
             if other.place.address == place.address:
@@ -203,7 +207,7 @@ class Record:
         taken = {member.slot for member in self.members}
         member = Member(self.next_number, next(slot for slot in slots if slot not in taken), place)
         grown = replace(self, members=(*self.members, member), next_number=self.next_number + 1)
-        return grown.with_disks(member, disks)
+        return grown.with_disks(member, disks, busy_ports)
 
     def with_disks(self, member: Member, disks: Sequence[NewDisk], busy_ports: Collection[int] = ()) -> Record:
         """With more disks at the end of a member's."""

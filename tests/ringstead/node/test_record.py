@@ -56,13 +56,14 @@ def test_a_token_works_once_and_for_an_hour() -> None:
 
 
 def test_only_a_replacement_may_take_an_address() -> None:
-    """It gets disks of other names, and only a record from afterwards says that the old node was removed."""
+    """It gets disks of other names and ports, and only a record from afterwards says that the old node was removed."""
     record = nodes(3)
     with pytest.raises(RingsteadError, match="node replace n2"):
         record.with_node(place(2), DISK)
     after = record.invite(SECRET, 0, replaces=2).admit(SECRET, 0, place(2), DISK)
     old, new = record.member("N2"), after.member("192.0.2.2")
     assert (new.name, new.disks[0].name) == ("n4", "sdb-3")
+    assert new.disks[0].port != old.disks[0].port
     assert after.has_removed(old)
     assert not record.has_removed(new)
 
