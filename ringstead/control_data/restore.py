@@ -27,7 +27,7 @@ from ringstead.control_data.archive import Backup, Places, SavedFile, SavedRecor
 from ringstead.control_data.backup import normal
 from ringstead.control_data.replication import marker_path
 from ringstead.control_data.sqlite_file import SqliteFile, sqlite_path, write_whole
-from ringstead.control_data.store_records import KEYRING, NODES, OBJECTS, TABLES
+from ringstead.control_data.store_records import KEYRING, NODES, OBJECTS, QUOTAS, TABLES
 from ringstead.errors import ClusterDown, UsageError
 from ringstead.processes.control import ask, control_path
 from ringstead.settings.cluster_key import load_cluster_key
@@ -105,7 +105,7 @@ def record_steps(
     stored = {(one.kind, one.name): one.data for one in present}
     steps = []
     for one in backup.records:
-        if one.kind not in (*OBJECTS, *TABLES):
+        if one.kind not in (*OBJECTS, *TABLES, QUOTAS):
             raise UsageError(f"the backup has records ({one.kind!r}) of a later version; restore it with that one")
         data, subject = stored.get((one.kind, one.name)), f"{one.kind}/{one.name}"
         if data is None:

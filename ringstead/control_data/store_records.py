@@ -1,4 +1,4 @@
-"""The records in the reserved account that a backup holds: users, projects, keys, nodes and event targets.
+"""The store's records that a backup holds: users, projects and their quotas, keys, nodes and event targets.
 
 They are copied as they are stored, with their secrets still encrypted. Queues, logs, images and what describes buckets are
 left out: they belong to the objects.
@@ -8,9 +8,13 @@ Invariant: an answer that may be out of date is an error. A backup is complete o
 
 from __future__ import annotations
 
+import json
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
+from proxy.identity.profiles import DEFAULT_PROJECT
+from proxy.identity.registry import RegistryStore
 from proxy.store.model import (
     Consistency,
     ListedObject,
@@ -21,6 +25,7 @@ from proxy.store.model import (
     Unavailable,
 )
 from proxy.store.names import RESERVED_ACCOUNT
+from proxy.store.quota_limits import ACCOUNT_QUOTA
 from proxy.store.row_table import RowTable
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
@@ -32,6 +37,8 @@ OBJECTS: Final = ("users", "iam", "access-keys", "registry", "console-profiles",
 """Users come before their access keys, so that a user who is added meanwhile is saved whole or not at all."""
 TABLES: Final = ("event-targets",)
 """Kinds that are a `RowTable`."""
+QUOTAS: Final = "storage-quotas"
+"""By project. They are kept in the metadata of its account, not in the reserved one."""
 
 
 async def read_records(store: ObjectStore) -> list[SavedRecord]:
@@ -45,7 +52,7 @@ async def read_records(store: ObjectStore) -> list[SavedRecord]:
             _require((await store.head_container(RESERVED_ACCOUNT, _container(kind))).consistency)
             rows = await RowTable(store.containers, _container(kind)).all()
             records += [SavedRecord(kind, row.name.decode(), "", bytes(row.payload)) for row in rows]
-    return records
+    return records + await _read_quotas(store, records)
 
 
 async def write_record(store: ObjectStore, record: SavedRecord) -> None:
@@ -53,6 +60,8 @@ async def write_record(store: ObjectStore, record: SavedRecord) -> None:
     container, name = _container(record.kind), record.name.encode()
     if record.kind == KEYRING:
         await store.keys.restore(record.data)
+    elif record.kind == QUOTAS:
+        await store.create_account(f"AUTH_{record.name}", json.loads(record.data))
     elif record.kind in TABLES:
         await RowTable(store.containers, container).put(name, record.data)
     else:
@@ -74,6 +83,17 @@ async def _read_objects(store: ObjectStore, kind: str) -> list[SavedRecord]:
         if not page.truncated:
             return records
         query = ListQuery(marker=page.next_marker)
+
+
+async def _read_quotas(store: ObjectStore, records: Sequence[SavedRecord]) -> list[SavedRecord]:
+    of_users = (one.name.partition(":")[0] for one in records if one.kind == "users")
+    quotas = []
+    for project in sorted({DEFAULT_PROJECT, *of_users, *(await RegistryStore(store).read()).projects}):
+        metadata = await store.account_metadata(f"AUTH_{project}") or {}
+        limits = {item: metadata.get(item, "") for item in ACCOUNT_QUOTA}
+        if any(limits.values()):
+            quotas.append(SavedRecord(QUOTAS, project, "", json.dumps(limits).encode()))
+    return quotas
 
 
 def _container(kind: str) -> bytes:

@@ -54,9 +54,10 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
 
 @pytest.fixture(scope="module")
 def file(source: TestCluster) -> Path:
-    """A backup with a user, a master key, a named key, an event target and a server."""
+    """A backup with a user, a quota, a master key, a named key, an event target and a server."""
     data = source.data
     run(data, "user", "add", "alice", "--project", "photos")
+    run(data, "bucket", "quota", "--project", "photos", "--objects", "777")
     run(data, "key", "master", "add")
     run(data, "key", "create", "payroll")
     run(data, "notify", "add", "hook", f"{source.endpoint}/hook")
@@ -103,6 +104,7 @@ def test_a_lost_machine_is_rebuilt(source: TestCluster, file: Path) -> None:
     account, token = source.log_in()
     assert requests.put(f"{account}/c", headers={"X-Auth-Token": token}).status_code == 201
     assert "payroll" in run(data, "key", "list")
+    assert "777" in run(data, "bucket", "quota", "--project", "photos")
     assert "hook" in run(data, "notify", "list")
     until(lambda: attempt(data, "reconcile"), source.logs)
     assert [one["name"] for one in json.loads(run(data, "server", "list", "--json"))] == ["web"]
