@@ -25,7 +25,7 @@ from tests.support.namespaces import Machine
 BUCKET = "checked"
 _SIZES = (1, 100, 4096, 4096, 4096, 30_000, 200_000, 600_000)
 _WORKERS = 3
-_PAUSE_S = 0.3
+_PAUSE_S = 0.8
 _ABSENT = b""
 
 
