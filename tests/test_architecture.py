@@ -46,7 +46,17 @@ INSIDE: dict[str, frozenset[str]] = {
     ),
     "commands/cluster": frozenset({"settings", "processes", "rings", "one_machine", "commands", "commands/ring"}),
     "commands/node": frozenset(
-        {"settings", "processes", "rings", "one_machine", "node", "services", "commands", "commands/cluster"}
+        {
+            "settings",
+            "processes",
+            "rings",
+            "one_machine",
+            "node",
+            "control_data",
+            "services",
+            "commands",
+            "commands/cluster",
+        }
     ),
     "commands/ring": frozenset({"one_machine", "commands"}),
 }

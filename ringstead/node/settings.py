@@ -141,17 +141,21 @@ def merged(*documents: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def inheritable(settings: NodeSettings) -> dict[str, Any]:
-    """What a joining node takes over: all but what names this machine's files and addresses, and the controller.
+    """What a joining node takes over: all but what names this machine's files and addresses.
 
+    Nodes without a controller keep its settings too, so that these outlive the machine that runs it.
     `master_key_file` is passed on, so that a node without that file refuses encrypted objects and says why.
     """
     tables = {
         service: {
-            name: value
-            for name, value in table.items()
-            if name == "master_key_file" or not name.endswith(("_file", "_dir", "_listen"))
+            name: value for name, value in table.items() if name == "master_key_file" or not _is_local(name, value)
         }
         for service, table in settings.tables.items()
-        if service != "controller"
     }
     return {"hostnames": list(settings.config.hostnames), **tables}
+
+
+def _is_local(name: str, value: object) -> bool:
+    if name == "database":
+        return str(value).startswith("sqlite")
+    return name.endswith(("_file", "_dir", "_listen")) or name in ("simulator", "console_address", "console_url")

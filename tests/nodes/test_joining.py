@@ -36,7 +36,7 @@ def test_three_nodes_store_over_tls_and_outlive_the_first(tmp_path: Path) -> Non
 
 @long
 def test_four_commands_with_the_defaults(tmp_path: Path) -> None:
-    """init, join, join and apply are all that it takes to store an object on three machines."""
+    """init, join, join and apply are all that it takes to store an object on three machines, and any may be lost."""
     with open_site(tmp_path, 3) as site:
         one, *others = site.hosts
         began_s = time.monotonic()
@@ -55,6 +55,19 @@ def test_four_commands_with_the_defaults(tmp_path: Path) -> None:
         one.run("flavor", "list")
         assert "runs no controller" in others[0].run("flavor", "list", code=1)
         assert "node apply" in one.run("rebalance", "start", code=2)
+
+        one.run("flavor", "create", "kept", "--memory", "1G", "--vcpus", "1", "--disk", "1G")
+        created_s = time.monotonic()
+        until(lambda: time.monotonic() - created_s > one.json("controller", "status")["lag_s"])
+        one.kill()
+        advice = others[0].run("node", "replace", "n1")
+        assert "--zone z1 --controller DISK" in advice
+        new = one.reinstalled()
+        new.join(*tokens_in(advice), "z1", "--controller", new.disk())
+        new.run("node", "apply", "--yes")
+        new.run("controller", "promote")
+        assert "kept" in new.run("flavor", "list")
+        checker.verify(new.endpoint)
 
 
 @long

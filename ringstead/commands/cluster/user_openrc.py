@@ -11,12 +11,15 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringstead.commands.access import Target
 from ringstead.commands.identities import user_id, with_identity
 from ringstead.commands.options import config_option, data_option
 from ringstead.errors import RingsteadError, UsageError
 
 if TYPE_CHECKING:
     from proxy.identity.identity import Identity
+    from ringstead.one_machine.layout import DataDirectory
+    from ringstead.settings.config import ApiConfig
 
 _UNSET = """\
 unset ST_AUTH ST_USER ST_KEY OS_CLOUD OS_AUTH_TYPE OS_TOKEN OS_PASSWORD OS_USERNAME OS_USER_ID OS_USER_DOMAIN_NAME
@@ -83,9 +86,24 @@ def _service(data: Path, config: Path | None, url: str | None) -> tuple[str, str
     api = load(ApiConfig, file) if file.exists() else ApiConfig()
     first = directory.credentials_file
     known = parse_exports(first.read_text()) if config is None and first.exists() else {}
+    if not known and config is None and directory.member_file.exists():
+        known = _of_joined_node(directory, api)
     url = url or api.public_url or known.get("OS_AUTH_URL", "").removesuffix("/identity/v3")
     authority = {"OS_CACERT": known["OS_CACERT"]} if "OS_CACERT" in known else {}
     return url.rstrip("/") or local_url(api.listen, api.port), api.region, authority
+
+
+def _of_joined_node(directory: DataDirectory, api: ApiConfig) -> dict[str, str]:
+    """What credentials.env would say; only the first node has one."""
+    from ringstead.processes.sockets import tcp_address
+    from ringstead.settings.wire_tls import TlsFiles
+
+    certificate, tls = Target(directory.path).settings().tls_certificate_file, TlsFiles(directory.key_file)
+    host = api.node if api.listen in ("0.0.0.0", "::") else api.listen
+    values = {"OS_AUTH_URL": f"{'https' if certificate else 'http'}://{tcp_address(host, api.port)}"}
+    if certificate and certificate.resolve() == tls.https.resolve():
+        values["OS_CACERT"] = str(tls.authority)
+    return values
 
 
 async def _variables(

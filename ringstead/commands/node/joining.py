@@ -17,7 +17,7 @@ from ring.text import plain_utf8, toml_document
 from ring.topology import ZONE_MAX
 from ringstead.commands.access import run_command
 from ringstead.commands.node.running import start_and_say
-from ringstead.commands.node.session import change_record, survey, this_node
+from ringstead.commands.node.session import change_record, has_active_controller, survey, this_node
 from ringstead.commands.options import json_option
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.node import creation, launch
@@ -100,7 +100,7 @@ def init(
         click.echo(f"Keys of the user admin: {node.directory.credentials_file}")
         click.echo("\nOn the next machines, within an hour (each token works once):\n")
         for zone, token in enumerate(tokens, request.place.zone + 1):
-            click.echo(_join_command(token, f"z{zone}"))
+            click.echo(_join_command(token, f"z{zone}", no_start=no_start))
         click.echo(f"\nThen {_APPLY}")
 
 
@@ -139,13 +139,19 @@ def replace(name: str, as_json: bool) -> None:
         raise RingsteadError(f"{dead} is running; join the new machine, then `ringstead node drain {dead.name}`")
     if dead.number == node.member.number:
         raise UsageError(f"{dead} is this node; run the command on one that works")
+    controller = has_active_controller(node, dead)
     made = _invite(node, replaces=dead.number)
     if as_json:
         click.echo(json.dumps({"token": made.text()}))
         return
     click.echo(f"On the machine that replaces {dead}, within an hour:\n")
-    click.echo(_join_command(made, dead.place.zone_name))
+    click.echo(_join_command(made, dead.place.zone_name, controller=controller))
     click.echo(f"\nThen {_APPLY}")
+    if controller:
+        click.echo(
+            f"{dead.name} ran the active controller. Servers can't be managed until you run "
+            "`ringstead controller promote` on the new machine or on a standby."
+        )
 
 
 @click.command("add-disk")
@@ -196,8 +202,9 @@ def _invite(node: Node, replaces: int) -> Token:
     return made
 
 
-def _join_command(token: Token, zone: str) -> str:
-    return f"  ringstead node join {token.text()} --address ADDRESS --zone {zone} DISK..."
+def _join_command(token: Token, zone: str, *, controller: bool = False, no_start: bool = False) -> str:
+    options = " --controller" * controller + " --no-start" * no_start
+    return f"  ringstead node join {token.text()} --address ADDRESS --zone {zone}{options} DISK..."
 
 
 def _start(node: Node, no_start: bool, as_json: bool, **more: object) -> None:

@@ -6,15 +6,18 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from proxy.store.replicas.cluster import Cluster
+from proxy.store.store import ObjectStore
 from ringstead.commands.access import open_store, run_command
-from ringstead.errors import UsageError
+from ringstead.control_data.stored_database import StoredDatabase
+from ringstead.errors import RingsteadError, UsageError
 from ringstead.node.approval import Survey, take_survey
 from ringstead.node.launch import become_owner
 from ringstead.node.location import node_file
-from ringstead.node.record import Record
+from ringstead.node.record import Member, Record
 from ringstead.node.registry import Registry
 from ringstead.node.run import left_text
 from ringstead.node.state import Node
+from ringstead.settings.cluster_key import load_cluster_key
 
 T = TypeVar("T")
 
@@ -42,6 +45,16 @@ def connected(node: Node, work: Callable[[Registry, Cluster], Awaitable[T]]) -> 
 def change_record(node: Node, change: Callable[[Record], Record]) -> Record:
     """Store a change. Raises RingsteadError."""
     return connected(node, lambda registry, _: registry.change(change))
+
+
+def has_active_controller(node: Node, member: Member) -> bool:
+    """Whether `member` was the last to copy the scheduler's database to the store; False if that can't be read."""
+    key = load_cluster_key(node.directory.key_file)
+    try:
+        head = connected(node, lambda _, cluster: StoredDatabase(ObjectStore(cluster), key).head())
+    except RingsteadError:
+        return False
+    return head is not None and head.holder.endswith(f" on {member.place.address}")
 
 
 def survey(node: Node) -> Survey:

@@ -20,6 +20,7 @@ from ringstead.node.certificates import Authority
 from ringstead.node.disks import check_mount, parse_mounts
 from ringstead.node.location import node_file
 from ringstead.node.protocol import ask_with_token
+from ringstead.node.settings import inheritable, settings_of
 from ringstead.node.state import Node
 from ringstead.node.tokens import Token
 from ringstead.one_machine.layout import DataDirectory, open_directory
@@ -122,6 +123,22 @@ def test_settings_reach_the_services_however_the_file_is_saved() -> None:
     assert "good settings" in call(cli, ["config", "check", str(node_file())]).out
 
 
+def test_the_printed_commands_suit_a_container() -> None:
+    """Where something else runs the first node, the next ones don't start themselves either."""
+    assert "--zone z2 --no-start DISK" in init("--allow-folders disk").out
+
+
+def test_the_controllers_settings_are_passed_on() -> None:
+    """A second controller gets the same database and policy, but not the first one's files and addresses."""
+
+    def passed_on(**table: object) -> object:
+        return inheritable(settings_of(node_file(), {"controller": table}))["controller"]
+
+    shared = {"database": "postgresql+psycopg://ringstead@db.example/cloud", "vcpu_ratio": 2.0}
+    assert passed_on(**shared, console_address=ADDRESS, simulator="http://127.0.0.1:1", data_dir="db") == shared
+    assert passed_on(database="sqlite:////srv/cloud.db") == {}
+
+
 def test_conversion_moves_no_partition_and_can_be_repeated(tmp_path: Path) -> None:
     """Devices get the machine's address and zone, and edited settings and plain HTTP stay."""
     directory = DataDirectory(tmp_path / "data")
@@ -164,6 +181,10 @@ def test_a_node_tells_systemd_and_speaks_tls_at_every_port() -> None:
                     assert tls.version() == "TLSv1.3"
             assert f"https://{ADDRESS}:6480" in call(cli, ["status"]).out
             assert "admin" in call(cli, ["user", "list"]).out
+            openrc = call(cli, ["user", "openrc"]).out
+            assert f"https://{ADDRESS}:6481" in openrc
+            Path(made["state"], "credentials.env").unlink()  # as on a node that has joined
+            assert call(cli, ["user", "openrc"]).out == openrc
             assert json.loads(call(cli, ["node", "list", "--json"]).out)["nodes"][0]["node"] == "n1"
             with pytest.raises(RingsteadError, match="not the node that issued"):
                 trio.run(ask_with_token, replace(token, pin=bytes(20)), {"do": "settings"})
