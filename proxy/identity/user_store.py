@@ -19,6 +19,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from proxy.concurrency import for_each
 from proxy.identity.directory import Directory, IamUser, Role
 from proxy.identity.directory_store import DirectoryChanged, all_directories, read_directory, write_directory
 from proxy.identity.principals import record_of, with_credentials
@@ -36,7 +37,6 @@ from proxy.identity.users import (
     encode_record,
     is_name,
 )
-from proxy.store.cache import remember
 from proxy.store.model import (
     Conditions,
     ListedObject,
@@ -59,6 +59,7 @@ USERS = b"\x00users"
 ACCESS_KEYS = b"\x00access-keys"
 _CHANGE_ATTEMPTS = 10
 _NEW = Conditions(if_none_match=("*",))
+_READS_AT_ONCE = 16
 _IN_DIRECTORY = "/iam"
 """No user's name has a slash, so to version 0.1 a key with this owner is nobody's."""
 
@@ -132,15 +133,18 @@ class UserStore:
 
     async def all(self, prefix: str = "") -> list[UserRecord]:
         """The records of all users but IAM's whose ID begins with `prefix`, by ID."""
-        records: list[UserRecord] = []
-        for full_name, etag in (await self._etags(prefix)).items():
-            record = self._listed.get(full_name)
-            if record is None or record.etag != etag:
-                record = await self.find(full_name)
-            if record is not None:  # else removed since the listing was read
-                remember(self._listed, full_name, record)
-                records.append(record)
-        return records
+        etags, listed = await self._etags(prefix), self._listed
+        found = {name: listed[name] for name, etag in etags.items() if name in listed and listed[name].etag == etag}
+
+        async def read(full_name: str) -> None:
+            if (record := await self.find(full_name)) is not None:  # else removed since the listing was read
+                found[full_name] = listed[full_name] = record
+
+        for name in [name for name in listed if name.startswith(prefix) and name not in etags]:
+            del listed[name]
+        if changed := [name for name in etags if name not in found]:
+            await for_each(changed, read, min(len(changed), _READS_AT_ONCE))
+        return [found[name] for name in etags if name in found]
 
     async def namesakes(self, name: str, domain: str) -> list[UserRecord]:
         """The users of a domain who have this name."""

@@ -187,3 +187,11 @@ async def test_parallel_clients_read_their_own_writes(world: World) -> None:
         for number in range(10):
             nursery.start_soon(set_up, f"p{number}")
     assert len(await world.members.grants(effective=True)) == 11
+
+
+async def test_a_second_list_of_users_reads_no_record_again(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also when there are more users than other caches hold."""
+    monkeypatch.setattr("proxy.store.cache.ENTRIES_MAX", 1)
+    await world.identity.add_user("main", "ada")
+    first, second = await world.identity.users.all(), await world.identity.users.all()
+    assert [one is other for one, other in zip(first, second, strict=True)] == [True, True]

@@ -86,7 +86,7 @@ async function keepLive() {
   for (let tookMs = 0; ; ) {
     await pause(Math.max(LIVE_MS, Math.min(10 * tookMs, 30000))); // Expensive pages are asked for less often.
     const began = performance.now();
-    if (!document.hidden && main.hasAttribute("data-live")) await refresh(true);
+    if (!document.hidden && !filtering && main.hasAttribute("data-live")) await refresh(true);
     tookMs = performance.now() - began;
   }
 }
@@ -104,13 +104,25 @@ function countSelection(list) {
   list.querySelector("[data-count]").textContent = `${count} selected`;
 }
 
-const filter = debounced((input) => {
+let filtering = false;
+
+// One request at a time: on a long list, one for each key would pile up at the server.
+const filter = debounced(async (input) => {
   const name = input.closest(".list").dataset.list;
   const address = new URL(location);
   for (const parameter of ["q", "page", "marker"]) address.searchParams.delete(name + parameter);
   if (input.value) address.searchParams.set(`${name}q`, input.value);
   history.replaceState(null, "", address);
-  refresh();
+  if (filtering) return;
+  filtering = true;
+  try {
+    for (let shown; shown !== location.href; ) {
+      shown = location.href;
+      await refresh();
+    }
+  } finally {
+    filtering = false;
+  }
 });
 
 async function swap(link) {

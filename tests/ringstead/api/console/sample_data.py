@@ -90,7 +90,7 @@ def add_many(cluster: TestCluster) -> None:
         audit = AuditLog(identity.store)
         for number in numbers:
             user = User("shop", f"user-{number}", created_us=time.time_ns() // 1000, stamp=identity.new_stamp())
-            await identity.create(UserRecord(user, (), b"", b""))
+            await identity.users.create(UserRecord(user, (), b"", b""))
             name = b"scan-%d.tif" % number
             await identity.store.put_object("AUTH_admin", BUCKET.encode(), name, BytesBody(name), PutObjectRequest())
             who = {"user": user.full_name, "project": "shop", "client": "192.0.2.1"}

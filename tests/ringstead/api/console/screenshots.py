@@ -67,6 +67,7 @@ def take_five(tab: Tab) -> None:
     def save(name: str, path: str, scheme: str = "light") -> None:
         tab.page.emulate_media(color_scheme=scheme)
         tab.open(path)
+        tab.page.get_by_text("Counting backups").wait_for(state="hidden")
         Image.open(io.BytesIO(tab.page.screenshot())).save(IMAGES / f"console-{name}.png", optimize=True)
         click.echo(IMAGES / f"console-{name}.png")
 
