@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -23,6 +24,11 @@ os.environ["RINGSTEAD_NODE"] = "/nonexistent/node.toml"
 # Nothing here fails for being slow: how long an example takes says how busy the machine is.
 settings.register_profile("ringstead", settings.default, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("ringstead")
+
+
+def pytest_collection_finish() -> None:
+    """Modules and collected tests live to the end. Each full garbage collection would walk them, and stall the test."""
+    gc.freeze()
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -20,12 +20,15 @@ from storage_node.device.device import Device
 from storage_node.device.files.disk import Disk, RealDisk
 from storage_node.server.server import StorageServer
 from storage_node.timestamp import Clock
+from storage_node.wire.settings import ServerSettings
 from storage_node.wire.sockets import listen
 from tests.support.memory import memory_folder
 from tests.support.small_device import SMALL_DEVICE
 
 CLUSTER_KEY = b"k" * 32
 MASTER_KEY = b"m" * 32
+NO_SYNC_THREADS = ServerSettings(inline_s_max=3600.0)
+"""Otherwise a busy machine moves some device's syncs into a thread, and that replica lags behind the others."""
 
 
 class Node:
@@ -56,7 +59,7 @@ class Node:
         device = self.device = Device.open(self.path, disk=self.disk, settings=self.settings)
         try:
             with trio.CancelScope() as self._scope:
-                server = StorageServer({self.ring_device.name: device}, CLUSTER_KEY)
+                server = StorageServer({self.ring_device.name: device}, CLUSTER_KEY, settings=NO_SYNC_THREADS)
                 Path(self.address.removeprefix("unix:")).unlink(missing_ok=True)
                 listener = listen(self.address)
                 task_status.started()

@@ -428,7 +428,9 @@ async def test_an_object_whose_container_is_gone_is_deleted_all_the_same(cluster
     found, _ = await store.find_catalog(CONTAINER, key)
     assert found is not None
     for replica in placement.primaries:
-        row = (await replica.client.call(ListRows(CONTAINER, placement.hash, key, b"", None))).items[0]  # type: ignore[attr-defined]
+        while not (rows := (await replica.client.call(ListRows(CONTAINER, placement.hash, key, b"", None))).items):
+            await trio.lowlevel.checkpoint()  # the write was answered when two of the three had it
+        [row] = rows
         await replica.client.call(ForgetRow(CONTAINER, placement.hash, b"x", row.timestamp, row.sub_timestamp))
         gone = DeleteCatalog(CONTAINER, placement.hash, key, cluster.cluster.clock.stamp())
         assert (await replica.client.call(gone)).status == Status.APPLIED
