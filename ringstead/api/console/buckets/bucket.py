@@ -125,7 +125,9 @@ class Bucket:
 
     def page(self, blocks: Sequence[Block], buttons: Sequence[Button] = ()) -> Page:
         """One of its tabs."""
-        return Page(self.name, blocks, buttons=buttons, crumbs=self.crumbs(), tabs=self.tabs())
+        return Page(
+            self.name, blocks, subtitle=f"s3://{self.name}", buttons=buttons, crumbs=self.crumbs(), tabs=self.tabs()
+        )
 
     async def post_to_swift(self, headers: Mapping[str, str]) -> None:
         """Change what S3 has no operation for: the quota and Swift's ACLs. Raises Refused."""

@@ -20,10 +20,16 @@ def browser() -> Iterator[Browser]:
 
 
 @pytest.fixture(scope="module")
-def console_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
-    """Three devices and simulated pools."""
+def with_pools() -> bool:
+    """Whether the cluster has a controller and simulated pools."""
+    return True
+
+
+@pytest.fixture(scope="module")
+def console_cluster(tmp_path_factory: pytest.TempPathFactory, with_pools: bool) -> Iterator[TestCluster]:
+    """Three devices."""
     data = tmp_path_factory.mktemp("console") / "data"
-    cluster = TestCluster(data, "--devices-per-zone", "1", "--workers", "1", xen=True, api=True).start()
+    cluster = TestCluster(data, "--devices-per-zone", "1", "--workers", "1", xen=with_pools, api=True).start()
     yield cluster
     cluster.stop()
 

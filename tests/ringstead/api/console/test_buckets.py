@@ -33,6 +33,11 @@ anybody = partial(httpx.request, timeout=300, trust_env=False, verify=False)
 
 
 @pytest.fixture(scope="module")
+def with_pools() -> bool:
+    return False
+
+
+@pytest.fixture(scope="module")
 def owner(console_cluster) -> Console:
     return Console(console_cluster, console_cluster.credentials["ST_USER"], console_cluster.credentials["ST_KEY"])
 
