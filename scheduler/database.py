@@ -103,6 +103,21 @@ class Database:
         """Run `work` in one transaction, committed when it returns, rolled back when it raises."""
         return await self.block(partial(self._transact, work))
 
+    async def read_cached(self, read: Callable[[Connection], T]) -> T:
+        """`transact` for a module's function that only reads, and whose result nobody modifies. With SQLite, its last result
+        is returned while nothing has been written, by this connection or any other."""
+
+        def work(connection: Connection) -> T:
+            if connection.dialect.name != "sqlite":
+                return read(connection)
+            writes = connection.exec_driver_sql("SELECT data_version, total_changes() FROM pragma_data_version").one()
+            known: tuple[object, T] | None = connection.info.get(read)
+            if known is None or known[0] != writes:
+                known = connection.info[read] = writes, read(connection)
+            return known[1]
+
+        return await self.transact(work)
+
     async def block(self, work: Callable[[], T]) -> T:
         """Run something that blocks on a database of its own accord, such as a commit of claims."""
         if self._limiter is None:

@@ -18,3 +18,19 @@ async def test_threads_with_one_connection_never_find_the_file_locked(tmp_path, 
             nursery.start_soon(transact, lambda c: c.exec_driver_sql("INSERT INTO t SELECT count(*) FROM t"))
     assert await transact(lambda c: c.exec_driver_sql("SELECT n FROM t").scalars().all()) == list(range(40))
     engine.dispose()
+
+
+async def test_a_cached_read_sees_every_write(tmp_path):
+    """Its own controller's and another's; without a write it is not repeated."""
+    own, other = (database.Database(database.open_engine(f"sqlite:///{tmp_path}/test.db")) for _ in range(2))
+    await own.transact(lambda connection: connection.exec_driver_sql("CREATE TABLE t (n)"))
+
+    def read(connection):
+        return connection.exec_driver_sql("SELECT n FROM t").all()
+
+    for count, writer in enumerate((own, other), 1):
+        assert await own.read_cached(read) is await own.read_cached(read)
+        await writer.transact(lambda connection: connection.exec_driver_sql("INSERT INTO t VALUES (1)"))
+        assert len(await own.read_cached(read)) == count
+    own.engine.dispose()
+    other.engine.dispose()

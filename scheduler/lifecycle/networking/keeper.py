@@ -37,7 +37,7 @@ async def apply(tools: Tools, backend: Networking) -> None:
     """Bring one pool up to date. HypervisorError."""
     try:
         async with backend.updating:
-            await _update(backend, await tools.database.transact(read_layout))
+            await _update(backend, await tools.database.read_cached(read_layout))
     except (HypervisorError, DBAPIError):
         await backend.enforce()  # the cards still carry their last flows
         raise

@@ -61,7 +61,7 @@ class Watcher:
     async def look(self) -> None:
         """Take in what the last look at the pools has shown."""
         tools = self._tools
-        records = await tools.database.transact(read_records)
+        records = await tools.database.read_cached(read_records)
         known = identities(tools, records)
         found, unclear = adoptions(known)
         for pool_id, adoption in found:
