@@ -1,10 +1,13 @@
 """What the Compute API costs: creating servers, listing them, and mixed reads.
 
-    python -m bench.openstack [--servers 1000] [--pools 3] [--folder DIR]
+    python -m bench.openstack [--servers 1000] [--builds N] [--pools 3] [--folder DIR]
 
 A cluster of `ringstead up` with simulated pools that answer at once. Each server is made from an image, with an address on a
 managed network and a config drive, and counts when it is ACTIVE. CPU time is that of the controller's whole process, which
 serves the API, so it includes the background work.
+
+`--builds` shortens a run: only so many servers are built, and the others are copies of their records. Lists read the same
+rows, but there is less background work, because the copies have no VMs.
 """
 
 from __future__ import annotations
@@ -19,11 +22,15 @@ import subprocess
 import sys
 import tempfile
 import time
+import uuid
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
+
+from sqlalchemy import Connection
 
 from bench.endings import unwind_on_signals
 from bench.load import WrongAnswerError
@@ -33,11 +40,18 @@ from bench.systems.ringstead import Ringstead
 from ringstead.one_machine.http_service import api_url
 from ringstead.one_machine.layout import DataDirectory
 from ringstead.processes.control import ask, control_path
+from ringstead.settings.config import ControllerConfig
+from ringstead.settings.config_file import load
+from scheduler.database import open_engine
+from scheduler.networks.ports import NewCard, add_cards
+from scheduler.records import store
+from scheduler.records.schema import sqlite_url
+from scheduler.records.types import ServerRecord
 
 COMPUTE = "/compute/v2.1"
 CLIENTS = 16
-LISTS = 50
-READS = 1000
+LISTS = 25
+READS = 500
 
 
 class Cloud:
@@ -66,13 +80,26 @@ class Cloud:
         return answer
 
     def call(self, path: str, body: object = None) -> Any:
+        """`send`, parsed."""
+        return json.loads(self.send(path, body))
+
+    def send(self, path: str, body: object = None) -> bytes:
         """GET, or POST with a body; on a new connection."""
         with closing(http.client.HTTPConnection(self._address, timeout=300)) as connection:
             connection.request("POST" if body else "GET", path, json.dumps(body) if body else None, self._headers)
             answer = connection.getresponse()
             if answer.status >= 300:
                 raise WrongAnswerError(f"{path}: {answer.read()!r}")
-            return json.load(answer)
+            return answer.read()
+
+    @contextmanager
+    def records(self) -> Iterator[Connection]:
+        """A transaction in the controller's database."""
+        config = load(ControllerConfig, DataDirectory(self._data).config_file("controller"))
+        engine = open_engine(sqlite_url(config.data_dir / "controller.db"))
+        with engine.begin() as connection:
+            yield connection
+        engine.dispose()
 
     def cpu_s(self) -> float:
         """Of the controller, by the clock that `clock_getcpuclockid` gives: /proc counts only hundredths."""
@@ -133,17 +160,33 @@ def create(cloud: Cloud, count: int) -> list[str]:
     return [f"{COMPUTE}/servers/{each['server']['id']}" for each in made]
 
 
+def add_copies(cloud: Cloud, count: int) -> None:
+    """Records of servers without VMs, each with a port and an address; in short transactions."""
+    for first in range(0, count, 100):
+        with cloud.records() as connection:
+            model = store.named(connection, ServerRecord, "web-0")
+            for number in range(first, min(first + 100, count)):
+                copy = replace(model, id=str(uuid.uuid4()), name=f"copy-{number}", created_s=time.time())
+                store.add(connection, copy)
+                add_cards(connection, lambda: str(uuid.uuid4()), copy, [NewCard("bench")], ())
+
+
 def read(cloud: Cloud, servers: list[str]) -> None:
-    """Lists with one change before each, a list after all have changed, and what clients poll."""
+    """Lists after all, none and one of the servers have changed, and what clients poll."""
 
     def list_ms(changed: list[str]) -> float:
         for server in changed:
             cloud.call(f"{server}/metadata", {"metadata": {"at": str(time.time())}})
         before_s = cloud.cpu_s()
-        cloud.call(f"{COMPUTE}/servers/detail")
+        cloud.send(f"{COMPUTE}/servers/detail")
         return (cloud.cpu_s() - before_s) * 1000
 
-    say(f"list with details, all servers changed: {list_ms(servers):.1f} ms of CPU")
+    with cloud.records() as connection:
+        records = store.all_of(connection, ServerRecord)
+        for record in records:
+            store.change(connection, ServerRecord, record.id, description="changed")
+    say(f"list of {len(records)} with details, all changed: {list_ms([]):.1f} ms of CPU")
+    say(f"list with details, none changed: median {statistics.median(list_ms([]) for _ in range(LISTS)):.1f} ms of CPU")
     times = [list_ms([server]) for server in servers[:LISTS]]
     say(
         f"list with details, one changed: median {statistics.median(times):.1f}, mean {statistics.mean(times):.1f} ms of CPU"
@@ -161,6 +204,7 @@ def main() -> int:
         prog="python -m bench.openstack", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--servers", type=int, default=1000)
+    parser.add_argument("--builds", type=int, help="how many of them are really built (default: all)")
     parser.add_argument("--pools", type=int, default=3, help="of four hosts each")
     parser.add_argument("--folder", type=Path, help="where the data goes")
     arguments = parser.parse_args()
@@ -169,7 +213,9 @@ def main() -> int:
         system = Ringstead(Path(folder), "--devices-per-zone", "1", "--workers", "1", "--xen", "--api")
         with system:
             cloud = prepare(system, arguments.pools)
-            read(cloud, create(cloud, arguments.servers))
+            built = create(cloud, min(arguments.builds or arguments.servers, arguments.servers))
+            add_copies(cloud, arguments.servers - len(built))
+            read(cloud, built)
     return 0
 
 
