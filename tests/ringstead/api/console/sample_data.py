@@ -12,6 +12,7 @@ import boto3
 import trio
 from click.testing import CliRunner
 
+from proxy.concurrency import for_each
 from proxy.identity.identity import Identity
 from proxy.identity.members import Members
 from proxy.identity.registry import Project
@@ -83,6 +84,21 @@ def add_awkward(cluster: TestCluster) -> None:
     run_command(add)
 
 
+def add_many_objects(cluster: TestCluster) -> None:
+    async def add() -> None:
+        async with open_identity(Target(cluster.data).settings()) as identity:
+
+            async def put(name: bytes) -> None:
+                await identity.store.put_object(
+                    "AUTH_admin", BUCKET.encode(), name, BytesBody(name), PutObjectRequest()
+                )
+
+            await for_each((b"scan-%d.tif" % number for number in range(MANY)), put, 64)
+
+    s3_of(cluster).create_bucket(Bucket=BUCKET)
+    run_command(add)
+
+
 def add_many(cluster: TestCluster) -> None:
     """Objects, users, projects, audit entries, servers and volumes. The last two are records that no pool has."""
 
@@ -91,8 +107,6 @@ def add_many(cluster: TestCluster) -> None:
         for number in numbers:
             user = User("shop", f"user-{number}", created_us=time.time_ns() // 1000, stamp=identity.new_stamp())
             await identity.users.create(UserRecord(user, (), b"", b""))
-            name = b"scan-%d.tif" % number
-            await identity.store.put_object("AUTH_admin", BUCKET.encode(), name, BytesBody(name), PutObjectRequest())
             who = {"user": user.full_name, "project": "shop", "client": "192.0.2.1"}
             await audit.record(Entry(time_s=time.time(), action="session", target="", status=200, **who))
 
@@ -103,7 +117,7 @@ def add_many(cluster: TestCluster) -> None:
             for first in range(64):
                 nursery.start_soon(add_some, identity, range(first, MANY, 64))
 
-    s3_of(cluster).create_bucket(Bucket=BUCKET)
+    add_many_objects(cluster)
     run_command(add)
     engine = open_database(sqlite_url(next(cluster.data.rglob("controller.db"))))
     with engine.begin() as connection:

@@ -15,6 +15,7 @@ import json
 import math
 import statistics
 import tempfile
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from itertools import product
@@ -26,7 +27,7 @@ from PIL import Image
 
 from ringstead.api.console.cluster.survey import FRESH_S
 from tests.ringstead.api.console import sample_data
-from tests.ringstead.api.console.browser import CHROMIUM, Tab, chromium
+from tests.ringstead.api.console.browser import CHROMIUM, TIMEOUT_MS, Tab, chromium
 from tests.support.cluster import TestCluster
 
 IMAGES = Path(__file__).parents[4] / "docs" / "images"
@@ -132,17 +133,21 @@ def measure_first_page(tab: Tab) -> None:
     )
 
 
-def measure_lists(tab: Tab) -> None:
+def measure_lists(tab: Tab, lists: dict[str, str]) -> None:
     browser = tab.page.context.browser
-    for path, words in LONG_LISTS.items():
+    for path, words in lists.items():
         tab.open(path)
         tab.page.get_by_role("searchbox").click()
-        tab.page.evaluate(_WATCH_FRAMES)
         browser.start_tracing(categories=["toplevel"])
+        tab.page.evaluate(_WATCH_FRAMES)
         for step in (*[200] * 10, *[-200] * 10):
             tab.page.mouse.wheel(0, step)
         tab.page.keyboard.type(words, delay=200)
-        tab.sees(f"{words}6")
+        deadline_s = time.monotonic() + TIMEOUT_MS / 1000
+        # Not `tab.sees`: Playwright's search runs in the page, and would be its longest task.
+        while not tab.page.evaluate("text => document.body.textContent.includes(text)", f"{words}6"):
+            assert time.monotonic() < deadline_s, f"{path} was not filtered"
+            tab.page.wait_for_timeout(200)
         frame_ms = tab.page.evaluate("longestFrameMs")
         events = json.loads(browser.stop_tracing())["traceEvents"]
         pages = {one["tid"] for one in events if one.get("args", {}).get("name") == "CrRendererMain"}
@@ -179,7 +184,7 @@ def matrix(folder: Path, items: str | None) -> None:
                 step(tab.cluster)
             measure_first_page(tab)
             if count == sample_data.MANY:
-                measure_lists(tab)
+                measure_lists(tab, LONG_LISTS)
             fault_count += sum(inspect(tab, folder / str(count), name, axe=count == 10) for name in pages(tab))
     if fault_count:
         raise click.ClickException(f"{fault_count} faults")
@@ -187,12 +192,11 @@ def matrix(folder: Path, items: str | None) -> None:
 
 @main.command()
 def speed() -> None:
-    """Measure the first page, and lists of ten thousand items."""
+    """Measure the first page, and a folder of ten thousand objects."""
     with new_console() as tab:
+        sample_data.add_many_objects(tab.cluster)
         measure_first_page(tab)
-        sample_data.add_many(tab.cluster)
-        measure_first_page(tab)
-        measure_lists(tab)
+        measure_lists(tab, {OBJECTS: LONG_LISTS[OBJECTS]})
 
 
 if __name__ == "__main__":
