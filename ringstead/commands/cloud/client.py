@@ -39,6 +39,10 @@ REFUSALS_MAX: Final = 7
 """How often in a row a pool refuses what has to be done before nobody waits for it any longer: after half a minute."""
 
 
+class OldController(RingsteadError):
+    """The package was upgraded, but the controller was not restarted yet."""
+
+
 class Controller:
     """The controller that a command speaks to."""
 
@@ -50,6 +54,8 @@ class Controller:
     def ask(self, operation: str, **arguments: Any) -> dict[str, Any]:
         """What it answers. Raises RingsteadError with what it refuses."""
         answer = self._ask(operation, arguments)
+        if str(answer.get("error")).startswith("no such operation"):
+            raise OldController("the controller runs an earlier release that can't do this; restart it")
         if "error" in answer:
             error = UsageError if answer.get("code") == 2 else RingsteadError
             raise error(str(answer["error"]))

@@ -13,6 +13,7 @@ import click
 from ringstead.commands.cloud.client import (
     LIMIT,
     Controller,
+    OldController,
     cloud_command,
     project_option,
     say,
@@ -386,8 +387,15 @@ def quota(
         if limit < -1:  # before the other limits are set
             raise UsageError(f"{kind} {limit}: a quota is a number, or -1 for none")
     controller = Controller(data, config)
+    try:
+        network = controller.ask("quota.network-show", project=project)
+    except OldController:
+        if limits:
+            raise
+        network = {"used": {}}
     answer = controller.ask(operation, project=project, **wanted)
-    network = controller.ask("quota.network-set" if limits else "quota.network-show", project=project, limits=limits)
+    if limits:
+        network = controller.ask("quota.network-set", project=project, limits=limits)
     answer["usage"] |= network["used"]
     answer["quota"] |= {kind: network["limits"].get(kind) for kind in network["used"]}
     if as_json:

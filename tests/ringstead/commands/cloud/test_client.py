@@ -8,9 +8,13 @@ from typing import Any
 
 import click
 import pytest
+import trio
+from click.testing import CliRunner
 
 from ringstead.commands.cloud.client import LIMIT, REFUSALS_MAX, SIZE, Controller, say, show_list, state_text
+from ringstead.commands.cloud.pools import quota
 from ringstead.errors import RingsteadError
+from ringstead.processes.control import serve_control
 
 POOLS = [{"id": "0123456789", "name": "west", "hosts": 3}, {"id": "9876543210", "name": "east", "hosts": 12}]
 
@@ -67,3 +71,18 @@ def test_waiting_ends_when_somebody_has_to_do_something() -> None:
     with pytest.raises(RingsteadError, match="disk 'data' is in the VM 'theirs'"):
         Refusing(Path(), None).follow(7, quiet=True)
     assert next(refusals) == REFUSALS_MAX + 1
+
+
+async def test_quotas_at_a_controller_of_the_last_release(memory_path, monkeypatch, nursery) -> None:
+    """They are shown as before; limits that it does not know are refused."""
+    shown = {"usage": {"servers": 1}, "quota": {"servers": 3}}
+
+    async def show(_):
+        return shown
+
+    await nursery.start(serve_control, memory_path / "old", {"quota.show": show})
+    monkeypatch.setattr(Controller, "_find", lambda _: memory_path / "old")
+    result = await trio.to_thread.run_sync(CliRunner().invoke, quota, ["--json"])
+    assert json.loads(result.stdout) == shown
+    result = await trio.to_thread.run_sync(CliRunner().invoke, quota, ["--routers", "1"])
+    assert "restart it" in f"{result.exception} {result.output}"
