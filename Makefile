@@ -68,10 +68,19 @@ boot: $(DEV_STAMP)
 	RINGSTEAD_DEBIAN=$(CURDIR)/build/debian RINGSTEAD_CLOUD_INIT=$(CURDIR)/build/debian \
 		$(BIN)/python -m pytest tests/scheduler/first_boot tests/ringstead/commands/cloud/test_week.py $(ARGS)
 
+# These two clients need other versions of OpenStack's libraries than ours, so each gets its own environment.
+build/horizon/installed: WANTED = horizon==27.0.0
+build/ansible/installed: WANTED = ansible==12.3.0 openstacksdk==4.7.1
+build/%/installed:
+	$(PYTHON) -m venv $(@D)
+	$(@D)/bin/pip install --quiet $(WANTED)
+	@touch $@
+
 # The whole tree for every client, 5 GiB for the large object, every crash point, 10,000 steps beside an operator of the pools:
 # more than two hours on two cores.
-long: $(DEV_STAMP)
-	RINGSTEAD_TREE_FILES=5000 RINGSTEAD_LARGE_OBJECT_MIB=5120 RINGSTEAD_FAULT_TESTS=all RINGSTEAD_CRASH_POINTS=all \
+long: $(DEV_STAMP) build/horizon/installed build/ansible/installed
+	RINGSTEAD_HORIZON=$(CURDIR)/build/horizon RINGSTEAD_ANSIBLE=$(CURDIR)/build/ansible \
+		RINGSTEAD_TREE_FILES=5000 RINGSTEAD_LARGE_OBJECT_MIB=5120 RINGSTEAD_FAULT_TESTS=all RINGSTEAD_CRASH_POINTS=all \
 		RINGSTEAD_ALL_CLIENTS=1 RINGSTEAD_BACKUP_TESTS=all RINGSTEAD_POLICY_CASES=20000 RINGSTEAD_NODE_TESTS=all \
 		RINGSTEAD_ALERTS=1 RINGSTEAD_CONSOLE_ACTIONS=1 RINGSTEAD_BENCH_RUN=1 $(BIN)/python -m pytest $(ARGS)
 	$(MAKE) sim SEED=1 COUNT=100 ARGS=--versions
