@@ -61,6 +61,11 @@ def with_snapshots(engine: Engine) -> Engine:
     return engine.execution_options(isolation_level="REPEATABLE READ")
 
 
+def sqlite_write_counts(connection: Connection) -> tuple[int, ...]:
+    """Changes whenever this connection or any other has written. Comparable only within one connection."""
+    return tuple(connection.exec_driver_sql("SELECT data_version, total_changes() FROM pragma_data_version").one())
+
+
 def _open_sqlite(url: str, pool: Mapping[str, Any]) -> Engine:
     # `isolation_level` None: the driver begins nothing by itself.
     engine = create_engine(url, connect_args={"isolation_level": None, "timeout": LOCK_TIMEOUT_S}, **pool)
@@ -110,7 +115,7 @@ class Database:
         def work(connection: Connection) -> T:
             if connection.dialect.name != "sqlite":
                 return read(connection)
-            writes = connection.exec_driver_sql("SELECT data_version, total_changes() FROM pragma_data_version").one()
+            writes = sqlite_write_counts(connection)
             known: tuple[object, T] | None = connection.info.get(read)
             if known is None or known[0] != writes:
                 known = connection.info[read] = writes, read(connection)

@@ -18,6 +18,7 @@ from typing import Any, Final
 import orjson
 from sqlalchemy import Connection, Select, Text, bindparam, cast, select
 
+from scheduler.database import sqlite_write_counts
 from scheduler.hypervisor import PoolInventory
 from scheduler.placement.resources import zone_name
 from scheduler.records import networks, store
@@ -79,9 +80,7 @@ class Summaries:
         reported = {vm.server_id: vm.addresses for pool in pools for vm in pool.vms if vm.addresses}
         if server_id or connection.dialect.name != "sqlite":
             return self._read(connection, reported, where)
-        # SQLite tells each connection whether it, or anybody else, has written since its last list.
-        writes = connection.exec_driver_sql("SELECT data_version, total_changes() FROM pragma_data_version").one()
-        state, known = (tuple(writes), project, reported), connection.info.get(self)
+        state, known = (sqlite_write_counts(connection), project, reported), connection.info.get(self)
         if known is None or known[0] != state:
             known = connection.info[self] = state, self._read(connection, reported, where)
         return list(known[1])

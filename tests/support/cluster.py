@@ -23,7 +23,7 @@ from ringstead.one_machine.up import parse_exports
 from ringstead.processes.control import ask, control_path
 from ringstead.processes.sockets import is_port_free
 
-START_TIMEOUT_S = 180.0
+START_TIMEOUT_S = 300.0
 """Generous: a machine that runs other tests beside takes many times what an idle one does (4 s)."""
 STOP_TIMEOUT_S = 60.0
 UP_LINE = "Ringstead is up"

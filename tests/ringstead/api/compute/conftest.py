@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,7 +13,6 @@ import pytest
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.records.networks import Protection
 from scheduler.service.networks import CreateNetwork
-from scheduler.service.tasks import ListTasks
 from tests.ringstead.api.support import PASSWORD, ServedApi, served_api
 
 SERVERS, VOLUMES = "/compute/v2.1/servers", "/volume/v3/volumes"
@@ -36,8 +34,7 @@ class Demo:
 
     async def settle(self) -> None:
         """Until no task is open."""
-        while tasks := await self.api.cloud.ask(ListTasks()):
-            await self.api.cloud.controller.await_task(tasks[0].id, math.inf)
+        await self.api.cloud.idle()
 
     async def call(self, method: str, path: str, body: Any = None, *, status: int = 0, version: str = "2.79") -> Any:
         """As alice. It must succeed, or have this status."""
