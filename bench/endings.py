@@ -9,8 +9,10 @@ what it holds. What comes after is ignored, lest an impatient second one cuts th
 
 from __future__ import annotations
 
+import os
 import signal
 import sys
+from contextlib import suppress
 from types import FrameType
 from typing import Final
 
@@ -26,5 +28,6 @@ def unwind_on_signals() -> None:
 def _unwind(number: int, _frame: FrameType | None) -> None:
     for other in SIGNALS:
         signal.signal(other, signal.SIG_IGN)
-    print(f"{signal.Signals(number).name}: stopping what was started", file=sys.stderr, flush=True)
+    with suppress(OSError):  # the terminal is closed, or the reader of a pipe got the signal too
+        os.write(sys.stderr.fileno(), f"{signal.Signals(number).name}: stopping what was started\n".encode())
     raise SystemExit(128 + number)

@@ -53,3 +53,12 @@ def test_systems_are_stopped(run: tuple[subprocess.Popen[str], int], number: sig
     assert harness.wait(WITHIN_S) == 128 + number
     with pytest.raises(ProcessLookupError):
         os.kill(system, 0)
+
+
+def test_a_signal_ends_the_run_in_order_when_nobody_reads_its_output(run: tuple[subprocess.Popen[str], int]) -> None:
+    """A closed terminal, or a `tee` that got the Ctrl-C too, still leads to the exit that keeps the results."""
+    harness, _ = run
+    assert harness.stderr is not None
+    harness.stderr.close()
+    harness.send_signal(signal.SIGHUP)
+    assert harness.wait(WITHIN_S) == 128 + signal.SIGHUP
