@@ -24,7 +24,7 @@ import trio
 
 from proxy.removal.expiry import Expiry
 from proxy.store.catalogs import is_live
-from proxy.store.containers import knows, row_question
+from proxy.store.containers import is_listed, row_question
 from proxy.store.entry import object_info
 from proxy.store.model import PreconditionFailed
 from proxy.store.names import CONTAINER, ObjectName, container_key, split_object_key
@@ -63,7 +63,7 @@ async def remove_orphan(
 
 
 async def _known_nowhere(store: ObjectStore, target: ObjectName, timestamp: int) -> bool:
-    """Whether every device has said that it has no row of that version, nor of a later one."""
+    """Whether every device has answered, and their rows do not list that version or one that it replaced."""
     key = container_key(target.account, target.container)
     question = row_question(store.cluster.place(key).hash, key, target.name)
     replicas = list(store.cluster.replicas.values())
@@ -74,5 +74,5 @@ async def _known_nowhere(store: ObjectStore, target: ObjectName, timestamp: int)
     return (
         gather.good == len(replicas)
         and not gather.filling
-        and not any(knows(answer, timestamp) for _, answer in gather.answers)
+        and not is_listed((answer for _, answer in gather.answers), timestamp)
     )

@@ -24,7 +24,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 
 import trio
@@ -271,7 +271,7 @@ class Containers:
             answers, degraded = await read(self.cluster, placement, lambda _: question)
         except Unavailable:
             return False
-        if any(knows(answer, timestamp) for _, answer in answers):
+        if is_listed((answer for _, answer in answers), timestamp):
             return True
         if degraded:
             return False
@@ -426,10 +426,14 @@ def row_question(container_hash: bytes, container: bytes, name: bytes) -> ListRo
     return ListRows(CONTAINER, container_hash, container, name, name + b"\x00", limit=1, deleted=True)
 
 
-def knows(answer: Answer, timestamp: int) -> bool:
-    """Whether a device has a row of the version of that timestamp, or of what came after it."""
-    rows = answer.items if isinstance(answer, FoundRows) else ()
-    return any(isinstance(row, Row) and row.timestamp >= timestamp for row in rows)
+def is_listed(answers: Iterable[Answer], timestamp: int) -> bool:
+    """Whether the answers to `row_question` place the version of that timestamp in today's container.
+
+    An older row counts if it is live: the container was not empty since, and this version has replaced acknowledged data.
+    """
+    rows = [row for answer in answers if isinstance(answer, FoundRows) for row in answer.items if isinstance(row, Row)]
+    newest = max(rows, key=lambda row: (row.timestamp, row.deleted), default=None)
+    return newest is not None and (newest.timestamp >= timestamp or not newest.deleted)
 
 
 def _listed(rows: Sequence[Row | CommonPrefix]) -> Sequence[ListedObject | ListedPrefix]:

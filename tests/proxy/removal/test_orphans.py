@@ -259,3 +259,23 @@ async def test_a_new_object_is_stamped_after_its_container() -> None:
         other = ObjectStore(cluster)
         info = await put(other)
         assert microseconds(info.timestamp) > microseconds(created)  # type: ignore[attr-defined]
+
+
+async def test_a_failed_overwrite_of_a_listed_object_is_no_orphan() -> None:
+    """Its proxy died before the row, and the container's creation has moved: the acknowledged name must not vanish."""
+    async with small_cluster() as small:
+        store, key = small.store, container_key(ACCOUNT, b"c")
+        await store.create_container(ACCOUNT, b"c", {})
+        await put(store, b"acknowledged")
+        assert await dies_at_write(small, 2, put)
+        placement = small.cluster.place(key)
+        [row] = await store.list_rows(CONTAINER, key, ListQuery())
+        for operation in (
+            ForgetRow(CONTAINER, placement.hash, b"o", row.timestamp, row.sub_timestamp),
+            DeleteCatalog(CONTAINER, placement.hash, key, small.cluster.clock.stamp()),
+            PutCatalog(CONTAINER, placement.hash, key, small.cluster.clock.stamp(), {}),
+        ):
+            assert (await placement.primaries[0].client.call(operation)).status == 0
+        fresh = ObjectStore(small.cluster)
+        assert not await remove_orphan(fresh, TARGET.key, lambda: wall_clock_us() + LATER_US)
+        assert await read(fresh) == b"data"
