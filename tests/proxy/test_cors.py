@@ -279,7 +279,7 @@ const send = async (url, options) => {
 
 
 @pytest.mark.skipif(BROWSER is None, reason="no Chromium or Chrome is installed")
-async def test_a_page_uploads_from_a_browser(front: Front, tmp_path: Path) -> None:
+async def test_a_page_uploads_from_a_browser(front: Front, tmp_path: Path, memory_path: Path) -> None:
     """By presigned PUT and by form, and reads back data, ETag and errors; in a bucket without a rule it reads nothing."""
     await front.world.main("PUT", "/closed")
     client = front.s3()
@@ -312,7 +312,7 @@ async def test_a_page_uploads_from_a_browser(front: Front, tmp_path: Path) -> No
         "--disable-component-update", "--disable-sync", "--host-resolver-rules=MAP * ~NOTFOUND , EXCLUDE 127.0.0.1",
         "--remote-debugging-port=0", f"--user-data-dir={tmp_path}/profile",
     ]  # fmt: skip
-    env = {**os.environ, "TMPDIR": str(tmp_path)}
+    env = {**os.environ, "TMPDIR": str(memory_path)}  # short: Chromium exits if its socket's path is too long
     async with serving(serve_page) as served, trio.open_nursery() as nursery:
         origin = f"http://127.0.0.1:{served.address[1]}"
         await front.set_rules(

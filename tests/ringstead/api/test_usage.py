@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 from datetime import UTC, datetime
 
+import boto3
 import httpx
 import pytest
+from botocore.config import Config
 
 from ringstead.api.usage.report import parse_period
 from scheduler.service.servers import DeleteServer
@@ -33,10 +35,13 @@ def test_figures_are_exact_after_kill_9(make_cluster):
     """Requests of both APIs count for the bucket's project, and refused ones for nobody."""
     cluster = make_cluster("--zones", "1", "--devices-per-zone", "1", "--workers", "1", xen=True, api=True)
     url, token = cluster.log_in()
+    keys = {name: cluster.credentials[name.upper()] for name in ("aws_access_key_id", "aws_secret_access_key")}
+    s3 = boto3.client("s3", "us-east-1", endpoint_url=cluster.endpoint, config=Config(signature_version="s3v4"), **keys)
+    presigned = s3.generate_presigned_url("get_object", {"Bucket": "open", "Key": "a"})
     with httpx.Client(headers={"X-Auth-Token": token}, timeout=120, trust_env=False) as client:
         client.put(f"{url}/open", headers={"X-Container-Read": ".r:*"}).raise_for_status()
         client.put(f"{url}/open/a", content=bytes(300_000)).raise_for_status()
-        for path, status in ((f"{url}/open/a", 200), (f"{cluster.endpoint}/open/a", 200), (url, 401)):
+        for path, status in ((f"{url}/open/a", 200), (presigned, 200), (url, 401)):
             assert httpx.get(path, timeout=120, trust_env=False).status_code == status
     cluster.kill_all()
     cluster.start()
