@@ -38,8 +38,9 @@ class NullWriter:
     in_memory = True
     size_bytes = 0
 
-    def write(self, data: memoryview) -> None:
-        """Nothing."""
+    def try_write(self, data: memoryview) -> bool:
+        """Always has room."""
+        return True
 
     def finish(self) -> None:
         """Nothing."""
@@ -101,6 +102,9 @@ class NullDevice:
     def open_read(self, hash_: bytes, key: bytes, timestamp: int | None) -> NullReader:
         """Gives anything."""
         return NullReader()
+
+    def note_last_writes(self, writes: object) -> None:
+        """Nothing."""
 
     def next_work(self) -> None:
         """None."""

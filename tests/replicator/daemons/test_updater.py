@@ -113,8 +113,9 @@ async def test_a_row_that_came_late_is_put_right_though_the_container_stays_as_i
         placement = small.cluster.place(account_key("AUTH_a"))
         stamp = small.cluster.clock.stamp()
         late = PutRow(Space.ACCOUNT, placement.hash, b"box", stamp, 0, False, 0, 0, b"", replica=True)
-        for replica in placement.primaries:
-            assert (await replica.client.call(late)).status == Status.APPLIED
+        first, *others = [(await replica.client.call(late)).status for replica in placement.primaries]
+        assert first == Status.APPLIED
+        assert set(others) <= {Status.APPLIED, Status.NEWER}  # the updater may have corrected it already
         info = await until(small, lambda info: info.object_count == 1)
         assert (info.container_count, info.size_bytes) == (1, 5)
 
