@@ -67,6 +67,8 @@ class History(NamedTuple):
     """Of the index, as the last opening had it."""
     closed: bool = True
     """The last opening came to its end in order."""
+    stored: bool = True
+    """False if the last opening is in memory only, because the disk was full or failed."""
 
     def begin(self, identifier: str, position: Position) -> History:
         """The history with one opening more, which begins at this position."""
@@ -76,7 +78,7 @@ class History(NamedTuple):
 
     def progress(self, position: Position) -> bytes:
         """How far the device has come; empty if it is not known."""
-        if not self.openings:
+        if not self.openings or not self.stored:
             return b""
         newest = self.openings[-1]
         return PROGRESS.pack(self.uuid, newest.number, bytes.fromhex(newest.id), *position)

@@ -219,19 +219,19 @@ class Parts:
     # ----------------------------------------------------------------------------------------------------------- filling
 
     def _begin_opening(self) -> History:
-        """The device's history with this opening; without any where that can't be written down: then no progress is told."""
+        """The device's history with this opening. If that can't be written down, no progress is told."""
         history = read_history(self.disk, self.layout.root, self.identity.uuid)
         history = history.begin(new_opening_id(self._random_bytes), self.state.position)
         history = history._replace(index_inode=_inode_of(self.layout.index_env), closed=False)
         try:
             write_history(self.disk, self.layout.root, history)
         except OSError:
-            return History(self.identity.uuid)
+            return history._replace(stored=False)
         return history
 
     def end_opening(self) -> None:
         """All is written down: what is copied from now on is whole."""
-        if self.history.openings:
+        if self.history.stored:
             with suppress(OSError):
                 write_history(self.disk, self.layout.root, self.history._replace(closed=True))
 

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import errno
 import shutil
 from pathlib import Path
 
 from storage_node.device.device import Device
+from storage_node.device.files.disk import RealDisk
+from storage_node.device.files.progress import OPENINGS_NAME
 from storage_node.wire.operations import CheckProgress, MarkFilled, PutObject, Status
 from storage_node.wire.remembered import Remembered, is_old_copy
 from tests.storage_node.devices import die, hash_of, make_device, open_device
@@ -112,3 +115,24 @@ def test_an_index_that_was_copied_while_in_use_is_made_again(memory_path: Path) 
         copy = open_device(memory_path / name)
         assert copy.notes == []
         copy.close()
+
+
+def test_a_device_that_cannot_store_its_opening_still_answers(memory_path: Path) -> None:
+    """On a full disk it is no old copy, and tells no progress that a restart would not know."""
+
+    class NoRoomForOpenings(RealDisk):
+        def rename(self, source, target):
+            if target.endswith(OPENINGS_NAME):
+                raise OSError(errno.ENOSPC, "no room")
+            super().rename(source, target)
+
+    device, peer = make_device(memory_path / "d"), Remembered()
+    put(device, 1)
+    check(device, peer)
+    device.close()
+    for disk, tells_progress in ((NoRoomForOpenings(), False), (RealDisk(), True)):
+        device = open_device(memory_path / "d", disk=disk)
+        assert check(device, peer) == Status.APPLIED
+        assert bool(device.statistics().progress) == tells_progress
+        assert not device.filling
+        device.close()
