@@ -61,6 +61,10 @@ class Result(NamedTuple):
     trace: list[str]
 
 
+def _no_change(cluster: SimCluster) -> None:
+    """Not a lambda: plans are pickled for other processes."""
+
+
 @dataclass(frozen=True)
 class Plan:
     """How long and how hard. `change` is given the cluster before it starts: canaries are let in there."""
@@ -72,7 +76,7 @@ class Plan:
     kinds: tuple[str, ...] = ()
     """Only these faults, by name (faults.py); none: those that the seed draws."""
     heal_s: float = HEAL_S
-    change: Callable[[SimCluster], None] = lambda cluster: None
+    change: Callable[[SimCluster], None] = _no_change
 
 
 def run_seed(seed: int, plan: Plan = Plan(), *, echo: bool = False) -> Result:
