@@ -174,10 +174,11 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
             ready()
             await stop.wait()
             server.stop(DRAIN_S)
-        with trio.move_on_after(FLUSH_S), suppress(StoreError, OSError):
+        with trio.move_on_after(FLUSH_S):
             await activity.logs.flush()
             counters.close()
-            await ledger.publish()
+            with suppress(StoreError, OSError):  # the files stay, and the next proxy publishes them
+                await ledger.publish()
             if tracing is not None:
                 await trio.to_thread.run_sync(tracing.close, abandon_on_cancel=True)
         nursery.cancel_scope.cancel()
