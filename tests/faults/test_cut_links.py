@@ -11,18 +11,15 @@ import json
 import os
 import time
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 import trio
 
-from replicator.comparing.listing import HASH_LAST
 from ring.builder.new_ring import build_ring
 from ring.ring import save
 from ring.topology import Device
 from ringstead.settings.cluster_key import make_cluster_key
-from storage_node.device.reads.reader import LocalReader
-from storage_node.wire.operations import HASH_BYTES, FoundEntries, ListEntries, Space, Status
+from tests.faults.devices import contents
 from tests.faults.workload import Worker, until_acknowledged
 from tests.support.http_client import HttpClient
 from tests.support.memory import memory_folder
@@ -138,26 +135,6 @@ class Load:
                 await worker.check_all()
 
         self.machine.run(check_all)
-
-
-def contents(path: Path) -> dict[bytes, object]:
-    """Everything that a device holds: objects, containers and accounts with their rows' digests."""
-    reader = LocalReader(path)
-    found: dict[bytes, object] = {}
-    try:
-        for space in Space:
-            start: bytes | None = bytes(HASH_BYTES)
-            while start is not None:
-                answer = reader.read(ListEntries(space, start, None, 1000))
-                assert isinstance(answer, FoundEntries)
-                assert answer.status == Status.FOUND
-                for hash_, _, entry in answer.entries:
-                    found[bytes((space,)) + hash_] = entry
-                last = int.from_bytes(answer.entries[-1].hash, "big") if answer.entries else HASH_LAST
-                start = (last + 1).to_bytes(HASH_BYTES, "big") if answer.truncated and last < HASH_LAST else None
-    finally:
-        reader.close()
-    return found
 
 
 def until_converged(network: Network) -> None:

@@ -8,10 +8,7 @@ from __future__ import annotations
 
 import json
 import threading
-from collections import Counter
 from collections.abc import Callable
-from pathlib import Path
-from time import monotonic
 from typing import Any
 
 import pytest
@@ -24,14 +21,14 @@ from ringstead.processes.control import ask, control_path
 from ringstead.rings.change import Progress, progress
 from ringstead.rings.in_force import load_generations
 from storage_node.device.device import Device
-from storage_node.wire.operations import Entry, FoundEntries, ListEntries, Space
+from storage_node.wire.operations import Entry, Space
+from tests.faults.devices import contents
 from tests.faults.workload import make_workers
 from tests.support.cluster import TestCluster
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(600)]
 MakeCluster = Callable[..., TestCluster]
-DONE_S = 180.0
-"""Generous: a machine that runs other tests beside takes many times what an idle one does (15 s for each move)."""
 
 
 async def test_a_zone_joins_and_a_node_is_drained_under_load(make_cluster: MakeCluster) -> None:
@@ -53,10 +50,15 @@ async def test_a_zone_joins_and_a_node_is_drained_under_load(make_cluster: MakeC
     assert not any(key.endswith((" 400", " 409", " 412")) for worker in workers for key in worker.seen)
     await trio.to_thread.run_sync(until_home, cluster)
     await trio.to_thread.run_sync(remove, cluster)
+    await trio.to_thread.run_sync(until, lambda: not misplaced(cluster), lambda: misplaced(cluster))
     await trio.to_thread.run_sync(cluster.stop)
-    ring = Ring.load(cluster.data / "cluster.ring")
     assert list((cluster.data / "cluster.ring.moving").glob("*.ring")) == []
-    check_places(cluster.data / "devices", ring)
+    folders = sorted((cluster.data / "devices").iterdir())
+    for folder in folders:
+        device = Device.open(folder)
+        assert device.check() == []
+        device.close()
+    assert [folder.name for folder in folders if contents(folder)] == ["z2d1", "z2d2", "z3d1", "z3d2", "z4d1", "z4d2"]
 
 
 async def keep_listing(worker: Any, stop: trio.Event) -> None:
@@ -155,36 +157,19 @@ def remove(cluster: TestCluster) -> None:
     assert not (cluster.data / "config" / "storage-z1d1.toml").exists()
 
 
-def until(condition: Callable[[], bool], what: str) -> None:
-    """Wait for something that running processes bring about."""
-    deadline_s = monotonic() + DONE_S
-    waiting = threading.Event()
-    while not condition():
-        assert monotonic() < deadline_s, what
-        waiting.wait(0.2)
+def misplaced(cluster: TestCluster) -> dict[bytes, dict[str, object]]:
+    """The objects, containers and accounts that are not on exactly their primaries, or not the same on each.
 
-
-def check_places(devices_dir: Path, ring: Ring) -> None:
-    """Every object, container and account lies on exactly its primaries, the same on each."""
-    by_name = {device.name: device.id for device in ring.devices if device is not None}
-    held: dict[tuple[int, bytes], dict[int, Any]] = {}
-    for folder in sorted(devices_dir.iterdir()):
-        device = Device.open(folder)
-        for space in Space:
-            answer = device.read(ListEntries(space, b"", None, 10_000))
-            assert isinstance(answer, FoundEntries)
-            assert not answer.truncated
-            for item in answer.entries:
-                entry = item.entry
-                state = entry[:3] if isinstance(entry, Entry) else entry.digest
-                assert folder.name in by_name, "a device that is out of the ring holds something"
-                held.setdefault((space, item.hash), {})[by_name[folder.name]] = state
-        assert device.check() == []
-        device.close()
-    places: Counter[int] = Counter()
-    for (_, hash_), states in held.items():
-        assert set(states) == {device.id for device in ring.primaries(ring.partition(hash_))}
-        assert len(set(states.values())) == 1
-        places.update(states.keys())
-    assert set(places) == set(by_name.values())
-    assert len(places) == 6
+    Ask while the replicator runs: proxies store usage, also when they stop, and only a majority has that at once.
+    """
+    ring = Ring.load(cluster.data / "cluster.ring")
+    held: dict[tuple[Space, bytes, bytes], dict[str, object]] = {}
+    for folder in (cluster.data / "devices").iterdir():
+        for name, entry in contents(folder).items():
+            held.setdefault(name, {})[folder.name] = entry[:3] if isinstance(entry, Entry) else entry.digest
+    return {
+        key: states
+        for (_, hash_, key), states in held.items()
+        if set(states) != {device.name for device in ring.primaries(ring.partition(hash_))}
+        or len(set(states.values())) > 1
+    }

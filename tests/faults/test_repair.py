@@ -7,10 +7,9 @@ would look at: the daemons' figures, and the devices themselves.
 from __future__ import annotations
 
 import os
-import select
 import shutil
-import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -26,20 +25,12 @@ from storage_node.wire.operations import Status
 from tests.faults.workload import token_of
 from tests.support.cluster import TestCluster
 from tests.support.http_client import HttpClient
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(600)]
 MakeCluster = Callable[..., TestCluster]
-TIMEOUT_S = 60.0
 MIB = 1024 * 1024
 SMALL_BYTES, LARGE_BYTES = 4_000, 3_000_000
-
-
-def until(good: Callable[[], bool], what: Callable[[], object]) -> None:
-    """Until it is so. Fails after TIMEOUT_S with what there is instead."""
-    give_up_s = time.monotonic() + TIMEOUT_S
-    while not good():
-        assert time.monotonic() < give_up_s, what()
-        select.select([], [], [], 0.1)
 
 
 def daemon(cluster: TestCluster, name: str) -> dict[str, Any]:
@@ -119,6 +110,7 @@ async def test_what_rots_is_not_served_and_is_mended(make_cluster: MakeCluster) 
     keys = {name: f"{account.removeprefix('/v1')}/c/{name}".encode() for name in bodies}
     for name, body in bodies.items():
         first = primaries(cluster, keys[name])[0]
+        until(partial(holds, first, ring, keys[name]), "the third replica follows the majority")
         assert rot(first, body[: 64 * 1024]) == 1
         assert not holds(first, ring, keys[name])
     for _ in range(20):
