@@ -7,6 +7,10 @@ Idea: claim the upload, choose the parts (pure), make the manifest, write it, re
 Until the manifest is written nothing has changed and a failure gives the claim back. After it the object exists and says
 which upload it came from, so a repeated request finds it and gets the same answer.
 
+A write that fails may have stored its manifest all the same. With versioning, a retry then makes a second version from the
+same upload. Versions can share parts only if they have the same etag (proxy.store.leftover_segments), so the etag is pinned
+in the marker before the first write, and a retry with other parts is refused.
+
 The etag is the MD5 of the parts' MD5s, "-", and their number. The checksum is either of the parts' checksums likewise
 (COMPOSITE) or that of the whole object, combined from the parts' without reading them (FULL_OBJECT). An upload that was
 begun without an algorithm may still end with a checksum: it is verified, and kept, if the parts came with that algorithm.
@@ -22,9 +26,8 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 from xml.etree.ElementTree import Element
 
 from proxy.http.message import HeaderList, Response
@@ -45,13 +48,26 @@ from proxy.s3.settings import PART_BYTES_MIN, PART_NUMBER_MAX, UPLOAD_SIZE_BYTES
 from proxy.s3.slow import SlowAnswers
 from proxy.s3.xml import CONTENT_TYPE, child_text, children, document, escape
 from proxy.store.encryption.data_keys import unlocked
-from proxy.store.model import Conditions, Manifest, NoSuchObject, ObjectInfo, PutObjectRequest, Segment, StoreError
+from proxy.store.model import (
+    Conditions,
+    Manifest,
+    NoSuchObject,
+    ObjectInfo,
+    PreconditionFailed,
+    PutObjectRequest,
+    QuotaExceeded,
+    Segment,
+    StoreError,
+)
 from proxy.store.names import ObjectName
 from proxy.store.store import ObjectStore
 from proxy.store.upload_names import etag_of_parts, parts_container
 
-if TYPE_CHECKING:
-    from collections.abc import AsyncIterator
+_REFUSALS = (PreconditionFailed, NoSuchObject, QuotaExceeded)
+"""After these it is certain that nothing was stored."""
+_OTHER_PARTS = (
+    "An earlier request may have completed this upload with other parts. Repeat that one, or abort the upload."
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,54 +126,47 @@ class Completion:
                 with suppress(StoreError):
                     await self._uploads.finish(upload)
                 return info
-        async with self._claimed(upload) as claimed:
-            if call.settings.versioning:
-                await self._refuse_other_parts(call, named)
+        claimed = await self._uploads.claim(upload)
+        try:
             attempts = await self._uploads.attempts(claimed)
             parts = choose_parts(named, attempts)
-            size_bytes = sum(part.size_bytes for part in parts)
+            etag, size_bytes = etag_of_parts([part.etag for part in parts]), sum(part.size_bytes for part in parts)
+            if upload.pinned_etag not in ("", etag):
+                raise S3Error("InvalidPart", _OTHER_PARTS, fields=(("UploadId", upload.upload_id.decode()),))
             check_size(call.headers.get(b"x-amz-mp-object-size"), size_bytes)
-            # A customer's key is needed only for checksums, which are encrypted with it.
-            key = customer_key(call.headers)
-            with_key = key is not None or any(part.algorithm for part in parts)
-            encryption = claimed.encryption(key) if with_key else None
-            envelope = None if with_key else claimed.marker.envelope
-            metadata = claimed.object_metadata
-            metadata |= await self._checksum(call, claimed, named, parts)
-            metadata[UPLOAD_ID] = claimed.upload_id.decode()
+            request = await self._request(call, claimed, named, parts, conditions)
+            if call.settings.versioning:
+                claimed = await self._uploads.pin(claimed, etag)
+            manifest = _manifest(claimed, parts)
             info = await self._store.put_manifest(
-                call.account,
-                call.bucket,
-                call.key,
-                _manifest(claimed, parts),
-                etag_of_parts([part.etag for part in parts]),
-                size_bytes,
-                PutObjectRequest(
-                    claimed.marker.content_type, metadata, conditions, encryption=encryption, envelope=envelope
-                ),
+                call.account, call.bucket, call.key, manifest, etag, size_bytes, request
             )
+        except BaseException as error:
+            await self._uploads.give_back(
+                claimed.with_pin(upload.pinned_etag) if isinstance(error, _REFUSALS) else claimed
+            )
+            raise
         chosen = {part.name for part in parts}
         with suppress(StoreError):  # the object is there; what cannot be tidied up now is found by the next request
+            if upload.pinned_etag:  # the earlier version may use other attempts at the same parts
+                chosen |= await self._uploads.parts_in_use(claimed)
             await self._uploads.end(claimed, [part for part in attempts if part.name not in chosen])
         return info
 
-    @asynccontextmanager
-    async def _claimed(self, upload: Upload) -> AsyncIterator[Upload]:
-        """The upload, claimed; given back if what is done with it fails."""
-        claimed = await self._uploads.claim(upload)
-        try:
-            yield claimed
-        except BaseException:
-            await self._uploads.give_back(claimed)
-            raise
-
-    async def _refuse_other_parts(self, call: Call, named: Sequence[NamedPart]) -> None:
-        """Raises InvalidPart if a completion that failed late made a version of other parts, which this one would remove."""
-        try:
-            await self._completed_before(call, named)
-        except S3Error as error:
-            if error.code != "NoSuchUpload":
-                raise
+    async def _request(
+        self, call: Call, upload: Upload, named: Sequence[NamedPart], parts: Sequence[Part], conditions: Conditions
+    ) -> PutObjectRequest:
+        """The object's metadata, checksum and encryption."""
+        # A customer's key is needed only for checksums, which are encrypted with it.
+        key = customer_key(call.headers)
+        with_key = key is not None or any(part.algorithm for part in parts)
+        encryption = upload.encryption(key) if with_key else None
+        envelope = None if with_key else upload.marker.envelope
+        metadata = upload.object_metadata | await self._checksum(call, upload, named, parts)
+        metadata[UPLOAD_ID] = upload.upload_id.decode()
+        return PutObjectRequest(
+            upload.marker.content_type, metadata, conditions, encryption=encryption, envelope=envelope
+        )
 
     async def _completed_before(self, call: Call, named: Sequence[NamedPart]) -> ObjectInfo:
         """The object that this upload became already. Raises NoSuchUpload."""

@@ -70,7 +70,8 @@ CHECKSUM_TYPE = "sys:upload-checksum-type"
 INITIATOR = "sys:upload-initiator"
 UPLOAD_ID = "sys:upload-id"
 """On the completed object: which upload made it, so that a repeated completion is recognised."""
-_OF_THE_UPLOAD = frozenset((ALGORITHM, CHECKSUM_TYPE, INITIATOR))
+_PINNED_ETAG = "sys:upload-etag"
+_OF_THE_UPLOAD = frozenset((ALGORITHM, CHECKSUM_TYPE, INITIATOR, _PINNED_ETAG))
 
 _PAGE = 1000
 _OPEN = b""
@@ -99,6 +100,16 @@ class Upload:
     def checksum_type(self) -> str:
         """FULL_OBJECT or COMPOSITE; "" where there is no checksum."""
         return self.marker.metadata.get(CHECKSUM_TYPE, "")
+
+    @property
+    def pinned_etag(self) -> str:
+        """Of the version that an earlier completion may have stored; "" if none got that far."""
+        return self.marker.metadata.get(_PINNED_ETAG, "")
+
+    def with_pin(self, etag: str) -> Upload:
+        """The upload as the next write of its marker will store it."""
+        metadata = {name: value for name, value in self.marker.metadata.items() if name != _PINNED_ETAG}
+        return replace(self, marker=replace(self.marker, metadata=metadata | ({_PINNED_ETAG: etag} if etag else {})))
 
     @property
     def object_metadata(self) -> dict[str, str]:
@@ -184,6 +195,10 @@ class UploadStore:
             raise S3Error("SlowDown", "Another request is completing this upload. Please try again.")
         return await self._rewrite(upload, self._random_bytes(_CLAIM_RANDOM_BYTES))
 
+    async def pin(self, claimed: Upload, etag: str) -> Upload:
+        """Record that a version with this etag is about to be stored, and renew the claim. Raises as `claim`."""
+        return await self._rewrite(claimed.with_pin(etag), self._random_bytes(_CLAIM_RANDOM_BYTES))
+
     def _claim_is_old(self, upload: Upload) -> bool:
         """Whether whoever claimed the upload counts as dead."""
         return self._now_us() - upload.marker.modified_us >= self._settings.completion_s_max * 1_000_000
@@ -266,10 +281,10 @@ class UploadStore:
         False if the claim was lost. Raises StoreError.
         """
         attempts = await self.attempts(claimed)
-        used = await self._used_by_object(claimed)
+        used = await self.parts_in_use(claimed)
         return await self.end(claimed, [part for part in attempts if part.name not in used])
 
-    async def _used_by_object(self, upload: Upload) -> set[bytes]:
+    async def parts_in_use(self, upload: Upload) -> set[bytes]:
         """The parts that the key's object and versions consist of: the upload's, if a completion died before its end."""
         used: set[bytes] = set()
         for key in await self._keys_of_object(upload):

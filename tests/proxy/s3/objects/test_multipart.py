@@ -15,9 +15,10 @@ from proxy.http.message import Request
 from proxy.s3.app import S3App
 from proxy.s3.body.checksums import composite, digest, encode
 from proxy.s3.settings import PART_BYTES_MIN, S3Settings
-from proxy.store.model import ListQuery
+from proxy.store.model import ListQuery, Unavailable
 from proxy.store.upload_names import parts_container
 from tests.proxy.s3.client import Answer, S3Client, S3World
+from tests.proxy.s3.steps import keep_versions
 
 FIRST = b"A" * PART_BYTES_MIN
 LAST = b"the last part"
@@ -460,3 +461,39 @@ async def test_parameters_of_parts_are_checked(world: S3World) -> None:
         ("partNumber=1&uploadId=%00%FF", "NoSuchUpload"),
     ):
         assert (await main("PUT", "/bucket/key", b"x", query=query)).code == code, query
+
+
+async def test_a_retried_completion_damages_no_version(world: S3World, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A completion stores its version, fails, and is overwritten: a retry must name the same parts, and both stay whole."""
+    main, put_manifest = world.main, world.store.put_manifest
+
+    async def fail_late(*arguments: object) -> None:
+        await put_manifest(*arguments)
+        raise Unavailable("the acknowledgement is lost")
+
+    await keep_versions(main)
+    upload_id = await begin(main)
+    parts = [(1, await send(main, upload_id, 1, FIRST)), (2, await send(main, upload_id, 2, LAST))]
+    with monkeypatch.context() as patch:
+        patch.setattr(world.store, "put_manifest", fail_late)
+        assert (await finish(main, upload_id, parts)).status == 503
+    await main("PUT", "/bucket/key", b"between")
+    assert (await finish(main, upload_id, parts, headers={"if-none-match": "*"})).status == 412
+    assert (await finish(main, upload_id, parts[:1])).code == "InvalidPart"
+    await send(main, upload_id, 2, LAST)
+    assert (await finish(main, upload_id, parts)).status == 200
+    versions = (await main("GET", "/bucket", query="versions")).texts("Version/VersionId")
+    bodies = [(await main("GET", "/bucket/key", query=f"versionId={version}")).body for version in versions]
+    assert bodies == [FIRST + LAST, b"between", FIRST + LAST]
+
+
+async def test_a_refused_completion_may_be_retried_with_other_parts(world: S3World) -> None:
+    """A failed condition stores nothing, so it does not bind the upload to its parts."""
+    main = world.main
+    await keep_versions(main)
+    await main("PUT", "/bucket/key", b"before")
+    upload_id = await begin(main)
+    first, second = await send(main, upload_id, 1, b"one"), await send(main, upload_id, 2, b"two")
+    assert (await finish(main, upload_id, [(1, first)], headers={"if-none-match": "*"})).status == 412
+    assert (await finish(main, upload_id, [(2, second)])).status == 200
+    assert (await main("GET", "/bucket/key")).body == b"two"
