@@ -1,4 +1,4 @@
-"""`ringstead backup cluster` and `ringstead restore`: settings, keys, topology, users and the scheduler's records."""
+"""`ringstead backup cluster` and `ringstead restore`: settings, keys, topology, users, buckets and scheduler records."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from ringstead.control_data.archive import Backup, SavedRecord
     from ringstead.control_data.restore import Step
 
-PARTS: Final = ("files", "users", "scheduler")
+PARTS: Final = ("files", "users", "buckets", "scheduler")
 EXIT_UNFINISHED: Final = 3
 
 
@@ -28,7 +28,7 @@ EXIT_UNFINISHED: Final = 3
 @data_option
 @config_option
 def backup_cluster(file: Path, data: Path, config: Path | None) -> None:
-    """Write settings, keys, topology, users and the scheduler's records to a new FILE (- for a pipe).
+    """Write settings, keys, topology, users, buckets' settings and the scheduler's records to a new FILE (- for a pipe).
 
     Objects are not in it. `ringstead restore` reads it.
     """
@@ -62,8 +62,10 @@ def backup_cluster(file: Path, data: Path, config: Path | None) -> None:
     except OSError as error:
         raise RingsteadError(f"{file}: {error.strerror}") from error
     users = count_text(sum(one.kind == "users" for one in backup.records), "user")
+    buckets = count_text(sum(one.kind == "buckets" for one in backup.records), "bucket")
     scheduler = "the scheduler's records" if backup.scheduler else "no scheduler records (none found from this machine)"
-    click.echo(f"Backed up {count_text(len(backup.files), 'file')}, {users} and {scheduler}.", err=piped)
+    files = count_text(len(backup.files), "file")
+    click.echo(f"Backed up {files}, the settings of {buckets}, {users} and {scheduler}.", err=piped)
     click.echo("The backup holds the cluster's keys. Keep it secret, and outside this cluster.", err=piped)
 
 
@@ -80,7 +82,7 @@ def restore(
 ) -> None:
     """Bring back what is missing from a FILE of `ringstead backup cluster` (- for a pipe).
 
-    Exit code 3: users are not restored yet. Start the cluster and run this again.
+    Exit code 3: users and buckets are not restored yet. Start the cluster and run this again.
     """
     from ringstead.control_data import archive
     from ringstead.control_data.restore import KEEP, moved
@@ -108,7 +110,7 @@ def restore(
     elif not changes and not waiting:
         click.echo("Nothing is missing.")
     if waiting:
-        click.echo(f"Users are not restored yet: {waiting}. Run this again when the cluster is up.")
+        click.echo(f"Users and buckets are not restored yet: {waiting}. Run this again when the cluster is up.")
         context.exit(0 if dry_run else EXIT_UNFINISHED)
 
 
@@ -144,14 +146,15 @@ def _plan(backup: Backup, proxy_file: Path, parts: Collection[str], overwrite: b
                 f"the files are those of {backup.node}, and this is {proxy.node}; leave them out with --only"
             )
         steps += plans.file_steps(backup, overwrite=overwrite)
-    if "users" not in parts:
+    saved = [one for one in backup.records if ("buckets" if one.kind == "buckets" else "users") in parts]
+    if not saved:
         return steps, ""
     if not all(normal(path).exists() for path in (proxy_file, proxy.cluster_key_file, proxy.ring_file)):
         return steps, "they are kept in the object store"
 
     async def compare() -> list[Step]:
         async with open_store(proxy) as store:
-            return plans.record_steps(backup, await read_records(store), MasterKeyFile(proxy).load, overwrite=overwrite)
+            return plans.record_steps(saved, await read_records(store), MasterKeyFile(proxy).load, overwrite=overwrite)
 
     try:
         return steps + run_command(compare), ""

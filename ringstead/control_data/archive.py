@@ -41,7 +41,7 @@ class SavedFile:
 
 @dataclass(frozen=True, slots=True)
 class SavedRecord:
-    """An object of the reserved account. `kind` is its container's name without the leading NUL."""
+    """A quota, a bucket, or an object of the reserved account, whose `kind` is its container's name without the NUL."""
 
     kind: str
     name: str

@@ -25,6 +25,7 @@ from proxy.store.encryption.keyring import unseal
 from ring.text import plain_utf8, text_of
 from ringstead.control_data.archive import Backup, Places, SavedFile, SavedRecord
 from ringstead.control_data.backup import normal
+from ringstead.control_data.bucket_records import BUCKETS, would_change
 from ringstead.control_data.replication import marker_path
 from ringstead.control_data.sqlite_file import SqliteFile, sqlite_path, write_whole
 from ringstead.control_data.store_records import KEYRING, NODES, OBJECTS, QUOTAS, TABLES
@@ -99,18 +100,22 @@ def file_steps(backup: Backup, *, overwrite: bool) -> list[Step]:
 
 
 def record_steps(
-    backup: Backup, present: Sequence[SavedRecord], master_keys: Callable[[], list[bytes]], *, overwrite: bool
+    saved: Sequence[SavedRecord],
+    present: Sequence[SavedRecord],
+    master_keys: Callable[[], list[bytes]],
+    *,
+    overwrite: bool,
 ) -> list[Step]:
     """For records that the store lacks or has with another content. Raises UsageError, KeysUnavailable."""
     stored = {(one.kind, one.name): one.data for one in present}
     steps = []
-    for one in backup.records:
-        if one.kind not in (*OBJECTS, *TABLES, QUOTAS):
+    for one in saved:
+        if one.kind not in (*OBJECTS, *TABLES, QUOTAS, BUCKETS):
             raise UsageError(f"the backup has records ({one.kind!r}) of a later version; restore it with that one")
         data, subject = stored.get((one.kind, one.name)), f"{one.kind}/{one.name}"
         if data is None:
             steps.append(Step(ADD, subject, one))
-        elif data == one.data or one.kind == NODES:
+        elif data == one.data or one.kind == NODES or (one.kind == BUCKETS and not would_change(data, one.data)):
             continue
         elif one.kind != KEYRING:
             steps.append(Step(REPLACE if overwrite else KEEP, subject, one))

@@ -1,7 +1,7 @@
-"""The store's records that a backup holds: users, projects and their quotas, keys, nodes and event targets.
+"""The store's records that a backup holds: users, projects and their quotas, keys, nodes, event targets and buckets.
 
-They are copied as they are stored, with their secrets still encrypted. Queues, logs, images and what describes buckets are
-left out: they belong to the objects.
+They are copied as they are stored, with their secrets still encrypted. Queues, logs and images are left out:
+they belong to the objects.
 
 Invariant: an answer that may be out of date is an error. A backup is complete or is not made.
 """
@@ -9,7 +9,6 @@ Invariant: an answer that may be out of date is an error. A backup is complete o
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -30,6 +29,7 @@ from proxy.store.row_table import RowTable
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
 from ringstead.control_data.archive import SavedRecord
+from ringstead.control_data.bucket_records import BUCKETS, read_buckets, write_bucket
 
 KEYRING: Final = "keys"
 NODES: Final = "nodes"
@@ -52,7 +52,10 @@ async def read_records(store: ObjectStore) -> list[SavedRecord]:
             _require((await store.head_container(RESERVED_ACCOUNT, _container(kind))).consistency)
             rows = await RowTable(store.containers, _container(kind)).all()
             records += [SavedRecord(kind, row.name.decode(), "", bytes(row.payload)) for row in rows]
-    return records + await _read_quotas(store, records)
+    of_users = (one.name.partition(":")[0] for one in records if one.kind == "users")
+    for project in sorted({DEFAULT_PROJECT, *of_users, *(await RegistryStore(store).read()).projects}):
+        records += [*await _read_quota(store, project), *await read_buckets(store, project)]
+    return records
 
 
 async def write_record(store: ObjectStore, record: SavedRecord) -> None:
@@ -62,6 +65,8 @@ async def write_record(store: ObjectStore, record: SavedRecord) -> None:
         await store.keys.restore(record.data)
     elif record.kind == QUOTAS:
         await store.create_account(f"AUTH_{record.name}", json.loads(record.data))
+    elif record.kind == BUCKETS:
+        await write_bucket(store, record)
     elif record.kind in TABLES:
         await RowTable(store.containers, container).put(name, record.data)
     else:
@@ -85,15 +90,10 @@ async def _read_objects(store: ObjectStore, kind: str) -> list[SavedRecord]:
         query = ListQuery(marker=page.next_marker)
 
 
-async def _read_quotas(store: ObjectStore, records: Sequence[SavedRecord]) -> list[SavedRecord]:
-    of_users = (one.name.partition(":")[0] for one in records if one.kind == "users")
-    quotas = []
-    for project in sorted({DEFAULT_PROJECT, *of_users, *(await RegistryStore(store).read()).projects}):
-        metadata = await store.account_metadata(f"AUTH_{project}") or {}
-        limits = {item: metadata.get(item, "") for item in ACCOUNT_QUOTA}
-        if any(limits.values()):
-            quotas.append(SavedRecord(QUOTAS, project, "", json.dumps(limits).encode()))
-    return quotas
+async def _read_quota(store: ObjectStore, project: str) -> list[SavedRecord]:
+    metadata = await store.account_metadata(f"AUTH_{project}") or {}
+    limits = {item: metadata.get(item, "") for item in ACCOUNT_QUOTA}
+    return [SavedRecord(QUOTAS, project, "", json.dumps(limits).encode())] if any(limits.values()) else []
 
 
 def _container(kind: str) -> bytes:

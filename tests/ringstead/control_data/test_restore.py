@@ -11,11 +11,14 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
+import boto3
 import pytest
 import requests
 import trio
 from sqlalchemy import text
 
+from proxy.s3.buckets.inventory import SCHEDULE
+from proxy.store.row_table import RowTable
 from ringstead.cli import cli
 from ringstead.commands.access import Target, open_store
 from ringstead.control_data import archive, postgresql
@@ -28,6 +31,17 @@ from tests.support.postgresql import find_binaries, run_postgresql
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
+
+TAGS = {"TagSet": [{"Key": "team", "Value": "café"}]}
+LOCK = {"ObjectLockEnabled": "Enabled", "Rule": {"DefaultRetention": {"Mode": "GOVERNANCE", "Days": 1}}}
+PUBLIC = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": "arn:aws:s3:::vault/*"}
+INVENTORY = {
+    "Id": "daily",
+    "IsEnabled": True,
+    "IncludedObjectVersions": "Current",
+    "Schedule": {"Frequency": "Daily"},
+    "Destination": {"S3BucketDestination": {"Bucket": "arn:aws:s3:::plain", "Format": "CSV"}},
+}
 
 
 def run(data: Path, *words: object, code: int = 0) -> str:
@@ -44,6 +58,11 @@ def attempt(data: Path, *words: object) -> str:
         return ""
 
 
+def s3_of(cluster: TestCluster):
+    keys = {name.lower(): cluster.credentials[name] for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")}
+    return boto3.client("s3", "us-east-1", endpoint_url=cluster.endpoint, **keys)
+
+
 @pytest.fixture(scope="module")
 def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
     folder = tmp_path_factory.mktemp("restore")
@@ -54,13 +73,20 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
 
 @pytest.fixture(scope="module")
 def file(source: TestCluster) -> Path:
-    """A backup with a user, a quota, a master key, a named key, an event target and a server."""
+    """A backup with a user, a quota, a master key, a named key, an event target, two buckets and a server."""
     data = source.data
     run(data, "user", "add", "alice", "--project", "photos")
     run(data, "bucket", "quota", "--project", "photos", "--objects", "777")
     run(data, "key", "master", "add")
     run(data, "key", "create", "payroll")
     run(data, "notify", "add", "hook", f"{source.endpoint}/hook")
+    s3 = s3_of(source)
+    s3.create_bucket(Bucket="plain")
+    s3.put_bucket_tagging(Bucket="plain", Tagging=TAGS)
+    s3.create_bucket(Bucket="vault", ObjectLockEnabledForBucket=True)
+    s3.put_object_lock_configuration(Bucket="vault", ObjectLockConfiguration=LOCK)
+    s3.put_bucket_policy(Bucket="vault", Policy=json.dumps({"Version": "2012-10-17", "Statement": [PUBLIC]}))
+    s3.put_bucket_inventory_configuration(Bucket="vault", Id="daily", InventoryConfiguration=INVENTORY)
     until(lambda: '"up"' in attempt(data, "pool", "list", "--json"), source.logs)
     run(data, "server", "create", "web", "--flavor", "tiny", "--template", "Debian Bookworm 12", "--wait")
     assert "2 users and the scheduler's records" in run(data, "backup", "cluster", data.parent / "backup.tgz")
@@ -90,6 +116,25 @@ def test_a_running_cluster_gets_only_what_it_lacks(source: TestCluster, file: Pa
     assert "newer" in run(data, "key", "list")
 
 
+def test_bucket_settings_are_reset_but_locks_stay(source: TestCluster, file: Path) -> None:
+    """--replace brings tags back and removes newer CORS rules, but does not shorten a default retention."""
+    data, s3 = source.data, s3_of(source)
+    longer = LOCK | {"Rule": {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 9}}}
+    s3.delete_bucket_tagging(Bucket="plain")
+    s3.put_object_lock_configuration(Bucket="vault", ObjectLockConfiguration=longer)
+    s3.put_bucket_cors(
+        Bucket="vault", CORSConfiguration={"CORSRules": [{"AllowedOrigins": ["*"], "AllowedMethods": ["GET"]}]}
+    )
+    assert "buckets/" not in run(data, "restore", file, "--only", "users", "--dry-run")
+    assert run(data, "restore", file, "--only", "buckets", "--yes").count("keep    buckets/") == 2
+    assert "Restored 2 items" in run(data, "restore", file, "--only", "buckets", "--replace", "--yes")
+    assert s3.get_bucket_tagging(Bucket="plain")["TagSet"] == TAGS["TagSet"]
+    assert s3.get_object_lock_configuration(Bucket="vault")["ObjectLockConfiguration"] == longer
+    with pytest.raises(s3.exceptions.ClientError, match="NoSuchCORSConfiguration"):
+        s3.get_bucket_cors(Bucket="vault")
+    assert "Nothing is missing" in run(data, "restore", file, "--only", "buckets", "--replace")
+
+
 def test_a_lost_machine_is_rebuilt(source: TestCluster, file: Path) -> None:
     """From the backup alone: the old password works, all records are back, and they agree with the pool."""
     data = source.data
@@ -102,7 +147,9 @@ def test_a_lost_machine_is_rebuilt(source: TestCluster, file: Path) -> None:
     until(lambda: attempt(data, "restore", file, "--yes"), source.logs)
     assert "Nothing is missing" in run(data, "restore", file)
     account, token = source.log_in()
-    assert requests.put(f"{account}/c", headers={"X-Auth-Token": token}).status_code == 201
+    assert requests.put(f"{account}/vault/a", b"back", headers={"X-Auth-Token": token}).status_code == 201
+    assert requests.get(f"{source.endpoint}/vault/a").content == b"back"
+    assert s3_of(source).head_object(Bucket="vault", Key="a")["ObjectLockMode"] == "GOVERNANCE"
     assert "payroll" in run(data, "key", "list")
     assert "777" in run(data, "bucket", "quota", "--project", "photos")
     assert "hook" in run(data, "notify", "list")
@@ -111,6 +158,7 @@ def test_a_lost_machine_is_rebuilt(source: TestCluster, file: Path) -> None:
 
     async def names() -> set[str]:
         async with open_store(Target(data).settings()) as store:
+            assert await RowTable(store.containers, SCHEDULE).count() == 1
             return {one.name for one in await read_records(store)}
 
     assert trio.run(names) == {one.name for one in archive.loads(file.read_bytes()).records}

@@ -1,0 +1,88 @@
+"""Buckets in a backup: their names and settings, without objects.
+
+Problem: S3 clients copy objects back after a loss, but not policies, lifecycle rules, encryption or object lock.
+
+Idea: all settings are the container's metadata, which is saved as it is. A restore also makes what lies beside it: the claim
+on the S3 name, and the schedule of inventories.
+
+Invariants:
+- Versioning and object lock of a bucket that exists are never changed: its versions depend on them.
+- A migration is not resumed. What clients deleted during it is not in the backup, and would come back.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Final
+
+from proxy.s3.buckets.inventory import INVENTORY, SCHEDULE
+from proxy.store.bucket_names import BucketNames
+from proxy.store.catalogs import is_live, items_of
+from proxy.store.model import ListedContainer, ListQuery, Metadata, NoSuchAccount, Unavailable
+from proxy.store.names import CONTAINER, ObjectName, container_key
+from proxy.store.object_lock import OBJECT_LOCK
+from proxy.store.row_table import RowTable
+from proxy.store.settings import MIGRATED, SOURCE, VERSIONING
+from proxy.store.store import ObjectStore
+from ringstead.control_data.archive import SavedRecord
+
+BUCKETS: Final = "buckets"
+"""The kind of record. Its name is PROJECT/BUCKET."""
+
+
+async def read_buckets(store: ObjectStore, project: str) -> list[SavedRecord]:
+    """Those of a project. Raises StoreError."""
+    account, claims, records = f"AUTH_{project}", BucketNames(store, store.now_us), []
+    for bucket in await _names(store, account):
+        settings = await _settings(store, account, bucket)
+        if settings is not None:
+            saved = {"settings": settings, "claimed": await claims.owner(bucket) == account}
+            records.append(SavedRecord(BUCKETS, f"{project}/{bucket.decode()}", "", json.dumps(saved).encode()))
+    return records
+
+
+async def write_bucket(store: ObjectStore, record: SavedRecord) -> None:
+    """Create a bucket, or reset its settings. A project that has taken the S3 name since keeps it. Raises StoreError."""
+    project, _, name = record.name.partition("/")
+    account, bucket, saved = f"AUTH_{project}", name.encode(), json.loads(record.data)
+    await store.create_account(account, {})
+    if saved["claimed"]:
+        await BucketNames(store, store.now_us).claim(bucket, account)
+    present = await _settings(store, account, bucket)
+    changes = saved["settings"] if present is None else _changes(present, saved["settings"])
+    for item in changes:
+        if item.startswith(INVENTORY):
+            row = ObjectName(account, bucket, item.removeprefix(INVENTORY).encode()).key
+            await RowTable(store.containers, SCHEDULE).put(row, b"%d" % store.now_us())
+    await store.create_container(account, bucket, changes)  # last: an interrupted restore finds this step still to do
+
+
+def would_change(present: bytes, saved: bytes) -> bool:
+    """Whether restoring the second record's data changes the bucket that the first describes."""
+    return bool(_changes(json.loads(present)["settings"], json.loads(saved)["settings"]))
+
+
+def _changes(present: Metadata, saved: Metadata) -> dict[str, str]:
+    items = {*present, *saved} - {VERSIONING, OBJECT_LOCK}
+    return {item: saved.get(item, "") for item in items if present.get(item) != saved.get(item)}
+
+
+async def _settings(store: ObjectStore, account: str, bucket: bytes) -> Metadata | None:
+    catalog = await store.certain_catalog(CONTAINER, container_key(account, bucket))
+    if catalog is None or not is_live(catalog):
+        return None
+    return {item: value for item, value in items_of(catalog).items() if item not in (SOURCE, MIGRATED)}
+
+
+async def _names(store: ObjectStore, account: str) -> list[bytes]:
+    names: list[bytes] = []
+    while True:
+        try:
+            page = await store.list_containers(account, ListQuery(marker=names[-1] if names else b""))
+        except NoSuchAccount:
+            return []
+        if page.account.consistency.degraded:
+            raise Unavailable("the list of buckets may be out of date; `ringstead status` says which devices are down")
+        names += [item.name for item in page.items if isinstance(item, ListedContainer)]
+        if not page.truncated:
+            return names
