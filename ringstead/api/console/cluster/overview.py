@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 import trio
@@ -19,6 +19,7 @@ from proxy.monitoring.health.room_history import RoomHistory
 from proxy.monitoring.health.verdict import Level
 from proxy.store.model import NoSuchAccount, StoreError
 from proxy.store.quota_limits import ACCOUNT_QUOTA, quota_of
+from ringstead.api.console.cloud.things import link
 from ringstead.api.console.cluster.backup_summary import BackupSummaries
 from ringstead.api.console.cluster.charts import chart
 from ringstead.api.console.cluster.survey import TONES, Survey, sentence, survey
@@ -41,8 +42,10 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.figures import age_text, size_text
+from scheduler.records.types import ServerRecord
 from scheduler.service.backups import ShowProtection
 from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.service.failures import ListFailed
 from scheduler.service.hosts import ListHosts
 from scheduler.service.quotas import QuotaDetails, ShowQuota
 from scheduler.service.tasks import ListTasks, WaitForTask
@@ -83,6 +86,7 @@ async def overview(visit: Visit) -> Page:
         await _add("Storage", _project_storage, visit, parts)
     if visit.may("server.list"):
         await _add("Servers", _hosts if visit.admin else _project_servers, visit, parts)
+        await _add("Failures", _failures, visit, parts)
         await _add("Tasks", _tasks, visit, parts)
         await _add("Backups", _backups, visit, parts)
     rows = [Beside(row) for row in (parts.tiles, parts.charts, [*parts.rest, _endpoints(visit)]) if row]
@@ -215,6 +219,13 @@ async def _hosts(visit: Visit, parts: _Parts) -> None:
             Meter(share, f"{share:.0%} of hosts' memory"),
         )
     )
+
+
+async def _failures(visit: Visit, parts: _Parts) -> None:
+    for record in await visit.ask(ListFailed(parts.project)):
+        kind, path = ("Server", "/servers/show") if isinstance(record, ServerRecord) else ("Volume", "/volumes/show")
+        named, owner = link(record, path), "" if parts.project else f" of project {record.project}"
+        parts.concerns.append(replace(named, text=f"{kind} {named.text}{owner} has failed."))
 
 
 async def _backups(visit: Visit, parts: _Parts) -> None:

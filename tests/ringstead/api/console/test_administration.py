@@ -16,6 +16,8 @@ from proxy.identity.users import UnknownAccessKey
 from proxy.store.quota_limits import ACCOUNT_QUOTA, Quota, quota_of
 from ringstead.api.console.app import ROUTES
 from ringstead.api.core.audit import KEPT_DAYS, Entry
+from scheduler.records.tables import SERVERS, VOLUMES
+from scheduler.service.volumes import CreateVolume
 from tests.ringstead.api.console.visitor import Visitor, new_visitor
 from tests.ringstead.api.support import PASSWORD, served_api
 
@@ -109,6 +111,26 @@ async def test_quotas_and_hosts(tmp_path):
             if route.handler.__module__.split(".")[3] in ("admin", "cluster") and not route.path.startswith("/ring"):
                 for send in (admin.get, admin.post):
                     assert (await send(route.path, **junk)).status_code != 500, route.path
+
+
+async def test_the_overview_names_what_has_failed(tmp_path):
+    """A failed server or volume is shown to its project and to administrators, with a link, and to nobody else."""
+    async with served_api(tmp_path) as api:
+        admin, member = await new_visitor(api, name="root", admin=True), await new_visitor(api)
+        await api.cloud.create("web")
+        await api.cloud.do(CreateVolume("data", "other", 1 << 23, zone="z1"))
+        assert "has failed" not in (await admin.get("/")).text
+        with api.cloud.controller.tools.database.engine.begin() as connection:
+            for table in (SERVERS, VOLUMES):
+                connection.execute(table.update().values(state="error"))
+        for visitor, expected in (
+            (admin, ["Server web of project demo", "Volume data of project other"]),
+            (member, ["Server web"]),
+        ):
+            links = re.findall(r'href="([^"]*)"><bdi>([^<]*) has failed', (await visitor.get("/")).text)
+            assert [text for _, text in links] == expected
+            for path, _ in links:
+                assert (await visitor.client.get(html.unescape(path))).status_code == 200
 
 
 async def test_without_a_cloud(api):
