@@ -16,6 +16,7 @@ committed or not, and never forgotten half-way.
 
 from __future__ import annotations
 
+import json
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -24,6 +25,7 @@ from sqlite3 import SQLITE_BUSY, OperationalError
 from sqlite3 import Connection as SqliteConnection
 from typing import Any, Final, TypeVar
 
+import orjson
 import trio
 from sqlalchemy import Connection, Engine, create_engine, event, make_url
 
@@ -68,7 +70,9 @@ def sqlite_write_counts(connection: Connection) -> tuple[int, ...]:
 
 def _open_sqlite(url: str, pool: Mapping[str, Any]) -> Engine:
     # `isolation_level` None: the driver begins nothing by itself.
-    engine = create_engine(url, connect_args={"isolation_level": None, "timeout": LOCK_TIMEOUT_S}, **pool)
+    engine = create_engine(
+        url, connect_args={"isolation_level": None, "timeout": LOCK_TIMEOUT_S}, json_deserializer=_parse_json, **pool
+    )
 
     @event.listens_for(engine, "connect")
     def set_pragmas(connection: SqliteConnection, _: Any) -> None:
@@ -81,6 +85,14 @@ def _open_sqlite(url: str, pool: Mapping[str, Any]) -> Engine:
         connection.exec_driver_sql("BEGIN IMMEDIATE")
 
     return engine
+
+
+def _parse_json(text: str) -> Any:
+    """orjson is several times faster, but refuses some of what `json` has written: Infinity, and lone surrogates."""
+    try:
+        return orjson.loads(text)
+    except orjson.JSONDecodeError:
+        return json.loads(text)
 
 
 def _use_write_ahead_log(connection: SqliteConnection) -> None:

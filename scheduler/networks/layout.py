@@ -153,12 +153,16 @@ def read_ports(connection: Connection, server_id: str) -> list[Port]:
     ]
 
 
+def read_own_layout(connection: Connection, server_id: str) -> Layout:
+    """Enough of the layout to show one server: its ports, and whether it is a router."""
+    router = store.find(connection, RouterRecord, server_id)
+    return Layout({server_id: read_ports(connection, server_id)}, {}, {server_id: router} if router else {})
+
+
 def read_layout_for(connection: Connection, server_id: str) -> Layout:
     """Enough of the layout for one server's cards. Only routers and security groups depend on other ports."""
-    ports = read_ports(connection, server_id)
-    if any(port.groups for port in ports) or store.find(connection, RouterRecord, server_id) is not None:
-        return read_layout(connection)
-    return Layout({server_id: ports}, {}, {})
+    own = read_own_layout(connection, server_id)
+    return read_layout(connection) if own.routers or any(port.groups for port in own.all_ports()) else own
 
 
 def read_layout(connection: Connection) -> Layout:

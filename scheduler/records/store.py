@@ -12,6 +12,7 @@ Statements are built once for each shape and take their values as parameters: bu
 from __future__ import annotations
 
 import dataclasses
+import sys
 import typing
 from collections.abc import Mapping
 from enum import Enum
@@ -154,7 +155,7 @@ def find(connection: Connection, kind: type[R], record_id: str | int, *, lock: b
 def all_of(connection: Connection, kind: type[R], **where: Any) -> list[R]:
     """All records of a kind (with these values in these columns), in the order of names or ids."""
     rows = connection.execute(_select(TABLES[kind], *where), {name: _plain(value) for name, value in where.items()})
-    names = tuple(rows.keys())
+    names = _keywords(*rows.keys())
     return [from_values(kind, dict(zip(names, row, strict=True))) for row in rows.all()]
 
 
@@ -192,7 +193,7 @@ def lock_name(connection: Connection, name: str) -> None:
 
 def from_row(kind: type[R], row: Row[Any]) -> R:
     """The row as a value."""
-    return from_values(kind, dict(zip(row._fields, row, strict=True)))
+    return from_values(kind, dict(zip(_keywords(*row._fields), row, strict=True)))
 
 
 def from_values(kind: type[R], values: dict[str, Any]) -> R:
@@ -200,6 +201,12 @@ def from_values(kind: type[R], values: dict[str, Any]) -> R:
     for name, convert in _converters(typing.cast("Any", kind)):
         values[name] = convert(values[name])
     return kind(**values)
+
+
+@cache
+def _keywords(*columns: str) -> tuple[str, ...]:
+    """Python matches an interned keyword by its address. Any other is compared with each parameter's name in turn."""
+    return tuple(sys.intern("".join(name)) for name in columns)
 
 
 @cache

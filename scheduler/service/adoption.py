@@ -13,7 +13,8 @@ from scheduler.lifecycle.operations import NoPlace, TransactionContext
 from scheduler.lifecycle.tools import LACKS
 from scheduler.records import store
 from scheduler.records.types import PoolRecord, TaskState
-from scheduler.service.servers import ServerWork, server_details
+from scheduler.service.server_details import server_details
+from scheduler.service.servers import ServerWork
 from scheduler.service.service import Context, InProject
 from scheduler.service.tasks import PLACE_S_MAX
 

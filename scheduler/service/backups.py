@@ -22,7 +22,8 @@ from scheduler.lifecycle.operations import TransactionContext, check_id, check_z
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord, SourceKind
 from scheduler.records.types import ServerRecord, TaskRecord, VolumeRecord, VolumeState
-from scheduler.service.servers import ServerWork, server_details
+from scheduler.service.server_details import server_details
+from scheduler.service.servers import ServerWork
 from scheduler.service.service import Context, InProject, Request
 from scheduler.service.tasks import await_claim
 from scheduler.service.volumes import VolumeWork, volume_details

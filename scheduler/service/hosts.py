@@ -21,9 +21,9 @@ from scheduler.records import store
 from scheduler.records.tables import SERVERS
 from scheduler.records.types import GroupRecord, HostRecord, PoolRecord, ServerRecord, ServerState, VolumeRecord
 from scheduler.service.pools import all_pools
-from scheduler.service.servers import ServerDetails, server_details
+from scheduler.service.server_details import ServerDetails, details_of_servers
 from scheduler.service.service import Context, Request
-from scheduler.service.volumes import VolumeDetails, volume_details
+from scheduler.service.volumes import VolumeDetails, details_of_volumes
 
 VCPU_RATIO_MIN: Final = 0.1
 CLOUD_PROJECT: Final = "default"
@@ -407,8 +407,8 @@ class ShowZone(Request[ZoneDetails]):
         hosts = await _all_hosts(context)
 
         def read(connection: Connection) -> ZoneDetails:
-            servers = [server_details(connection, server) for server in store.all_of(connection, ServerRecord)]
-            volumes = [volume_details(connection, volume) for volume in store.all_of(connection, VolumeRecord)]
+            servers = details_of_servers(connection, store.all_of(connection, ServerRecord))
+            volumes = details_of_volumes(connection, store.all_of(connection, VolumeRecord))
             inside = [server for server in servers if server.zone == zone]
             return ZoneDetails(
                 zone,

@@ -20,7 +20,7 @@ from scheduler.lifecycle.pools import Pools
 from scheduler.networks import ports, quotas
 from scheduler.networks.addresses import free_count
 from scheduler.networks.errors import Unenforceable
-from scheduler.networks.layout import read_layout
+from scheduler.networks.layout import read_own_layout
 from scheduler.records import store
 from scheduler.records.networks import (
     AddressRecord,
@@ -33,7 +33,7 @@ from scheduler.records.networks import (
 )
 from scheduler.records.types import ServerRecord, ServerState
 from scheduler.service.errors import ErrorKind, ServiceError
-from scheduler.service.servers import ServerDetails, server_details
+from scheduler.service.server_details import ServerDetails, server_details
 from scheduler.service.service import Context, InProject, Request
 
 
@@ -444,7 +444,9 @@ class RemoveCard(InProject[CardWork]):
 
         def remove(transaction: TransactionContext) -> CardWork:
             server = _plain_server(transaction, self.name, self.project)
-            cards = status_of(read_layout(transaction.connection), server.id, guests.get(server.id), None).cards
+            cards = status_of(
+                read_own_layout(transaction.connection, server.id), server.id, guests.get(server.id), None
+            ).cards
             macs = [
                 card.mac
                 for card in cards

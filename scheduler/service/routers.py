@@ -27,7 +27,7 @@ from scheduler.records import store
 from scheduler.records.networks import FloatingIpRecord, NetworkRecord, RouterRecord, SubnetRecord
 from scheduler.records.types import Restart, ServerRecord, ServerState, TaskRecord
 from scheduler.service.networks import card_task, pluggable_server, require_fit
-from scheduler.service.servers import server_details, with_silence
+from scheduler.service.server_details import server_details, with_silence
 from scheduler.service.service import Context, InProject, Request
 from scheduler.service.tasks import await_claim
 

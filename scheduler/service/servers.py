@@ -6,7 +6,7 @@ needs a place, the answer waits until it has one: that there is no room, or no q
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import ClassVar
 
@@ -14,109 +14,44 @@ from sqlalchemy import Connection
 
 from scheduler.errors import RequestError
 from scheduler.hypervisor import PowerAction, VmFacts
-from scheduler.lifecycle import operations, tasks
+from scheduler.lifecycle import operations
 from scheduler.lifecycle.change_operations import label_server
 from scheduler.lifecycle.labels import Labels, check_description
 from scheduler.lifecycle.networking import hosts as network_hosts
-from scheduler.lifecycle.networking.status import ServerStatus, guests_of, status_of
+from scheduler.lifecycle.networking.status import guests_of, status_of
 from scheduler.lifecycle.operations import NewServer, TransactionContext, known_zone
-from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.requests import request_of
 from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.networks.backend import GuestFacts
-from scheduler.networks.layout import read_layout
+from scheduler.networks.layout import Layout, read_layout, read_own_layout
 from scheduler.placement.placement import Placement, Verdict
 from scheduler.placement.request import ServerRequest
-from scheduler.placement.resources import Host, zone_name
+from scheduler.placement.resources import Host
 from scheduler.records import store
-from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.types import (
     GroupRecord,
     HostRecord,
     ImageRecord,
-    PoolRecord,
     ServerRecord,
-    ServerState,
     SnapshotRecord,
     TaskRecord,
     VolumeRecord,
 )
 from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.service.server_details import ServerDetails, details_of_servers, server_details, silence_of
 from scheduler.service.service import Context, InProject, Request, Resource
 from scheduler.service.tasks import await_adoption, await_claim
 
 
-@dataclass(frozen=True, slots=True)
-class ServerDetails:
-    """A server. `zone`, `host` and `pool` are where it is, empty while it is nowhere; `record.zone` is where it was asked to
-    be. `task` is being worked on. `silence` is `dead` or `pool down` while its host does not answer, and `VM missing` if no
-    pool has its VM: the state is the last that was seen."""
-
-    record: ServerRecord
-    zone: str
-    host: str
-    pool: str
-    image: str
-    group: str
-    volumes: tuple[VolumeRecord, ...]
-    task: TaskRecord | None
-    silence: str = ""
-    hostname: str = ""
-    key_pairs: tuple[str, ...] = ()
-    status: ServerStatus | None = None
-    """Cards, disks and guest; `ListServers` and `ShowServer` have it."""
-
-
-def server_details(connection: Connection, server: ServerRecord) -> ServerDetails:
-    """The server as it is now."""
-    host = store.find(connection, HostRecord, server.host_id) if server.host_id else None
-    pool = store.find(connection, PoolRecord, server.pool_id) if server.pool_id else None
-    image = store.find(connection, ImageRecord, server.image_id) if server.image_id else None
-    group = store.find(connection, GroupRecord, server.group_id) if server.group_id else None
-    told = store.find(connection, FirstBootRecord, server.id)
-    return ServerDetails(
-        server,
-        zone="" if pool is None else zone_name((pool.region, pool.zone)),
-        host="" if host is None else host.name,
-        pool="" if pool is None else pool.name,
-        image="" if image is None else image.name,
-        group="" if group is None else group.name,
-        volumes=tuple(store.all_of(connection, VolumeRecord, server_id=server.id)),
-        task=tasks.open_task(connection, server.id),
-        hostname="" if told is None else told.hostname,
-        key_pairs=() if told is None else told.key_pairs,
-    )
-
-
-def with_silence(details: ServerDetails, links: Mapping[str, PoolLink]) -> ServerDetails:
-    """The same, saying whether its host answers and its VM is there."""
-    silence = silence_of(details.record, links)
-    return replace(details, silence=silence) if silence else details
-
-
-def silence_of(server: ServerRecord, links: Mapping[str, PoolLink]) -> str:
-    """See `ServerDetails.silence`."""
-    link = links.get(server.pool_id)
-    if link is not None and server.id in link.missing:
-        return "VM missing"
-    if link is None or server.state not in (ServerState.ACTIVE, ServerState.PAUSED):
-        return ""
-    if link.problem:
-        return "pool down"
-    hosts = () if link.inventory is None else link.inventory.hosts
-    return "dead" if any(host.uuid == server.host_id and not host.live for host in hosts) else ""
-
-
 def _observed(
-    context: Context, connection: Connection, servers: Iterable[ServerRecord], guests: Mapping[str, GuestFacts]
-) -> list[ServerDetails]:
-    """Servers with what their pools last said of them."""
-    tools, layout, found = context.controller.tools, read_layout(connection), []
-    for server in servers:
-        details = with_silence(server_details(connection, server), tools.pools.links)
-        status = status_of(layout, server.id, guests.get(server.id), None if details.silence else tools.now_s())
-        found.append(replace(details, status=status))
-    return found
+    context: Context, server: ServerDetails, layout: Layout, guests: Mapping[str, GuestFacts]
+) -> ServerDetails:
+    """The server with what its pool last said of it."""
+    tools, key = context.controller.tools, server.record.id
+    silence = silence_of(server.record, tools.pools.links)
+    return replace(
+        server, silence=silence, status=status_of(layout, key, guests.get(key), None if silence else tools.now_s())
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -281,9 +216,11 @@ class ListServers(Request[tuple[ServerDetails, ...]]):
             zone = known_zone(connection, self.zone)
             records = store.all_of(connection, ServerRecord, **({"project": self.project} if self.project else {}))
             shown = context.visible("server", [each for each in records if {*self.tags} <= {*each.tags}])
-            found = _observed(context, connection, shown, guests)
+            layout = read_layout(connection)
             return tuple(
-                each for each in found if zone in ("", each.zone) and self.state in ("", each.record.state.value)
+                _observed(context, each, layout, guests)
+                for each in details_of_servers(connection, shown)
+                if zone in ("", each.zone) and self.state in ("", each.record.state.value)
             )
 
         return await context.controller.read(read)
@@ -321,7 +258,8 @@ class ShowServer(Request[tuple[ServerDetails, tuple[SnapshotRecord, ...]]]):
             server = store.named(connection, ServerRecord, self.name, self.project)
             context.require("server", server.name, server.project)
             snapshots = store.all_of(connection, SnapshotRecord, server_id=server.id)
-            return _observed(context, connection, [server], guests)[0], tuple(snapshots)
+            layout = read_own_layout(connection, server.id)
+            return _observed(context, server_details(connection, server), layout, guests), tuple(snapshots)
 
         return await context.controller.read(read)
 

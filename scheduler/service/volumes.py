@@ -49,7 +49,7 @@ def volume_details(connection: Connection, volume: VolumeRecord) -> VolumeDetail
     )
 
 
-def _all_details(connection: Connection, volumes: Sequence[VolumeRecord]) -> list[VolumeDetails]:
+def details_of_volumes(connection: Connection, volumes: Sequence[VolumeRecord]) -> list[VolumeDetails]:
     """The same for many, with one query a table."""
     pools = {each.id: (zone_name((each.region, each.zone)), each.name) for each in store.all_of(connection, PoolRecord)}
     holders = select(SERVERS.c.id, SERVERS.c.name).where(SERVERS.c.id.in_(select(VOLUMES.c.server_id)))
@@ -155,7 +155,7 @@ class ListVolumes(Request[tuple[VolumeDetails, ...]]):
         def read(connection: Connection) -> tuple[VolumeDetails, ...]:
             zone = known_zone(connection, self.zone)
             records = store.all_of(connection, VolumeRecord, **({"project": self.project} if self.project else {}))
-            found = _all_details(connection, context.visible("volume", records))
+            found = details_of_volumes(connection, context.visible("volume", records))
             return tuple(each for each in found if zone in ("", each.zone))
 
         return await context.controller.read(read)

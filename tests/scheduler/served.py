@@ -28,6 +28,7 @@ from scheduler.records.schema import open_database, sqlite_url
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord, TaskRecord, TaskState
 from scheduler.service import images, servers
+from scheduler.service.server_details import ServerDetails
 from scheduler.service.service import Caller, CloudService, Request
 from scheduler.service.tasks import ListTasks
 from scheduler.xensim.model.database import Row
@@ -70,7 +71,7 @@ class ServedCloud:
         defaults = {"flavor": "small", "image": "debian", "zone": "z1"}
         await self.do(servers.CreateServer(NewServer(name, "demo", **{**defaults, **wanted})))
 
-    async def server(self, name: str) -> servers.ServerDetails:
+    async def server(self, name: str) -> ServerDetails:
         """As it is recorded."""
         return (await self.ask(servers.ShowServer(name)))[0]
 

@@ -27,7 +27,8 @@ from scheduler.service.changes import ResizeServer
 from scheduler.service.images import CaptureImage
 from scheduler.service.ports import ListPorts, PortDetails
 from scheduler.service.security_groups import ChangeServerGroups
-from scheduler.service.servers import DeleteServer, ListServers, ServerDetails, SummarizeServers, SwitchServer
+from scheduler.service.server_details import ServerDetails
+from scheduler.service.servers import DeleteServer, ListServers, SummarizeServers, SwitchServer
 from scheduler.service.usage import ShowUsage
 from scheduler.service.volumes import ListVolumes
 

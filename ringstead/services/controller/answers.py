@@ -17,7 +17,8 @@ from scheduler.service.hosts import Drain, Levelling, SwitchedHost, ZoneDetails
 from scheduler.service.images import ImageDetails, ImageWork
 from scheduler.service.pools import PoolDetails, Reconciled
 from scheduler.service.quotas import Statistics
-from scheduler.service.servers import GroupDetails, PlacementReport, ServerDetails, ServerWork
+from scheduler.service.server_details import ServerDetails
+from scheduler.service.servers import GroupDetails, PlacementReport, ServerWork
 from scheduler.service.volumes import VolumeDetails, VolumeWork
 
 

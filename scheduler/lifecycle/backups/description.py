@@ -25,7 +25,7 @@ from scheduler.hypervisor import Gone, PoolInventory, VmFacts
 from scheduler.lifecycle.operations import TransactionContext, check_name, check_zone
 from scheduler.networks import ports
 from scheduler.networks.errors import AddressTaken
-from scheduler.networks.layout import read_layout
+from scheduler.networks.layout import read_ports
 from scheduler.networks.ports import NewCard
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
@@ -88,7 +88,7 @@ def describe(connection: Connection, server: ServerRecord, inventory: PoolInvent
     common = {called: name for name, called in store.named(connection, PoolRecord, server.pool_id).networks.items()}
     names = {each.uuid: common.get(each.uuid) or common.get(each.name, each.name) for each in inventory.networks}
     cards = {mac: SavedCard(mac, names[network]) for mac, network in vm.cards}
-    own_ports = read_layout(connection).ports.get(server.id, ())
+    own_ports = read_ports(connection, server.id)
     for port in own_ports:
         addresses, groups = [each.address for each in port.fixed], [each.name for each in port.groups]
         cards[port.record.mac] = SavedCard(port.record.mac, port.network.name, True, addresses, groups)

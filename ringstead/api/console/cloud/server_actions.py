@@ -22,6 +22,7 @@ from scheduler.records.types import ServerRecord, ServerState
 from scheduler.service import adoption, changes, networks, security_groups, servers
 from scheduler.service.hosts import ListHosts
 from scheduler.service.images import CaptureImage
+from scheduler.service.server_details import ServerDetails
 from scheduler.service.service import Request
 
 routes = Routes()
@@ -72,7 +73,7 @@ async def _begin(visit: Visit, verb: str, operation: Request[servers.ServerWork]
     return Done(f"{verb} {displayed(work.server.record)}", task_id=work.task_id, go=go)
 
 
-async def _server(visit: Visit) -> servers.ServerDetails:
+async def _server(visit: Visit) -> ServerDetails:
     return (await visit.ask(servers.ShowServer(*target(visit))))[0]
 
 

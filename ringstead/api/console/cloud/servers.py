@@ -35,15 +35,8 @@ from scheduler.lifecycle.networking.status import ServerStatus
 from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.records.networks import Protection
 from scheduler.records.types import ServerRecord
-from scheduler.service.servers import (
-    CreateGroup,
-    DeleteGroup,
-    ListGroups,
-    ServerDetails,
-    ShowServer,
-    SummarizeServers,
-    silence_of,
-)
+from scheduler.service.server_details import ServerDetails, silence_of
+from scheduler.service.servers import CreateGroup, DeleteGroup, ListGroups, ShowServer, SummarizeServers
 
 routes = Routes()
 

@@ -1,0 +1,122 @@
+"""A server with the names of what its record refers to, as answers show it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+
+from sqlalchemy import Connection, Table, select
+
+from scheduler.lifecycle import tasks
+from scheduler.lifecycle.networking.status import ServerStatus
+from scheduler.lifecycle.pools import PoolLink
+from scheduler.placement.resources import zone_name
+from scheduler.records import store
+from scheduler.records.first_boot import FIRST_BOOTS, FirstBootRecord
+from scheduler.records.tables import GROUPS, HOSTS, IMAGES
+from scheduler.records.types import (
+    GroupRecord,
+    HostRecord,
+    ImageRecord,
+    PoolRecord,
+    ServerRecord,
+    ServerState,
+    TaskRecord,
+    TaskState,
+    VolumeRecord,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class ServerDetails:
+    """A server. `zone`, `host` and `pool` are where it is, empty while it is nowhere; `record.zone` is where it was asked to
+    be. `task` is being worked on. `silence` is `dead` or `pool down` while its host does not answer, and `VM missing` if no
+    pool has its VM: the state is the last that was seen."""
+
+    record: ServerRecord
+    zone: str
+    host: str
+    pool: str
+    image: str
+    group: str
+    volumes: tuple[VolumeRecord, ...]
+    task: TaskRecord | None
+    silence: str = ""
+    hostname: str = ""
+    key_pairs: tuple[str, ...] = ()
+    status: ServerStatus | None = None
+    """Cards, disks and guest; `ListServers` and `ShowServer` have it."""
+
+
+def server_details(connection: Connection, server: ServerRecord) -> ServerDetails:
+    """The server as it is now."""
+    host = store.find(connection, HostRecord, server.host_id) if server.host_id else None
+    pool = store.find(connection, PoolRecord, server.pool_id) if server.pool_id else None
+    image = store.find(connection, ImageRecord, server.image_id) if server.image_id else None
+    group = store.find(connection, GroupRecord, server.group_id) if server.group_id else None
+    told = store.find(connection, FirstBootRecord, server.id)
+    return ServerDetails(
+        server,
+        zone="" if pool is None else zone_name((pool.region, pool.zone)),
+        host="" if host is None else host.name,
+        pool="" if pool is None else pool.name,
+        image="" if image is None else image.name,
+        group="" if group is None else group.name,
+        volumes=tuple(store.all_of(connection, VolumeRecord, server_id=server.id)),
+        task=tasks.open_task(connection, server.id),
+        hostname="" if told is None else told.hostname,
+        key_pairs=() if told is None else told.key_pairs,
+    )
+
+
+def details_of_servers(connection: Connection, servers: Iterable[ServerRecord]) -> list[ServerDetails]:
+    """The same for many, with one query a table."""
+    pools = {each.id: (zone_name((each.region, each.zone)), each.name) for each in store.all_of(connection, PoolRecord)}
+    hosts, images, groups = (_names(connection, table) for table in (HOSTS, IMAGES, GROUPS))
+    oldest = {task.subject: task for task in reversed(store.all_of(connection, TaskRecord, state=TaskState.OPEN))}
+    boots = connection.execute(select(FIRST_BOOTS.c.id, FIRST_BOOTS.c.hostname, FIRST_BOOTS.c.key_pairs))
+    told = {key: (hostname, tuple(key_pairs)) for key, hostname, key_pairs in boots}
+    volumes: dict[str, list[VolumeRecord]] = {}
+    for volume in store.all_of(connection, VolumeRecord):
+        volumes.setdefault(volume.server_id, []).append(volume)
+
+    def details(server: ServerRecord) -> ServerDetails:
+        zone, pool = pools.get(server.pool_id, ("", ""))
+        hostname, key_pairs = told.get(server.id, ("", ()))
+        return ServerDetails(
+            server,
+            zone=zone,
+            host=hosts.get(server.host_id, ""),
+            pool=pool,
+            image=images.get(server.image_id, ""),
+            group=groups.get(server.group_id, ""),
+            volumes=tuple(volumes.get(server.id, ())),
+            task=oldest.get(server.id),
+            hostname=hostname,
+            key_pairs=key_pairs,
+        )
+
+    return [details(server) for server in servers]
+
+
+def _names(connection: Connection, table: Table) -> dict[str, str]:
+    return {row.id: row.name for row in connection.execute(select(table.c.id, table.c.name))}
+
+
+def with_silence(details: ServerDetails, links: Mapping[str, PoolLink]) -> ServerDetails:
+    """The same, saying whether its host answers and its VM is there."""
+    silence = silence_of(details.record, links)
+    return replace(details, silence=silence) if silence else details
+
+
+def silence_of(server: ServerRecord, links: Mapping[str, PoolLink]) -> str:
+    """See `ServerDetails.silence`."""
+    link = links.get(server.pool_id)
+    if link is not None and server.id in link.missing:
+        return "VM missing"
+    if link is None or server.state not in (ServerState.ACTIVE, ServerState.PAUSED):
+        return ""
+    if link.problem:
+        return "pool down"
+    hosts = () if link.inventory is None else link.inventory.hosts
+    return "dead" if any(host.uuid == server.host_id and not host.live for host in hosts) else ""
