@@ -22,7 +22,14 @@ os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 os.environ["RINGSTEAD_NODE"] = "/nonexistent/node.toml"
 
 # Nothing here fails for being slow: how long an example takes says how busy the machine is.
-settings.register_profile("ringstead", settings.default, deadline=None, suppress_health_check=[HealthCheck.too_slow])
+# Examples are the same in every run, unless `make long` asks for new ones.
+settings.register_profile(
+    "ringstead",
+    settings.default,
+    deadline=None,
+    suppress_health_check=[HealthCheck.too_slow],
+    derandomize=not os.environ.get("RINGSTEAD_NEW_EXAMPLES"),
+)
 settings.load_profile("ringstead")
 
 

@@ -163,7 +163,7 @@ async def _do_nothing(*_: Any) -> None:
 CANARIES = (
     Canary("acknowledge before fdatasync", (1, 2, 3), _acknowledge_before_sync),
     Canary("drop a tombstone early", (4, 1, 2), _drop_tombstones_early),
-    Canary("forget a handoff early", (5, 6, 7), _forget_handoffs_early, kinds=("the network is cut in two",)),
+    Canary("forget a handoff early", (7, 5, 6), _forget_handoffs_early, kinds=("the network is cut in two",)),
     Canary("ignore the newer ring", (8, 14, 19), _ignore_newer_rings),
     Canary("an earlier container's object", (24, 2, 8), replaced=_any_container_is_home),
     Canary("one replica is enough", (1, 3, 4), replaced=_one_is_enough),
