@@ -61,16 +61,32 @@ async def show_current(containers: Containers, target: ObjectName, unless_from: 
 
 
 async def version_rows(containers: Containers, target: ObjectName) -> tuple[ObjectName, ...]:
-    """The row in the listing of versions that is about this version or null version; none without such a listing."""
+    """The row that lists this version or null version among the versions; none in a container that never kept any.
+
+    A missing listing is created, not skipped. The writer of the container's first version may be about to create it and
+    to list the null version as it was before this change. The row of this change is newer and wins, in either order.
+    """
     if is_version(target):
         return (target,)
     if internal(target.container):
         return ()
-    try:
+    if await containers.versioning(target):
+        await ensure_version_listing(containers, target)
+        return (null_row(target),)
+    try:  # the cached settings may be older than the listing
         await containers.ensure_container(target.account, versions_container(target.container))
     except NoSuchContainer:
         return ()
     return (null_row(target),)
+
+
+async def ensure_version_listing(containers: Containers, target: ObjectName) -> None:
+    """Create the listing of versions for this object's container, unless it exists. Raises Unavailable."""
+    beside = versions_container(target.container)
+    try:
+        await containers.ensure_container(target.account, beside)
+    except NoSuchContainer:
+        await containers.create_container(target.account, beside, {})
 
 
 def version_payload(stored: ObjectName, info: ObjectInfo) -> bytes:

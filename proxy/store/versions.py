@@ -12,7 +12,8 @@ a write. Its row is in the listing of versions; the row in the container's own l
 A delete marker is a version without data, of a content type that no client can send.
 
 Where versions are suspended, writes go to the object's own name again: that is the null version, and so is what was stored
-before there were versions. Its row in the listing of versions is written with the first version that covers it.
+before there were versions. Its row in the listing of versions is written with the first version that covers it, and
+by every change or deletion of it once the container keeps versions.
 
 Rejected: versions behind an object that points to them, as Swift has it (each write is two, each read too, and writes that
 race leave a pointer to the wrong one); versions as a part of the object's entry (the format of the log, recovery,
@@ -24,15 +25,15 @@ Invariants: no write replaces a version; a version is deleted by its name alone.
 from __future__ import annotations
 
 from proxy.store.containers import Containers
-from proxy.store.current_rows import show_current, version_payload, version_rows
+from proxy.store.current_rows import ensure_version_listing, show_current, version_payload, version_rows
 from proxy.store.entry import object_info, payload_of
 from proxy.store.late_rows import LateRows
-from proxy.store.model import IMPORTED, NoSuchContainer, NoSuchVersion, ObjectInfo
+from proxy.store.model import IMPORTED, NoSuchContainer, NoSuchVersion, ObjectInfo, Unavailable
 from proxy.store.names import ObjectName, split_object_key
 from proxy.store.replicas.newest import Version
 from proxy.store.replicas.newest_version import find_newest
 from proxy.store.settings import ENABLED
-from proxy.store.version_names import null_row, own_name, position, stored_name, version_name, versions_container
+from proxy.store.version_names import null_row, own_name, position, stored_name, version_name
 from storage_node.wire.operations import Entry
 
 
@@ -56,11 +57,7 @@ class Versions:
         entry = newest.entry
         if entry is not None:
             self._cluster.clock.observe(max(entry.timestamp, entry.meta_timestamp))
-        beside = versions_container(target.container)
-        try:
-            await self._containers.ensure_container(target.account, beside)
-        except NoSuchContainer:
-            await self._containers.create_container(target.account, beside, {})
+        await ensure_version_listing(self._containers, target)
         if mode != ENABLED and not imported:
             return target
         if entry is not None and newest.live and newest.key == target.key:
@@ -92,7 +89,7 @@ class Versions:
         info = object_info(entry)
         rows = await version_rows(self._containers, stored)
         target = own_name(stored)
-        if not rows:  # stored before versioning, and nothing since
+        if not rows:  # the container never kept versions
             row = info.timestamp, info.changed_timestamp, info.size_bytes, payload_of(info)
             return await self._late_rows.write(target, *row, deleted=info.delete_marker)
         if not current or info.changed_timestamp or IMPORTED in info.metadata:
@@ -116,6 +113,21 @@ class Versions:
         for row in await version_rows(self._containers, stored):
             degraded |= await self._late_rows.write(row, timestamp, 0, 0, b"", deleted=True)
         return await self.show_current(stored, deleted_timestamp + 1) or degraded
+
+    async def after_plain_deletion(self, target: ObjectName) -> bool:
+        """Correct both listings if versioning was turned on during a deletion; whether that is left for later.
+
+        The deletion then removed a null version that a new version may have listed, and its row may hide that new version.
+        """
+        try:
+            if not await self._containers.versioning(target) or await self._late_rows.list_again(target.key):
+                return False
+        except NoSuchContainer:
+            return False
+        except Unavailable:
+            pass
+        self._late_rows.add(target.key)
+        return True
 
     async def show_current(self, stored: ObjectName, unless_from: int = 0) -> bool:
         """Let the listing show the newest version (current_rows) after this one changed; whether that is left for later."""

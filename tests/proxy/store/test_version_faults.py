@@ -8,6 +8,7 @@ from unittest.mock import patch
 
 import pytest
 
+from proxy.store import versions as version_writes
 from proxy.store.model import Conditions, ListQuery, NoSuchVersion, ObjectLocked, PreconditionFailed
 from proxy.store.names import ObjectName, container_key
 from proxy.store.object_lock import GOVERNANCE, OBJECT_LOCK, RETENTION, Retention, pack_retention
@@ -106,6 +107,35 @@ async def test_the_audit_unlists_a_deleted_null_version(running: SmallCluster) -
     await store.commits.put_tombstone(X, store.cluster.place(X.key))
     assert await mend_version_rows(store.containers, version_name(X, parse_id(newest)).key)
     assert await lines(store) == [(newest, True)]
+
+
+@pytest.mark.parametrize("by", ["request", "retry"])
+async def test_the_first_version_does_not_list_a_deleted_null_version(running: SmallCluster, by: str) -> None:
+    """The null version is deleted after the writer has seen it, and before the bucket has a listing of versions."""
+    store = running.store
+
+    async def delete() -> None:
+        if by == "request":
+            await store.delete_object(*X, version=NULL)
+            return
+        await store.commits.put_tombstone(X, store.cluster.place(X.key))
+        with pytest.raises(NoSuchVersion):
+            await store.delete_object(*X, version=NULL)
+
+    after_next(version_writes, "find_newest", delete)
+    first = await put(store, b"x", b"first")
+    assert await lines(store) == [(first, True)]
+    assert await names(store) == [(b"x", 5)]
+
+
+async def test_the_first_version_does_not_list_an_outdated_null_version(running: SmallCluster) -> None:
+    """A content type that is changed at the same moment is listed."""
+    store = running.store
+    after_next(version_writes, "find_newest", lambda: store.update_object(*X, {}, "text/new", NULL))
+    await put(store, b"x", b"first")
+    null = (await versions(store))[-1]
+    assert isinstance(null, ListedVersion)
+    assert (null.version, null.row.content_type) == (NULL, "text/new")
 
 
 async def test_new_metadata_leaves_the_null_version_in_its_place(running: SmallCluster) -> None:
