@@ -15,11 +15,12 @@ JOBS ?= 2
 # Container images often set this. Tests start hundreds of processes, and each would compile the whole project.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup dev clients run test as-user boot long sim check docs lock clean bench
+.PHONY: help setup dev clients run test test-all as-user boot long sim check docs lock clean bench
 
 help:
 	@echo "make run [ARGS=…]    a cluster on this machine (ARGS go to \`ringstead up\`)"
-	@echo "make test [ARGS=…]   the tests, in JOBS=2 processes (ARGS go to pytest)"
+	@echo "make test [ARGS=…]   the fast tests, in JOBS=2 processes (ARGS go to pytest; ORDER=random shuffles)"
+	@echo "make test-all        the same with the tests that are marked cluster or slow"
 	@echo "make as-user         the tests as an ordinary user, in a new clone; for root"
 	@echo "make boot            a Debian image, built by debootstrap and booted in QEMU; for root"
 	@echo "make long            client and fault tests and crash points at full size"
@@ -57,8 +58,13 @@ clients: $(STAMP)
 run: $(STAMP)
 	@exec $(BIN)/ringstead up $(ARGS)
 
+# tests/support/selection.py chooses the fast tests and the order of the files.
+PYTEST = $(BIN)/python -m pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder $(if $(ORDER),--order $(ORDER))
 test: $(DEV_STAMP)
-	$(BIN)/python -m pytest --numprocesses $(JOBS) --dist loadfile $(ARGS)
+	$(PYTEST) -m fast $(ARGS)
+
+test-all: $(DEV_STAMP)
+	$(PYTEST) $(ARGS)
 
 as-user:
 	@.ci/as-user $(ARGS)

@@ -13,6 +13,7 @@ from hypothesis import HealthCheck, settings
 
 from tests.support.cluster import TestCluster
 from tests.support.memory import memory_folder
+from tests.support.selection import is_costly
 
 ClusterFactory = Callable[..., TestCluster]
 
@@ -20,6 +21,8 @@ ClusterFactory = Callable[..., TestCluster]
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
 # Commands that are given no cluster use this machine's node; those of tests never do.
 os.environ["RINGSTEAD_NODE"] = "/nonexistent/node.toml"
+# Container images often set this. Tests start hundreds of processes, and each would compile the whole project.
+os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
 # Nothing here fails for being slow: how long an example takes says how busy the machine is.
 # Examples are the same in every run, unless `make long` asks for new ones.
@@ -38,6 +41,20 @@ def pytest_collection_finish() -> None:
     gc.freeze()
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
+    """A test that starts a cluster without a mark fails, so that `make test` stays fast."""
+    with pytest.MonkeyPatch.context() as patch:
+        if not is_costly(item):
+            patch.setattr(TestCluster, "start", lambda _: pytest.fail("this test starts a cluster: mark it `cluster`"))
+        return (yield)
+
+
+@pytest.fixture(scope="session")
+def real_processes() -> None:
+    """A fixture that starts a server asks for this one. All tests that use it are then marked `cluster`."""
+
+
 @pytest.fixture(scope="session", autouse=True)
 def uncached_loggers() -> Iterator[None]:
     """A logger that was cached under a command's settings could never be captured by a later test."""
@@ -54,7 +71,7 @@ def default_logging() -> None:
 
 
 @pytest.fixture(scope="session")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory, real_processes: None) -> Iterator[TestCluster]:
     """One cluster with the default shape for all tests that do not harm it."""
     made = TestCluster(tmp_path_factory.mktemp("cluster") / "data")
     made.start()
@@ -63,7 +80,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
 
 
 @pytest.fixture
-def make_cluster(tmp_path: Path) -> Iterator[ClusterFactory]:
+def make_cluster(tmp_path: Path, real_processes: None) -> Iterator[ClusterFactory]:
     """Makes clusters of a test's own: `make_cluster("--zones", "1", start=True)`; stopped when the test ends."""
     made: list[TestCluster] = []
 

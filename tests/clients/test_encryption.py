@@ -28,7 +28,7 @@ KMS = {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": "alias/payroll"}
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory, real_processes: None) -> Iterator[TestCluster]:
     made = TestCluster(tmp_path_factory.mktemp("encrypted") / "data", "--devices-per-zone", "1").start()
     try:
         made.ringstead("key", "create", "payroll")

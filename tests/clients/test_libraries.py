@@ -113,6 +113,7 @@ def test_boto3_and_minio_make_a_bucket_public(cluster: Any, bucket_name: str) ->
         client.get_bucket_policy(Bucket=bucket_name)
 
 
+@pytest.mark.fast
 def test_boto3_overwrite_copy_and_delete(cluster: Any, bucket_name: str) -> None:
     """A later PUT is what is read and listed; a copy keeps or replaces metadata as told; a deleted key is gone."""
     client = s3_client(cluster)
@@ -137,6 +138,7 @@ def test_boto3_overwrite_copy_and_delete(cluster: Any, bucket_name: str) -> None
         client.get_object(Bucket=bucket_name, Key="a")
 
 
+@pytest.mark.fast
 def test_boto3_multipart(cluster: Any, bucket_name: str) -> None:
     """boto3's own transfer manager sends 40 MiB in parts and reads them back, whole and by range."""
     client = s3_client(cluster)
@@ -153,6 +155,7 @@ def test_boto3_multipart(cluster: Any, bucket_name: str) -> None:
     assert part["Body"].read() == data[8388600:8388701]
 
 
+@pytest.mark.fast
 def test_swiftclient(cluster: Any, bucket_name: str) -> None:
     """Containers, objects, metadata, listings and totals through python-swiftclient."""
     connection = swift_connection(cluster)
@@ -205,6 +208,7 @@ def test_minio_tree(cluster: Any, tree: Path, tree_digests: dict[str, str], buck
     client.remove_bucket(bucket_name)
 
 
+@pytest.mark.fast
 def test_one_store_two_dialects(cluster: Any, bucket_name: str) -> None:
     """What boto3 wrote swiftclient reads, metadata and multipart included, and the reverse."""
     s3, swift = s3_client(cluster), swift_connection(cluster)

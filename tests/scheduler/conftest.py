@@ -12,7 +12,7 @@ from tests.support.postgresql import PostgresServer, run_postgresql
 
 
 @pytest.fixture(scope="session")
-def postgresql() -> Iterator[PostgresServer]:
+def postgresql(real_processes: None) -> Iterator[PostgresServer]:
     """A real PostgreSQL for all tests that need one; they are skipped where it is not installed."""
     with run_postgresql() as server:
         yield server

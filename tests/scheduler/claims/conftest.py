@@ -39,7 +39,7 @@ def clock() -> dict[str, float]:
     return {"s": 1000.0}
 
 
-@pytest.fixture(params=["memory", "sqlite", "postgresql"])
+@pytest.fixture(params=["memory", "sqlite", pytest.param("postgresql", marks=pytest.mark.cluster)])
 def make_claims(request, tmp_path, clock) -> Iterator[MakeClaims]:
     """Makes empty claims, by each way of keeping them in turn."""
     engines: list[Engine] = []

@@ -13,7 +13,7 @@ from scheduler.service.usage import UsageHistory
 from tests.scheduler.claims.test_claims import GIB, server, volume
 
 
-@pytest.mark.parametrize("kind", ["sqlite", "postgresql"])
+@pytest.mark.parametrize("kind", ["sqlite", pytest.param("postgresql", marks=pytest.mark.cluster)])
 def test_hours_are_exact_through_retries_moves_and_growth(kind, request, tmp_path):
     """A repeated or refused request and a move add nothing; growth counts from its moment."""
     url = sqlite_url(tmp_path / "db") if kind == "sqlite" else request.getfixturevalue("postgresql").new_url()

@@ -25,7 +25,7 @@ from tests.scheduler.placement.worlds import GIB, flavor, host, sr
 CONTROLLERS = 4
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
+@pytest.fixture(params=["sqlite", pytest.param("postgresql", marks=pytest.mark.cluster)])
 def engines(request, tmp_path) -> Iterator[list[Engine]]:
     """An engine for each controller, of one empty database."""
     if request.param == "sqlite":

@@ -11,7 +11,7 @@ from sqlalchemy import Engine
 from scheduler.records.schema import open_database, sqlite_url
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
+@pytest.fixture(params=["sqlite", pytest.param("postgresql", marks=pytest.mark.cluster)])
 def engine(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Engine]:
     """An empty database, migrated from nothing."""
     if request.param == "sqlite":

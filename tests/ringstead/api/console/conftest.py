@@ -12,7 +12,7 @@ from tests.support.cluster import TestCluster
 
 
 @pytest.fixture(scope="module")
-def browser() -> Iterator[Browser]:
+def browser(real_processes: None) -> Iterator[Browser]:
     if CHROMIUM is None:
         pytest.skip("chromium is not installed")
     with chromium() as started:
