@@ -42,6 +42,10 @@ class Clock:
         self._now_us = now_us or wall_clock_us
         self._last_us = 0
 
+    def now_us(self) -> int:
+        """The time by which it stamps, in microseconds."""
+        return self._now_us()
+
     def stamp(self) -> int:
         """A timestamp later than every one made or observed here before."""
         now_us = self._now_us()

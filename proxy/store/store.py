@@ -47,20 +47,22 @@ from proxy.store.object_reads import Reads
 from proxy.store.object_writes import Writes
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.versions import Versions
-from storage_node.timestamp import wall_clock_us
 
 
 class ObjectStore:
-    """Accounts, containers and objects of one cluster. `now_us` is the wall clock, in microseconds.
+    """Accounts, containers and objects of one cluster. `now_us`, in microseconds, replaces the cluster's time.
 
     Without `master_keys` encrypted objects can be listed, described, repaired and deleted, but not read or written.
     """
 
     def __init__(
-        self, cluster: Cluster, now_us: Callable[[], int] = wall_clock_us, *, master_keys: MasterKeys = no_master_keys
+        self, cluster: Cluster, now_us: Callable[[], int] | None = None, *, master_keys: MasterKeys = no_master_keys
     ) -> None:
         self.cluster = cluster
-        self.now_us = now_us
+        self.reached_us = now_us or cluster.time.reached_us
+        """The time that a majority of the machines has reached, or 0. Only this says that data is old enough to delete."""
+        self.now_us = now_us = now_us or cluster.time.now_us
+        """The best guess of the time: for dates, and for refusing what has expired."""
         self.catalogs = catalogs = Catalogs(cluster)
         self.containers = containers = Containers(catalogs)
         self.accounts = accounts = Accounts(catalogs, containers)

@@ -34,7 +34,7 @@ from ringstead.settings.config_file import load
 from ringstead.settings.master_keys import MasterKeyFile
 from ringstead.settings.wire_tls import client_context
 from scheduler.service.service import CloudService
-from storage_node.timestamp import Clock
+from storage_node.cluster_time import MajorityClock
 
 log = structlog.get_logger("ringstead.api")
 
@@ -46,7 +46,7 @@ async def run_api(config: ApiConfig, stop: Stop, ready: Callable[[], None]) -> N
     cluster = Cluster(
         follower.rings,
         wire_key,
-        Clock(config.writer),
+        MajorityClock(config.writer),
         addresses(config),
         follower.local_devices(),
         ssl_context=client_context(config.cluster_key_file),

@@ -85,10 +85,10 @@ async def open_cluster(settings: ProxyConfig) -> AsyncIterator[Cluster]:
     from ringstead.rings.spread import sources_of
     from ringstead.settings.cluster_key import load_wire_key
     from ringstead.settings.wire_tls import client_context
-    from storage_node.timestamp import Clock
+    from storage_node.cluster_time import MajorityClock
 
     follower = RingFollower(settings)
-    clock = Clock(random.SystemRandom().randint(COMMAND_WRITER_FIRST, COMMAND_WRITER_LAST))
+    clock = MajorityClock(random.SystemRandom().randint(COMMAND_WRITER_FIRST, COMMAND_WRITER_LAST))
     cluster = Cluster(
         follower.rings,
         load_wire_key(settings.cluster_key_file),

@@ -45,7 +45,7 @@ from ringstead.rings.in_force import addresses
 from ringstead.rings.spread import sources_of
 from ringstead.settings.cluster_key import load_cluster_key, write_private
 from ringstead.settings.wire_tls import client_context, server_context
-from storage_node.timestamp import Clock
+from storage_node.cluster_time import MajorityClock
 
 FOLLOW_S: Final = 2.0
 CONNECTIONS_MAX: Final = 64
@@ -61,7 +61,7 @@ async def run_agent(node: Node, stop: Stop, ready: Callable[[], None]) -> None:
     cluster = Cluster(
         follower.rings,
         load_cluster_key(key_file),
-        Clock(node.writer(AGENT)),
+        MajorityClock(node.writer(AGENT)),
         addresses(config),
         follower.local_devices(),
         ssl_context=client_context(key_file),

@@ -52,7 +52,7 @@ from ringstead.settings.cluster_key import load_cluster_key, load_wire_key
 from ringstead.settings.config import ProxyConfig
 from ringstead.settings.master_keys import MasterKeyFile
 from ringstead.settings.wire_tls import client_context
-from storage_node.timestamp import Clock
+from storage_node.cluster_time import MajorityClock
 
 if TYPE_CHECKING:  # what parses certificates is loaded only where there is one
     from proxy.certificates import ServerCertificate
@@ -94,7 +94,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
     cluster = Cluster(
         follower.rings,
         wire_key,
-        Clock(config.writer),
+        MajorityClock(config.writer),
         addresses(config),
         follower.local_devices(),
         ssl_context=client_context(config.cluster_key_file),

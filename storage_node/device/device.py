@@ -128,6 +128,8 @@ class Device:
         self.settings = parts.settings
         self.notes = replayed_notes
         """What was found when it was opened, and soon after, that an operator should know."""
+        self.wall_us = wall_us
+        """The wall clock of the device's machine, in microseconds."""
         self._parts = parts
         self._disk = parts.disk
         self._now_ms = now_ms

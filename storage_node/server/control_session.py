@@ -46,7 +46,6 @@ RECEIVE_BYTES = 64 * 1024
 """Requests that are taken in at a time: some hundreds of rows, a dozen small objects."""
 SLICE_S = 0.005
 """How long reads of one client are answered before others get their turn."""
-_ALIVE = Written(Status.APPLIED)
 _LISTED = frozenset((PutObject, DeleteObject, DeleteReleased, UpdateObject, UpdateHeldObject))
 _BUSY = "too many requests wait for this device"
 
@@ -159,7 +158,7 @@ class ControlSession:
                 if perf_counter() > stop_s or connection.unsent_bytes > unsent_bytes_max:
                     return
             elif kind is Ping:
-                connection.queue(encode_answer(request_id, _ALIVE, version))
+                connection.queue(encode_answer(request_id, Written(Status.APPLIED, self.device.wall_us()), version))
             elif kind is GetRings:
                 connection.queue(encode_answer(request_id, self._rings(operation), version))
             elif submit(operation, self, request_id):

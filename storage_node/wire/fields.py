@@ -95,7 +95,7 @@ ARRAY_COUNT_MAX = max(LIST_ROWS_MAX, LIST_ENTRIES_MAX, DIGESTS_MAX)
 
 
 class Ping(NamedTuple):
-    """Is the peer's process alive? -> Written(APPLIED)"""
+    """Is the peer's process alive? -> Written(APPLIED, its wall clock in µs, or 0 from an older server)"""
 
 
 class BeginWrite(NamedTuple):

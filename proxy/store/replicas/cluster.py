@@ -35,9 +35,11 @@ import trio
 from proxy.store.replicas.majority import Tally, informed, votes_of
 from ring.ring import Ring
 from ring.topology import Device
+from storage_node.cluster_time import LocalTime, MajorityClock, MajorityTime
 from storage_node.device.reads.reader import LocalReader
 from storage_node.timestamp import Clock
 from storage_node.wire.client import DeviceClient
+from storage_node.wire.clock_readings import Machines, follow_clocks
 from storage_node.wire.hub import EpollHub, Hub
 from storage_node.wire.operations import Answer, GetCatalog, GetNewest, GetObject, ListRows, Operation, Status
 
@@ -201,7 +203,8 @@ class Cluster:
     `rings` are a ring, or the rings in force, newest first. `local_devices` maps ids of devices whose directories are on
     this machine to those directories. `address_of` says how to reach a device ("unix:PATH" or "IP:PORT"). `clock` stamps
     this process's writes. `hub` serves the connections, `open_reader` reads a directory. For `cautious_s` after a failure
-    reads ask more than a bare majority.
+    reads ask more than a bare majority. With a `MajorityClock` it also reads the machines' clocks; with a plain one this
+    process trusts its own.
     """
 
     def __init__(
@@ -218,6 +221,8 @@ class Cluster:
         **client_options: Any,
     ) -> None:
         self.clock = clock
+        self.time: LocalTime = clock.time if isinstance(clock, MajorityClock) else LocalTime(clock.now_us)
+        """`now_us()` for dates, `reached_us()` for deleting by age."""
         self._cautious_s = cautious_s
         self.monotonic = monotonic
         self.background: trio.Nursery | None = None
@@ -299,12 +304,20 @@ class Cluster:
                     for replica in self.replicas.values():
                         first_tries.start_soon(nursery.start, replica.run)
                 nursery.start_soon(self._watch)
+                if isinstance(self.time, MajorityTime):
+                    await nursery.start(follow_clocks, self.time, self._machines)
                 task_status.started()
         finally:
             self.background = None
             self._hub.close()
             for replica in self.replicas.values():
                 replica.let_go()
+
+    def _machines(self) -> Machines:
+        machines: dict[str, list[DeviceClient]] = {}
+        for replica in self.replicas.values():
+            machines.setdefault(replica.device.node, []).append(replica.client)
+        return machines
 
     async def _watch(self) -> None:
         while True:

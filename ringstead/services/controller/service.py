@@ -62,7 +62,7 @@ from scheduler.service.pools import AddPool, ListPools
 from scheduler.service.service import CloudService
 from scheduler.xen.api.settings import Address, PoolSettings
 from scheduler.xen.driver import XenPool
-from storage_node.timestamp import Clock
+from storage_node.cluster_time import MajorityClock
 
 log = structlog.get_logger("ringstead.controller")
 
@@ -124,7 +124,7 @@ async def run_controller(config: ControllerConfig, stop: Stop, ready: Callable[[
     cluster = Cluster(
         follower.rings,
         key,
-        Clock(config.writer),
+        MajorityClock(config.writer),
         addresses(config),
         follower.local_devices(),
         ssl_context=client_context(config.cluster_key_file),

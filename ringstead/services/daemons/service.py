@@ -64,6 +64,7 @@ from ringstead.settings.cluster_key import load_cluster_key, load_wire_key
 from ringstead.settings.config import DaemonsConfig
 from ringstead.settings.master_keys import MasterKeyFile
 from ringstead.settings.wire_tls import client_context
+from storage_node.cluster_time import MajorityClock
 from storage_node.timestamp import Clock
 
 log = structlog.get_logger("ringstead.daemons")
@@ -81,7 +82,7 @@ async def run_daemons(config: DaemonsConfig, stop: Stop, ready: Callable[[], Non
         memory=Memory(config.state_file.with_name(f"{config.state_file.stem}-memory.json")),
     )
     peers.adopt(follower.rings, follower.local_devices())
-    clock = Clock(config.writer)
+    clock = MajorityClock(config.writer)
     cluster = Cluster(
         follower.rings,
         load_wire_key(config.cluster_key_file),

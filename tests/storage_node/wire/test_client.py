@@ -103,7 +103,7 @@ async def test_every_kind_of_operation_over_every_kind_of_socket(kind: str, tmp_
         assert locked.status == Status.APPLIED
         assert (await client.call(UnlockObject(hash_of(2), NOW))).status == Status.APPLIED
         assert (await client.call(DeleteCatalog(1, hash_of(0), b"/a/c", NOW + 1))).status == Status.NOT_EMPTY
-        assert await client.call(Ping()) == Written(Status.APPLIED)
+        assert (await client.call(Ping())).status == Status.APPLIED
     device.close()
 
 
