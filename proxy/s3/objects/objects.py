@@ -297,8 +297,10 @@ def _honoured_range(call: Call, info: ObjectInfo) -> bytes | None:
 def check_length(call: Call) -> None:
     """Raises MissingContentLength or EntityTooLarge before anything of the body is read."""
     length = call.body.length
-    if length is None:
-        if b"transfer-encoding" not in call.headers:
+    if not length:
+        # To HTTP, a request with neither header has an empty body. Storing that would empty the object.
+        sent = call.request.headers
+        if b"content-length" not in sent and b"transfer-encoding" not in sent:
             raise S3Error("MissingContentLength", close=True)
     elif length > OBJECT_SIZE_BYTES_MAX:
         raise S3Error(

@@ -335,3 +335,23 @@ async def test_preflights_are_refused_politely(world: S3World) -> None:
     headers = {"origin": "http://example.org", "access-control-request-method": "GET"}
     refused = await main("OPTIONS", "/bucket/key", headers=headers, sign=False)
     assert (refused.status, refused.code) == (403, "AccessForbidden")
+
+
+async def test_an_upload_without_a_length_is_refused(world: S3World) -> None:
+    """An object or a part without Content-Length and Transfer-Encoding gets 411; a copy and a chunked body need none."""
+    client = world.main
+
+    async def put(target: str, headers: dict[str, str]) -> int:
+        request = client.request("PUT", target, b"", headers)
+        del request.headers[b"content-length"]
+        return (await client.send(request)).status
+
+    await client("PUT", "/bucket/key", b"kept")
+    upload = (await client("POST", "/bucket/key", query="uploads")).text("UploadId")
+    targets = ("/bucket/key", f"/bucket/key?partNumber=1&uploadId={upload}")
+    assert [await put(target, {}) for target in targets] == [411, 411]
+    assert (await client("GET", "/bucket/key")).body == b"kept"
+    assert (await client("GET", "/bucket/key", query=f"uploadId={upload}")).texts("Part") == []
+    assert await put("/bucket/copy", {"x-amz-copy-source": "/bucket/key"}) == 200
+    assert await put(targets[1], {"x-amz-copy-source": "/bucket/key"}) == 200
+    assert [await put(target, {"transfer-encoding": "chunked"}) for target in targets] == [200, 200]
