@@ -39,8 +39,11 @@ SEGMENTS_MAX: Final = 20_000
 
 
 def parse_dlo(value: str) -> tuple[bytes, bytes] | None:
-    """Container and prefix of an object's segments, which are percent-encoded; None for what names none."""
-    container, _, prefix = unquote_to_bytes(value).strip(b"/").partition(b"/")
+    """Container and prefix of an object's segments, which are percent-encoded; None for what names none.
+
+    The prefix counts character for character: `disk1/` does not take in `disk10/`.
+    """
+    container, _, prefix = unquote_to_bytes(value).lstrip(b"/").partition(b"/")
     if not container or not prefix or internal(container) or "?" in value or "&" in value:
         return None
     return container, prefix

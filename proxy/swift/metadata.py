@@ -74,7 +74,7 @@ def object_metadata(headers: Mapping[bytes, bytes], settings: SwiftSettings, now
         place = header_text(b"x-object-manifest", manifest)
         if parse_dlo(place) is None:
             raise SwiftError(400, "X-Object-Manifest must be in the format container/prefix")
-        metadata[DLO] = place.strip("/")
+        metadata[DLO] = place.lstrip("/")
     return metadata
 
 

@@ -204,6 +204,31 @@ async def test_a_dynamic_large_object(cloud: Cloud) -> None:
     assert len(await cloud.names("s")) == 4
 
 
+@pytest.mark.parametrize("manifest", ["c/disk1/", "/c/disk1/", "c/disk1%2F"])
+async def test_a_prefix_keeps_its_slash(cloud: Cloud, manifest: str) -> None:
+    """The segments of `disk10/` are no part of `disk1/`, whether it is put, posted, or copied as bytes or as a manifest."""
+    await cloud.put("c/disk1/0", b"first")
+    await cloud.put("c/disk10/0", b"tenth")
+    await cloud.put("c/put", b"", x_object_manifest=manifest)
+    await cloud.put("c/posted", b"")
+    await cloud.ask("POST", "c/posted", x_object_manifest=manifest)
+    await cloud.ask("COPY", "c/put?multipart-manifest=get", destination="c/linked")
+    await cloud.ask("COPY", "c/put", destination="c/copied")
+    for name in ("put", "posted", "linked", "copied"):
+        got = await cloud.ask("GET", f"c/{name}")
+        shown = None if name == "copied" else manifest.lstrip("/")
+        assert (got.body, got.headers.get("x-object-manifest")) == (b"first", shown), name
+
+
+async def test_a_prefix_without_a_slash_gets_none(cloud: Cloud) -> None:
+    """Earlier versions stored every prefix so, and their manifests read as before."""
+    await cloud.put("c/disk1/0", b"first")
+    await cloud.put("c/disk10/0", b"tenth")
+    await cloud.store.put_object("AUTH_science", b"c", b"old", BytesBody(b""), PutObjectRequest("", {"dlo": "c/disk1"}))
+    got = await cloud.ask("GET", "c/old")
+    assert (got.body, got.headers["x-object-manifest"]) == (b"firsttenth", "c/disk1")
+
+
 async def test_dynamic_manifests_of_nothing(cloud: Cloud, monkeypatch: pytest.MonkeyPatch) -> None:
     """No segments are an empty object, no container too; too many are a conflict."""
     monkeypatch.setattr("proxy.store.dynamic_large.SEGMENTS_MAX", 5)
