@@ -8,6 +8,7 @@ Idea: parts side by side, each with one subject and given the parts that it need
     catalogs            accounts and containers as devices keep them: items and rows, by majority
     containers          containers, their listings, and the rows in them
     accounts            accounts
+    records             the store's own small records, which never go back
     keys                the keys of encrypted objects
     reads               objects: HEAD, GET
     commits             one version of an object, written under its condition and listed
@@ -45,6 +46,7 @@ from proxy.store.leftover_segments import LeftoverSegments
 from proxy.store.object_commits import Commits
 from proxy.store.object_reads import Reads
 from proxy.store.object_writes import Writes
+from proxy.store.records.stored import StoredRecords
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.versions import Versions
 
@@ -67,6 +69,7 @@ class ObjectStore:
         self.containers = containers = Containers(catalogs)
         self.accounts = accounts = Accounts(catalogs, containers)
         self.late_rows = LateRows(containers)
+        self.records = StoredRecords(containers, self.late_rows)
         self.expiry_queue = ExpiryQueue(containers)
         # The keyring is an object itself, which is read and written without a key.
         self.keys: KeyService = KeyService(

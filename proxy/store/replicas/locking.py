@@ -158,6 +158,34 @@ async def hold_object(
     raise PreconditionFailed("another conditional write of this object is under way", "If-None-Match", racing=True)
 
 
+class Contended(Exception):
+    """Another writer's lock or write stands in the way. Try again with a timestamp above `timestamp`."""
+
+    def __init__(self, timestamp: int) -> None:
+        super().__init__()
+        self.timestamp = timestamp
+
+
+async def try_hold(cluster: Cluster, key: bytes, timestamp: int, check: Callable[[Entry | None], None]) -> Hold:
+    """One attempt of `hold_object`, with the caller's timestamp. Raises what `check` raises, Contended, Unavailable.
+
+    Primaries that lock too late are let go, so only those that were locked by now can take the write under the lock.
+    """
+    placement = cluster.place(key)
+    locks, holders = _Locks(placement), []
+    try:
+        await locks.ask(LockObject(placement.hash, key, timestamp, LEASE_MS))
+        if not locks.sufficient:
+            if locks.contended:
+                raise Contended(locks.newest_timestamp)
+            raise Unavailable("a conditional write needs a majority of the object's own devices; retry")
+        check(locks.newest)
+        holders = list(locks.holders)
+    finally:
+        release(placement, timestamp, [replica for replica in placement.primaries if replica not in holders])
+    return Hold(cluster, placement, timestamp, holders, [])
+
+
 class _Locks:
     """The answers of an object's primaries to a lock, as they come."""
 
