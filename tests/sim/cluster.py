@@ -410,6 +410,7 @@ class SimCluster:
         """kill -9; `silent`: the machine has lost power, and its kernel says nothing to anybody."""
         if process.alive:
             process.alive = False
+            process.killed.set()
             self.net.end_of(process, silent=silent)
             process.scope.cancel()
 

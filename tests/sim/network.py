@@ -13,9 +13,9 @@ Cost: deliveries at the same moment share one jump of the clock, so delays lie o
 from __future__ import annotations
 
 import errno
-import heapq
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextvars import Context, copy_context
 from typing import Any
 
 import trio
@@ -227,14 +227,16 @@ class Doorway:
 
 
 class SimHub:
-    """Serves the ends of one process: a Hub."""
+    """Serves the ends of one process: a Hub. The timeline calls its handlers, in the process's context, without a task."""
 
     def __init__(self, net: Network, process: Process) -> None:
         self._net = net
         self._process = process
         self._handlers: dict[int, Handler] = {}
         self._ready: dict[int, None] = {}
-        self._bell = trio.Event()
+        self._timeline = net.world.timeline
+        self._context = Context()
+        self._failed = trio.Event()
         self._later: list[Callable[[], None]] = []
         self._on_tick: dict[Callable[[], None], None] = {}
         self._failure: BaseException | None = None
@@ -248,15 +250,17 @@ class SimHub:
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """See Hub."""
         self.running = True
+        self._context = copy_context()
+        self._timeline.soon(self._on_ready)
+        self._await_tick()
         try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._serve)
-                nursery.start_soon(self._tick)
-                task_status.started()
+            task_status.started()
+            await self._failed.wait()
+            assert self._failure is not None
+            raise self._failure
         finally:
             self.running = False
-            if self._process.alive:
-                self.run_later()
+            self._run_later()
 
     def close(self) -> None:
         """See Hub."""
@@ -286,7 +290,7 @@ class SimHub:
     def call_later(self, function: Callable[[], None]) -> None:
         """See Hub."""
         if not self._later:
-            self._net.later.append(self)
+            self._timeline.soon(self._on_end_of_turn)
         self._later.append(function)
 
     def add_tick(self, function: Callable[[], None]) -> None:
@@ -297,23 +301,12 @@ class SimHub:
         """See Hub."""
         self._on_tick.pop(function, None)
 
-    def run_later(self) -> None:
-        """What was asked for, at the end of a turn."""
-        later, self._later = self._later, []
-        if not self._process.alive:
-            return
-        try:
-            for function in later:
-                function()
-        except BaseException as error:
-            self._failure = error
-            self._bell.set()
-
     def mark(self, end: End) -> None:
         """Look at this end soon, if it is one that somebody waits for."""
         if end.number in self._handlers and self._events(end):
+            if not self._ready:
+                self._timeline.soon(self._on_ready)
             self._ready[end.number] = None
-            self._bell.set()
 
     @staticmethod
     def _events(end: End) -> int:
@@ -326,48 +319,64 @@ class SimHub:
             events |= READABLE
         return events
 
-    async def _serve(self) -> None:
-        while True:
-            await self._bell.wait()
-            self._bell = trio.Event()
-            if self._failure is not None:
-                raise self._failure
-            ready, self._ready = self._ready, {}
-            for number in ready:
-                handler, end = self._handlers.get(number), self._net.ends.get(number)
-                if handler is None or end is None:
-                    continue
-                events = self._events(end)
-                if events:
-                    handler.on_ready(events)
-                    self.mark(end)
+    def _call(self, function: Callable[[], None]) -> None:
+        """Run some of the process's code. What it raises ends `run`."""
+        if self._process.alive:
+            try:
+                self._context.run(function)
+            except BaseException as error:
+                self._failure = self._failure or error
+                self._failed.set()
 
-    async def _tick(self) -> None:
-        while True:
-            now_s = trio.current_time()
-            await trio.sleep_until((now_s // HUB_TICK_S + 1) * HUB_TICK_S)
+    def _on_end_of_turn(self) -> None:
+        self._call(self._run_later)
+
+    def _run_later(self) -> None:
+        later, self._later = self._later, []
+        for function in later if self._process.alive else ():
+            function()
+
+    def _on_ready(self) -> None:
+        if self.running:
+            self._call(self._serve)
+
+    def _serve(self) -> None:
+        ready, self._ready = self._ready, {}
+        for number in ready:
+            handler, end = self._handlers.get(number), self._net.ends.get(number)
+            if handler is None or end is None:
+                continue
+            events = self._events(end)
+            if events:
+                handler.on_ready(events)
+                self.mark(end)
+
+    def _await_tick(self) -> None:
+        self._timeline.at((self._timeline.now_s // HUB_TICK_S + 1) * HUB_TICK_S, self._call, self._tick)
+
+    def _tick(self) -> None:
+        if self.running:
+            self._await_tick()
             for function in list(self._on_tick):
                 function()
 
 
-class Network(trio.abc.Instrument):
+class Network:
     """All connections of a run. `machine_of` values have `.up` and `.name`."""
 
     def __init__(self, world: World) -> None:
         self.world = world
         self.ends: dict[int, End] = {}
         self.doors: dict[str, Doorway] = {}
-        self.later: list[SimHub] = []
         self.cut: set[tuple[str, str]] = set()
         """Links (from, to) that carry nothing."""
         self.delay_s_max = 0.02
         self.slow: dict[str, float] = {}
         """Machines with a delay of their own."""
         self._random = world.stream("network")
-        self._events: list[tuple[float, int, Callable[..., None], tuple[Any, ...]]] = []
-        self._sequence = 0
+        self._at = world.timeline.at
         self._next_number = 0
-        self._bell = trio.Event()
+        self._at(1.0, self._give_up)
 
     def new_number(self, end: End) -> int:
         """A descriptor."""
@@ -378,43 +387,6 @@ class Network(trio.abc.Instrument):
     def forget(self, end: End) -> None:
         """It is closed: its descriptor means nothing."""
         self.ends.pop(end.number, None)
-
-    # ----------------------------------------------------------------------------------------------------------- running
-
-    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Deliver until cancelled."""
-        trio.lowlevel.add_instrument(self)
-        try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self._give_up)
-                task_status.started()
-                await self._deliver_for_ever()
-        finally:
-            trio.lowlevel.remove_instrument(self)
-
-    async def _deliver_for_ever(self) -> None:
-        while True:
-            now_s = trio.current_time()
-            while self._events and self._events[0][0] <= now_s:
-                _, _, function, arguments = heapq.heappop(self._events)
-                function(*arguments)
-            self._bell = trio.Event()
-            next_s = self._events[0][0] if self._events else float("inf")
-            with trio.move_on_at(next_s):
-                await self._bell.wait()
-
-    def before_io_wait(self, timeout: float) -> None:
-        """trio's hook at the end of each turn: what hubs were asked to call then."""
-        while self.later:
-            later, self.later = self.later, []
-            for hub in later:
-                hub.run_later()
-
-    def _at(self, when_s: float, function: Callable[..., None], *arguments: Any) -> None:
-        self._sequence += 1
-        heapq.heappush(self._events, (when_s, self._sequence, function, arguments))
-        if self._events[0][0] == when_s:
-            self._bell.set()
 
     def _delay_s(self, source: Any, target: Any) -> float:
         if source is target:
@@ -508,17 +480,15 @@ class Network(trio.abc.Instrument):
         if source.stuck_since_s is None:
             source.stuck_since_s = self.world.now_s
 
-    async def _give_up(self) -> None:
-        """Break off connections whose other end has acknowledged nothing for too long."""
-        while True:
-            await trio.sleep(1.0)
-            now_s = trio.current_time()
-            for end in list(self.ends.values()):
-                since_s = end.stuck_since_s
-                if since_s is not None and now_s - since_s >= USER_TIMEOUT_S:
-                    end.held.clear()
-                    end.stuck_since_s = None
-                    end.break_off(TimeoutError(errno.ETIMEDOUT, "timed out"))
+    def _give_up(self) -> None:
+        """Once a second: break off connections whose other end has acknowledged nothing for too long."""
+        now_s = self.world.now_s
+        self._at(now_s + 1.0, self._give_up)
+        for end in [end for end in self.ends.values() if end.stuck_since_s is not None]:
+            if end.stuck_since_s is not None and now_s - end.stuck_since_s >= USER_TIMEOUT_S:
+                end.held.clear()
+                end.stuck_since_s = None
+                end.break_off(TimeoutError(errno.ETIMEDOUT, "timed out"))
 
     # ------------------------------------------------------------------------------------------------------------ faults
 

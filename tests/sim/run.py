@@ -86,7 +86,7 @@ def run_seed(seed: int, plan: Plan = Plan(), *, echo: bool = False) -> Result:
         shape = Shape.draw(world.stream("shape"))
         cluster = SimCluster(world, shape)
         try:
-            trio.run(_run, world, cluster, plan, clock=world.clock)
+            world.run(_run, world, cluster, plan)
         except BaseException as error:
             if isinstance(error, KeyboardInterrupt):
                 raise
@@ -102,7 +102,6 @@ async def _run(world: World, cluster: SimCluster, plan: Plan) -> None:
     async with trio.open_nursery() as nursery:
         world.nursery = nursery
         try:
-            await nursery.start(cluster.net.run)
             plan.change(cluster)
             await cluster.start()
             workload, last_look = _draw_workload(cluster, plan)

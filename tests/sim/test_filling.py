@@ -34,7 +34,7 @@ def test_an_emptied_disk_and_one_that_missed_a_row_say_that_they_may_be_short() 
         )
         cluster = SimCluster(world, shape)
         try:
-            trio.run(_tell, world, cluster, clock=world.clock)
+            world.run(_tell, world, cluster)
         finally:
             cluster.remove()
 
@@ -42,7 +42,6 @@ def test_an_emptied_disk_and_one_that_missed_a_row_say_that_they_may_be_short() 
 async def _tell(world: World, cluster: SimCluster) -> None:
     async with trio.open_nursery() as nursery:
         world.nursery = nursery
-        await nursery.start(cluster.net.run)
         await cluster.start()
         await _until(lambda: not disagreement(cluster))
         machines = cluster.machines

@@ -4,8 +4,8 @@ Problem: the same seed must give the same run to the last byte, though the code 
 for the time and hands work to threads; and a process must be able to die at any instruction, though all live in one.
 
 Idea: everything random is drawn from generators that are named after what they are for and seeded with the run's seed, so
-that one more draw in the workload does not change the faults. trio runs on a MockClock, which jumps whenever nothing can
-run; its choice among tasks that could run is seeded as well. What is left of the machine (threads, perf_counter, urandom) is
+that one more draw in the workload does not change the faults. trio runs on a virtual clock (timeline.py), and
+its choice among tasks that could run is seeded as well. What is left of the machine (threads, perf_counter, urandom) is
 replaced for the duration of a run, by name, in `deterministic`; a test reads the sources for any that is not on that list.
 
 A process is a tree of tasks with a context variable. To die is this: its doors to disk and network (disk.py, network.py)
@@ -18,29 +18,32 @@ Rejected: threads that run for real beside the virtual clock (no two runs the sa
 
 from __future__ import annotations
 
-import math
+import gc
 import os
 import random
-import time
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
+from hashlib import sha256
 from random import Random
 from types import SimpleNamespace
 from typing import Any, TypeVar
 
+import numpy
 import structlog
 import trio
-import trio.testing
 from xxhash import xxh3_128
 
+import proxy.identity.passwords
+import proxy.s3.objects.completion
 import proxy.store.object_commits
 import proxy.store.object_writes
 import replicator.copying.repair
 import replicator.copying.transfer
 import ringstead.rings.spread
 import storage_node.device.device
+import storage_node.device.files.digest
 import storage_node.device.reads.reader
 import storage_node.device.reads.view
 import storage_node.device.upkeep.checkpoint
@@ -50,6 +53,7 @@ import storage_node.server.housekeeping
 import storage_node.server.server
 import storage_node.server.stopwatch
 import storage_node.timestamp
+from tests.sim.timeline import GRID_S, Timeline, grid
 
 T = TypeVar("T")
 BASE_US = 1_700_000_000_000_000
@@ -57,25 +61,8 @@ BASE_US = 1_700_000_000_000_000
 BASE_S = 1_000.0
 """The monotonic clocks when a run begins."""
 TRACE_LINES = 400
-THREAD_S = 0.005
+THREAD_S = GRID_S
 """How long handing something to a thread takes."""
-GRID_S = 0.005
-"""The clock stands at whole multiples of this, so that what happens at about the same time needs one jump of it."""
-
-
-def coarse_clock() -> trio.testing.MockClock:
-    """A clock that jumps whenever nothing can run, to the first multiple of GRID_S at which something can."""
-    clock = trio.testing.MockClock(autojump_threshold=0)
-
-    def jump() -> None:
-        wait_s = trio.lowlevel.current_statistics().seconds_to_next_deadline
-        if 0 < wait_s < math.inf:
-            now_s = clock.current_time()
-            # At least a nanosecond: less may be lost in a float, and the clock would stand still for good.
-            clock.jump(max(wait_s, 1e-9, math.ceil((now_s + wait_s) / GRID_S - 1e-6) * GRID_S - now_s))
-
-    clock._autojump = jump  # type: ignore[method-assign]  # it can't be subclassed
-    return clock
 
 
 class Killed(BaseException):
@@ -95,6 +82,7 @@ class Process:
         self.machine = machine
         self.alive = True
         self.scope = trio.CancelScope()
+        self.killed = trio.Event()
         self.done = trio.Event()
         self.random = world.stream(f"process {name} {world.next_number()}")
         self.busy_s = 0.0
@@ -121,7 +109,7 @@ class World:
 
     def __init__(self, seed: int, echo: bool = False) -> None:
         self.seed = seed
-        self.clock = coarse_clock()
+        self.timeline = Timeline(self.fail)
         self.counts: Counter[str] = Counter()
         """Operations and faults, by kind."""
         self.failure: BaseException | None = None
@@ -146,7 +134,7 @@ class World:
     @property
     def now_s(self) -> float:
         """Virtual seconds since the run began."""
-        return self.clock.current_time()
+        return self.timeline.now_s
 
     def monotonic_ms(self) -> int:
         """What devices and readers take for the monotonic clock."""
@@ -207,6 +195,10 @@ class World:
 
     # ------------------------------------------------------------------------------------------------------- determinism
 
+    def run(self, main: Callable[..., Awaitable[T]], *arguments: Any) -> T:
+        """trio.run on the virtual clock. Call it within `deterministic`."""
+        return trio.run(main, *arguments, clock=self.timeline.clock, instruments=[self.timeline])
+
     async def _run_in_thread(
         self, function: Callable[..., T], *arguments: Any, limiter: Any = None, **_options: Any
     ) -> T:
@@ -234,10 +226,14 @@ class World:
         )
         replaced: list[tuple[Any, str, Any]] = [
             (trio.to_thread, "run_sync", self._run_in_thread),
+            (trio, "sleep", self.timeline.sleep),
+            (trio, "sleep_until", self.timeline.sleep_until),
             (trio._core._run, "_ALLOW_DETERMINISTIC_SCHEDULING", True),
             (os, "urandom", self._urandom.randbytes),
             (storage_node.device.upkeep.checkpoint, "Worker", InlineWorker),
             (storage_node.server.stopwatch, "run_delay_s", _no_delay),
+            (storage_node.device.files.digest, "_xor_all", xor_all),
+            (proxy.identity.passwords, "_scrypt", _cheap_hash),
             *((module, name, value) for module, name, value in REPLACED_NUMBERS),
             *((module, "perf_counter", perf) for module in PERF_COUNTERS),
             *((module, "time", a_clock) for module in CLOCKS),
@@ -250,9 +246,12 @@ class World:
             setattr(owner, name, value)
         logging = structlog.get_config()
         structlog.configure(processors=[_drop], cache_logger_on_first_use=False)
+        thresholds = gc.get_threshold()
+        gc.set_threshold(GC_ALLOCATIONS)
         try:
             yield
         finally:
+            gc.set_threshold(*thresholds)
             structlog.configure(**logging)
             for owner, name, value in before:
                 setattr(owner, name, value)
@@ -268,7 +267,11 @@ PERF_COUNTERS = (
 """Modules that import perf_counter by name."""
 CLOCKS = (storage_node.device.device, storage_node.device.reads.reader, storage_node.timestamp)
 """Modules that import time."""
+GC_ALLOCATIONS = 200_000
+"""Between two garbage collections. Python's default of 700 costs a tenth of a run."""
 SMALL_BYTES_MAX = 8 * 1024
+PART_BYTES_MIN = 16
+"""Of every part of a multipart upload but the last."""
 REPLACED_NUMBERS = (
     # How often something looks whether there is anything to do: often enough here, and ten times cheaper.
     (storage_node.server.housekeeping, "IDLE_S", 1.0),
@@ -281,8 +284,20 @@ REPLACED_NUMBERS = (
     (replicator.copying.repair, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),
     (replicator.copying.transfer, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),
     (storage_node.device.reads.view, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),
+    (proxy.s3.objects.completion, "PART_BYTES_MIN", PART_BYTES_MIN),
 )
 """Constants that are smaller or larger in a run."""
+
+
+def xor_all(buckets: memoryview) -> bytes:
+    """Replaces the devices' own XOR of digests: the same result, with numpy, which storage nodes don't load."""
+    words = numpy.frombuffer(buckets, numpy.uint64)
+    return b"".join(int(numpy.bitwise_xor.reduce(words[half::2])).to_bytes(8, "big") for half in (0, 1))
+
+
+def _cheap_hash(password: bytes, salt: bytes) -> bytes:
+    """Replaces scrypt, which is slow on purpose."""
+    return sha256(salt + password).digest()
 
 
 def _no_delay() -> float:
@@ -324,14 +339,9 @@ def _has_cancelled(error: BaseException) -> bool:
     return any(isinstance(leaf, trio.Cancelled) for leaf in _leaves(error))
 
 
-def grid(seconds: float) -> float:
-    """A wait, rounded to the grid."""
-    return round(seconds / GRID_S) * GRID_S
-
-
 def wall_clock(world: World, skew_us: Callable[[], int]) -> Callable[[], int]:
     """A machine's wall clock in microseconds."""
     return lambda: BASE_US + int(world.now_s * 1e6) + skew_us()
 
 
-__all__ = ["BASE_US", "Killed", "Process", "Violation", "World", "current", "grid", "time", "wall_clock"]
+__all__ = ["BASE_US", "Killed", "Process", "Violation", "World", "current", "grid", "wall_clock"]
