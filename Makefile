@@ -24,7 +24,7 @@ help:
 	@echo "make as-user         the tests as an ordinary user, in a new clone; for root"
 	@echo "make boot            a Debian image, built by debootstrap and booted in QEMU; for root"
 	@echo "make long            client and fault tests and crash points at full size"
-	@echo "make sim SEED=… [COUNT=…]  a whole cluster on a virtual clock, with faults, from a seed"
+	@echo "make sim SEED=… [COUNT=…] [AREA=…]  a whole cluster on a virtual clock, with faults, from a seed"
 	@echo "make check           ruff and mypy"
 	@echo "make docs            the pages on settings and commands, from the code"
 	@echo "make bench [ARGS=…]  the benchmarks"
@@ -94,7 +94,7 @@ long: $(DEV_STAMP) build/horizon/installed build/ansible/installed
 
 # Each seed is a few virtual minutes and about ten real seconds; PROCESSES=2 uses two processors.
 sim: $(DEV_STAMP)
-	@PYTHONHASHSEED=0 $(BIN)/python -m tests.sim $(SEED) $(COUNT) $(if $(PROCESSES),--processes $(PROCESSES)) $(ARGS)
+	@PYTHONHASHSEED=0 $(BIN)/python -m tests.sim $(SEED) $(COUNT) $(if $(AREA),--area $(AREA)) $(if $(PROCESSES),--processes $(PROCESSES)) $(ARGS)
 
 check: $(DEV_STAMP)
 	$(BIN)/ruff check $(SOURCES)

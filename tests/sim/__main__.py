@@ -8,11 +8,24 @@ import sys
 import time
 import traceback
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 from multiprocessing import Pool
+from typing import NamedTuple
 
-from tests.sim.run import Plan, Result, run_seed
+from tests.sim.areas import all_areas, area_named
+from tests.sim.run import Plan, find_canary, run_seed
+
+
+class Report(NamedTuple):
+    """What one run adds to the summary. Exceptions can't all be pickled, so a failure is text."""
+
+    area: str
+    seed: int
+    virtual_s: float
+    cpu_s: float
+    counts: Counter[str]
+    failure: str
 
 
 def main() -> int:
@@ -20,56 +33,82 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="make sim", description="a whole cluster on a virtual clock")
     parser.add_argument("seed", type=int)
     parser.add_argument("count", type=int, nargs="?", default=1)
+    parser.add_argument("--area", help="one area, or several with commas; by default the seeds take all areas in turn")
+    parser.add_argument("--versions", dest="area", action="store_const", const="versions", help="--area versions")
     parser.add_argument("--processes", type=int, default=1)
     parser.add_argument("--minutes", type=float, default=math.inf, help="begin no seed after so many, and sum up")
     parser.add_argument("--echo", action="store_true", help="print the trace as it grows")
-    parser.add_argument("--versions", action="store_true", help="clients use versioning and object lock")
+    parser.add_argument("--canaries", action="store_true", help="print the seed that finds each bug on purpose")
     options = parser.parse_args()
-    repeat = "make sim ARGS=--versions" if options.versions else "make sim"
+    areas = options.area.split(",") if options.area else list(all_areas())
+    try:
+        for area in areas:
+            area_named(area)
+    except (ModuleNotFoundError, AttributeError):
+        parser.error(f"there is no area {area!r}; choose from {', '.join(all_areas())}")
+    if options.canaries:
+        return _find_canaries(areas)
     print(f"seed {options.seed}, {options.count} of them", flush=True)
-    seeds = range(options.seed, options.seed + options.count)
-    totals: Counter[str] = Counter()
-    virtual_s = 0.0
-    failed: list[int] = []
-    done = 0
+    runs = [(areas[seed % len(areas)], seed) for seed in range(options.seed, options.seed + options.count)]
+    reports = []
     began_s = time.perf_counter()
-    for result in _results(seeds, Plan(versions=options.versions), options.processes, options.echo):
-        done += 1
-        virtual_s += result.virtual_s
-        _report(result, totals, failed, repeat)
+    for report in _reports(runs, options.processes, options.echo):
+        reports.append(report)
+        print(report.failure or ".", end="", flush=True)
         if time.perf_counter() - began_s > options.minutes * 60:
             break
-    took_s = time.perf_counter() - began_s
-    which = f"seeds {seeds.start} to {seeds.start + done - 1}"
-    print(f"\n{which}: {len(failed)} failed, {virtual_s / 3600:.1f} virtual hours in {took_s:.0f} s")
-    for kind, count in sorted(totals.items()):
-        print(f"{count:9,}  {kind}")
-    if failed:
-        print(f"failed: {failed}\nto repeat one: {repeat} SEED={failed[0]}")
-    return bool(failed)
+    _sum_up(reports, time.perf_counter() - began_s)
+    return any(report.failure for report in reports)
 
 
-def _results(seeds: range, plan: Plan, processes: int, echo: bool) -> Iterator[Result]:
+def _reports(runs: Sequence[tuple[str, int]], processes: int, echo: bool) -> Iterator[Report]:
     """One after the other, in order."""
     if processes == 1:
-        for seed in seeds:
-            yield run_seed(seed, plan, echo=echo)
+        yield from map(partial(_run, echo=echo), runs)
         return
     with Pool(processes, maxtasksperchild=50) as pool:
-        yield from pool.imap(partial(run_seed, plan=plan), seeds)
+        yield from pool.imap(_run, runs)
 
 
-def _report(result: Result, totals: Counter[str], failed: list[int], repeat: str) -> None:
-    totals.update(result.counts)
-    if result.failure is None:
-        print(".", end="", flush=True)
-        return
-    failed.append(result.seed)
-    print(f"\nseed {result.seed} failed; the end of its trace:")
-    for line in result.trace[-60:]:
-        print(line)
-    traceback.print_exception(result.failure)
-    print(f"repeat it: {repeat} SEED={result.seed}", flush=True)
+def _run(run: tuple[str, int], echo: bool = False) -> Report:
+    area, seed = run
+    began_s = time.process_time()
+    result = run_seed(seed, Plan(area), echo=echo)
+    failure = ""
+    if result.failure is not None:
+        lines = [f"\nseed {seed} of {area} failed; the end of its trace:", *result.trace[-60:]]
+        lines += ["".join(traceback.format_exception(result.failure)), f"repeat it: {_command(area, seed)}\n"]
+        failure = "\n".join(lines)
+    return Report(area, seed, result.virtual_s, time.process_time() - began_s, result.counts, failure)
+
+
+def _sum_up(reports: Sequence[Report], took_s: float) -> None:
+    failed = [report for report in reports if report.failure]
+    hours = sum(report.virtual_s for report in reports) / 3600
+    seeds = f"seeds {reports[0].seed} to {reports[-1].seed}"
+    print(f"\n{seeds}: {len(failed)} failed, {hours:.1f} virtual hours in {took_s:.0f} s")
+    for kind, count in sorted(sum((report.counts for report in reports), Counter()).items()):
+        print(f"{count:9,}  {kind}")
+    for area in sorted({report.area for report in reports}):
+        costs_s = [report.cpu_s for report in reports if report.area == area]
+        print(f"{len(costs_s):9,}  seeds of {area}, {sum(costs_s) / len(costs_s):.1f} CPU seconds each")
+    for report in failed:
+        print(f"failed: {_command(report.area, report.seed)}")
+
+
+def _find_canaries(areas: Sequence[str]) -> int:
+    missed = False
+    for area in areas:
+        for canary in area_named(area).canaries:
+            found = find_canary(area, canary)
+            missed |= found is None
+            said = "not found" if found is None else f"seed {found.seed}: {str(found.cause)[:200]}"
+            print(f"{area}: {canary.name}: {said}", flush=True)
+    return missed
+
+
+def _command(area: str, seed: int) -> str:
+    return f"make sim AREA={area} SEED={seed}"
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Bugs let in on purpose, each of a kind that a store like this one has had: the simulator has to find them.
+"""Bugs for the areas `store` and `versions` to find, each of a kind that a store like this one has had.
 
 None has a switch in the product. They lie about the disk, replace a decision for the duration of a test, or do beside a
 machine's daemons what a hasty daemon would do.
@@ -7,8 +7,8 @@ machine's daemons what a hasty daemon would do.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
-from typing import Any, NamedTuple
+from contextlib import AbstractContextManager, contextmanager
+from typing import Any
 from unittest.mock import patch
 
 import trio
@@ -22,25 +22,9 @@ from tests.sim.cluster import Machine, SimCluster
 from tests.sim.world import current
 
 EVERY_S = 1.0
-_MILD = ("connections are reset",)
 
 
-class Canary(NamedTuple):
-    """A bug, and the seeds among which at least one has to find it."""
-
-    name: str
-    seeds: tuple[int, ...]
-    change: Callable[[SimCluster], None] = lambda cluster: None
-    """Lets it in, before the cluster starts."""
-    replaced: Callable[[], Any] = nullcontext
-    """Lets it in for the duration of a run."""
-    kinds: tuple[str, ...] = ()
-    """The faults under which it shows; none: those that the seed draws."""
-    versions: bool = False
-    """It shows in buckets that keep versions."""
-
-
-def _acknowledge_before_sync(cluster: SimCluster) -> None:
+def acknowledge_before_sync(cluster: SimCluster) -> None:
     """fdatasync returns at once and has done nothing."""
 
     async def lie() -> None:
@@ -51,7 +35,7 @@ def _acknowledge_before_sync(cluster: SimCluster) -> None:
 
 
 @contextmanager
-def _one_is_enough() -> Iterator[None]:
+def one_is_enough() -> Iterator[None]:
     """A write is acknowledged, and a read answered, when one replica has."""
     original = Placement.__init__
 
@@ -93,13 +77,13 @@ def _janitor(cluster: SimCluster, machine: Machine, forgotten: Callable[[ListedE
     cluster.beside.append(clean_for_ever)
 
 
-def _drop_tombstones_early(cluster: SimCluster) -> None:
+def drop_tombstones_early(cluster: SimCluster) -> None:
     """Each device forgets its tombstones within seconds, whoever has not heard of them yet."""
     for machine in cluster.machines:
         _janitor(cluster, machine, lambda listed, entry: entry.deleted)
 
 
-def _forget_handoffs_early(cluster: SimCluster) -> None:
+def forget_handoffs_early(cluster: SimCluster) -> None:
     """Each device forgets what does not belong on it, whether the primaries have it or not."""
     for machine in cluster.machines:
 
@@ -110,7 +94,7 @@ def _forget_handoffs_early(cluster: SimCluster) -> None:
         _janitor(cluster, machine, astray)
 
 
-def _ignore_newer_rings(cluster: SimCluster) -> None:
+def ignore_newer_rings(cluster: SimCluster) -> None:
     """One machine's daemons go on with the ring that they started with."""
     follower = cluster.follower
 
@@ -126,7 +110,7 @@ def _ignore_newer_rings(cluster: SimCluster) -> None:
 
 
 @contextmanager
-def _any_container_is_home() -> Iterator[None]:
+def any_container_is_home() -> Iterator[None]:
     """Nobody asks whether an object was written to the container of today."""
     original = Containers.is_home
     Containers.is_home = lambda *_: True  # type: ignore[method-assign]
@@ -136,7 +120,7 @@ def _any_container_is_home() -> Iterator[None]:
         Containers.is_home = original  # type: ignore[method-assign]
 
 
-def _keep_the_newest_version_only(cluster: SimCluster) -> None:
+def keep_the_newest_version_only(cluster: SimCluster) -> None:
     """Each device takes the versions of an object for copies of it, and forgets all but the newest."""
     for machine in cluster.machines:
         newest: dict[bytes, bytes] = {}
@@ -151,22 +135,10 @@ def _keep_the_newest_version_only(cluster: SimCluster) -> None:
         _janitor(cluster, machine, covered)
 
 
-def _fastest_clock_decides() -> AbstractContextManager[object]:
+def fastest_clock_decides() -> AbstractContextManager[object]:
     """A lock is over when the clock of any one device says so."""
     return patch.object(_Locks, "clock_us", property(lambda locks: max(locks._clocks)))
 
 
 async def _do_nothing(*_: Any) -> None:
     await trio.lowlevel.checkpoint()
-
-
-CANARIES = (
-    Canary("acknowledge before fdatasync", (1, 2, 3), _acknowledge_before_sync),
-    Canary("drop a tombstone early", (4, 1, 2), _drop_tombstones_early),
-    Canary("forget a handoff early", (7, 5, 6), _forget_handoffs_early, kinds=("the network is cut in two",)),
-    Canary("ignore the newer ring", (8, 14, 19), _ignore_newer_rings),
-    Canary("an earlier container's object", (24, 2, 8), replaced=_any_container_is_home),
-    Canary("one replica is enough", (1, 3, 4), replaced=_one_is_enough),
-    Canary("keep the newest version only", (4, 2, 3), _keep_the_newest_version_only, kinds=_MILD, versions=True),
-    Canary("one clock ends a lock", (4, 2, 3), replaced=_fastest_clock_decides, kinds=_MILD, versions=True),
-)

@@ -13,7 +13,7 @@ import tempfile
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import lru_cache, partial
+from functools import cached_property, lru_cache, partial
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -21,10 +21,18 @@ from typing import Any, TypeVar
 
 import trio
 
+from proxy.identity.identity import Identity
+from proxy.s3.app import S3App
+from proxy.s3.body.checksums import HashLane, HashPool
+from proxy.s3.settings import S3Settings
 from proxy.store.replicas.cluster import CAUTIOUS_S, Cluster
 from proxy.store.store import ObjectStore
+from proxy.swift.app import SwiftApp
+from proxy.swift.settings import SwiftSettings
+from replicator.daemons.aborter import Aborter, AborterSettings
 from replicator.daemons.auditor import Auditor, AuditorSettings
 from replicator.daemons.expirer import Expirer, ExpirerSettings
+from replicator.daemons.lifecycle import Lifecycle, LifecycleSettings
 from replicator.daemons.reaper import Reaper, ReaperSettings
 from replicator.daemons.reclaimer import Reclaimer, ReclaimSettings
 from replicator.daemons.replicator import Replicator, ReplicatorSettings
@@ -38,7 +46,14 @@ from ring.topology import Device as RingDevice
 from ringstead.rings.files import RingFiles
 from ringstead.rings.following import RingFollower
 from ringstead.rings.spread import sources_of
-from ringstead.services.daemons.store_daemons import StoreDeletedAccounts, StoreQueue, mend_row, mend_versions
+from ringstead.services.daemons.store_daemons import (
+    StoreDeletedAccounts,
+    StoreQueue,
+    StoreRules,
+    StoreUploads,
+    mend_row,
+    mend_versions,
+)
 from storage_node.device.device import Device
 from storage_node.device.reads.reader import LocalReader
 from storage_node.device.settings import KIB, MIB, DeviceSettings
@@ -47,11 +62,15 @@ from storage_node.server.server import StorageServer
 from storage_node.timestamp import WRITER_BITS, Clock
 from storage_node.wire.settings import ClientSettings
 from tests.sim.disk import MachineDisk, SimDisk
+from tests.sim.interruptions import Interruption
 from tests.sim.network import Network
 from tests.sim.world import Process, Violation, World, wall_clock
 
 T = TypeVar("T")
 CLUSTER_KEY = b"k" * 32
+MASTER_KEY = b"m" * 32
+PROJECT = "sim"
+ACCOUNT = f"AUTH_{PROJECT}"
 RING_SEED = 5
 PORT = 6200
 FINISH_S = 300.0
@@ -87,6 +106,14 @@ class Shape:
     """The ring changes while the run lasts."""
     cautious_s: float
     """How long after a failure reads ask more than a bare majority."""
+    daemons: tuple[str, ...] = ("auditor", "updater", "reclaimer", "expirer", "reaper")
+    """Those that run beside the replicator. There are also "aborter" and "lifecycle"."""
+    day_s: float = 30.0
+    """What lifecycle rules take for a day."""
+    upload_age_s: float = 600.0
+    """How long after its last part an unfinished upload is aborted."""
+    learn_s: float = 2.0
+    """How long after a new cluster's devices are filled all proxies know it."""
 
     @staticmethod
     def draw(random: Random) -> Shape:
@@ -144,6 +171,7 @@ class Machine:
     def __init__(self, cluster: SimCluster, number: int) -> None:
         world = cluster.world
         self.number = number
+        self.shape = cluster.shape
         self.name = f"m{number}"
         self.address = f"10.0.0.{number + 1}:{PORT}"
         self.up = True
@@ -172,6 +200,14 @@ class Machine:
         return self.disk.slow_s
 
 
+class InlineHashes(HashPool):
+    """Hashes bodies without threads."""
+
+    def lane(self) -> HashLane:
+        """See HashPool."""
+        return HashLane(None)
+
+
 class Proxy:
     """A proxy process's inside, while it runs."""
 
@@ -180,6 +216,34 @@ class Proxy:
         self.cluster = cluster
         self.store = store
         self._nursery = nursery
+
+    @cached_property
+    def identity(self) -> Identity:
+        """Its users."""
+        random_bytes = self.process.random_bytes
+        return Identity(self.store, CLUSTER_KEY, self._wall_s, monotonic=trio.current_time, random_bytes=random_bytes)
+
+    @cached_property
+    def s3(self) -> S3App:
+        """Its S3 application."""
+        process = self.process
+        settings = S3Settings(lifecycle_day_s=process.machine.shape.day_s)
+        return S3App(
+            self.store,
+            self.identity,
+            settings,
+            pool=InlineHashes(),
+            now_us=process.machine.wall_us,
+            random_bytes=process.random_bytes,
+        )
+
+    @cached_property
+    def swift(self) -> SwiftApp:
+        """Its Swift application."""
+        return SwiftApp(self.store, self.identity, SwiftSettings(), self._wall_s)
+
+    def _wall_s(self) -> float:
+        return self.process.machine.wall_us() / 1e6
 
     async def call(self, function: Callable[[ObjectStore], Awaitable[T]]) -> T:
         """Have the proxy do something. Raises what that raises, or Lost."""
@@ -192,19 +256,13 @@ class Proxy:
                 answer.append(await function(self.store))
             except Exception as raised:
                 error.append(raised)
-            done.set()
-
-        async def until_dead() -> None:
-            await self.process.done.wait()
-            done.set()
+            finally:
+                done.set()
 
         if not self.process.alive:
             raise Lost
         self._nursery.start_soon(serve)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(until_dead)
-            await done.wait()
-            nursery.cancel_scope.cancel()
+        await done.wait()
         if answer and self.process.alive:
             return answer[0]
         if error and self.process.alive:
@@ -238,6 +296,9 @@ class SimCluster:
             machine.disk.noted = lambda kind: world.counts.update((f"fault: {kind}",))
         self.beside: list[Callable[[], Awaitable[None]]] = []
         """What runs beside the cluster: canaries."""
+        self.master_keys = [MASTER_KEY]
+        self.faulty = False
+        """Faults come and go."""
         self.proxies: dict[int, Proxy] = {}
         self.keepers: dict[int, Keeper] = {}
 
@@ -347,7 +408,8 @@ class SimCluster:
                     sources = partial(sources_of, cluster.replicas)
                     await follower.catch_up((cluster,), sources)
                     nursery.start_soon(follower.run, (cluster,), sources)
-                self.proxies[number] = Proxy(process, cluster, ObjectStore(cluster, process.machine.wall_us), nursery)
+                store = ObjectStore(cluster, process.machine.wall_us, master_keys=lambda: self.master_keys)
+                self.proxies[number] = Proxy(process, cluster, store, nursery)
                 await trio.sleep_forever()
         finally:
             proxy = self.proxies.get(number)
@@ -420,6 +482,24 @@ class SimCluster:
         if machine.processes.get("storage") is process:
             self.world.nursery.start_soon(self.restart, machine, "storage", 2.0)
 
+    async def interrupt(self, process: Process, interruption: Interruption) -> None:
+        """Strike a request of that process. Call it in the request's task."""
+        self.world.counts[f"fault: a request is interrupted: {interruption.kind}"] += 1
+        machine, net = process.machine, self.net
+        if interruption.kind == "die":
+            if process.alive:
+                self.die(process, "in a request")
+        elif interruption.kind == "stall":
+            self.world.note(f"     a request of {process} stalls for {interruption.seconds:.1f} s")
+            with trio.move_on_after(interruption.seconds, shield=True):
+                await process.killed.wait()
+        elif self.faulty:
+            self.world.note(f"     {machine} is cut off in a request for {interruption.seconds:.1f} s")
+            others = [other for other in self.machines if other is not machine]
+            links = {link for other in others for link in ((machine.name, other.name), (other.name, machine.name))}
+            self.world.timeline.at(self.world.now_s + interruption.seconds, net.mend_links, links - net.cut)
+            net.cut |= links
+
     def _died_in_a_call(self, process: Process) -> None:
         self.die(process, "in a call to its disk")
 
@@ -475,7 +555,8 @@ class Keeper:
         )
         self.peers.adopt(rings, local)
         self.cluster = Cluster(rings, CLUSTER_KEY, clock, address_of, local, **cluster.options(process))
-        store = ObjectStore(self.cluster, wall_us)
+        self.store = store = ObjectStore(self.cluster, wall_us, master_keys=lambda: cluster.master_keys)
+        self._daemons = shape.daemons
         self.replicator = Replicator(
             self.peers,
             clock,
@@ -498,6 +579,9 @@ class Keeper:
         )
         self.expirer = Expirer(StoreQueue(store, wall_us), ExpirerSettings(interval_s=30.0), now_us=wall_us)
         self.reaper = Reaper(StoreDeletedAccounts(store, wall_us), ReaperSettings(interval_s=60.0), now_us=wall_us)
+        self.aborter = Aborter(self.peers, StoreUploads(store, wall_us), AborterSettings(age_s=shape.upload_age_s))
+        rules = StoreRules(store, int(shape.day_s * 1e6), wall_us)
+        self.lifecycle = Lifecycle(self.peers, rules, LifecycleSettings(day_s=shape.day_s), now_us=wall_us)
 
     async def run(self) -> None:
         """Until cancelled."""
@@ -508,8 +592,8 @@ class Keeper:
                 sources = partial(sources_of, self.peers.by_id)
                 await self.follower.catch_up((self.peers, self.cluster), sources)
                 nursery.start_soon(self.follower.run, (self.peers, self.cluster), sources)
-            for service in (self.replicator, self.auditor, self.updater, self.reclaimer, self.expirer, self.reaper):
-                nursery.start_soon(service.run)
+            for name in ("replicator", *self._daemons):
+                nursery.start_soon(getattr(self, name).run)
 
 
 @contextmanager

@@ -29,7 +29,15 @@ Fault = Callable[[], Awaitable[None]]
 class Faults:
     """All that goes wrong in a run."""
 
-    def __init__(self, cluster: SimCluster, random: Random, only: tuple[str, ...] = ()) -> None:
+    def __init__(
+        self,
+        cluster: SimCluster,
+        random: Random,
+        only: tuple[str, ...] = (),
+        among: tuple[str, ...] = (),
+        intervals_s: tuple[float, ...] = (2.0, 6.0, 15.0),
+    ) -> None:
+        """`only`: all of these kinds. `among`: some of these. Neither: some of all."""
         self._cluster = cluster
         self._world = cluster.world
         self._random = random
@@ -56,12 +64,13 @@ class Faults:
             ("reads give wrong bytes", self._wrong_reads, 1),
             ("a disk is emptied", self._wipe, 1),
         ]
+        unknown = {*only, *among} - {name for name, _, _ in kinds}
+        assert not unknown, f"no such faults: {unknown}"
+        kinds = [kind for kind in kinds if kind[0] in (only or among or kind[:1])]
         chosen = [kind for kind in kinds if random.random() < 0.5] or kinds
-        if only:
-            chosen = [kind for kind in kinds if kind[0] in only]
-        self._kinds = chosen
+        self._kinds = chosen = kinds if only else chosen
         self._weights = [weight for _, _, weight in chosen]
-        self._mean_s = random.choice((2.0, 6.0, 15.0))
+        self._mean_s = random.choice(intervals_s)
         self._skew_max_s = cluster.shape.skew_max_s
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -159,13 +168,8 @@ class Faults:
         fresh = [link for link in links if (link[0].name, link[1].name) not in net.cut]
         for source, target in fresh:
             net.cut_link(source, target)
-
-        def mend() -> None:
-            for source, target in fresh:
-                net.cut.discard((source.name, target.name))
-            net.look_again()
-
-        self._for_a_while(40, mend, what)
+        names = [(source.name, target.name) for source, target in fresh]
+        self._for_a_while(40, lambda: net.mend_links(names), what)
 
     async def _reset(self) -> None:
         self._cluster.net.reset_some(self._random.choice((1, 5, 30)))

@@ -8,17 +8,17 @@ in it.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from proxy.store.model import ListQuery, NoSuchContainer, NoSuchObject, ObjectInfo
 from proxy.store.store import ObjectStore
 from tests.sim.bodies import read_all, seen
-from tests.sim.cluster import Proxy, SimCluster
+from tests.sim.cluster import ACCOUNT, Proxy, SimCluster
 from tests.sim.model import NEVER, Seen, settled
-from tests.sim.workload import ACCOUNT, Workload
-from tests.sim.world import Violation
+from tests.sim.world import Unsettled, Violation
 
-
-class Unsettled(Violation):
-    """A listing or a total is not what it should be in the end, and may be yet."""
+if TYPE_CHECKING:
+    from tests.sim.workload import Workload
 
 
 async def check_healed(cluster: SimCluster, workload: Workload) -> None:

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import errno
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextvars import Context, copy_context
 from typing import Any
 
@@ -495,6 +495,11 @@ class Network:
     def cut_link(self, source: Any, target: Any) -> None:
         """Let nothing pass from one machine to another."""
         self.cut.add((source.name, target.name))
+
+    def mend_links(self, links: Iterable[tuple[str, str]]) -> None:
+        """These links are whole again."""
+        self.cut.difference_update(links)
+        self.look_again()
 
     def mend(self) -> None:
         """All links are whole; what was held goes on."""

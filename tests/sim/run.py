@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
@@ -32,18 +33,18 @@ from storage_node.wire.operations import (
     Space,
     Status,
 )
-from tests.sim.clients import Clients
-from tests.sim.cluster import Shape, SimCluster
+from tests.sim.area import Area, Canary, no_change
+from tests.sim.areas import area_named
+from tests.sim.cluster import FINISH_S, Shape, SimCluster
 from tests.sim.faults import Faults
-from tests.sim.last_look import Unsettled, check_healed
-from tests.sim.version_workload import VersionWorkload
-from tests.sim.workload import Workload
-from tests.sim.world import Violation, World
+from tests.sim.world import Unsettled, Violation, World
 
 LastLook = Callable[[], Awaitable[None]]
 HEAL_S = 1800.0
+CANARY_HEAL_S = 450.0
+CANARY_SEEDS = 60
 OPERATOR_S = 400.0
-LOOK_S = 10.0
+LOOK_S = 5.0
 CALM_LOOKS = 3
 NAMELESS = "is a file that nothing names"
 BY_ROT = ("log:", "index: a forgotten name")
@@ -60,64 +61,69 @@ class Result(NamedTuple):
     failure: BaseException | None
     trace: list[str]
 
-
-def _no_change(cluster: SimCluster) -> None:
-    """Not a lambda: plans are pickled for other processes."""
+    @property
+    def cause(self) -> BaseException | None:
+        """The failure without the groups around it."""
+        error = self.failure
+        while isinstance(error, BaseExceptionGroup):
+            error = error.exceptions[0]
+        return error
 
 
 @dataclass(frozen=True)
 class Plan:
-    """How long and how hard. `change` is given the cluster before it starts: canaries are let in there."""
+    """Which area, how long and how hard."""
 
-    busy_s: float = 100.0
+    area: str = "store"
+    busy_s: float | None = None
+    """None: as the area says."""
     faults: bool = True
-    versions: bool = False
-    """Clients use buckets that keep versions (version_workload.py)."""
     kinds: tuple[str, ...] = ()
     """Only these faults, by name (faults.py); none: those that the seed draws."""
     heal_s: float = HEAL_S
-    change: Callable[[SimCluster], None] = _no_change
+    change: Callable[[SimCluster], None] = no_change
+    """Is given the cluster before it starts: canaries are let in there."""
 
 
 def run_seed(seed: int, plan: Plan = Plan(), *, echo: bool = False) -> Result:
-    """Do it. Never raises for what the run finds: that is in `failure`."""
+    """One run. Never raises for what the run finds: that is in `failure`."""
+    area = area_named(plan.area)
     world = World(seed, echo)
-    with world.deterministic():
-        shape = Shape.draw(world.stream("shape"))
-        cluster = SimCluster(world, shape)
+    with world.deterministic(), ExitStack() as stack:
+        main = area.main
+        if main is None:
+            random = world.stream("shape")
+            cluster = SimCluster(world, area.shape(Shape.draw(random), random))
+            stack.callback(cluster.remove)
+            main = partial(_run_cluster, cluster, area, plan)
         try:
-            world.run(_run, world, cluster, plan)
+            world.run(_run, world, main)
+        except KeyboardInterrupt:
+            raise
         except BaseException as error:
-            if isinstance(error, KeyboardInterrupt):
-                raise
-            if world.failure is None:
-                world.failure = error
-        finally:
-            cluster.remove()
+            world.failure = world.failure or error
     return Result(seed, world.trace_hash, world.now_s, world.counts, world.failure, world.trace)
 
 
-async def _run(world: World, cluster: SimCluster, plan: Plan) -> None:
-    world.note(f"seed {world.seed}: {cluster.shape}")
+def find_canary(area: str, canary: Canary) -> Result | None:
+    """The first run that breaks a promise while the canary's bug is in; None if CANARY_SEEDS runs find nothing.
+
+    Any change of the product gives each seed another run, so the canary's own seeds are only tried first.
+    """
+    plan = Plan(area, kinds=canary.kinds, heal_s=CANARY_HEAL_S, change=canary.change)
+    for seed in dict.fromkeys((*canary.seeds, *range(1, CANARY_SEEDS + 1))):
+        with canary.replaced():
+            result = run_seed(seed, plan)
+        if isinstance(result.cause, Violation):
+            return result
+    return None
+
+
+async def _run(world: World, main: Callable[[World], Awaitable[None]]) -> None:
     async with trio.open_nursery() as nursery:
         world.nursery = nursery
         try:
-            plan.change(cluster)
-            await cluster.start()
-            workload, last_look = _draw_workload(cluster, plan)
-            await workload.prepare()
-            faults = Faults(cluster, world.stream("faults"), plan.kinds)
-            async with trio.open_nursery() as busy:
-                if plan.faults:
-                    await busy.start(faults.run)
-                busy.start_soon(workload.run)
-                await trio.sleep(plan.busy_s)
-                workload.stopping = True
-                busy.cancel_scope.deadline = trio.current_time() + 120.0
-                faults.stop()
-            world.note("all heals")
-            await faults.heal()
-            await _until_healed(world, cluster, last_look, plan.heal_s)
+            await main(world)
         except trio.Cancelled:
             raise
         except BaseException as error:
@@ -125,14 +131,27 @@ async def _run(world: World, cluster: SimCluster, plan: Plan) -> None:
         nursery.cancel_scope.cancel()
 
 
-def _draw_workload(cluster: SimCluster, plan: Plan) -> tuple[Clients, LastLook]:
-    random = cluster.world.stream("workload")
-    clients, pause_s = random.choice((2, 4, 6)), random.choice((0.5, 1.5))
-    if plan.versions:
-        versions = VersionWorkload(cluster, random, clients=clients, pause_s=pause_s)
-        return versions, versions.check_healed
-    workload = Workload(cluster, random, clients=clients, pause_s=pause_s, deaths=plan.faults)
-    return workload, partial(check_healed, cluster, workload)
+async def _run_cluster(cluster: SimCluster, area: Area, plan: Plan, world: World) -> None:
+    world.note(f"seed {world.seed}: {cluster.shape}")
+    plan.change(cluster)
+    await cluster.start()
+    assert area.workload is not None
+    workload = area.workload(cluster, world.stream("workload"))
+    await workload.prepare()
+    faults = Faults(cluster, world.stream("faults"), plan.kinds, area.kinds, area.fault_intervals_s)
+    async with trio.open_nursery() as busy:
+        cluster.faulty = plan.faults
+        if plan.faults:
+            await busy.start(faults.run)
+        busy.start_soon(workload.run)
+        await trio.sleep(plan.busy_s or area.busy_s)
+        workload.stopping = True
+        cluster.faulty = False
+        busy.cancel_scope.deadline = trio.current_time() + FINISH_S
+        faults.stop()
+    world.note("all heals")
+    await faults.heal()
+    await _until_healed(world, cluster, workload.check_healed, plan.heal_s)
 
 
 async def _until_healed(world: World, cluster: SimCluster, last_look: LastLook, heal_s: float) -> None:

@@ -1,28 +1,27 @@
-"""Bugs that are let in on purpose are found, each within the seeds that canaries.py states."""
+"""The simulator finds each bug that is let in on purpose."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.sim.canaries import CANARIES, Canary
-from tests.sim.run import Plan, run_seed
-from tests.sim.world import Violation
+from tests.sim.area import Canary
+from tests.sim.areas import all_areas
+from tests.sim.run import find_canary
+
+CANARIES = [
+    pytest.param(name, canary, id=f"{name}: {canary.name}")
+    for name, area in all_areas().items()
+    for canary in area.canaries
+]
 
 
-def _leaf(error: BaseException) -> BaseException:
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    return error
+@pytest.mark.slow
+@pytest.mark.parametrize(("area", "canary"), CANARIES)
+def test_a_bug_on_purpose_is_found(area: str, canary: Canary) -> None:
+    """Some seed of the canary's area ends with a broken promise."""
+    assert find_canary(area, canary) is not None
 
 
-@pytest.mark.parametrize("canary", CANARIES, ids=lambda canary: canary.name.replace(" ", "-"))
-def test_a_bug_on_purpose_is_found(canary: Canary) -> None:
-    """At least one of the canary's seeds ends with a broken promise."""
-    for seed in canary.seeds:
-        with canary.replaced():
-            result = run_seed(
-                seed, Plan(change=canary.change, kinds=canary.kinds, versions=canary.versions, heal_s=450.0)
-            )
-        if result.failure is not None and isinstance(_leaf(result.failure), Violation):
-            return
-    pytest.fail(f"{canary.name}: not found by seeds {canary.seeds}")
+def test_every_area_has_a_canary() -> None:
+    """An area that has never found a bug proves nothing."""
+    assert [name for name, area in all_areas().items() if not area.canaries] == []

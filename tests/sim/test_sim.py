@@ -1,23 +1,23 @@
-"""The simulator as part of the tests: fixed seeds, those that found something, and what a run depends on."""
+"""The simulator as part of the tests: a few seeds of each area, and what a run depends on."""
 
 from __future__ import annotations
 
 import ast
 from pathlib import Path
+from random import Random
 
 import pytest
 import trio
 import trio.testing
 
+from storage_node.device.files.digest import _xor_all
+from tests.sim.areas import all_areas
 from tests.sim.cluster import FINISH_S, whole
 from tests.sim.run import Plan, run_seed
-from tests.sim.world import CLOCKS, PERF_COUNTERS, Violation
+from tests.sim.world import CLOCKS, PERF_COUNTERS, Violation, xor_all
 
 ROOT = Path(__file__).resolve().parents[2]
-SEEDS = (1, 7, 12)
-"""A few of all seeds: with and without direct reads, with a ring that changes. `make sim COUNT=1000` has the rest."""
-FOUND = (2, 4, 8, 9)
-"""Seeds that found something, at the length that they had then."""
+AREAS = list(all_areas())
 MAY_ASK = {
     "storage_node/device/files/disk.py": "the kernel's own disk, which is replaced",
     "storage_node/device/upkeep/work.py": "a thread, which is replaced",
@@ -27,7 +27,7 @@ MAY_ASK = {
 """Files that may import threads or time though world.py does not replace it there."""
 
 
-@pytest.mark.parametrize("seed", [3, 6])
+@pytest.mark.parametrize("seed", [3, pytest.param(6, marks=pytest.mark.slow)])
 def test_without_faults_every_answer_is_exact(seed: int) -> None:
     """Clients of a cluster in which nothing breaks see exactly what they wrote, and so does every replica."""
     result = run_seed(seed, Plan(busy_s=30.0, faults=False))
@@ -36,37 +36,30 @@ def test_without_faults_every_answer_is_exact(seed: int) -> None:
     assert not [kind for kind in result.counts if kind.startswith("unanswered")]
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_faults_break_no_promise(seed: int) -> None:
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (2, 3, 4, 7, 12))])
+@pytest.mark.parametrize("area", AREAS)
+def test_faults_break_no_promise(area: str, seed: int) -> None:
     """Whatever breaks, no answer is wrong; and when it ends, all is as it was promised."""
-    result = run_seed(seed)
+    result = run_seed(seed, Plan(area))
     if result.failure is not None:
         raise result.failure
     assert any(kind.startswith("fault") for kind in result.counts)
 
 
-@pytest.mark.parametrize("seed", FOUND)
-def test_what_was_found_stays_mended(seed: int) -> None:
-    """Seeds that have found a bug before."""
-    result = run_seed(seed)
-    if result.failure is not None:
-        raise result.failure
-
-
-def test_faults_lose_no_version() -> None:
-    """Versions, their listings and their locks hold under faults. `make sim ARGS=--versions` runs more seeds."""
-    result = run_seed(2, Plan(versions=True))
-    if result.failure is not None:
-        raise result.failure
-    assert result.counts["a lock keeps a version"]
-
-
-def test_a_seed_is_a_run() -> None:
+@pytest.mark.slow
+@pytest.mark.parametrize("area", AREAS)
+def test_a_seed_is_a_run(area: str) -> None:
     """The same seed gives the same run, faults and all, to the last line of its trace."""
-    plan = Plan(busy_s=40.0)
+    plan = Plan(area, busy_s=40.0)
     first, second = run_seed(5, plan), run_seed(5, plan)
     assert first.trace_hash == second.trace_hash
     assert first.counts == second.counts
+
+
+def test_the_faster_xor_of_digests_is_the_devices_own() -> None:
+    """A run replaces this function only for speed."""
+    buckets = memoryview(Random(1).randbytes(16 * 256))
+    assert xor_all(buckets) == _xor_all(buckets)
 
 
 async def test_a_power_cut_is_not_left_half_done(autojump_clock: trio.testing.MockClock) -> None:

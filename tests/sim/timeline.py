@@ -4,7 +4,8 @@ Problem: trio's MockClock spends several turns of the event loop, a cancel scope
 packet. That was two thirds of the cost of a run.
 
 Idea: one heap holds all timers and packets. When no task can run, the clock moves to the next entry and calls it directly,
-and goes on until a task wakes. `sleep` and `sleep_until` replace trio's during a run. Cancel scopes keep trio's own deadlines.
+and goes on until a task wakes. `sleep` and `sleep_until` replace trio's during a run.
+Cancel scopes keep trio's own deadlines.
 
 Invariants: time only moves while no task can run, and always to a whole multiple of GRID_S. A sleep never ends early.
 """

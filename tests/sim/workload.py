@@ -34,11 +34,11 @@ from proxy.store.names import ObjectName
 from proxy.store.store import ObjectStore
 from tests.sim.bodies import Body, content, read_all, seen
 from tests.sim.clients import Action, Clients
-from tests.sim.cluster import Proxy, SimCluster
+from tests.sim.cluster import ACCOUNT, Proxy, SimCluster
+from tests.sim.last_look import check_healed
 from tests.sim.model import NEVER, SOME, Name, Passing, Seen, Write
 from tests.sim.world import BASE_US, Violation
 
-ACCOUNT = "AUTH_sim"
 ABSENT = Conditions(if_none_match=("*",))
 PLAIN, COPY, ENDING, PARTED = "n", "k", "e", "m"
 """What the names of a kind begin with."""
@@ -54,12 +54,8 @@ def kind_of(key: str) -> str:
 class Workload(Clients):
     """All clients of a run, and the model that they share."""
 
-    def __init__(
-        self, cluster: SimCluster, random: Random, *, clients: int, pause_s: float, deaths: bool = True
-    ) -> None:
-        """`deaths`: some requests end their proxy."""
+    def __init__(self, cluster: SimCluster, random: Random, *, clients: int, pause_s: float) -> None:
         super().__init__(cluster, clients=clients, pause_s=pause_s)
-        self._deaths = deaths
         self.containers = [b"c%d" % number for number in range(random.choice((1, 2, 3)))]
         names_count = random.choice((4, 12, 30))
         kinds = random.choice(
@@ -85,6 +81,10 @@ class Workload(Clients):
         for container in (*self.containers, PARTS):
             await proxy.call(lambda store, c=container: store.create_container(ACCOUNT, c, {}))  # type: ignore[misc]
 
+    async def check_healed(self) -> None:
+        """See Clients."""
+        await check_healed(self._cluster, self)
+
     def _actions(self) -> list[tuple[int, Action]]:
         return [
             (34, self._put),
@@ -97,7 +97,7 @@ class Workload(Clients):
             *([(8, self._copy)] if COPY in self._kinds else []),
             *([(8, self._put_parts)] if PARTED in self._kinds else []),
             *([(6, self._create_container), (6, self._delete_container)] if self.passing else []),
-            *([(4, self._put_and_die)] if self.passing and self._deaths else []),
+            *([(4, self._put_and_die)] if self.passing and self._cluster.faulty else []),
         ]
 
     def _pick(self, random: Random, kind: str = "") -> tuple[Name, bytes, bytes]:

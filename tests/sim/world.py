@@ -73,6 +73,10 @@ class Violation(AssertionError):
     """A promise was broken: what the run is there to find."""
 
 
+class Unsettled(Violation):
+    """Something is not yet what it must be in the end. It is a failure only if it stays so."""
+
+
 class Process:
     """One process of one machine, from its start to its end."""
 
@@ -344,4 +348,4 @@ def wall_clock(world: World, skew_us: Callable[[], int]) -> Callable[[], int]:
     return lambda: BASE_US + int(world.now_s * 1e6) + skew_us()
 
 
-__all__ = ["BASE_US", "Killed", "Process", "Violation", "World", "current", "grid", "wall_clock"]
+__all__ = ["BASE_US", "Killed", "Process", "Unsettled", "Violation", "World", "current", "grid", "wall_clock"]
