@@ -54,17 +54,18 @@ from ringstead.services.daemons.store_daemons import (
     mend_row,
     mend_versions,
 )
+from storage_node.cluster_time import MajorityClock
 from storage_node.device.device import Device
 from storage_node.device.reads.reader import LocalReader
 from storage_node.device.settings import KIB, MIB, DeviceSettings
 from storage_node.errors import DeviceError
 from storage_node.server.server import StorageServer
-from storage_node.timestamp import WRITER_BITS, Clock
+from storage_node.timestamp import WRITER_BITS
 from storage_node.wire.settings import ClientSettings
 from tests.sim.disk import MachineDisk, SimDisk
 from tests.sim.interruptions import Interruption
 from tests.sim.network import Network
-from tests.sim.world import Process, Violation, World, wall_clock
+from tests.sim.world import BASE_S, Process, Violation, World, wall_clock
 
 T = TypeVar("T")
 CLUSTER_KEY = b"k" * 32
@@ -169,7 +170,7 @@ class Machine:
     """One machine: what survives its processes."""
 
     def __init__(self, cluster: SimCluster, number: int) -> None:
-        world = cluster.world
+        self._world = world = cluster.world
         self.number = number
         self.shape = cluster.shape
         self.name = f"m{number}"
@@ -189,6 +190,10 @@ class Machine:
 
     def __repr__(self) -> str:
         return self.name
+
+    def clock(self, writer: int) -> MajorityClock:
+        """The clock of one of its processes."""
+        return MajorityClock(writer, self.wall_us, lambda: int((BASE_S + self._world.now_s) * 1e6))
 
     def set_skew(self, skew_us: int) -> None:
         """Let its clock jump."""
@@ -233,7 +238,7 @@ class Proxy:
             self.identity,
             settings,
             pool=InlineHashes(),
-            now_us=process.machine.wall_us,
+            now_us=self.store.now_us,
             random_bytes=process.random_bytes,
         )
 
@@ -243,7 +248,7 @@ class Proxy:
         return SwiftApp(self.store, self.identity, SwiftSettings(), self._wall_s)
 
     def _wall_s(self) -> float:
-        return self.process.machine.wall_us() / 1e6
+        return self.store.now_us() / 1e6
 
     async def call(self, function: Callable[[ObjectStore], Awaitable[T]]) -> T:
         """Have the proxy do something. Raises what that raises, or Lost."""
@@ -395,7 +400,7 @@ class SimCluster:
         cluster = Cluster(
             follower.rings if follower is not None else self.ring,
             CLUSTER_KEY,
-            Clock(1 + number, process.machine.wall_us),
+            process.machine.clock(1 + number),
             address_of,
             self.direct_paths(process.machine, direct) if follower is None else follower.local_devices(),
             cautious_s=self.shape.cautious_s,
@@ -408,7 +413,7 @@ class SimCluster:
                     sources = partial(sources_of, cluster.replicas)
                     await follower.catch_up((cluster,), sources)
                     nursery.start_soon(follower.run, (cluster,), sources)
-                store = ObjectStore(cluster, process.machine.wall_us, master_keys=lambda: self.master_keys)
+                store = ObjectStore(cluster, master_keys=lambda: self.master_keys)
                 self.proxies[number] = Proxy(process, cluster, store, nursery)
                 await trio.sleep_forever()
         finally:
@@ -545,9 +550,8 @@ class Keeper:
 
     def __init__(self, cluster: SimCluster, process: Process) -> None:
         shape, machine = cluster.shape, process.machine
-        wall_us = machine.wall_us
         local = {machine.number: machine.device_path}
-        clock = Clock(100 + machine.number, wall_us)
+        clock = machine.clock(100 + machine.number)
         self.follower = follower = cluster.follower(machine, True)
         rings = follower.rings if follower is not None else (cluster.ring,)
         self.peers = Peers(
@@ -555,13 +559,14 @@ class Keeper:
         )
         self.peers.adopt(rings, local)
         self.cluster = Cluster(rings, CLUSTER_KEY, clock, address_of, local, **cluster.options(process))
-        self.store = store = ObjectStore(self.cluster, wall_us, master_keys=lambda: cluster.master_keys)
+        self.store = store = ObjectStore(self.cluster, master_keys=lambda: cluster.master_keys)
+        wall_us = store.reached_us
         self._daemons = shape.daemons
         self.replicator = Replicator(
             self.peers,
             clock,
             ReplicatorSettings(interval_s=shape.round_s, settle_s=shape.settle_s, move_s_min=20.0),
-            now_us=wall_us,
+            now_us=store.now_us,
             on_moved=lambda epoch: finish(machine.ring_file, epoch),
             move_orders=lambda: follower.generations.state.orders if follower is not None else MoveOrders(),
             shuffle=process.random.shuffle,
@@ -571,7 +576,7 @@ class Keeper:
             AuditorSettings(interval_s=120.0, unlisted_s=60.0),
             relist=partial(mend_row, store, now_us=wall_us, orphan_age_s=2 * shape.skew_max_s + 120.0),
             relist_versions=partial(mend_versions, store),
-            now_us=wall_us,
+            now_us=store.now_us,
         )
         self.updater = Updater(self.peers, clock, UpdaterSettings(interval_s=10.0, again_s=300.0))
         self.reclaimer = Reclaimer(

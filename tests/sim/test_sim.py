@@ -19,6 +19,7 @@ from tests.sim.world import CLOCKS, PERF_COUNTERS, Violation, xor_all
 ROOT = Path(__file__).resolve().parents[2]
 AREAS = list(all_areas())
 MAY_ASK = {
+    "storage_node/cluster_time.py": "the default of an argument",
     "storage_node/device/files/disk.py": "the kernel's own disk, which is replaced",
     "storage_node/device/upkeep/work.py": "a thread, which is replaced",
     "storage_node/device/files/index.py": "a lock of the process",
@@ -44,6 +45,12 @@ def test_faults_break_no_promise(area: str, seed: int) -> None:
     if result.failure is not None:
         raise result.failure
     assert any(kind.startswith("fault") for kind in result.counts)
+
+
+@pytest.mark.slow
+def test_runs_with_versions_meet_locks() -> None:
+    """Clients try to delete locked versions, so that the model's rule on locks is tested at all."""
+    assert any(run_seed(seed, Plan("versions")).counts["a lock keeps a version"] for seed in range(1, 6))
 
 
 @pytest.mark.slow

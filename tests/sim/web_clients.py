@@ -56,7 +56,7 @@ class WebClients(Clients):
         """One S3 request, by the workload's user unless told otherwise. `what` starts its line in the trace."""
         request = make_request(method, path, query, body, headers)
         if not anonymous:
-            sign(request, body, credentials or self.credentials, proxy.process.machine.wall_us() / 1e6)
+            sign(request, body, credentials or self.credentials, proxy.store.now_us() / 1e6)
         what = f"{what or f'S3-{method}'} {request.target.decode()}"
         return await self.ask(what, proxy, lambda _: send(proxy.s3.handle, request), interruption)
 

@@ -37,6 +37,7 @@ from xxhash import xxh3_128
 
 import proxy.identity.passwords
 import proxy.s3.objects.completion
+import proxy.store.expiry_queue
 import proxy.store.object_commits
 import proxy.store.object_writes
 import replicator.copying.repair
@@ -53,6 +54,8 @@ import storage_node.server.housekeeping
 import storage_node.server.server
 import storage_node.server.stopwatch
 import storage_node.timestamp
+import storage_node.wire.client
+from ringstead.services.daemons.store_daemons import StoreQueue
 from tests.sim.timeline import GRID_S, Timeline, grid
 
 T = TypeVar("T")
@@ -282,6 +285,9 @@ REPLACED_NUMBERS = (
     (storage_node.server.server, "_WATCH_S", 5.0),
     (ringstead.rings.spread, "ASK_S", 8.0),
     (ringstead.rings.spread, "LOOK_S", 1.0),
+    (storage_node.wire.client, "PROGRESS_LOOK_S", 30.0),
+    (proxy.store.expiry_queue, "SHARD_COUNT", 2),
+    (StoreQueue, "shard_count", 2),
     # What is large, and so goes by bulk transfers and into blobs.
     (proxy.store.object_commits, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),
     (proxy.store.object_writes, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),
