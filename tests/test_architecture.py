@@ -44,7 +44,9 @@ INSIDE: dict[str, frozenset[str]] = {
     "commands/cloud": frozenset(
         {"settings", "processes", "rings", "one_machine", "services/controller", "api", "commands"}
     ),
-    "commands/cluster": frozenset({"settings", "processes", "rings", "one_machine", "commands", "commands/ring"}),
+    "commands/cluster": frozenset(
+        {"settings", "processes", "rings", "one_machine", "node", "commands", "commands/ring"}
+    ),
     "commands/node": frozenset(
         {
             "settings",

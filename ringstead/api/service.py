@@ -24,6 +24,7 @@ from ringstead.api.core.backend import Backend
 from ringstead.api.core.server import Server
 from ringstead.api.identity.ldap import ldap_users
 from ringstead.errors import ClusterBusy, ConfigError
+from ringstead.processes.control import control_path, serve_control
 from ringstead.processes.life import Stop
 from ringstead.rings.following import RingFollower
 from ringstead.rings.in_force import addresses
@@ -57,6 +58,7 @@ async def run_api(config: ApiConfig, stop: Stop, ready: Callable[[], None]) -> N
         await follower.catch_up((cluster,), sources)
         nursery.start_soon(follower.run, (cluster,), sources)
         await nursery.start(serve_api, config, cluster, None, stop)
+        await nursery.start(serve_control, control_path(config.socket_dir, config.title), {})
         ready()
         await stop.wait()
         nursery.cancel_scope.cancel()

@@ -37,8 +37,9 @@ from ringstead.node.record import NewDisk, Place, Record
 from ringstead.node.registry import Registry, put_in_force
 from ringstead.node.settings import inheritable
 from ringstead.node.state import AGENT, Node
-from ringstead.processes.control import ask, control_path
+from ringstead.processes.control import ask, control_path, serve_control
 from ringstead.processes.life import Stop
+from ringstead.processes.liveness import silent_services
 from ringstead.processes.sockets import listen, tcp_address
 from ringstead.rings.following import RingFollower
 from ringstead.rings.in_force import addresses
@@ -80,6 +81,7 @@ async def run_agent(node: Node, stop: Stop, ready: Callable[[], None]) -> None:
         nursery.start_soon(agent.follow)
         serve = partial(agent.serve, server_context(key_file))
         await nursery.start(trio.serve_listeners, serve, [trio.SocketListener(listener)])
+        await nursery.start(serve_control, control_path(node.directory.run_dir, AGENT), {})
         ready()
         await stop.wait()
         nursery.cancel_scope.cancel()
@@ -163,7 +165,8 @@ class Agent:
             if request["do"] == "join":
                 return await self._admit(request)
             if request["do"] == "report" and hmac.compare_digest(request["proof"], self._proof):
-                return asdict(await trio.to_thread.run_sync(self._report))
+                silent = {one.name: one.pid for one in await silent_services(self._node.directory.run_dir)}
+                return asdict(await trio.to_thread.run_sync(self._report, silent))
             return {"error": "this node does not answer that request"}
         except RingsteadError as error:
             return {"error": str(error)}
@@ -194,12 +197,13 @@ class Agent:
             "rings": [ring.dumps() for ring in self._follower.rings],
         }
 
-    def _report(self) -> protocol.Report:
-        open_disks = [
-            disk.name for disk in self._node.member.disks if self._status(f"storage-{disk.name}").get("devices")
-        ]
-        replicator = self._status("daemons").get("daemons", {}).get("replicator", {}).get("statistics", {})
-        return protocol.Report(self._version, self._node.settings.config.run_controller, open_disks, replicator)
+    def _report(self, silent: Mapping[str, int]) -> protocol.Report:
+        def status(service: str) -> Mapping[str, Any]:
+            return {} if service in silent else self._status(service)
+
+        open_disks = [disk.name for disk in self._node.member.disks if status(f"storage-{disk.name}").get("devices")]
+        replicator = status("daemons").get("daemons", {}).get("replicator", {}).get("statistics", {})
+        return protocol.Report(self._version, self._node.settings.config.run_controller, open_disks, replicator, silent)
 
     def _status(self, service: str) -> Mapping[str, Any]:
         try:

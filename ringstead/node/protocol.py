@@ -9,10 +9,11 @@ Invariant: nothing is sent before the agent is verified.
 from __future__ import annotations
 
 import hmac
+import math
 import ssl
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
@@ -44,6 +45,8 @@ class Report:
     open_disks: Sequence[str]
     replicator: Mapping[str, Any]
     """Its statistics; empty if it does not answer."""
+    silent: Mapping[str, int] = field(default_factory=dict)
+    """The pids of its services that are there and do not answer, by name. Earlier versions report none."""
 
 
 def member_proof(key_file: Path) -> bytes:
@@ -82,17 +85,19 @@ async def ask_with_token(token: Token, request: Mapping[str, Any]) -> dict[str, 
     return await _ask(token.address, token.port, context, token.pin, {**request, "secret": token.secret})
 
 
-async def ask_reports(members: Sequence[Member], key_file: Path) -> dict[int, Report]:
-    """The reports of the members that answer, by their numbers."""
+async def ask_reports(members: Sequence[Member], key_file: Path, within_s: float = math.inf) -> dict[int, Report]:
+    """The reports of the members that answer in time, by their numbers."""
     context = client_context(key_file)
     assert context is not None
     request = {"do": "report", "proof": member_proof(key_file)}
     reports: dict[int, Report] = {}
 
     async def ask(member: Member) -> None:
-        with suppress(RingsteadError):
+        with suppress(RingsteadError), trio.move_on_after(within_s):
             said = await _ask(member.place.address, member.place.port, context, None, request)
-            reports[member.number] = Report(said["version"], said["controller"], said["open_disks"], said["replicator"])
+            reports[member.number] = Report(
+                said["version"], said["controller"], said["open_disks"], said["replicator"], said.get("silent", {})
+            )
 
     async with trio.open_nursery() as nursery:
         for member in members:

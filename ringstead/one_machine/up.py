@@ -41,7 +41,7 @@ from ringstead.one_machine.layout import (
     service_names,
 )
 from ringstead.one_machine.openrc import with_openstack
-from ringstead.processes import logs
+from ringstead.processes import liveness, logs
 from ringstead.processes.control import Answer, serve_control
 from ringstead.processes.fork_server import ForkServer
 from ringstead.processes.life import Stop, one_failure, run_until_stopped, settle
@@ -55,7 +55,7 @@ FIRST_USER: Final = "admin"
 FIRST_PROJECT: Final = "admin"
 REGION: Final = "us-east-1"
 USER_TIMEOUT_S: Final = 60.0
-SUPERVISOR: Final = "supervisor"
+SUPERVISOR: Final = liveness.SUPERVISOR
 OPTIONAL_KINDS: Final = frozenset({"xensim", "controller", API})
 """Without these the object store is whole."""
 NOTHING_TO_DO: Final = 3

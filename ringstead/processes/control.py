@@ -6,7 +6,7 @@ service and start it again, and none of this belongs on a port that the network 
 Idea: each process listens at a Unix socket in the cluster's `run` folder, for its owner only. One connection carries one
 request and one answer, each a line of JSON. The request names an operation; the process gives a function for each.
 
-An operation that refuses raises `Refused`, whose text is what the operator reads.
+An operation that refuses raises `Refused`, whose text is what the operator reads. Every socket answers `ping`.
 
 Invariants: whatever is sent, the process answers with a line or closes; a client waits no longer than it said.
 """
@@ -54,6 +54,7 @@ async def serve_control(
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Answer at `path` until cancelled. `otherwise` answers what is none of the operations."""
+    operations = {"ping": _ping, **operations}
     listener = trio.socket.from_stdlib_socket(listen(f"unix:{path}"))
     limit = trio.CapacityLimiter(CONNECTIONS_MAX)
     with listener:
@@ -62,6 +63,10 @@ async def serve_control(
             while True:
                 connection, _ = await listener.accept()
                 nursery.start_soon(_serve_one, trio.SocketStream(connection), operations, otherwise, limit)
+
+
+async def _ping(_: Mapping[str, Any]) -> Answer:
+    return {}
 
 
 async def _serve_one(

@@ -34,6 +34,7 @@ import trio
 from ringstead.errors import ServiceFailed
 from ringstead.processes.fork_server import PASSED_FD, ForkedProcess, ForkServer, ForkServerGone
 from ringstead.processes.life import PARENT_VARIABLE, READY_LINE, READY_VARIABLE, Stop
+from ringstead.processes.liveness import is_suspended
 from ringstead.processes.pidfd import pidfd_open
 from ringstead.processes.restart import HOPELESS_DEATHS, RestartPolicy
 
@@ -85,6 +86,8 @@ class ServiceStatus:
     """Ends that nobody asked for, since the supervisor started."""
     last_words: str = ""
     """Why it ended last, as it said itself; empty if it has not ended or said nothing."""
+    suspended: bool = False
+    """Its process is there, and a signal such as SIGSTOP keeps it from running."""
 
 
 class Supervised:
@@ -105,7 +108,8 @@ class Supervised:
 
     def status(self) -> ServiceStatus:
         """As of now."""
-        return ServiceStatus(self.spec.name, self.spec.kind, self.state.value, self.pid, self.deaths, self.last_words)
+        spec, suspended = self.spec, is_suspended(self.pid)
+        return ServiceStatus(spec.name, spec.kind, self.state.value, self.pid, self.deaths, self.last_words, suspended)
 
     async def run(self) -> None:
         """Keep the process running until `stop`. Raises ServiceFailed if it dies again and again before its first ready."""

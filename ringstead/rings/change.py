@@ -210,12 +210,12 @@ class Progress:
         }
 
 
-def progress(settings: ProxyConfig, generations: Generations) -> Progress:
-    """As of now. Does not raise where the replicator does not answer."""
+def progress(settings: ProxyConfig, generations: Generations, *, ask_replicator: bool = True) -> Progress:
+    """As of now. Does not raise where the replicator does not answer; without `ask_replicator` it is not waited for."""
     generations.look()
     orders = generations.state.orders
     try:
-        answer = ask(control_path(settings.socket_dir, "daemons"), "status", timeout_s=5.0)
+        answer = ask(control_path(settings.socket_dir, "daemons"), "status", timeout_s=5.0) if ask_replicator else {}
         figures = answer.get("daemons", {}).get("replicator", {}).get("statistics", {})
     except ClusterDown:
         figures = {}

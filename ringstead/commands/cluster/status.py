@@ -1,17 +1,21 @@
 """`ringstead status`: the verdict on the cluster, then what each device says of itself, which processes run, and what waits.
 
 The first line and the exit code say whether there is anything to do (`proxy/monitoring/health/verdict.py`), the rest
-why. What does not answer is shown as down, not waited for.
+why. Silent services and changes that wait for approval count too (status_findings.py). What does not answer is shown as
+down, not waited for.
 """
 
 from __future__ import annotations
 
 import json
-from dataclasses import asdict, dataclass
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import click
+import trio
 
 from proxy.monitoring.health.forecast import Forecast, rough_duration
 from ringstead.commands.access import Target, open_cluster, run_command
@@ -29,17 +33,22 @@ from ringstead.commands.output import count_text
 from ringstead.errors import ClusterDown
 from ringstead.one_machine.layout import DataDirectory
 from ringstead.processes.control import ask, control_path
+from ringstead.processes.liveness import PROBE_TIMEOUT_S, SilentService, silent_services
 from ringstead.processes.sockets import tcp_address
 from ringstead.settings.config import ProxyConfig
 
 if TYPE_CHECKING:
     from proxy.monitoring.health.verdict import Verdict
     from proxy.store.replicas.cluster import Cluster
+    from ringstead.commands.cluster.status_findings import Finding
+    from ringstead.node.pending import Pending
     from ringstead.rings.change import Progress
 
 EXIT_CODES: Final = (0, 0, 3, 4)
 """By the verdict's level: 3 where data has fewer copies, 4 where requests fail. 1 is left to "no device answers"."""
 EXIT_FAILING: Final = EXIT_CODES[-1]
+EXIT_STRICT: Final = EXIT_CODES[-2]
+_Ask: TypeAlias = Callable[[str, str], dict[str, Any]]
 _COLOURS: Final = ("green", "yellow", "yellow", "red")
 
 
@@ -65,11 +74,17 @@ class ClusterStatus:
     """What keeps a node from following the ring; empty if nothing does."""
     forecast: Forecast | None = None
     """When the first disk will be full; None in the first hours."""
+    silent: list[SilentService] = field(default_factory=list)
+    """Services that are there and do not answer, on this machine and on other nodes."""
+    pending: Pending | None = None
+    """Nodes and disks that wait for `ringstead node apply`."""
+    findings: list[Finding] = field(default_factory=list)
+    """What else needs the operator, besides what the verdict says."""
 
     @property
     def healthy(self) -> bool:
-        """Every device is up and takes writes."""
-        return all(device.well for device in self.devices)
+        """Every device is up and takes writes, and no service hangs."""
+        return all(device.well for device in self.devices) and not self.silent
 
 
 def show_status(data: Path, config: Path | None, *, as_json: bool, strict: bool = False) -> None:
@@ -81,11 +96,11 @@ def show_status(data: Path, config: Path | None, *, as_json: bool, strict: bool 
     found = run_command(lambda: _gather(settings))
     if as_json:
         shown = {**asdict(found), "rebalance": found.rebalance.as_json(), "verdict": _verdict_json(found.verdict)}
-        click.echo(json.dumps({**shown, "healthy": found.healthy}))
+        click.echo(json.dumps({**shown, "findings": list(map(str, found.findings)), "healthy": found.healthy}))
     else:
         _print(found)
     require_one_up(found.devices)
-    code = EXIT_CODES[found.verdict.level]
+    code = EXIT_CODES[found.verdict.level] or (EXIT_STRICT if found.silent else 0)
     click.get_current_context().exit(code if strict or code == EXIT_FAILING else 0)
 
 
@@ -95,19 +110,35 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
     from proxy.monitoring.health.room_history import RoomHistory
     from proxy.monitoring.health.verdict import judge
     from proxy.store.store import ObjectStore
+    from ringstead.commands.cluster.status_findings import of_pending, of_silent, with_findings
     from ringstead.rings.change import progress
     from ringstead.rings.in_force import load_generations
 
-    async with open_cluster(settings) as cluster:
+    on_node = DataDirectory(settings.ring_file.parent).member_file.exists()
+    here: list[SilentService] = []
+
+    async def probe() -> None:
+        here.extend(await silent_services(settings.socket_dir))
+
+    async with trio.open_nursery() as nursery, open_cluster(settings) as cluster:
+        nursery.start_soon(probe)
         answers = await ask_statistics(cluster, ASK_TIMEOUT_S)
         devices, states = device_statuses(cluster, answers), states_of(cluster, answers)
         rings = cluster.rings
         behind = await _who_is_behind(cluster)
         forecast = await RoomHistory(ObjectStore(cluster)).forecast(room_of(rings[0], states))
-    daemons = _ask_process(settings, "daemons", "status").get("daemons", {})
+        pending, elsewhere = await _ask_nodes(settings, cluster, devices) if on_node else (None, [])
+
+    def ask_process(name: str, operation: str) -> dict[str, Any]:
+        return {} if any(service.name == name for service in here) else _ask_process(settings, name, operation)
+
+    daemons = ask_process("daemons", "status").get("daemons", {})
     unsettled = daemons.get("replicator", {}).get("statistics", {}).get("backlog", 0)
-    problem = _ring_problem(settings) or behind
-    on_node = DataDirectory(settings.ring_file.parent).member_file.exists()
+    problem = _ring_problem(settings, ask_process) or behind
+    verdict = judge(rings, states, unsettled=unsettled, problem=problem)
+    silent = [*here, *elsewhere]
+    findings = [of_silent(one, is_proxy=one.name == settings.title or one.name.startswith("proxy")) for one in silent]
+    verdict, findings = with_findings(verdict, [*findings, *([of_pending(pending, verdict)] if pending else [])])
     host = settings.node if on_node and settings.listen in ("0.0.0.0", "::") else settings.listen
     scheme = "https" if on_node and settings.tls_certificate_file else "http"
     return ClusterStatus(
@@ -115,14 +146,44 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         rings[0].epoch,
         rings[0].replica_count,
         with_reasons(devices, settings),
-        _ask_process(settings, "supervisor", "status").get("services", []),
-        progress(settings, load_generations(settings.ring_file)),
+        ask_process("supervisor", "status").get("services", []),
+        progress(settings, load_generations(settings.ring_file), ask_replicator=bool(daemons)),
         daemons,
-        _controller_figures(settings),
-        judge(rings, states, unsettled=unsettled, problem=problem),
+        _controller_figures(ask_process),
+        verdict,
         problem,
         forecast,
+        silent,
+        pending,
+        findings,
     )
+
+
+async def _ask_nodes(
+    settings: ProxyConfig, cluster: Cluster, devices: list[DeviceStatus]
+) -> tuple[Pending | None, list[SilentService]]:
+    """What waits for approval, and the silent services of other nodes. Nothing where the record can't be read."""
+    from proxy.store.model import StoreError
+    from proxy.store.store import ObjectStore
+    from ringstead.node.pending import pending_changes
+    from ringstead.node.protocol import ask_reports
+    from ringstead.node.registry import Registry
+    from ringstead.node.state import AGENT
+
+    record = None
+    with suppress(StoreError), trio.move_on_after(ASK_TIMEOUT_S):
+        record = await Registry(ObjectStore(cluster)).read()
+    if record is None:
+        return None, []
+    up = {device.node for device in devices if device.up} - {settings.node}
+    running = [member for member in record.members if member.place.address in up]
+    reports = await ask_reports(running, settings.cluster_key_file, PROBE_TIMEOUT_S + ASK_TIMEOUT_S)
+    silent = [
+        SilentService(name, pid, str(member))
+        for member in running
+        for name, pid in (reports[member.number].silent if member.number in reports else {AGENT: 0}).items()
+    ]
+    return pending_changes(record, cluster.rings[0]), silent
 
 
 async def _who_is_behind(cluster: Cluster) -> str:
@@ -141,19 +202,19 @@ async def _who_is_behind(cluster: Cluster) -> str:
     return ", ".join(behind)
 
 
-def _ring_problem(settings: ProxyConfig) -> str:
+def _ring_problem(settings: ProxyConfig, ask_process: _Ask) -> str:
     """What keeps the services of this node from following the ring, as they say themselves."""
     for name, operation in ((settings.title, "statistics"), ("daemons", "rings")):
-        problem = _ask_process(settings, name, operation).get("ring_problem")
+        problem = ask_process(name, operation).get("ring_problem")
         if problem:
             return str(problem)
     return ""
 
 
-def _controller_figures(settings: ProxyConfig) -> dict[str, Any]:
+def _controller_figures(ask_process: _Ask) -> dict[str, Any]:
     """With `role` where its database is replicated; a standby has nothing else."""
-    figures = _ask_process(settings, "controller", "statistics")
-    role = _ask_process(settings, "controller", "controller.role") if figures else {}
+    figures = ask_process("controller", "statistics")
+    role = ask_process("controller", "controller.role") if figures else {}
     if "active" not in role:
         return figures
     return {**(figures if role["active"] else {}), "role": role}
@@ -181,6 +242,8 @@ def _print(found: ClusterStatus) -> None:
     say(str(verdict), _COLOURS[verdict.level])
     if verdict.detail:
         say(verdict.detail)
+    for finding in found.findings:
+        say(str(finding), _COLOURS[finding.level])
     console.print(f"{found.endpoint}  ring epoch {found.epoch}, {found.replicas:g} replicas{_room_text(verdict)}")
     if found.forecast is not None:
         say(_forecast_line(found.forecast), "yellow" if found.forecast.soon else "")
@@ -195,7 +258,9 @@ def _print(found: ClusterStatus) -> None:
             say(_unready_line(service), "yellow")
     if found.services:
         deaths = sum(service["deaths"] for service in found.services)
-        console.print(f"processes  {len(found.services)}, {deaths} died and were started again")
+        silent = sum(not service.node for service in found.silent)
+        hanging = f", [red]{silent} {'does' if silent == 1 else 'do'} not answer[/]" if silent else ""
+        console.print(f"processes  {len(found.services)}{hanging}, {deaths} died and were started again")
     ring_problem = found.ring_problem or found.rebalance.problem
     if ring_problem and ring_problem not in verdict.text:
         say(f"rings      {ring_problem}", "red")
