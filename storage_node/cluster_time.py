@@ -27,7 +27,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from storage_node.timestamp import Clock, wall_clock_us
+from storage_node.timestamp import FUTURE_US, Clock, wall_clock_us
 
 TOLERANCE_US: Final = 2_000_000
 """A clock that is this close to the cluster's time is used as it is. NTP keeps clocks a thousand times closer."""
@@ -177,3 +177,12 @@ class MajorityClock(Clock):
     ) -> None:
         self.time = MajorityTime(wall_us, monotonic_us)
         super().__init__(writer, self.time.now_us)
+
+    def _tick(self) -> int:
+        """Follow the majority's time back as well: a cluster whose clocks were set right must stop stamping the future."""
+        now_us = self._now_us()
+        if self._last_us > now_us + FUTURE_US:
+            self._highest_us = max(self._highest_us, self._last_us)
+            self._last_us = self._observed_us
+        self._last_us = now_us if now_us > self._last_us else self._last_us + 1
+        return self._last_us

@@ -96,7 +96,7 @@ class Expiry:
                 raise PreconditionFailed("the object has changed", "X-Delete-At", racing=True)
             check_deletion(object_info(newest).metadata, self._now_us(), bypass=False)
 
-        store.cluster.clock.observe(max(entry.timestamp, entry.meta_timestamp))
+        store.cluster.observe(version.key, max(entry.timestamp, entry.meta_timestamp))
         hold = await hold_object(store.cluster, version.key, check)
         deletion = DeleteObject(hold.placement.hash, version.key, entry.timestamp + 1, hold.timestamp)
         await hold.commit(deletion, _SUCCESS)

@@ -396,7 +396,7 @@ class Containers:
         remember(
             self._home_cache, (account, container), (now_s + HOME_CACHE_S, info.timestamp, bool(settings.versioning))
         )
-        self.cluster.clock.observe(info.timestamp)
+        self.cluster.observe(container_key(account, container) + b"/", info.timestamp)
 
     async def _put_account_row(
         self, account: str, container: bytes, timestamp: int, *, deleted: bool, only_if_new: bool

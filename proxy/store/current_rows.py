@@ -45,12 +45,14 @@ async def show_current(containers: Containers, target: ObjectName, unless_from: 
             return True
         size_bytes, payload = _row_of(newest)
         if entry is not None:
-            cluster.clock.observe(max(entry.timestamp, entry.meta_timestamp))
+            cluster.observe(target.key, max(entry.timestamp, entry.meta_timestamp))
 
         def make(stamp: int, size_bytes: int = size_bytes, payload: bytes = payload) -> PutRow:
             return PutRow(CONTAINER, placement.hash, target.name, stamp, 0, not payload, 1, size_bytes, payload)
 
-        unless_from, result = await write_newest(cluster, placement, make, also_final=frozenset((Status.NO_CATALOG,)))
+        unless_from, result = await write_newest(
+            cluster, placement, make, also_final=frozenset((Status.NO_CATALOG,)), key=target.key
+        )
         if result.applied < placement.need:
             await containers.head_container(target.account, target.container)
             raise Unavailable("too few devices that should have this listing know its container; retry")

@@ -100,7 +100,7 @@ class Commits:
         if not is_new_locally(self._cluster, placement):
             version = await find_version(self._cluster, target.key, data=False)
             if version.entry is not None:
-                self._cluster.clock.observe(version.entry.timestamp)
+                self._cluster.observe(target.key, version.entry.timestamp)
         upload = Upload(self._cluster, placement)
         await upload.open()
         return upload
@@ -112,11 +112,11 @@ class Commits:
         key = target.key
         placement = self._cluster.place(key)
         hold = await self.hold(target, conditions) if conditions else None
-        stamp = hold.timestamp if hold else self._cluster.clock.stamp()
+        stamp = hold.timestamp if hold else self._cluster.stamp(key)
         lock = stamp if hold else None
         result = await upload.commit(PutBlobHeader(placement.hash, key, stamp, meta, manifest, lock))
         if result.newest_timestamp:
-            self._cluster.clock.observe(result.newest_timestamp)
+            self._cluster.observe(target.key, result.newest_timestamp)
         if result.applied < placement.need:
             if hold is not None:
                 await hold.release()
@@ -150,7 +150,7 @@ class Commits:
             await self._late_rows.write(target, version.entry.timestamp, 0, 0, b"", deleted=True)
         info = await self._reads.describe(target.account, target.container, version, raw_manifest=True)
         assert version.entry is not None
-        self._cluster.clock.observe(version.entry.timestamp)
+        self._cluster.observe(target.key, version.entry.timestamp)
         if conditions and not version.degraded:
             check_write(conditions, info)
         return version, info

@@ -207,7 +207,7 @@ class Writes:
             kind = info.content_type if content_type is None else content_type
             new = _redated(changed(info), info, touch=not only)
             meta = _packed(target, info.etag, kind, info.size_bytes, new, info.container_timestamp, info.envelope)
-            self._cluster.clock.observe(found.meta_timestamp)
+            self._cluster.observe(target.key, found.meta_timestamp)
             timestamp, result = await write_newest(
                 self._cluster,
                 version_found.placement,
@@ -370,7 +370,7 @@ class Writes:
             check_write(conditions, info)
         assert found.entry is not None
         check_deletion(info.metadata, self._now_us(), bypass=bypass)
-        self._cluster.clock.observe(max(found.entry.timestamp, found.entry.meta_timestamp))
+        self._cluster.observe(stored.key, max(found.entry.timestamp, found.entry.meta_timestamp))
         noted = await self._leftover_segments.before(stored.key) if found.entry.manifest else None
         lockable = self._containers.last_settings(target).object_lock is not None
         if lockable or conditions or device_lock(info.metadata):

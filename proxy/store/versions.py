@@ -56,13 +56,15 @@ class Versions:
         newest = await find_newest(self._cluster, target, data=False, to_cover=mode == ENABLED)
         entry = newest.entry
         if entry is not None:
-            self._cluster.clock.observe(max(entry.timestamp, entry.meta_timestamp))
+            self._cluster.observe(target.key, max(entry.timestamp, entry.meta_timestamp))
         await ensure_version_listing(self._containers, target)
         if mode != ENABLED and not imported:
             return target
         if entry is not None and newest.live and newest.key == target.key:
             await self._put_row(null_row(target), target, object_info(entry))
-        return version_name(target, imported or self._cluster.clock.stamp())
+        if entry is not None:  # again: the clock may have stepped back since
+            self._cluster.observe(target.key, max(entry.timestamp, entry.meta_timestamp))
+        return version_name(target, imported or self._cluster.stamp(target.key))
 
     async def stored(self, target: ObjectName, version: str | None) -> tuple[ObjectName, bool]:
         """Under which name a version is stored, the newest or that of an id, and whether it is the newest.

@@ -91,7 +91,7 @@ class CatalogSettler:
         if plan is None:
             return Outcome()
         found = [catalog for catalog in held.values() if catalog is not None]
-        if not manner.takeover and max(map(latest_change, found)) >= manner.before:
+        if not manner.takeover and manner.is_young(max(map(latest_change, found))):
             return Outcome(young=1)
         if not plan.lacking and not plan.rows_differ and not plan.surplus and not nameless:
             return Outcome()
@@ -123,7 +123,7 @@ class CatalogSettler:
         if not doubtful:
             return None
         latest = max(map(latest_change, doubtful.values()))
-        if latest >= manner.before:
+        if manner.is_young(latest):
             return Outcome(young=1)
         judgement = self._old_copies.judge(space, hash_, tuple(held), latest)
         if judgement is Judgement.NEWS:
@@ -208,9 +208,9 @@ class _Errand:
     def _restored(self) -> CatalogState:
         found = [catalog for catalog in self._held.values() if catalog is not None]
         for catalog in found:
-            self._clock.observe(max(catalog.deleted_timestamp, latest_change(catalog)))
+            self._clock.observe(max(catalog.deleted_timestamp, latest_change(catalog)), self._key)
         log.warning("a deletion that failed half-way is undone", catalog=self._key.decode("utf-8", "replace"))
-        return restored(found, self._clock.stamp())
+        return restored(found, self._clock.stamp(self._key))
 
     async def _join(self, state: CatalogState, devices: set[int]) -> bool:
         """Give devices the state; whether all have it now."""
@@ -266,7 +266,7 @@ class _Errand:
             newest, lacking = plan.newest, plan.lacking
             if burial and not newest.deleted:
                 newest, lacking = buried(newest, burial), tuple(set(self._primaries).intersection(self._answered))
-            elif max(newest.timestamp, newest.sub_timestamp) >= self._manner.before and lacking:
+            elif self._manner.is_young(max(newest.timestamp, newest.sub_timestamp)) and lacking:
                 home = False
                 continue
             operation = put_row(self._space, self._hash, newest)
@@ -287,7 +287,7 @@ class _Errand:
     async def _judge_row(self, name: bytes, doubtful: Mapping[int, Row]) -> bool:
         """Whether a row that only old copies hold, or hold newer than others, is dealt with; False: it is as any other."""
         latest = max(max(row_version(row)) for row in doubtful.values())
-        if latest >= self._manner.before:
+        if self._manner.is_young(latest):
             return True
         judgement = self._old_copies.judge(self._space, self._hash, self._answered, latest)
         if judgement is Judgement.GONE:

@@ -5,6 +5,7 @@ object that is not the same everywhere, newest.py says which device lacks what, 
 
 What was written within the last seconds is left alone: its writer is probably still sending it to the others, and a
 comparison of devices that are being written to is a comparison of different moments. It is looked at again next round.
+A timestamp far in the future says nothing about when it was made, so what has one is repaired at once.
 
 Who does what, where several nodes run replicators: the node of the first device that holds the newest entry. If nothing has
 come of it by the time the difference is old, the nodes of the devices that lack it fetch it. All of it may be done twice
@@ -26,7 +27,7 @@ from replicator.copying.newest import plan_object, version_of
 from replicator.copying.old_copies import Judgement, OldCopies, only_old
 from replicator.copying.transfer import Errand, Moved, Transfer
 from replicator.peers import Peers, submit_all
-from storage_node.timestamp import from_microseconds
+from storage_node.timestamp import FUTURE_US, TIMESTAMP_MAX, from_microseconds
 from storage_node.wire.operations import Entry, ForgetObject, ListedEntry, Space, Status
 
 
@@ -53,11 +54,18 @@ class Manner:
     """Timestamps from here on are too young to be looked at."""
     takeover: bool
     """Do also what other nodes could do themselves."""
+    future: int = TIMESTAMP_MAX + 1
+    """Timestamps from here on were made by a wrong clock, at an unknown time."""
 
     @classmethod
     def at(cls, now_us: int, settle_s: float, *, takeover: bool) -> Manner:
         """For a pass that begins now."""
-        return cls(from_microseconds(max(0, now_us - int(settle_s * 1_000_000))), takeover)
+        before = from_microseconds(max(0, now_us - int(settle_s * 1_000_000)))
+        return cls(before, takeover, from_microseconds(now_us + FUTURE_US))
+
+    def is_young(self, timestamp: int) -> bool:
+        """Whether the write with this timestamp may still be on its way to other devices."""
+        return self.before <= timestamp < self.future
 
 
 class ObjectSettler:
@@ -106,7 +114,7 @@ class ObjectSettler:
             plan = plan_object(held, primaries)
             if plan is None or plan.settled:
                 continue
-            if max(plan.newest.timestamp, plan.newest.meta_timestamp) >= manner.before:
+            if manner.is_young(max(plan.newest.timestamp, plan.newest.meta_timestamp)):
                 outcome += Outcome(young=1)
                 continue
             copies = tuple(copy for copy in plan.copies if self.is_mine(plan.holders, copy.target, manner))
@@ -118,7 +126,7 @@ class ObjectSettler:
     ) -> Outcome | None:
         """What became of an object that only old copies hold, or hold newer than the others; None: it is as any other."""
         latest = max(max(entry.timestamp, entry.meta_timestamp) for entry in doubtful.values())
-        if latest >= manner.before:
+        if manner.is_young(latest):
             return Outcome(young=1)
         judgement = self._old_copies.judge(Space.OBJECT, hash_, answered, latest)
         if judgement is Judgement.NEWS:

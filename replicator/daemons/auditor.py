@@ -46,7 +46,7 @@ from replicator.throttle import Throttle
 from ring.versions import SHARED_BYTES, VERSIONS_MARK
 from storage_node.device.files.suspects import WRITES_NAME, forget_suspects, has_last_writes, take_suspects
 from storage_node.device.reads.audit import Audited, AuditEntries, AuditRows, Finding
-from storage_node.timestamp import from_microseconds, wall_clock_us
+from storage_node.timestamp import FUTURE_US, microseconds, wall_clock_us
 from storage_node.wire.operations import (
     HASH_BYTES,
     Entry,
@@ -383,8 +383,8 @@ class Auditor:
         """Whether an entry's row is this device's to see to, and no longer on its way."""
         if self._relist is None or self._peers.members(hash_)[0] != peer.device.id:
             return False
-        old_us = self._now_us() - int(self.settings.unlisted_s * 1_000_000)
-        return max(entry.timestamp, entry.meta_timestamp) < from_microseconds(max(0, old_us))
+        age_us = self._now_us() - microseconds(max(entry.timestamp, entry.meta_timestamp))
+        return age_us > self.settings.unlisted_s * 1_000_000 or age_us < -FUTURE_US
 
     async def _mend_versions(self, entries: Iterable[tuple[bytes, bytes]]) -> None:
         """Check each object that has a version among these hashes and keys."""

@@ -123,7 +123,7 @@ class _Place(NamedTuple):
 
 
 class Expirer:
-    """One node's expirer. `now_us` is the wall clock in microseconds."""
+    """One node's expirer. `now_us` is the time in microseconds, or 0 while it is not known."""
 
     def __init__(
         self,
@@ -199,6 +199,8 @@ class Expirer:
         """Settle what is due in a shard; False where it can't be read."""
         now_s = self._now_us() // 1_000_000
         until_s = now_s - math.ceil(rank * self.settings.takeover_s)
+        if until_s <= 0:  # the time is not known
+            return False
         start_s = 0 if thorough else max(0, until_s - LOOK_BACK_S)
         marker = b""
         missed = {place for place in self._retries if place.shard == shard and place.due_s >= start_s}

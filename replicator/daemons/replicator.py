@@ -144,7 +144,7 @@ class Replicator:
 
     `clock` stamps catalogs that it restores; `now_us` is the wall clock; `on_moved(epoch)` is told that the move to the ring
     with that epoch is done, after each round until the older rings are no longer in force; `move_orders()` are the
-    operator's.
+    operator's. `reached_us` dates the notes by which old copies are deleted; `now_us` does if it is not given.
     """
 
     def __init__(
@@ -157,6 +157,7 @@ class Replicator:
         on_moved: Callable[[int], None] = lambda _: None,
         move_orders: Callable[[], MoveOrders] = MoveOrders,
         shuffle: Callable[[list[tuple[int, Difference]]], None] = random.shuffle,
+        reached_us: Callable[[], int] | None = None,
     ) -> None:
         self.peers = peers
         self.settings = settings
@@ -170,6 +171,7 @@ class Replicator:
         self._filling = Filling(peers)
         self._rounds = Rounds(peers, self.objects, self.catalogs, shuffle)
         self._now_us = now_us
+        self._reached_us = reached_us or now_us
         self._on_moved = on_moved
         self._move_orders = move_orders
         self._open: dict[Cell, _Open] = {}
@@ -262,7 +264,7 @@ class Replicator:
 
     async def run_round(self) -> Round:
         """Compare everything once and settle what can be settled."""
-        self._began_s, began_us = trio.current_time(), self._now_us()
+        self._began_s, began_us = trio.current_time(), self._reached_us()
         self._note_rings()
         await self._see_who_follows()
         self._obey()
@@ -284,7 +286,7 @@ class Replicator:
         alike = {
             int(space): ~doubtful for space, doubtful in doubtful_cells(found, membership, self.peers.by_id).items()
         }
-        if not found.silent:  # a device that is away may hold something of any cell
+        if began_us and not found.silent:  # a device that is away may hold something of any cell
             self.peers.memory.note_settled(self._epochs, alike, began_us)
         if self._began_s - self._saved_s >= SAVE_S:
             self._saved_s = self._began_s

@@ -260,22 +260,22 @@ class Updater:
         for row_held in rows:
             if row_held is not None:
                 # A report of an updater whose clock is ahead must not outlive what it reported.
-                self._clock.observe(row_held.sub_timestamp)
+                self._clock.observe(row_held.sub_timestamp, key)
         row = PutRow(
             Space.ACCOUNT,
             account_hash,
             name,
             update.timestamp,
-            0 if update.deleted else self._clock.stamp(),
+            0 if update.deleted else self._clock.stamp(key),
             update.deleted,
             update.object_count,
             update.size_bytes,
             b"",
         )
-        written = await self._write(account_peers, row)
+        written = await self._write(account_peers, row, key)
         if written is None and not update.deleted:
             await self._make_account(account_key, account_hash, account_peers, update)
-            written = await self._write(account_peers, row)
+            written = await self._write(account_peers, row, key)
         if written:
             self._updated += 1
         return bool(written)
@@ -301,15 +301,15 @@ class Updater:
             if isinstance(answer, FoundRows) and answer.status in _ANSWERED
         ]
 
-    async def _write(self, peers: tuple[Peer, ...], row: PutRow) -> bool | None:
-        """Whether a majority took the row; None where devices lack the account.
+    async def _write(self, peers: tuple[Peer, ...], row: PutRow, key: bytes) -> bool | None:
+        """Whether a majority took the row of the container `key`; None where devices lack the account.
 
         One that has a later report has not: whether that one is right is seen when it is read again.
         """
         answers = await ask_all(peers, row)
         for answer in answers:
             if isinstance(answer, Written) and answer.status == Status.NEWER:
-                self._clock.observe(answer.timestamp)
+                self._clock.observe(answer.timestamp, key)
         if self._is_majority(row.hash, peers, answers, _APPLIED):
             return True
         return None if any(answer.status == Status.NO_CATALOG for answer in answers) else False

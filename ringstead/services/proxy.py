@@ -102,7 +102,11 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
     store = ObjectStore(cluster, master_keys=MasterKeyFile(config).load)
     tracing = load_tracing(config, store)
     store.reads.source = ReadThrough(store, key)
-    identity = Identity(store, key)
+
+    def now_s() -> float:
+        return store.now_us() / 1e6
+
+    identity = Identity(store, key, clock=now_s)
     metrics = Metrics(config.title, config.socket_dir)
     health = HealthWatch(cluster, partial(replicator_backlog, config.socket_dir, time.time), lambda: follower.problem)
     metrics.show_families(health.families)
@@ -118,11 +122,12 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         "Lines of buckets' access logs that could not be stored.",
         lambda: activity.logs.dropped,
     )
-    s3 = S3App(store, identity, s3_settings).handle
+    s3 = S3App(store, identity, s3_settings, now_us=store.now_us).handle
+    swift = SwiftApp(store, identity, SwiftSettings(public_url=config.public_url.rstrip("/")), clock=now_s)
     websites = Websites(store, s3, config.website_domains)
     issuers = Issuers(config.oidc_issuers, partial(fetch_document, ca_file=config.oidc_ca_file))
     proxy_server = ProxyServer(
-        activity.of_swift(SwiftApp(store, identity, SwiftSettings(public_url=config.public_url.rstrip("/"))).handle),
+        activity.of_swift(swift.handle),
         activity.of_s3(s3),
         metrics,
         websites=(websites.bucket_of, activity.of_websites(websites)),
@@ -131,7 +136,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         cluster_health=lambda: health.verdict,
         access_log=log_access if config.access_log else None,
         metrics_networks=config.metrics_networks,
-        iam=IamApp(store, identity, issuers).handle,
+        iam=IamApp(store, identity, issuers, clock=now_s).handle,
         proxies=TrustedProxies(config.trusted_proxies),
     )
     limits = http_limits(config, raise_file_limit())

@@ -35,6 +35,7 @@ import trio
 from proxy.store.replicas.majority import Tally, informed, votes_of
 from ring.ring import Ring
 from ring.topology import Device
+from ring.versions import VERSIONS
 from storage_node.cluster_time import LocalTime, MajorityClock, MajorityTime
 from storage_node.device.reads.reader import LocalReader
 from storage_node.timestamp import Clock
@@ -116,13 +117,15 @@ class Replica:
 class Placement:
     """Where one name belongs."""
 
-    __slots__ = ("_cluster", "hash", "need", "primaries")
+    __slots__ = ("_cluster", "hash", "key", "need", "primaries")
 
     moving: ClassVar[bool] = False
     """Whether several rings in force disagree about this name's primaries."""
 
-    def __init__(self, cluster: Cluster, name_hash: bytes, primaries: tuple[Replica, ...]) -> None:
+    def __init__(self, cluster: Cluster, name_hash: bytes, primaries: tuple[Replica, ...], key: bytes = b"") -> None:
         self._cluster = cluster
+        self.key = key
+        """The name that was placed. An object and its versions stand for each other here."""
         self.hash = name_hash
         self.primaries = primaries
         self.need = len(primaries) // 2 + 1
@@ -166,8 +169,10 @@ class MovingPlacement(Placement):
 
     moving: ClassVar[bool] = True
 
-    def __init__(self, cluster: Cluster, name_hash: bytes, votes: Mapping[Replica, int], needs: Sequence[int]) -> None:
-        super().__init__(cluster, name_hash, tuple(votes))
+    def __init__(
+        self, cluster: Cluster, name_hash: bytes, votes: Mapping[Replica, int], needs: Sequence[int], key: bytes = b""
+    ) -> None:
+        super().__init__(cluster, name_hash, tuple(votes), key)
         self._votes = votes
         self._needs = needs
         self.need = needs[0]
@@ -348,6 +353,15 @@ class Cluster:
         """A device did not answer or took no write: be cautious for a while."""
         self._cautious_until_s = self.monotonic() + self._cautious_s
 
+    def stamp(self, key: bytes) -> int:
+        """A timestamp for the account, container or object with this key: later than all that was observed for it."""
+        clock = self.clock
+        return clock.stamp(*_clock_names(key)) if clock.ahead_us else clock.stamp()
+
+    def observe(self, key: bytes, timestamp: int) -> None:
+        """Take note of a timestamp of this key. A container's key with a slash at its end stands for all its objects."""
+        self.clock.observe(timestamp, _clock_names(key)[0])
+
     def place(self, key: bytes) -> Placement:
         """Where the account, container or object with this key belongs."""
         ring = self._finest
@@ -355,16 +369,16 @@ class Cluster:
         partition = ring.partition(name_hash)
         primaries = self._placements.get(partition)
         if primaries is None:
-            return self._place_anew(name_hash, partition)
-        return Placement(self, name_hash, primaries)
+            return self._place_anew(name_hash, partition, key)
+        return Placement(self, name_hash, primaries, key)
 
     def place_beside(self, placement: Placement, name_hash: bytes) -> Placement:
         """The place of another name of the same partition."""
         if placement.moving:
-            return self._place_anew(name_hash, self._finest.partition(name_hash))
-        return Placement(self, name_hash, placement.primaries)
+            return self._place_anew(name_hash, self._finest.partition(name_hash), placement.key)
+        return Placement(self, name_hash, placement.primaries, placement.key)
 
-    def _place_anew(self, name_hash: bytes, partition: int) -> Placement:
+    def _place_anew(self, name_hash: bytes, partition: int, key: bytes) -> Placement:
         """The first time that a partition is asked for, and always while it moves."""
         moving = self._moving.get(partition)
         if moving is None:
@@ -372,12 +386,24 @@ class Cluster:
             if all(set(ids) == set(members[0]) for ids in members[1:]):
                 primaries = tuple(self.replicas[number] for number in members[0])
                 self._placements[partition] = primaries
-                return Placement(self, name_hash, primaries)
+                return Placement(self, name_hash, primaries, key)
             votes = {self.replicas[number]: rings for number, rings in votes_of(members).items()}
             moving = self._moving[partition] = (votes, tuple(len(ids) // 2 + 1 for ids in members))
-        return MovingPlacement(self, name_hash, *moving)
+        return MovingPlacement(self, name_hash, *moving, key)
 
     def start_soon(self, function: Callable[..., Any], *arguments: Any) -> None:
         """Run something beside the requests, for as long as the cluster is connected."""
         if self.background is not None:
             self.background.start_soon(partial(function, *arguments))
+
+
+def _clock_names(key: bytes) -> tuple[bytes, bytes]:
+    """A key's name and group for the clock. Versions have their object's name; a container's objects are a group."""
+    parts = key.split(b"/", 3)
+    if len(parts) < 4:
+        return key, b""
+    _, account, container, name = parts
+    if container.startswith(VERSIONS):
+        container, name = container[len(VERSIONS) :], name.rpartition(b"\x00")[0]
+    group = b"/%s/%s/" % (account, container)
+    return group + name, group

@@ -120,7 +120,7 @@ class DeviceTime:
 
     def __init__(self) -> None:
         self.now_us = 0
-        """A majority would let a lock go that ends by then. Microseconds since 1970; known while `check` runs."""
+        """Reached by most of the devices and most machines. Microseconds since 1970; known while `check` runs."""
 
 
 async def hold_object(
@@ -137,20 +137,20 @@ async def hold_object(
     placement = cluster.place(key)
     delay_s = RETRY_BASE_S
     for _ in range(HOLD_ATTEMPTS):
-        timestamp = cluster.clock.stamp()
+        timestamp = cluster.stamp(key)
         locks = _Locks(placement)
         try:
             await locks.ask(LockObject(placement.hash, key, timestamp, LEASE_MS))
             if locks.sufficient:
                 if time is not None:
-                    time.now_us = locks.clock_us
+                    time.now_us = min(locks.clock_us, cluster.time.reached_us())
                 check(locks.newest)
                 return Hold(cluster, placement, timestamp, locks.holders, locks.unheard)
         except BaseException:
             release(placement, timestamp, [*locks.holders, *locks.unheard])
             raise
         release(placement, timestamp, [*locks.holders, *locks.unheard])
-        cluster.clock.observe(locks.newest_timestamp)
+        cluster.observe(key, locks.newest_timestamp)
         if not locks.contended:
             raise Unavailable("a conditional write needs a majority of the object's own devices; retry")
         await trio.sleep(delay_s * draw())

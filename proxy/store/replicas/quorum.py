@@ -265,14 +265,17 @@ async def write_newest(
     make: Callable[[int], WriteOperation],
     success: frozenset[Status] = _APPLIED,
     also_final: frozenset[Status] = frozenset(),
+    key: bytes = b"",
 ) -> tuple[int, WriteResult]:
     """Write with a timestamp later than whatever the replicas hold; returns that timestamp and the result.
 
     `make` gives the operation for a timestamp. Statuses in `also_final` are returned to the caller when they prevented a
-    majority; any other shortage raises `Unavailable`, `InsufficientStorage` or `NameInvalid`.
+    majority; any other shortage raises `Unavailable`, `InsufficientStorage` or `NameInvalid`. `key` names what is
+    stamped, if that is not what was placed: the object of a row.
     """
+    key = key or placement.key
     for attempt in range(STAMP_ATTEMPTS):
-        timestamp = cluster.clock.stamp()
+        timestamp = cluster.stamp(key)
         result = await write(cluster, placement, make(timestamp), success)
         if result.applied >= placement.need:
             return timestamp, result
@@ -280,7 +283,7 @@ async def write_newest(
             return timestamp, result
         if not result.newest_timestamp:
             raise shortage(result.statuses, result.detail, result.applied, placement.need)
-        cluster.clock.observe(result.newest_timestamp)
+        cluster.observe(key, result.newest_timestamp)
         if Status.LOCKED in result.statuses:
             await trio.sleep(min(LOCKED_WAIT_S * 2**attempt, LOCKED_WAIT_MAX_S))
     raise Unavailable("the object is being written by others all the time; retry")

@@ -11,7 +11,7 @@ What acts on objects as a client would (expirer, lifecycle, reaper, aborter, and
 object) goes through the proxy's own store, connected for good beside the peers: what is to be decided there by majority,
 locks and conditions is decided in one place.
 
-A new daemon is a class in `replicator/` with a method `daemon()` that describes it, and a line in `_make_daemons`.
+A new daemon is a class in `replicator/` with a method `daemon()` that describes it, and a line in assembly.py.
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ from proxy.reports.inventory import Inventories
 from proxy.reports.notifier import Notifier
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
-from replicator.daemons.aborter import Aborter, AborterSettings
-from replicator.daemons.auditor import Auditor, AuditorSettings
+from replicator.daemons.aborter import AborterSettings
+from replicator.daemons.auditor import AuditorSettings
 from replicator.daemons.daemon import Daemon
-from replicator.daemons.expirer import Expirer, ExpirerSettings
-from replicator.daemons.lifecycle import Lifecycle, LifecycleSettings
+from replicator.daemons.expirer import ExpirerSettings
+from replicator.daemons.lifecycle import LifecycleSettings
 from replicator.daemons.queue_worker import QueueWorker, WorkerSettings
-from replicator.daemons.reaper import Reaper, ReaperSettings
-from replicator.daemons.reclaimer import Reclaimer, ReclaimSettings
-from replicator.daemons.replicator import Replicator, ReplicatorSettings
-from replicator.daemons.updater import Updater, UpdaterSettings
+from replicator.daemons.reaper import ReaperSettings
+from replicator.daemons.reclaimer import ReclaimSettings
+from replicator.daemons.replicator import ReplicatorSettings
+from replicator.daemons.updater import UpdaterSettings
 from replicator.memory import Memory
 from replicator.peers import Peers
 from ring.generations import Generations, finish
@@ -49,23 +49,15 @@ from ringstead.processes.life import Stop
 from ringstead.rings.following import RingFollower
 from ringstead.rings.in_force import addresses
 from ringstead.rings.spread import sources_of
+from ringstead.services.daemons.assembly import DaemonSettings, make_store_daemons
 from ringstead.services.daemons.control import DaemonControl
 from ringstead.services.daemons.node_figures import leave_figures
 from ringstead.services.daemons.state import DaemonState
-from ringstead.services.daemons.store_daemons import (
-    StoreDeletedAccounts,
-    StoreQueue,
-    StoreRules,
-    StoreUploads,
-    mend_row,
-    mend_versions,
-)
 from ringstead.settings.cluster_key import load_cluster_key, load_wire_key
 from ringstead.settings.config import DaemonsConfig
 from ringstead.settings.master_keys import MasterKeyFile
 from ringstead.settings.wire_tls import client_context
 from storage_node.cluster_time import MajorityClock
-from storage_node.timestamp import Clock
 
 log = structlog.get_logger("ringstead.daemons")
 
@@ -82,18 +74,17 @@ async def run_daemons(config: DaemonsConfig, stop: Stop, ready: Callable[[], Non
         memory=Memory(config.state_file.with_name(f"{config.state_file.stem}-memory.json")),
     )
     peers.adopt(follower.rings, follower.local_devices())
-    clock = MajorityClock(config.writer)
     cluster = Cluster(
         follower.rings,
         load_wire_key(config.cluster_key_file),
-        clock,
+        MajorityClock(config.writer),
         addresses(config),
         follower.local_devices(),
         ssl_context=client_context(config.cluster_key_file),
     )
     sources = partial(sources_of, peers.by_id)
     store = ObjectStore(cluster, master_keys=MasterKeyFile(config).load)
-    daemons = _make_daemons(config, peers, follower.generations, clock, store)
+    daemons = _make_daemons(config, peers, follower.generations, store)
     control = DaemonControl(daemons, DaemonState(config.state_file))
     health = HealthWatch(cluster, partial(replicator_backlog, config.socket_dir, time.time), lambda: follower.problem)
 
@@ -118,12 +109,20 @@ async def run_daemons(config: DaemonsConfig, stop: Stop, ready: Callable[[], Non
         nursery.cancel_scope.cancel()
 
 
-def _make_daemons(
-    config: DaemonsConfig, peers: Peers, generations: Generations, clock: Clock, store: ObjectStore
-) -> list[Daemon]:
-    replicator = Replicator(
+def _make_daemons(config: DaemonsConfig, peers: Peers, generations: Generations, store: ObjectStore) -> list[Daemon]:
+    daemons = make_store_daemons(
         peers,
-        clock,
+        store,
+        _settings_of(config),
+        on_moved=lambda epoch: _end_move(generations, epoch),
+        move_orders=lambda: generations.state.orders,
+        lifecycle_file=config.state_file.with_name(f"{config.state_file.stem}-lifecycle.json"),
+    )
+    return [*(daemon.daemon() for daemon in daemons), *_reporting_daemons(config, store)]
+
+
+def _settings_of(config: DaemonsConfig) -> DaemonSettings:
+    return DaemonSettings(
         ReplicatorSettings(
             interval_s=config.replicator_interval_s,
             bytes_per_s=config.replicator_bytes_per_s,
@@ -131,70 +130,39 @@ def _make_daemons(
             move_s_min=config.replicator_move_s,
             reclaim_age_s=config.reclaimer_age_s,
         ),
-        on_moved=lambda epoch: _end_move(generations, epoch),
-        move_orders=lambda: generations.state.orders,
-    )
-    auditor = Auditor(
-        peers,
         AuditorSettings(
             entries_per_s=config.auditor_entries_per_s,
             bytes_per_s=config.auditor_bytes_per_s,
             interval_s=config.auditor_interval_s,
         ),
-        relist=partial(mend_row, store),
-        relist_versions=partial(mend_versions, store),
-    )
-    updater = Updater(
-        peers,
-        clock,
         UpdaterSettings(
             interval_s=config.updater_interval_s,
             containers_per_s_max=config.updater_containers_per_s,
             updates_per_s_max=config.updater_updates_per_s,
         ),
-    )
-    reclaimer = Reclaimer(
-        peers,
-        ReclaimSettings(
-            age_s=config.reclaimer_age_s,
-            interval_s=config.reclaimer_interval_s,
-            entries_per_s=config.reclaimer_entries_per_s,
-        ),
-    )
-    expirer = Expirer(
-        StoreQueue(store),
         ExpirerSettings(interval_s=config.expirer_interval_s, objects_per_s_max=config.expirer_objects_per_s),
-    )
-    reaper = Reaper(
-        StoreDeletedAccounts(store),
-        ReaperSettings(
-            delay_s=config.reaper_delay_s,
-            interval_s=config.reaper_interval_s,
-            objects_per_s_max=config.reaper_objects_per_s,
-        ),
-    )
-    aborter = Aborter(
-        peers,
-        StoreUploads(store),
-        AborterSettings(
-            age_s=config.aborter_age_s,
-            interval_s=config.aborter_interval_s,
-            uploads_per_s_max=config.aborter_uploads_per_s,
-        ),
-    )
-    lifecycle = Lifecycle(
-        peers,
-        StoreRules(store, int(config.lifecycle_day_s * 1_000_000)),
         LifecycleSettings(
             day_s=config.lifecycle_day_s,
             interval_s=config.lifecycle_interval_s,
             objects_per_s_max=config.lifecycle_objects_per_s,
             rows_per_s_max=config.lifecycle_rows_per_s,
         ),
-        path=config.state_file.with_name(f"{config.state_file.stem}-lifecycle.json"),
+        AborterSettings(
+            age_s=config.aborter_age_s,
+            interval_s=config.aborter_interval_s,
+            uploads_per_s_max=config.aborter_uploads_per_s,
+        ),
+        ReaperSettings(
+            delay_s=config.reaper_delay_s,
+            interval_s=config.reaper_interval_s,
+            objects_per_s_max=config.reaper_objects_per_s,
+        ),
+        ReclaimSettings(
+            age_s=config.reclaimer_age_s,
+            interval_s=config.reclaimer_interval_s,
+            entries_per_s=config.reclaimer_entries_per_s,
+        ),
     )
-    daemons = (replicator, auditor, updater, expirer, lifecycle, aborter, reaper, reclaimer)
-    return [*(daemon.daemon() for daemon in daemons), *_reporting_daemons(config, store)]
 
 
 def _reporting_daemons(config: DaemonsConfig, store: ObjectStore) -> list[Daemon]:
@@ -210,6 +178,7 @@ def _reporting_daemons(config: DaemonsConfig, store: ObjectStore) -> list[Daemon
             retry_s_max=30.0,
             parallel=16,
         ),
+        store.now_us,
     )
     inventory = QueueWorker(
         Inventories(store, int(config.lifecycle_day_s * 1_000_000)),
@@ -223,6 +192,7 @@ def _reporting_daemons(config: DaemonsConfig, store: ObjectStore) -> list[Daemon
             retry_s_max=3600.0,
             parallel=2,
         ),
+        store.now_us,
     )
     return [notifier.daemon(), inventory.daemon()]
 

@@ -2,7 +2,7 @@
 see of it.
 
 `replicator` knows no proxy and `proxy` no replicator; here the two meet. The store's errors, which mean "not now", become
-the answers that the daemons understand.
+the answers that the daemons understand. `now_us` is the time by which things are deleted, and 0 while that is not known.
 """
 
 from __future__ import annotations
@@ -141,6 +141,7 @@ class StoreUploads:
 
     def __init__(self, store: ObjectStore, now_us: Callable[[], int] = wall_clock_us) -> None:
         self._unfinished = Unfinished(store, now_us)
+        self._now_us = now_us
 
     def bucket_of(self, container_key: bytes) -> tuple[str, bytes] | None:
         """See Uploads."""
@@ -152,6 +153,8 @@ class StoreUploads:
 
     async def tend(self, bucket: tuple[str, bytes], age_s: float, take: Take) -> Held | None:
         """See Uploads."""
+        if not self._now_us():
+            return None
         try:
             return await self._unfinished.tend(*bucket, int(age_s * 1_000_000), take)
         except _NOT_NOW:
@@ -182,6 +185,8 @@ class StoreRules:
 
     async def expire_page(self, bucket: tuple[str, bytes], marker: bytes, until_us: int, take: Take) -> Page | None:
         """See Buckets."""
+        if until_us <= 0:
+            return None
         try:
             return await self._expiration.expire_page(*bucket, marker, until_us, take)
         except _NOT_NOW:

@@ -1,0 +1,106 @@
+"""Puts together the daemons that look after stored data. The service and the simulator both call this.
+
+Each daemon is given one of two times (storage_node.cluster_time). What deletes by age gets the time that a majority of the
+machines has reached. What only repairs gets the best guess, because repair must go on without a majority.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from proxy.removal.orphans import AGE_S
+from proxy.store.store import ObjectStore
+from replicator.daemons.aborter import Aborter, AborterSettings
+from replicator.daemons.auditor import Auditor, AuditorSettings
+from replicator.daemons.expirer import Expirer, ExpirerSettings
+from replicator.daemons.lifecycle import Lifecycle, LifecycleSettings
+from replicator.daemons.reaper import Reaper, ReaperSettings
+from replicator.daemons.reclaimer import Reclaimer, ReclaimSettings
+from replicator.daemons.replicator import Replicator, ReplicatorSettings
+from replicator.daemons.updater import Updater, UpdaterSettings
+from replicator.peers import Peers
+from ring.moves import MoveOrders
+from ringstead.services.daemons.store_daemons import (
+    StoreDeletedAccounts,
+    StoreQueue,
+    StoreRules,
+    StoreUploads,
+    mend_row,
+    mend_versions,
+)
+
+
+@dataclass(frozen=True)
+class DaemonSettings:
+    """The settings of each daemon."""
+
+    replicator: ReplicatorSettings = field(default_factory=ReplicatorSettings)
+    auditor: AuditorSettings = field(default_factory=AuditorSettings)
+    updater: UpdaterSettings = field(default_factory=UpdaterSettings)
+    expirer: ExpirerSettings = field(default_factory=ExpirerSettings)
+    lifecycle: LifecycleSettings = field(default_factory=LifecycleSettings)
+    aborter: AborterSettings = field(default_factory=AborterSettings)
+    reaper: ReaperSettings = field(default_factory=ReaperSettings)
+    reclaimer: ReclaimSettings = field(default_factory=ReclaimSettings)
+    orphan_age_s: float = AGE_S
+    """How old an object of a deleted container must be before the auditor removes it."""
+
+
+class StoreDaemons(NamedTuple):
+    """One node's daemons. Each has `run()` and `daemon()`."""
+
+    replicator: Replicator
+    auditor: Auditor
+    updater: Updater
+    expirer: Expirer
+    lifecycle: Lifecycle
+    aborter: Aborter
+    reaper: Reaper
+    reclaimer: Reclaimer
+
+
+def make_store_daemons(
+    peers: Peers,
+    store: ObjectStore,
+    settings: DaemonSettings,
+    *,
+    on_moved: Callable[[int], None] = lambda _: None,
+    move_orders: Callable[[], MoveOrders] = MoveOrders,
+    lifecycle_file: Path | None = None,
+    shuffle: Callable[[list[Any]], None] = random.shuffle,
+) -> StoreDaemons:
+    """The daemons of one node, on the clock of `store`. The keyword arguments go to `Replicator` and `Lifecycle`."""
+    clock, now_us, reached_us = store.cluster.clock, store.now_us, store.reached_us
+    day_us = int(settings.lifecycle.day_s * 1_000_000)
+    return StoreDaemons(
+        Replicator(
+            peers,
+            clock,
+            settings.replicator,
+            now_us=now_us,
+            reached_us=reached_us,
+            on_moved=on_moved,
+            move_orders=move_orders,
+            shuffle=shuffle,
+        ),
+        Auditor(
+            peers,
+            settings.auditor,
+            relist=partial(mend_row, store, now_us=reached_us, orphan_age_s=settings.orphan_age_s),
+            relist_versions=partial(mend_versions, store),
+            now_us=now_us,
+        ),
+        Updater(peers, clock, settings.updater),
+        Expirer(StoreQueue(store, reached_us), settings.expirer, now_us=reached_us),
+        Lifecycle(
+            peers, StoreRules(store, day_us, reached_us), settings.lifecycle, path=lifecycle_file, now_us=reached_us
+        ),
+        Aborter(peers, StoreUploads(store, reached_us), settings.aborter),
+        Reaper(StoreDeletedAccounts(store, reached_us), settings.reaper, now_us=reached_us),
+        Reclaimer(peers, settings.reclaimer, now_us=reached_us),
+    )
