@@ -29,14 +29,14 @@ from proxy.store.replicas.cluster import CAUTIOUS_S, Cluster
 from proxy.store.store import ObjectStore
 from proxy.swift.app import SwiftApp
 from proxy.swift.settings import SwiftSettings
-from replicator.daemons.aborter import Aborter, AborterSettings
-from replicator.daemons.auditor import Auditor, AuditorSettings
-from replicator.daemons.expirer import Expirer, ExpirerSettings
-from replicator.daemons.lifecycle import Lifecycle, LifecycleSettings
-from replicator.daemons.reaper import Reaper, ReaperSettings
-from replicator.daemons.reclaimer import Reclaimer, ReclaimSettings
-from replicator.daemons.replicator import Replicator, ReplicatorSettings
-from replicator.daemons.updater import Updater, UpdaterSettings
+from replicator.daemons.aborter import AborterSettings
+from replicator.daemons.auditor import AuditorSettings
+from replicator.daemons.expirer import ExpirerSettings
+from replicator.daemons.lifecycle import LifecycleSettings
+from replicator.daemons.reaper import ReaperSettings
+from replicator.daemons.reclaimer import ReclaimSettings
+from replicator.daemons.replicator import ReplicatorSettings
+from replicator.daemons.updater import UpdaterSettings
 from replicator.peers import Peers
 from ring.builder.new_ring import build_ring
 from ring.generations import finish, install
@@ -46,21 +46,13 @@ from ring.topology import Device as RingDevice
 from ringstead.rings.files import RingFiles
 from ringstead.rings.following import RingFollower
 from ringstead.rings.spread import sources_of
-from ringstead.services.daemons.store_daemons import (
-    StoreDeletedAccounts,
-    StoreQueue,
-    StoreRules,
-    StoreUploads,
-    mend_row,
-    mend_versions,
-)
+from ringstead.services.daemons.assembly import DaemonSettings, make_store_daemons
 from storage_node.cluster_time import MajorityClock
 from storage_node.device.device import Device
 from storage_node.device.reads.reader import LocalReader
 from storage_node.device.settings import KIB, MIB, DeviceSettings
 from storage_node.errors import DeviceError
 from storage_node.server.server import StorageServer
-from storage_node.timestamp import WRITER_BITS
 from storage_node.wire.settings import ClientSettings
 from tests.sim.disk import MachineDisk, SimDisk
 from tests.sim.interruptions import Interruption
@@ -277,7 +269,7 @@ class Proxy:
     @property
     def newest_stamp(self) -> int:
         """No timestamp that this proxy made so far is later."""
-        return self.cluster.clock._last_us << WRITER_BITS | self.cluster.clock.writer
+        return self.cluster.clock.latest
 
 
 class SimCluster:
@@ -546,7 +538,7 @@ class SimCluster:
 
 
 class Keeper:
-    """What runs in a machine's keeper: all daemons, put together as ringstead.services.daemons.service does."""
+    """What runs in a machine's keeper: the daemons, put together as in the product."""
 
     def __init__(self, cluster: SimCluster, process: Process) -> None:
         shape, machine = cluster.shape, process.machine
@@ -560,33 +552,30 @@ class Keeper:
         self.peers.adopt(rings, local)
         self.cluster = Cluster(rings, CLUSTER_KEY, clock, address_of, local, **cluster.options(process))
         self.store = store = ObjectStore(self.cluster, master_keys=lambda: cluster.master_keys)
-        wall_us = store.reached_us
-        self._daemons = shape.daemons
-        self.replicator = Replicator(
-            self.peers,
-            clock,
+        self._running = ("replicator", *shape.daemons)
+        settings = DaemonSettings(
             ReplicatorSettings(interval_s=shape.round_s, settle_s=shape.settle_s, move_s_min=20.0),
-            now_us=store.now_us,
+            AuditorSettings(interval_s=120.0, unlisted_s=60.0),
+            UpdaterSettings(interval_s=10.0, again_s=300.0),
+            ExpirerSettings(interval_s=30.0),
+            LifecycleSettings(day_s=shape.day_s),
+            AborterSettings(age_s=shape.upload_age_s),
+            ReaperSettings(interval_s=60.0),
+            ReclaimSettings(age_s=shape.reclaim_age_s, interval_s=60.0),
+            orphan_age_s=2 * shape.skew_max_s + 120.0,
+        )
+        self.daemons = make_store_daemons(
+            self.peers,
+            store,
+            settings,
             on_moved=lambda epoch: finish(machine.ring_file, epoch),
             move_orders=lambda: follower.generations.state.orders if follower is not None else MoveOrders(),
             shuffle=process.random.shuffle,
         )
-        self.auditor = Auditor(
-            self.peers,
-            AuditorSettings(interval_s=120.0, unlisted_s=60.0),
-            relist=partial(mend_row, store, now_us=wall_us, orphan_age_s=2 * shape.skew_max_s + 120.0),
-            relist_versions=partial(mend_versions, store),
-            now_us=store.now_us,
-        )
-        self.updater = Updater(self.peers, clock, UpdaterSettings(interval_s=10.0, again_s=300.0))
-        self.reclaimer = Reclaimer(
-            self.peers, ReclaimSettings(age_s=shape.reclaim_age_s, interval_s=60.0), now_us=wall_us
-        )
-        self.expirer = Expirer(StoreQueue(store, wall_us), ExpirerSettings(interval_s=30.0), now_us=wall_us)
-        self.reaper = Reaper(StoreDeletedAccounts(store, wall_us), ReaperSettings(interval_s=60.0), now_us=wall_us)
-        self.aborter = Aborter(self.peers, StoreUploads(store, wall_us), AborterSettings(age_s=shape.upload_age_s))
-        rules = StoreRules(store, int(shape.day_s * 1e6), wall_us)
-        self.lifecycle = Lifecycle(self.peers, rules, LifecycleSettings(day_s=shape.day_s), now_us=wall_us)
+
+    def __getattr__(self, name: str) -> Any:
+        """A daemon by its name."""
+        return getattr(self.daemons, name)
 
     async def run(self) -> None:
         """Until cancelled."""
@@ -597,7 +586,7 @@ class Keeper:
                 sources = partial(sources_of, self.peers.by_id)
                 await self.follower.catch_up((self.peers, self.cluster), sources)
                 nursery.start_soon(self.follower.run, (self.peers, self.cluster), sources)
-            for name in ("replicator", *self._daemons):
+            for name in self._running:
                 nursery.start_soon(getattr(self, name).run)
 
 
