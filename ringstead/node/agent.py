@@ -31,7 +31,7 @@ from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
 from ring.generations import TooManyMoves
 from ringstead.errors import ClusterDown, RingsteadError
-from ringstead.node import protocol
+from ringstead.node import peers, protocol
 from ringstead.node.planning import plan_change
 from ringstead.node.record import NewDisk, Place, Record
 from ringstead.node.registry import Registry, put_in_force
@@ -41,6 +41,7 @@ from ringstead.processes.control import ask, control_path, serve_control
 from ringstead.processes.life import Stop
 from ringstead.processes.liveness import silent_services
 from ringstead.processes.sockets import listen, tcp_address
+from ringstead.rings.files import RingFiles
 from ringstead.rings.following import RingFollower
 from ringstead.rings.in_force import addresses
 from ringstead.rings.spread import sources_of
@@ -105,6 +106,7 @@ class Agent:
             try:
                 record = await self._registry.read()
                 put_in_force(record, self._node.directory.ring_file)
+                await self._find_moved(record)
                 self._note_own_entry(record)
                 await self._next_step(record)
                 logged = ""
@@ -114,14 +116,21 @@ class Agent:
                     log.warning("the cluster record is not followed", reason=logged)
             await trio.sleep(FOLLOW_S)
 
+    async def _find_moved(self, record: Record) -> None:
+        """Fetch a missed ring from nodes that have new addresses. The ring follower would dial the old ones."""
+        known = {device.node for device in self._follower.rings[0].disks}
+        for member in record.members:
+            if member.place.address not in known and RingFiles(self._node.directory.ring_file).epoch() < record.epoch:
+                await peers.take_rings(self._node, member)
+
     def _note_own_entry(self, record: Record) -> None:
-        """A disk is served as long as the record or the newest ring has it."""
+        """A disk is served as long as the record or the newest ring has it. Only `node set-address` changes the place."""
         known = self._node.member
         in_ring = {device.id for device in self._follower.rings[0].disks}
         member = record.numbered(known.number)
         if member is not None:
             disks = {disk.id: disk for disk in known.disks if disk.id in in_ring} | {d.id: d for d in member.disks}
-            member = replace(member, disks=tuple(disks[number] for number in sorted(disks)))
+            member = replace(member, place=known.place, disks=tuple(disks[number] for number in sorted(disks)))
             if member != known:
                 changed = replace(self._node, member=member)
                 changed.write_member()

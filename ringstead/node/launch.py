@@ -11,8 +11,8 @@ import select
 import signal
 import subprocess
 import sys
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -49,6 +49,31 @@ def become_owner(node: Node) -> None:
             os.initgroups(pwd.getpwuid(owner.st_uid).pw_name, owner.st_gid)
         os.setgid(owner.st_gid)
         os.setuid(owner.st_uid)
+
+
+@contextmanager
+def as_owner(node: Node) -> Iterator[None]:
+    """Like `become_owner`, for a block: root is needed again afterwards, to start the node through systemd."""
+    owner, group, groups = node.directory.key_file.stat(), os.getegid(), os.getgroups()
+    if os.geteuid() != 0 or owner.st_uid == 0:
+        yield
+        return
+    os.chdir("/")
+    with suppress(KeyError):
+        os.initgroups(pwd.getpwuid(owner.st_uid).pw_name, owner.st_gid)
+    os.setegid(owner.st_gid)
+    os.seteuid(owner.st_uid)
+    try:
+        yield
+    finally:
+        os.seteuid(0)
+        os.setegid(group)
+        os.setgroups(groups)
+
+
+def is_running(node: Node) -> bool:
+    """Whether its supervisor answers."""
+    return bool(_supervisor(node))
 
 
 def has_unit(node: Node) -> bool:

@@ -28,7 +28,7 @@ def may_stop(
     address: str, rings: Sequence[Ring], states: Mapping[int, DeviceState], replicators: Mapping[str, Mapping[str, Any]]
 ) -> Permission:
     """`replicators` has the statistics of nodes' replicators by address; empty ones for those that do not answer."""
-    running = {disk.id: disk.node for ring in rings for disk in ring.disks if states.get(disk.id, DOWN).up}
+    running = {disk.id: disk.node for ring in reversed(rings) for disk in ring.disks if states.get(disk.id, DOWN).up}
     own = {number for number, node in running.items() if node == address}
     if not own and running:
         return Permission(True, "none of its disks is in use")

@@ -17,7 +17,7 @@ from typing import Any, Final
 import structlog
 import trio
 
-from ringstead.errors import ClusterBusy, ConfigError, RingsteadError
+from ringstead.errors import ClusterBusy, ConfigError, RingsteadError, ServiceFailed
 from ringstead.node.state import AGENT, Node
 from ringstead.one_machine import up
 from ringstead.one_machine.http_service import api_url
@@ -27,6 +27,7 @@ from ringstead.processes.control import Answer, control_path, serve_control
 from ringstead.processes.life import Stop, one_failure, run_until_stopped, settle
 from ringstead.processes.sockets import is_port_free
 from ringstead.processes.supervisor import ServiceSpec, Supervisor
+from ringstead.rings.in_force import load_ring
 from ringstead.settings.cluster_key import write_private
 
 LOOK_S: Final = 1.0
@@ -39,6 +40,7 @@ def run_node(node: Node, loads: Mapping[str, Callable[[], None]], say: Callable[
     """Run until told to stop. `loads` is as for `ringstead up`. Raises RingsteadError."""
     if node.left_file.exists():
         raise ConfigError(left_text(node))
+    check_address(node)
     directory = node.directory
     notify_socket = os.environ.pop("NOTIFY_SOCKET", "")
     with up.lock(directory), up.fork_servers(loads, say) as servers:
@@ -63,6 +65,33 @@ def left_text(node: Node) -> str:
 def first_user_file(node: Node) -> Path:
     """There until the first node of a new cluster has made the user `admin`."""
     return node.directory.path / ".first-user"
+
+
+def has_address(address: str) -> bool:
+    """Whether this machine can listen at that IP address."""
+    try:
+        is_port_free(address, 0)
+    except OSError:
+        return False
+    return True
+
+
+def check_address(node: Node) -> None:
+    """Raises RingsteadError if the node's address is gone, or a change of it was interrupted."""
+    address, own = node.member.place.address, {disk.id for disk in node.member.disks}
+    with suppress(ConfigError):  # the services say what is wrong with a ring
+        disks = load_ring(node.directory.ring_file).disks
+        if recorded := next((disk.node for disk in disks if disk.id in own and disk.node != address), ""):
+            raise ServiceFailed(
+                f"the cluster knows {node.member.name} at {recorded}, but this node still has {address}; "
+                f"run `ringstead node set-address {recorded}` to finish that change"
+            )
+    if not has_address(address):
+        # Not a ConfigError: at boot the address may come a little later, and systemd tries again only after other errors.
+        raise ClusterBusy(
+            f"this machine does not have the address of {node.member}; if it has changed, run "
+            "`ringstead node set-address NEW`, which keeps the data"
+        )
 
 
 def check_port(address: str, port: int, option: str) -> None:

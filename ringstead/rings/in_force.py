@@ -44,13 +44,12 @@ def load_generations(path: Path) -> Generations:
 
 
 def devices_of_node(rings: Iterable[Ring], node: str, devices_dir: Path) -> dict[int, Path]:
-    """The directories of this node's devices under any of the rings, by the devices' ids, whether there now or not."""
-    return {
-        device.id: devices_dir / device.name
-        for ring in rings
-        for device in ring.devices
-        if device is not None and device.kind == "disk" and device.node == node
-    }
+    """The directories of this node's devices under any of the rings, by the devices' ids, whether there now or not.
+
+    A device is where the newest ring that has it says: its node may have another address in an older one.
+    """
+    devices = {device.id: device for ring in sorted(rings, key=lambda ring: ring.epoch) for device in ring.disks}
+    return {number: devices_dir / device.name for number, device in devices.items() if device.node == node}
 
 
 def local_devices(ring: Ring, node: str, devices_dir: Path) -> dict[int, Path]:

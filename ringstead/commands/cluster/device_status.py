@@ -149,10 +149,10 @@ def _status_of(device: Device, title: str, figures: Statistics | None) -> Device
     )
 
 
-def require_one_up(devices: Sequence[DeviceStatus]) -> None:
+def require_one_up(devices: Sequence[DeviceStatus], start_command: str = "up") -> None:
     """Raise ClusterDown where no device answers."""
     if not any(device.up for device in devices):
-        raise ClusterDown("no device answers; is the cluster running? (`ringstead up`)")
+        raise ClusterDown(f"no device answers; is the cluster running? (`ringstead {start_command}`)")
 
 
 def device_table(devices: Sequence[DeviceStatus]) -> Table:

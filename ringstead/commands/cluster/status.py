@@ -99,9 +99,13 @@ def show_status(data: Path, config: Path | None, *, as_json: bool, strict: bool 
         click.echo(json.dumps({**shown, "findings": list(map(str, found.findings)), "healthy": found.healthy}))
     else:
         _print(found)
-    require_one_up(found.devices)
+    require_one_up(found.devices, "node start" if _is_node(settings) else "up")
     code = EXIT_CODES[found.verdict.level] or (EXIT_STRICT if found.silent else 0)
     click.get_current_context().exit(code if strict or code == EXIT_FAILING else 0)
+
+
+def _is_node(settings: ProxyConfig) -> bool:
+    return DataDirectory(settings.ring_file.parent).member_file.exists()
 
 
 async def _gather(settings: ProxyConfig) -> ClusterStatus:
@@ -114,7 +118,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
     from ringstead.rings.change import progress
     from ringstead.rings.in_force import load_generations
 
-    on_node = DataDirectory(settings.ring_file.parent).member_file.exists()
+    on_node = _is_node(settings)
     here: list[SilentService] = []
 
     async def probe() -> None:

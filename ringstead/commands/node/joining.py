@@ -238,17 +238,18 @@ def _request(
     given = {
         name: value for name, value in {**settings, "hostnames": list(hostnames) or None}.items() if value is not None
     }
-    place = Place(_address(address), node_port, *_zone(zone))
+    place = Place(parse_address(address, "--address"), node_port, *_zone(zone))
     return creation.Request(node_file(), place, disks, allow_folders, merged(given, *map(_assignment, assignments)))
 
 
-def _address(text: str) -> str:
+def parse_address(text: str, what: str) -> str:
+    """A node's address in its one spelling. `what` names it in the error. Raises UsageError."""
     try:
         address = ipaddress.ip_address(canonical(text))
     except ValueError:
-        raise UsageError(f"--address {text!r} is not an IP address; nodes don't look up names") from None
+        raise UsageError(f"{what} {text!r} is not an IP address; nodes don't look up names") from None
     if address.is_unspecified or address.is_multicast or "%" in text:
-        raise UsageError(f"--address {text} is not an address at which other nodes can reach this machine")
+        raise UsageError(f"{what} {text} is not an address at which other nodes can reach this machine")
     return str(address)
 
 

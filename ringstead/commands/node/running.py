@@ -11,13 +11,13 @@ import click
 
 from ringstead.node import launch
 from ringstead.node.location import node_file
+from ringstead.node.run import check_address, run_node
 from ringstead.node.state import AGENT, Node
 
 
 @click.command()
 def run() -> None:
     """Run all services of this node in the foreground: for systemd and containers."""
-    from ringstead.node.run import run_node
     from ringstead.services.run import LOADS
 
     def say(line: str) -> None:
@@ -61,12 +61,14 @@ def restart() -> None:
     """Check node.toml, then stop and start this node."""
     node = Node.load(node_file())
     node.settings.check_certificate()
+    check_address(node)
     launch.stop(node)
     start_and_say(node)
 
 
 def start_and_say(node: Node) -> None:
     """Start it, and say where it serves."""
+    check_address(node)
     click.echo(f"Starting {node.member} ...", err=True)
     launch.start(node)
     config = node.settings.config
