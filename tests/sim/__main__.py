@@ -14,13 +14,13 @@ from multiprocessing import Pool
 from typing import NamedTuple
 
 from tests.sim.areas import all_areas, area_named
-from tests.sim.run import Plan, find_canary, run_seed
+from tests.sim.run import Plan, control_plan, find_canary, run_seed
 
 
 class Report(NamedTuple):
     """What one run adds to the summary. Exceptions can't all be pickled, so a failure is text."""
 
-    area: str
+    plan: Plan
     seed: int
     virtual_s: float
     cpu_s: float
@@ -37,6 +37,7 @@ def main() -> int:
     parser.add_argument("--versions", dest="area", action="store_const", const="versions", help="--area versions")
     parser.add_argument("--processes", type=int, default=1)
     parser.add_argument("--minutes", type=float, default=math.inf, help="begin no seed after so many, and sum up")
+    parser.add_argument("--seconds", type=float, help="virtual seconds of faults, instead of the area's own")
     parser.add_argument("--echo", action="store_true", help="print the trace as it grows")
     parser.add_argument("--canaries", action="store_true", help="print the seed that finds each bug on purpose")
     options = parser.parse_args()
@@ -49,7 +50,8 @@ def main() -> int:
     if options.canaries:
         return _find_canaries(areas)
     print(f"seed {options.seed}, {options.count} of them", flush=True)
-    runs = [(areas[seed % len(areas)], seed) for seed in range(options.seed, options.seed + options.count)]
+    seeds = range(options.seed, options.seed + options.count)
+    runs = [(seed, Plan(areas[seed % len(areas)], options.seconds)) for seed in seeds]
     reports = []
     began_s = time.perf_counter()
     for report in _reports(runs, options.processes, options.echo):
@@ -61,7 +63,7 @@ def main() -> int:
     return any(report.failure for report in reports)
 
 
-def _reports(runs: Sequence[tuple[str, int]], processes: int, echo: bool) -> Iterator[Report]:
+def _reports(runs: Sequence[tuple[int, Plan]], processes: int, echo: bool) -> Iterator[Report]:
     """One after the other, in order."""
     if processes == 1:
         yield from map(partial(_run, echo=echo), runs)
@@ -70,16 +72,16 @@ def _reports(runs: Sequence[tuple[str, int]], processes: int, echo: bool) -> Ite
         yield from pool.imap(_run, runs)
 
 
-def _run(run: tuple[str, int], echo: bool = False) -> Report:
-    area, seed = run
+def _run(run: tuple[int, Plan], echo: bool = False) -> Report:
+    seed, plan = run
     began_s = time.process_time()
-    result = run_seed(seed, Plan(area), echo=echo)
+    result = run_seed(seed, plan, echo=echo)
     failure = ""
     if result.failure is not None:
-        lines = [f"\nseed {seed} of {area} failed; the end of its trace:", *result.trace[-60:]]
-        lines += ["".join(traceback.format_exception(result.failure)), f"repeat it: {_command(area, seed)}\n"]
+        lines = [f"\nseed {seed} of {plan.area} failed; the end of its trace:", *result.trace[-60:]]
+        lines += ["".join(traceback.format_exception(result.failure)), f"repeat it: {_command(plan, seed)}\n"]
         failure = "\n".join(lines)
-    return Report(area, seed, result.virtual_s, time.process_time() - began_s, result.counts, failure)
+    return Report(plan, seed, result.virtual_s, time.process_time() - began_s, result.counts, failure)
 
 
 def _sum_up(reports: Sequence[Report], took_s: float) -> None:
@@ -89,11 +91,11 @@ def _sum_up(reports: Sequence[Report], took_s: float) -> None:
     print(f"\n{seeds}: {len(failed)} failed, {hours:.1f} virtual hours in {took_s:.0f} s")
     for kind, count in sorted(sum((report.counts for report in reports), Counter()).items()):
         print(f"{count:9,}  {kind}")
-    for area in sorted({report.area for report in reports}):
-        costs_s = [report.cpu_s for report in reports if report.area == area]
+    for area in sorted({report.plan.area for report in reports}):
+        costs_s = [report.cpu_s for report in reports if report.plan.area == area]
         print(f"{len(costs_s):9,}  seeds of {area}, {sum(costs_s) / len(costs_s):.1f} CPU seconds each")
     for report in failed:
-        print(f"failed: {_command(report.area, report.seed)}")
+        print(f"failed: {_command(report.plan, report.seed)}")
 
 
 def _find_canaries(areas: Sequence[str]) -> int:
@@ -101,14 +103,19 @@ def _find_canaries(areas: Sequence[str]) -> int:
     for area in areas:
         for canary in area_named(area).canaries:
             found = find_canary(area, canary)
-            missed |= found is None
-            said = "not found" if found is None else f"seed {found.seed}: {str(found.cause)[:200]}"
+            if found is None:
+                missed, said = True, "not found"
+            elif run_seed(found.seed, control_plan(area, canary)).failure is not None:
+                missed, said = True, f"seed {found.seed} fails without the bug too"
+            else:
+                said = f"seed {found.seed}: {str(found.cause)[:200]}"
             print(f"{area}: {canary.name}: {said}", flush=True)
     return missed
 
 
-def _command(area: str, seed: int) -> str:
-    return f"make sim AREA={area} SEED={seed}"
+def _command(plan: Plan, seed: int) -> str:
+    seconds = f" ARGS=--seconds={plan.busy_s:g}" if plan.busy_s else ""
+    return f"make sim AREA={plan.area} SEED={seed}{seconds}"
 
 
 if __name__ == "__main__":

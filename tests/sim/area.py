@@ -30,6 +30,11 @@ def no_change(cluster: SimCluster) -> None:
     """Leave the cluster as it is."""
 
 
+def same_shape(shape: Shape) -> Shape:
+    """Leave the shape as it is."""
+    return shape
+
+
 class Canary(NamedTuple):
     """A bug that is let in on purpose. The area's runs must find it."""
 
@@ -42,6 +47,8 @@ class Canary(NamedTuple):
     """Lets the bug in for the duration of a run, such as a `patch.object`."""
     kinds: tuple[str, ...] = ()
     """Only these faults; none: those of the area."""
+    shape: Callable[[Shape], Shape] = same_shape
+    """Adjusts the area's cluster, for a bug that only some clusters have."""
 
 
 def small(shape: Shape, random: Random) -> Shape:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import NamedTuple
 
@@ -33,7 +33,7 @@ from storage_node.wire.operations import (
     Space,
     Status,
 )
-from tests.sim.area import Area, Canary, no_change
+from tests.sim.area import Area, Canary, no_change, same_shape
 from tests.sim.areas import area_named
 from tests.sim.cluster import FINISH_S, Shape, SimCluster
 from tests.sim.faults import Faults
@@ -83,6 +83,7 @@ class Plan:
     heal_s: float = HEAL_S
     change: Callable[[SimCluster], None] = no_change
     """Is given the cluster before it starts: canaries are let in there."""
+    shape: Callable[[Shape], Shape] = same_shape
 
 
 def run_seed(seed: int, plan: Plan = Plan(), *, echo: bool = False) -> Result:
@@ -93,7 +94,7 @@ def run_seed(seed: int, plan: Plan = Plan(), *, echo: bool = False) -> Result:
         main = area.main
         if main is None:
             random = world.stream("shape")
-            cluster = SimCluster(world, area.shape(Shape.draw(random), random))
+            cluster = SimCluster(world, plan.shape(area.shape(Shape.draw(random), random)))
             stack.callback(cluster.remove)
             main = partial(_run_cluster, cluster, area, plan)
         try:
@@ -105,12 +106,17 @@ def run_seed(seed: int, plan: Plan = Plan(), *, echo: bool = False) -> Result:
     return Result(seed, world.trace_hash, world.now_s, world.counts, world.failure, world.trace)
 
 
+def control_plan(area: str, canary: Canary) -> Plan:
+    """The runs that look for a canary, without its bug."""
+    return Plan(area, kinds=canary.kinds, heal_s=CANARY_HEAL_S, shape=canary.shape)
+
+
 def find_canary(area: str, canary: Canary) -> Result | None:
     """The first run that breaks a promise while the canary's bug is in; None if CANARY_SEEDS runs find nothing.
 
     Any change of the product gives each seed another run, so the canary's own seeds are only tried first.
     """
-    plan = Plan(area, kinds=canary.kinds, heal_s=CANARY_HEAL_S, change=canary.change)
+    plan = replace(control_plan(area, canary), change=canary.change)
     for seed in dict.fromkeys((*canary.seeds, *range(1, CANARY_SEEDS + 1))):
         with canary.replaced():
             result = run_seed(seed, plan)

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from random import Random
 
 from tests.sim import canaries
 from tests.sim.area import Area, Canary
-from tests.sim.cluster import SimCluster
+from tests.sim.cluster import Shape, SimCluster
 from tests.sim.workload import Workload
+
+_BLACKOUTS = ("all machines lose power",)
+_CUTS = ("the network is cut in two",)
+_MILD = ("connections are reset",)
 
 
 def _workload(cluster: SimCluster, random: Random) -> Workload:
@@ -15,18 +20,27 @@ def _workload(cluster: SimCluster, random: Random) -> Workload:
     return Workload(cluster, random, clients=clients, pause_s=pause_s)
 
 
+def _shape(shape: Shape, random: Random) -> Shape:
+    """Idle traffic grows with the square of the machines, so three seeds in four get the smallest cluster with a handoff."""
+    return shape if random.random() < 0.25 else replace(shape, machines=4, zones=3, part_power=2)
+
+
+def _moving(shape: Shape) -> Shape:
+    return replace(shape, moves=True, together=False)
+
+
 AREA = Area(
     _workload,
-    busy_s=100.0,
+    busy_s=60.0,
     kinds=(),
-    fault_intervals_s=(2.0, 6.0, 15.0),
-    shape=lambda shape, random: shape,
+    fault_intervals_s=(2.0, 4.0, 10.0),
+    shape=_shape,
     canaries=(
-        Canary("acknowledge before fdatasync", (1,), canaries.acknowledge_before_sync),
-        Canary("drop a tombstone early", (4,), canaries.drop_tombstones_early),
-        Canary("forget a handoff early", (7,), canaries.forget_handoffs_early, kinds=("the network is cut in two",)),
-        Canary("ignore the newer ring", (8,), canaries.ignore_newer_rings),
-        Canary("an earlier container's object", (24,), replaced=canaries.any_container_is_home),
-        Canary("one replica is enough", (1,), replaced=canaries.one_is_enough),
+        Canary("acknowledge before fdatasync", (1,), canaries.acknowledge_before_sync, kinds=_BLACKOUTS),
+        Canary("drop a tombstone early", (1,), canaries.drop_tombstones_early, kinds=_CUTS),
+        Canary("forget a handoff early", (1,), canaries.forget_handoffs_early, kinds=_CUTS),
+        Canary("ignore the newer ring", (1,), canaries.ignore_newer_rings, shape=_moving),
+        Canary("an earlier container's object", (1,), replaced=canaries.any_container_is_home, kinds=_MILD),
+        Canary("one replica is enough", (1,), replaced=canaries.one_is_enough, kinds=_CUTS),
     ),
 )
