@@ -13,6 +13,7 @@ import socket
 import ssl
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final, cast
 
 import structlog
@@ -26,6 +27,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from proxy.forwarding import TrustedProxies, is_forwarded
 from proxy.networks import is_within, parse_networks
+from ringstead.api.core.unread_body import serve_request
 from ringstead.settings.config import ProxyConfig
 
 log = structlog.get_logger("ringstead.api")
@@ -77,23 +79,24 @@ class Server:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_close_when_cancelled, stream)
-                await self._speak(stream)
+                await self._speak(stream, nursery)
                 nursery.cancel_scope.cancel()
         except* Exception as errors:  # whatever a client sends; its words may hold a token
             log.debug("a connection ended with an error", kind=type(errors.exceptions[0]).__name__)
         finally:
             self._connection_count -= 1
 
-    async def _speak(self, stream: trio.SocketStream) -> None:
+    async def _speak(self, stream: trio.SocketStream, nursery: trio.Nursery) -> None:
         with trio.fail_after(IDLE_S):
             first = await stream.socket.recv(1, socket.MSG_PEEK)
         transport: Any = stream
-        app: Any = self._request
+        app: ASGIApp = self._request
         if self.tls is not None and first == _TLS_HANDSHAKE:
             transport = trio.SSLStream(stream, self.tls, server_side=True, https_compatible=True)
         elif self.tls is not None and not is_within(stream.socket.getpeername()[0], self._plain_networks):
             app = PlainTextResponse("this port takes HTTPS only; use https://\n", 400)
-        await TCPServer(ASGIWrapper(app), self._config, WorkerContext(None), {}, transport).run()
+        served: Any = partial(serve_request, app, nursery)
+        await TCPServer(ASGIWrapper(served), self._config, WorkerContext(None), {}, transport).run()
 
     async def _request(self, scope: Scope, receive: Receive, send: Send) -> None:
         if is_forwarded(dict(scope["headers"])):

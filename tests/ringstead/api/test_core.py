@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import math
 import ssl
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext, suppress
 
 import httpx
 import pytest
 import trio
+import trio.testing
 import trustme
+from starlette.responses import PlainTextResponse
 from starlette.routing import Router
 
+from proxy.http.limits import HttpLimits
 from proxy.http.listeners import open_listeners
+from ringstead.api.core import unread_body
 from ringstead.api.core.call import BODY_BYTES_MAX
 from ringstead.api.core.errors import fault_body
 from ringstead.api.core.lists import filtered, listing, ordered
@@ -21,6 +26,9 @@ from ringstead.settings.config import ProxyConfig
 from tests.ringstead.api.support import served_api
 
 THINGS = [{"id": f"t {number}&", "size": number % 4 * 5, "odd": bool(number % 2)} for number in range(9)]
+LARGE_PUT = b"PUT / HTTP/1.1\r\nHost: h\r\nConnection: close\r\nContent-Length: %d\r\n\r\n" % (16 << 20) + bytes(
+    16 << 20
+)
 routes = Routes()
 
 
@@ -50,6 +58,18 @@ async def client_of(folder, tls=None, **rules):
         client.headers["OpenStack-API-Version"] = "compute latest"
         nursery.start_soon(Server(app, ProxyConfig(**rules), tls).run, sockets)
         yield client
+        nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def connection_to(app):
+    """A TCP connection to a server of this application."""
+    sockets = open_listeners("127.0.0.1", 0)
+    async with trio.open_nursery() as nursery:
+        address = sockets[0].getsockname()
+        nursery.start_soon(Server(app, ProxyConfig()).run, sockets)
+        async with await trio.open_tcp_stream(*address) as stream:
+            yield stream
         nursery.cancel_scope.cancel()
 
 
@@ -118,3 +138,29 @@ async def test_https_at_the_same_port(tmp_path):
                 await secure.get(url)
             authority.configure_trust(trusting)
             assert (await secure.get(f"{url}/compute/where")).json()["url"] == url
+
+
+@pytest.mark.parametrize("status", [404, 500])
+async def test_a_refused_large_body_does_not_hang(status, monkeypatch):
+    """A client that sends all before it reads gets the answer of a handler that refused, and an end from one that failed."""
+    monkeypatch.setattr(unread_body, "LIMITS", HttpLimits(linger_s=math.inf))
+
+    async def app(scope, receive, send):
+        await trio.testing.wait_all_tasks_blocked()  # Hypercorn's queue is full
+        if status == 500:
+            raise RuntimeError("a defect")
+        await PlainTextResponse("no", status)(scope, receive, send)
+
+    async with connection_to(app) as stream:
+        with suppress(trio.BrokenResourceError) if status == 500 else nullcontext():
+            await stream.send_all(LARGE_PUT)
+            assert b"".join([piece async for piece in stream]).startswith(b"HTTP/1.1 %d" % status)
+
+
+@pytest.mark.parametrize("limits", [HttpLimits(linger_s=0.001), HttpLimits(linger_s=math.inf, linger_bytes_max=1)])
+async def test_the_rest_of_a_refused_body_is_not_awaited_for_ever(limits, monkeypatch):
+    """The connection closes at the limit of time or of bytes."""
+    monkeypatch.setattr(unread_body, "LIMITS", limits)
+    async with connection_to(PlainTextResponse("no", 404)) as stream:
+        await stream.send_all(LARGE_PUT[:1000])
+        assert b"".join([piece async for piece in stream]).startswith(b"HTTP/1.1 404")
