@@ -11,7 +11,7 @@ Source: "Access control list (ACL) overview" in the Amazon S3 User Guide; API_Pu
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 from xml.etree.ElementTree import Element
 
 from proxy.identity.user_store import UserStore
@@ -65,6 +65,14 @@ _GROUP_NAMES: Final = {f"{GROUPS}AllUsers": EVERYBODY, f"{GROUPS}AuthenticatedUs
 _XSI_TYPE: Final = "{http://www.w3.org/2001/XMLSchema-instance}type"
 
 
+class _WrittenGrant(NamedTuple):
+    """A grant as the request spells it. `kind` says what `value` is: id, uri or emailaddress."""
+
+    kind: str
+    value: str
+    permission: str
+
+
 def canned_grants(value: bytes) -> Grants:
     """The grants beside the owner's that a canned ACL stands for. Raises InvalidArgument."""
     name = value.decode("latin-1")
@@ -114,9 +122,11 @@ class Acls:
             if canned in _FOR_BUCKET_OWNER and owner and settings.creator:
                 found = (Grant(settings.creator.partition(" ")[0], _FOR_BUCKET_OWNER[canned]),)
         elif given:
-            found = tuple([grant for permission, value in given for grant in await self._listed(permission, value)])
+            found = await self._looked_up(
+                [grant for permission, value in given for grant in _listed(permission, value)]
+            )
         elif document is not None:
-            found = await self._read(document)
+            found = await self._looked_up(_read(document))
         else:
             raise S3Error("MissingSecurityHeader", "Your request was missing a required header")
         full = Grant(owner or owner_of(user, settings.account, settings.creator)[0], FULL_CONTROL)
@@ -124,7 +134,7 @@ class Acls:
             found = (*found, WITHOUT_OWNER)
         found = tuple(dict.fromkeys(grant for grant in found if grant != full))
         if len(found) > GRANTS_MAX:
-            raise S3Error("MalformedACLError", f"An ACL has at most {GRANTS_MAX} grants.")
+            raise _too_many()
         excludes_owner = canned == b"private" and user.account != settings.account
         if settings.ownership == OWNER_ENFORCED and (excludes_owner or any(grant != WITHOUT_OWNER for grant in found)):
             raise S3Error("AccessControlListNotSupported")
@@ -143,31 +153,13 @@ class Acls:
             found.append(ShownGrant(group or grantee, permission, shown))
         return found
 
-    async def _listed(self, permission: str, value: bytes) -> list[Grant]:
-        """The grants of a header: `id="…", uri="…", emailAddress="…"`."""
-        found = []
-        for item in value.decode("latin-1").split(","):
-            kind, _, quoted = item.strip().partition("=")
-            found.append(Grant(await self._grantee(kind.lower(), quoted.strip().strip('"')), permission))
-        return found
-
-    async def _read(self, document: Element) -> Grants:
-        lists = list(children(document, "AccessControlList"))
-        if len(lists) != 1 or local_name(document) != "AccessControlPolicy":
-            raise S3Error("MalformedACLError")
-        found = []
-        for grant in children(lists[0], "Grant"):
-            grantee = next(children(grant, "Grantee"), None)
-            permission = (child_text(grant, "Permission") or "").strip()
-            if grantee is None or permission not in PERMISSIONS:
-                raise S3Error("MalformedACLError")
-            for element, kind in (("ID", "id"), ("URI", "uri"), ("EmailAddress", "emailaddress")):
-                if (value := child_text(grantee, element)) is not None:
-                    found.append(Grant(await self._grantee(kind, value.strip()), permission))
-                    break
-            else:
-                raise S3Error("MalformedACLError")
-        return tuple(found)
+    async def _looked_up(self, written: Sequence[_WrittenGrant]) -> Grants:
+        """The grants, each once. They are counted first, because finding a grantee lists all users."""
+        distinct = dict.fromkeys(written)
+        if len(distinct) > GRANTS_MAX + 1:  # the owner's full control does not count
+            raise _too_many()
+        grantees = {name: await self._grantee(*name) for name in dict.fromkeys(one[:2] for one in distinct)}
+        return tuple(Grant(grantees[one[:2]], one.permission) for one in distinct)
 
     async def _grantee(self, kind: str, value: str) -> str:
         """Whom a request means. Raises InvalidArgument, UnresolvableGrantByEmailAddress."""
@@ -185,3 +177,35 @@ class Acls:
                     return record.user.id
             raise S3Error("UnresolvableGrantByEmailAddress")
         raise invalid_argument("x-amz-grant", kind, "A grantee is given by id, uri or emailAddress")
+
+
+def _listed(permission: str, value: bytes) -> list[_WrittenGrant]:
+    """The grants of a header: `id="…", uri="…", emailAddress="…"`."""
+    found = []
+    for item in value.decode("latin-1").split(","):
+        kind, _, quoted = item.strip().partition("=")
+        found.append(_WrittenGrant(kind.lower(), quoted.strip().strip('"'), permission))
+    return found
+
+
+def _read(document: Element) -> list[_WrittenGrant]:
+    lists = list(children(document, "AccessControlList"))
+    if len(lists) != 1 or local_name(document) != "AccessControlPolicy":
+        raise S3Error("MalformedACLError")
+    found = []
+    for grant in children(lists[0], "Grant"):
+        grantee = next(children(grant, "Grantee"), None)
+        permission = (child_text(grant, "Permission") or "").strip()
+        if grantee is None or permission not in PERMISSIONS:
+            raise S3Error("MalformedACLError")
+        for element, kind in (("ID", "id"), ("URI", "uri"), ("EmailAddress", "emailaddress")):
+            if (value := child_text(grantee, element)) is not None:
+                found.append(_WrittenGrant(kind, value.strip(), permission))
+                break
+        else:
+            raise S3Error("MalformedACLError")
+    return found
+
+
+def _too_many() -> S3Error:
+    return S3Error("MalformedACLError", f"An ACL has at most {GRANTS_MAX} grants.")

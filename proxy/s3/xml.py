@@ -3,16 +3,16 @@
 Problem: a listing of 1,000 keys is the longest answer that the dialect makes, and building a tree for it costs ten times
 the text; while the documents that clients send may be bombs (entities that expand to gigabytes, external entities).
 
-Idea: answers are f-strings of escaped text. Requests are parsed by defusedxml with document types forbidden, after a
-limit on their length, and long ones in a thread. Elements are found by their local name: some clients leave the name
-space out, some use the wrong one.
+Idea: answers are f-strings of escaped text. Requests are parsed by defusedxml with document types forbidden, after
+limits on their length and their number of elements, and long ones in a thread. Elements are found by their local name: some
+clients leave the name space out, some use the wrong one.
 
 Rejected: an ElementTree for answers (slow), lxml (a second C parser to trust; defusedxml no longer covers it).
 
 Invariants:
 - `escape` lets no character through that ends an element or an attribute, and writes control characters as references,
   as AWS does (XML 1.0 has no place for most of them; clients that meet them ask for encoding-type=url).
-- A parse either gives the document that was asked for or raises MalformedXML; it never costs more than its limit.
+- A parse either gives the document that was asked for or raises MalformedXML; its cost is linear in the length.
 """
 
 from __future__ import annotations
@@ -27,10 +27,15 @@ from defusedxml.ElementTree import fromstring
 
 from proxy.s3.settings import XML_BODY_BYTES_MAX, XML_THREAD_BYTES_MIN
 from ring.text import UTF16_MARKS
+from ring.xml_limits import check_xml
 
 DECLARATION = '<?xml version="1.0" encoding="UTF-8"?>\n'
 NAMESPACE = 'xmlns="http://s3.amazonaws.com/doc/2006-03-01/"'
 CONTENT_TYPE = (b"content-type", b"application/xml")
+NODES_MAX = 60_000
+"""Elements and attributes of a request's document. 1,000 lifecycle rules with ten tags each have 46,000."""
+_NODES_MAX_BY_ROOT = {"CompleteMultipartUpload": 160_000}
+"""10,000 parts, for which some clients write an element for every kind of checksum."""
 
 _ESCAPES: dict[int, str] = {
     ord("&"): "&amp;",
@@ -91,12 +96,13 @@ async def read_body(body: _Source, bytes_max: int = XML_BODY_BYTES_MAX) -> bytes
 def parse(text: bytes, root: str) -> Element:
     """The document's root element, which must be called `root` (in any name space).
 
-    Raises MalformedDocument for what is no XML, has a document type, or another root.
+    Raises MalformedDocument for what is no XML, has a document type, too many elements, or another root.
     """
     try:
         # A mark of UTF-16 outweighs the declaration, which names the encoding from before an editor saved the text anew.
-        marked = text.startswith(UTF16_MARKS)
-        parsed: Element = fromstring(text.decode("utf-16") if marked else text, forbid_dtd=True)
+        source = text.decode("utf-16") if text.startswith(UTF16_MARKS) else text
+        check_xml(source, _NODES_MAX_BY_ROOT.get(root, NODES_MAX))
+        parsed: Element = fromstring(source, forbid_dtd=True)
     except (ParseError, DefusedXmlException, LookupError, ValueError) as error:
         raise MalformedDocument(str(error)) from error
     if local_name(parsed) != root:

@@ -27,6 +27,7 @@ from xml.etree.ElementTree import Element, ParseError
 import xxhash
 from defusedxml.ElementTree import fromstring
 
+from ring.xml_limits import check_xml
 from scheduler.images.formats import BadImage
 from scheduler.lifecycle.operations import check_disk_bytes
 from scheduler.records.templates import Template
@@ -34,6 +35,8 @@ from scheduler.records.types import Firmware
 from scheduler.xen.pool.facts import is_hvm, mapping, number, text
 
 MEMBER_BYTES_MAX: Final = 16 << 20
+NODES_MAX: Final = 1_000_000
+"""Elements and attributes of ova.xml."""
 NVRAM_BYTES_MAX: Final = 256 << 10
 DISKS_MAX: Final = 12
 _HARDWARE: Final = re.compile(
@@ -91,6 +94,7 @@ def _objects(document: bytes) -> dict[str, dict[str, Any]]:
     """Records by class and reference."""
     found: dict[str, dict[str, Any]] = {}
     try:
+        check_xml(document, NODES_MAX)
         for each in _value(fromstring(document, forbid_dtd=True))["objects"]:
             found.setdefault(each["class"], {})[each["id"]] = dict(each["snapshot"])
     except (ParseError, ValueError, LookupError, TypeError, RecursionError):

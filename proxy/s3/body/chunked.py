@@ -35,7 +35,8 @@ SIGNED_CHUNK_BYTES_MIN: Final = 8192
 TRAILER_BYTES_MAX: Final = 8192
 
 _CHUNK_LINE: Final = re.compile(rb"([0-9A-Fa-f]{1,15})(?:;chunk-signature=([0-9a-f]{64}))?")
-_TRAILER_LINE: Final = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]+):[ \t]*([\t\x20-\x7e]*?)[ \t]*")
+_TRAILER_LINE: Final = re.compile(rb"([!#$%&'*+.^_`|~0-9A-Za-z-]+):([\t\x20-\x7e]*)")
+"""The value is stripped afterwards: a pattern for the blanks around it would backtrack in cubic time."""
 _TRAILER_SIGNATURE: Final = b"x-amz-trailer-signature"
 _EMPTY_SHA256: Final = hashlib.sha256(b"").hexdigest()
 
@@ -171,7 +172,7 @@ class AwsChunkedDecoder:
                 match = _TRAILER_LINE.fullmatch(line)
                 if match is None or (name := match[1].lower()) in headers:
                     raise S3Error("MalformedTrailerError", close=True)
-                headers[name] = match[2]
+                headers[name] = match[2].strip()
         signature = headers.pop(_TRAILER_SIGNATURE, b"")
         return Trailers(headers, signature)
 

@@ -177,10 +177,10 @@ class BucketCors:
 
 def read_rules(root: Element) -> Rules:
     """The rules in a CORSConfiguration. Raises MalformedXML, InvalidRequest."""
-    if any(local_name(node) != "CORSRule" for node in root) or not len(root):
-        raise S3Error("MalformedXML")
     if len(root) > CORS_RULE_COUNT_MAX:
         raise S3Error("InvalidRequest", f"A bucket can have {CORS_RULE_COUNT_MAX} CORS rules, not {len(root)}.")
+    if any(local_name(node) != "CORSRule" for node in root) or not len(root):
+        raise S3Error("MalformedXML")
     rules = tuple(_read_rule(node) for node in root)
     if len(pack_rules(rules).encode()) > CORS_BYTES_MAX:
         raise S3Error("InvalidRequest", f"The CORS rules of a bucket must fit into {CORS_BYTES_MAX} bytes.")

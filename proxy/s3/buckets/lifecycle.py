@@ -89,9 +89,9 @@ class Lifecycle:
 
 def read_rules(root: Element) -> Rules:
     """The rules of a configuration. Raises MalformedXML, InvalidArgument, InvalidRequest, NotImplemented."""
-    _check_names(root, ("Rule",))
     if not 1 <= len(root) <= LIFECYCLE_RULES_MAX:
         raise _malformed(f"A lifecycle configuration has 1 to {LIFECYCLE_RULES_MAX:,} rules.")
+    _check_names(root, ("Rule",))
     ids = [(child_text(node, "ID") or "").strip() for node in root]
     given = [id_ for id_ in ids if id_]
     if len(set(given)) != len(given):
@@ -222,12 +222,13 @@ def _optional(node: Element, name: str, least: int, most: int) -> int | None:
 
 def _check_names(node: Element, allowed: tuple[str, ...]) -> None:
     """Raises for a child that is not allowed, or there twice."""
-    names = [local_name(child) for child in node]
-    for name in names:
+    seen = set()
+    for name in map(local_name, node):
         if name not in allowed:
-            raise S3Error("NotImplemented", f"{name} in the {local_name(node)} of a lifecycle is not implemented.")
-        if names.count(name) > 1 and name not in ("Rule", "Tag"):
+            raise S3Error("NotImplemented", f"{name[:64]} in the {local_name(node)} of a lifecycle is not implemented.")
+        if name in seen and name not in ("Rule", "Tag"):
             raise _malformed(f"{local_name(node)} has more than one {name}.")
+        seen.add(name)
 
 
 def _malformed(message: str) -> S3Error:

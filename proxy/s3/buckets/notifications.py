@@ -6,6 +6,7 @@ Source: NotificationConfiguration in botocore's model of S3.
 from __future__ import annotations
 
 from typing import Final
+from xml.etree.ElementTree import Element
 
 import trio
 
@@ -46,10 +47,8 @@ class Notifications:
 
     async def put(self, call: Call) -> Response:
         """PutBucketNotificationConfiguration. It returns when no proxy can miss an event any more."""
-        configuration = read(await call.document(_ROOT, XML_BODY_BYTES_MAX), _SHAPE)
+        configuration = read_notifications(await call.document(_ROOT, XML_BODY_BYTES_MAX))
         rules = [(rule[kind], rule) for kind in KINDS for rule in configuration.get(f"{kind}Configuration", ())]
-        if len(rules) > RULES_MAX:
-            raise S3Error("InvalidArgument", f"A bucket may have {RULES_MAX} notification rules at most.")
         for arn, rule in rules:
             rule["Id"] = rule.get("Id") or f"{self._store.cluster.clock.stamp():x}"
             _check(rule)
@@ -66,6 +65,13 @@ class Notifications:
         if rules:
             await trio.sleep(self._settle_s)
         return Response(200)
+
+
+def read_notifications(root: Element) -> Document:
+    """A NotificationConfiguration. Raises S3Error."""
+    if len(root) > RULES_MAX:
+        raise S3Error("InvalidArgument", f"A bucket may have {RULES_MAX} notification rules at most.")
+    return read(root, _SHAPE)
 
 
 def _check(rule: Document) -> None:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from typing import Final
+from xml.etree.ElementTree import Element
 
 from proxy.http.message import Response
 from proxy.s3.buckets.shapes import Document, Shape, read
@@ -14,6 +15,7 @@ from proxy.s3.buckets.stored_documents import load, save, shown
 from proxy.s3.call import Call, Operation
 from proxy.s3.errors import S3Error, invalid_argument
 from proxy.s3.settings import XML_BODY_BYTES_MAX
+from proxy.s3.xml import children
 from proxy.store.settings import WEBSITE
 from proxy.store.store import ObjectStore
 
@@ -59,8 +61,7 @@ class WebsiteSettings:
 
     async def put(self, call: Call) -> Response:
         """PutBucketWebsite."""
-        configuration = read(await call.document(_ROOT, XML_BODY_BYTES_MAX), _SHAPE)
-        _check(configuration)
+        configuration = read_website(await call.document(_ROOT, XML_BODY_BYTES_MAX))
         await save(self._store, call, WEBSITE, configuration)
         return Response(200)
 
@@ -68,6 +69,15 @@ class WebsiteSettings:
         """DeleteBucketWebsite."""
         await save(self._store, call, WEBSITE, {})
         return Response(204)
+
+
+def read_website(root: Element) -> Document:
+    """A WebsiteConfiguration, checked. Raises S3Error."""
+    if any(len(rules) > RULES_MAX for rules in children(root, "RoutingRules")):
+        raise S3Error("InvalidRequest", f"A website may have {RULES_MAX} routing rules at most.")
+    site = read(root, _SHAPE)
+    _check(site)
+    return site
 
 
 def _check(site: Document) -> None:
@@ -82,8 +92,6 @@ def _check(site: Document) -> None:
     if site.get("ErrorDocument", {}).get("Key") == "":
         raise invalid_argument("ErrorDocument", "", "The Key of ErrorDocument must not be empty.")
     rules = site.get("RoutingRules", {}).get("RoutingRule", ())
-    if len(rules) > RULES_MAX:
-        raise S3Error("InvalidRequest", f"A website may have {RULES_MAX} routing rules at most.")
     for rule in rules:
         status = rule.get("Condition", {}).get("HttpErrorCodeReturnedEquals")
         if status is not None and not re.fullmatch("[45][0-9][0-9]", status):

@@ -118,6 +118,8 @@ class Deletes:
 
 def parse_delete(root: Element) -> tuple[bool, list[Deletion]]:
     """Whether to be quiet, and what to delete. Raises MalformedDocument, or NotImplemented for what is neither."""
+    if len(root) > DELETE_KEYS_MAX + 1:  # one may be Quiet
+        raise MalformedDocument(f"{len(root)} elements; 1 to {DELETE_KEYS_MAX} objects are allowed")
     for name in map(local_name, root):
         if name not in ("Object", "Quiet"):
             raise S3Error("NotImplemented", f"{name[:64]} in Delete is not implemented.")

@@ -10,6 +10,7 @@ Invariant: what is stored has been checked, so it is written into answers withou
 
 from __future__ import annotations
 
+from itertools import islice
 from urllib.parse import parse_qsl
 from xml.etree.ElementTree import Element
 
@@ -47,7 +48,7 @@ def parse_tag_document(text: bytes, count_max: int = TAG_COUNT_MAX) -> Tags:
 def tags_in(parent: Element, count_max: int) -> Tags:
     """The Tag elements of one element. Raises MalformedDocument, InvalidTag and its like."""
     pairs: list[tuple[str, str]] = []
-    for tag in children(parent, "Tag"):
+    for tag in islice(children(parent, "Tag"), count_max + 1):
         key, value = child_text(tag, "Key"), child_text(tag, "Value")
         if key is None or value is None:
             raise MalformedDocument("a Tag has a Key and a Value")

@@ -13,9 +13,11 @@ against the caller's rights as a DELETE of its own would be.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
+from itertools import islice
 from urllib.parse import unquote_to_bytes
 from xml.sax.saxutils import escape
 
@@ -39,6 +41,7 @@ log = structlog.get_logger("proxy.swift")
 _DECLARATION = b'<?xml version="1.0" encoding="UTF-8"?>\n'
 _LINE_BYTES_MAX = 4 * 1300
 """A name's bytes, percent-encoded, and slashes."""
+_LINE = re.compile(rb"\S[^\n]*")
 
 
 @dataclass(slots=True)
@@ -56,7 +59,7 @@ async def bulk_delete(service: Service, call: Call) -> Response:
     settings = service.settings
     count_max = settings.bulk_delete_count_max
     data = await read_whole(call.request.body, count_max * _LINE_BYTES_MAX)
-    lines = [line for line in (raw.strip() for raw in data.split(b"\n")) if line]
+    lines = [line[0].rstrip() for line in islice(_LINE.finditer(data), count_max + 1)]
     if len(lines) > count_max:
         raise SwiftError(413, f"Maximum Bulk Deletes: {count_max} per request")
     if not lines:

@@ -10,6 +10,7 @@ the object last, so that what is left after a failure can still be deleted by th
 from __future__ import annotations
 
 import hashlib
+from contextlib import suppress
 from functools import partial
 
 from proxy.access.manifests import check_names
@@ -107,7 +108,7 @@ async def _delete_all_of(service: Service, call: Call, name: ObjectName, manifes
     """Delete the segments of a manifest, then the object itself."""
     names: list[ObjectName] = []
     if not manifest.owned:
-        await _collect(service, manifest, names, 1)
+        await _collect(service, manifest, names, set(), 1)
     tally = await delete_all(service, call, names)
     if not tally.errors:
         last = await delete_all(service, call, [name])
@@ -115,25 +116,22 @@ async def _delete_all_of(service: Service, call: Call, name: ObjectName, manifes
     return summary(call, tally, "400 Bad Request" if tally.errors else "200 OK")
 
 
-async def _collect(service: Service, manifest: Manifest, names: list[ObjectName], depth: int) -> None:
-    """The objects that a manifest is made of, what nested ones are made of before themselves, each once."""
+async def _collect(
+    service: Service, manifest: Manifest, names: list[ObjectName], listed: set[ObjectName], depth: int
+) -> None:
+    """Add to `names` what a manifest is made of, the segments of nested ones first, each once. `listed` is their set."""
     if depth > _DEPTH_MAX or len(names) > _NAMES_MAX:
         raise SwiftError(413, "the manifest names too much to be deleted at once")
-    seen = set(names)
     for segment in manifest.segments:
         name = ObjectName(segment.account, segment.container, segment.name)
-        if name in seen:
+        if name in listed:
             continue
-        seen.add(name)
-        try:
+        with suppress(NoSuchObject, NoSuchContainer):
             info = await service.store.head_object(*name)
-        except (NoSuchObject, NoSuchContainer):
-            names.append(name)
-            continue
-        if info.manifest is not None and not info.manifest.owned and DLO not in info.metadata:
-            await _collect(service, info.manifest, names, depth + 1)
-            seen.update(names)
+            if info.manifest is not None and not info.manifest.owned and DLO not in info.metadata:
+                await _collect(service, info.manifest, names, listed, depth + 1)
         names.append(name)
+        listed.add(name)
 
 
 def _md5(data: bytes) -> str:

@@ -14,6 +14,8 @@ from typing import Any, Final
 from ringstead.api.core.errors import ApiError
 
 TEXT_CHARS_MAX: Final = 255
+ITEMS_MAX: Final = 2000
+"""Of one list or object. An item may cost a look-up in the database, and 1 MiB holds 250,000 of them."""
 NUMBER_MAX: Final = 2**31 - 1
 _NUMBER: Final = re.compile(r"-?[0-9]{1,19}")
 _TRUTH: Final = {
@@ -28,6 +30,8 @@ class Fields:
     def __init__(self, values: object, path: str = "") -> None:
         if not isinstance(values, Mapping):
             raise ApiError(400, f"{path or 'the body'} must be a JSON object")
+        if len(values) > ITEMS_MAX:
+            raise ApiError(400, f"{path or 'the request'} must have at most {ITEMS_MAX} fields")
         self.values: Mapping[str, Any] = values
         self._prefix = f"{path}." if path else ""
 
@@ -106,6 +110,8 @@ class Fields:
         value = self._get(name, [])
         if not isinstance(value, list):
             raise self.wrong(name, "must be a list")
+        if len(value) > ITEMS_MAX:
+            raise self.wrong(name, f"must have at most {ITEMS_MAX} items")
         return value
 
     def _text(self, name: str, value: object, chars_max: int) -> str:

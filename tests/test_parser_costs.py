@@ -1,0 +1,343 @@
+"""Parsers of client input cost no more than their input is long, and check counts before other work.
+
+Cost is the number of Python lines that run, so no test depends on the clock. Work inside C is not seen that way. The inputs
+that once made such work explode (name spaces, a regular expression) have tests of their own at the end.
+"""
+
+from __future__ import annotations
+
+import base64
+import sys
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from types import SimpleNamespace
+from typing import Any, NamedTuple
+from xml.etree.ElementTree import fromstring
+
+import pytest
+
+from proxy.access import bucket_policy, container_acl
+from proxy.access.policy_language import Kind, parse_policy
+from proxy.http.chunked_coding import ChunkedDecoder
+from proxy.http.conditions import entity_tags
+from proxy.http.head import HeadParser
+from proxy.http.limits import HttpLimits
+from proxy.http.message import parse_query
+from proxy.http.ranges import parse_ranges
+from proxy.iam.protocol import Parameters
+from proxy.identity.users import User
+from proxy.s3 import xml
+from proxy.s3.acls import Acls
+from proxy.s3.body.chunked import TRAILER_BYTES_MAX, AwsChunkedDecoder
+from proxy.s3.body.form import FormReader
+from proxy.s3.buckets import cors, encryption, inventory, lifecycle, object_lock, shapes
+from proxy.s3.buckets.configurations import CONFIGURATIONS
+from proxy.s3.buckets.notifications import read_notifications
+from proxy.s3.buckets.website import read_website
+from proxy.s3.errors import S3Error
+from proxy.s3.objects import post_policy
+from proxy.s3.objects.completion import parse_parts
+from proxy.s3.objects.deletes import parse_delete
+from proxy.s3.request.headers import object_metadata
+from proxy.s3.request.query_headers import split_query
+from proxy.s3.request.tags import parse_tag_header, tags_in
+from proxy.store.model import Manifest, Segment
+from proxy.store.settings import ContainerSettings
+from proxy.swift.errors import SwiftError
+from proxy.swift.objects import segments
+from proxy.swift.objects.bulk import bulk_delete
+from proxy.swift.objects.static_large import parse_manifest
+from proxy.swift.settings import SwiftSettings
+from ringstead.api.console.frame.inputs import Inputs, decode
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.fields import ITEMS_MAX, Fields
+from ringstead.api.ec2.protocol import parse_parameters
+from ringstead.api.image.document import settings_of
+from scheduler.first_boot.user_data import check_user_data
+from scheduler.images import xva
+from scheduler.images.formats import BadImage
+
+REFUSALS = (S3Error, SwiftError, ApiError, xml.MalformedDocument)
+SWIFT = SwiftSettings()
+EVERYBODY = "<Grantee><URI>http://acs.amazonaws.com/groups/global/AllUsers</URI></Grantee>"
+
+
+class Case(NamedTuple):
+    """A parser, a maker of its input with so many items, and the number to try."""
+
+    parse: Callable[[Any], object]
+    make: Callable[[int], Any]
+    count: int
+
+    def cost(self, count: int) -> int:
+        """The lines that run for so many items."""
+        given, line_count = self.make(count), 0
+
+        def trace(frame: object, event: str, argument: object) -> Callable[..., object]:
+            nonlocal line_count
+            line_count += 1
+            return trace
+
+        before = sys.gettrace()
+        sys.settrace(trace)
+        try:
+            with suppress(*REFUSALS):
+                self.parse(given)
+        finally:
+            sys.settrace(before)
+        return line_count
+
+
+class Body:
+    """A request's body that is there at once."""
+
+    def __init__(self, data: bytes) -> None:
+        self._data, self.length = data, len(data)
+
+    async def read(self) -> bytes:
+        data, self._data = self._data, b""
+        return data
+
+
+def finished(coroutine: Coroutine[Any, Any, object]) -> None:
+    """Run a coroutine that never waits."""
+    with pytest.raises(StopIteration):
+        coroutine.send(None)
+
+
+def text(item: str, frame: str = "@") -> Callable[[int], bytes]:
+    """`frame` with so many items in place of its @. In each, # is its number."""
+    return lambda count: frame.replace("@", "".join(item.replace("#", str(n + 1)) for n in range(count))).encode()
+
+
+def tree(item: str, frame: str = "@") -> Callable[[int], Any]:
+    """The same as the content of an XML document."""
+    return lambda count: fromstring(text(item, f"<Root>{frame}</Root>")(count))
+
+
+def policy(statement: str, item: str) -> Callable[[int], str]:
+    """A policy with one statement."""
+    frame = '{"Version":"2012-10-17","Statement":{"Effect":"Allow",' + statement + "}}"
+    return lambda count: text(item, frame)(count).decode()
+
+
+def read_acl(document: Any, headers: dict[bytes, bytes] | None = None) -> None:
+    """Without a store, so a look-up of a grantee fails the test."""
+    user = User("main", "tester")
+    if document is not None:
+        document.tag = "AccessControlPolicy"
+    finished(
+        Acls(SimpleNamespace(records=None)).requested(user, ContainerSettings(user.account), headers or {}, document)
+    )
+
+
+def delete_in_bulk(data: bytes) -> None:
+    """Only for a body that is refused."""
+    finished(bulk_delete(SimpleNamespace(settings=SWIFT), SimpleNamespace(request=SimpleNamespace(body=Body(data)))))
+
+
+RULE = "<Rule><Status>Enabled</Status><Filter>%s</Filter><Expiration><Days>1</Days></Expiration></Rule>"
+TAG = "<Tag><Key>#</Key><Value/></Tag>"
+CORS_RULE = "<CORSRule><AllowedOrigin>*</AllowedOrigin><AllowedMethod>GET</AllowedMethod>%s</CORSRule>"
+QUEUE = "<QueueConfiguration><Queue>q</Queue>%s</QueueConfiguration>"
+WEBSITE = "<IndexDocument><Suffix>i</Suffix></IndexDocument><RoutingRules>@</RoutingRules>"
+ROUTING_RULE = "<RoutingRule><Redirect><Protocol>https</Protocol></Redirect></RoutingRule>"
+INVENTORY = (
+    "<Id>i</Id><IsEnabled>true</IsEnabled><IncludedObjectVersions>All</IncludedObjectVersions><OptionalFields>@"
+    "</OptionalFields><Destination><S3BucketDestination><Bucket>b</Bucket><Format>CSV</Format></S3BucketDestination>"
+    "</Destination><Schedule><Frequency>Daily</Frequency></Schedule>"
+)
+STATEMENT = '{"Sid":"#","Effect":"Allow","Principal":"*","Action":"s3:*","Resource":"*"},'
+FIELD = '--b\r\nContent-Disposition: form-data; name="%s"\r\n\r\nx\r\n'
+
+AT_THE_LIMIT = {
+    "XML elements": Case(lambda data: xml.parse(data, "R"), text("<a/>", "<R>@</R>"), xml.NODES_MAX - 1),
+    "XML attributes": Case(lambda data: xml.parse(data, "R"), text(' a#=""', "<R@/>"), xml.NODES_MAX - 1),
+    "lifecycle rules": Case(lifecycle.read_rules, tree(RULE % ""), 1000),
+    "CORS rules": Case(cors.read_rules, tree(CORS_RULE % ""), 100),
+    "CORS headers": Case(cors.read_rules, tree("<AllowedHeader>a</AllowedHeader>", CORS_RULE % "@"), 16_000),
+    "tags": Case(lambda root: tags_in(root, 50), tree(TAG), 50),
+    "tag header": Case(lambda data: parse_tag_header(data.decode()), text("k#=v&"), 10),
+    "ACL": Case(
+        read_acl,
+        tree(f"<Grant>{EVERYBODY}<Permission>READ</Permission></Grant>", "<AccessControlList>@</AccessControlList>"),
+        8000,
+    ),
+    "notifications": Case(read_notifications, tree(QUEUE % ""), 100),
+    "notification events": Case(read_notifications, tree("<Event>s3:ObjectCreated:*</Event>", QUEUE % "@"), 30_000),
+    "website": Case(read_website, tree(ROUTING_RULE, WEBSITE), 50),
+    "inventory": Case(lambda root: shapes.read(root, inventory._SHAPE), tree("<Field>Size</Field>", INVENTORY), 50_000),
+    "public access block": Case(
+        CONFIGURATIONS["PublicAccessBlock"].read, tree("<BlockPublicAcls>1</BlockPublicAcls>"), 29_000
+    ),
+    "DeleteObjects": Case(parse_delete, tree("<Object><Key>#</Key></Object>"), 1000),
+    "CompleteMultipartUpload": Case(parse_parts, tree("<Part><PartNumber>#</PartNumber><ETag/></Part>"), 10_000),
+    "policy statements": Case(
+        lambda data: bucket_policy.parse(data.decode().replace(",]", "]"), "b"),
+        text(STATEMENT, '{"Statement":[@]}'),
+        250,
+    ),
+    "policy resources": Case(
+        lambda given: bucket_policy.parse(given, "b"),
+        policy('"Principal":"*","Action":"s3:*","Resource":[@"*"]', '"arn:aws:s3:::b/#",'),
+        950,
+    ),
+    "policy actions": Case(
+        lambda given: parse_policy(given, Kind.IDENTITY), policy('"Resource":"*","Action":[@"*"]', '"a:#",'), 2300
+    ),
+    "policy conditions": Case(
+        lambda given: parse_policy(given, Kind.IDENTITY),
+        policy('"Resource":"*","Action":"*","Condition":{"StringEquals":{@"a.b:c":""}}', '"a.b:#":"",'),
+        1400,
+    ),
+    "POST policy": Case(
+        lambda data: post_policy.parse_policy(base64.b64encode(data).decode()),
+        text('{"k#":"v"},', '{"expiration":"2099-01-01T00:00:00Z","conditions":[@{"bucket":"b"}]}'),
+        199,
+    ),
+    "POST form": Case(
+        lambda data: finished(FormReader(Body(data), b"b").read_fields()), text(FIELD % "#", "@" + FIELD % "file"), 100
+    ),
+    "aws-chunked": Case(lambda data: AwsChunkedDecoder(1 << 30, False).feed(data), text("1\r\nx\r\n"), 10_000),
+    "HTTP chunks": Case(lambda data: ChunkedDecoder(1 << 30).feed(data), text("1\r\nx\r\n"), 10_000),
+    "HTTP head": Case(
+        lambda data: HeadParser(HttpLimits()).parse(data), text("a: #\r\n", "GET / HTTP/1.1\r\nHost: h\r\n@\r\n"), 199
+    ),
+    "query": Case(lambda data: split_query(parse_query(data), {}), text("x-amz-#&"), 1500),
+    "S3 metadata": Case(object_metadata, lambda count: {b"x-amz-meta-%d" % n: b"v" for n in range(count)}, 200),
+    "ranges": Case(lambda data: parse_ranges(data, 1 << 30), text(",#-#", "bytes=0-0@"), 1700),
+    "entity tags": Case(entity_tags, text('"#",'), 2400),
+    "Swift ACL": Case(lambda data: container_acl.clean_write_acl(data.decode()), text("a,"), 2048),
+    "Swift manifest": Case(
+        lambda data: parse_manifest(data, SWIFT),
+        text(',{"path":"c/#"}', '[{"path":"c/0"}@]'),
+        SWIFT.slo_segment_count_max - 1,
+    ),
+    "IAM parameters": Case(lambda data: Parameters(b"", data).members("TagKeys"), text("TagKeys.member.#=k&"), 250),
+    "EC2 parameters": Case(lambda data: parse_parameters(data).parts("Filter"), text("Filter.#.Name=n&"), 1999),
+    "OpenStack list": Case(lambda given: Fields(given).texts("a"), lambda count: {"a": ["x"] * count}, ITEMS_MAX),
+    "OpenStack map": Case(
+        lambda given: Fields(given).text_map("a"), lambda count: {"a": {str(n): "" for n in range(count)}}, ITEMS_MAX
+    ),
+    "image properties": Case(settings_of, lambda count: {str(n): "" for n in range(count)}, ITEMS_MAX),
+    "console form": Case(lambda data: Inputs(decode(data)), text("a=#&"), 11_999),
+    "user data": Case(check_user_data, text("key#: " + "v" * 54 + "\n", "#cloud-config\n@"), 1000),
+}
+"""Valid inputs with as many items as the limit of items or bytes allows."""
+
+BEYOND_THE_LIMIT = {
+    "XML elements": Case(lambda data: xml.parse(data, "R"), text("<a/>", "<R>@</R>"), xml.NODES_MAX),
+    "lifecycle rules": Case(lifecycle.read_rules, tree("<Rule/>"), 1001),
+    "lifecycle actions": Case(lifecycle.read_rules, tree("<Expiration/>", "<Rule><ID/>@</Rule>"), 2),
+    "CORS rules": Case(cors.read_rules, tree("<CORSRule/>"), 101),
+    "tags": Case(lambda root: tags_in(root, 50), tree(TAG), 51),
+    "tag header": Case(lambda data: parse_tag_header(data.decode()), text("k#=v&"), 12),
+    "notifications": Case(read_notifications, tree(QUEUE % ""), 101),
+    "website": Case(read_website, tree(ROUTING_RULE, WEBSITE), 51),
+    "DeleteObjects": Case(parse_delete, tree("<Object><Key>#</Key></Object>"), 1002),
+    "POST policy": Case(
+        lambda data: post_policy.parse_policy(base64.b64encode(data).decode()), text("[],", '{"conditions":[@[]]}'), 200
+    ),
+    "Swift manifest": Case(lambda data: parse_manifest(data, SWIFT), text("{},", "[@{}]"), SWIFT.slo_segment_count_max),
+    "Swift bulk delete": Case(delete_in_bulk, text("\n\nc/#\n"), SWIFT.bulk_delete_count_max + 1),
+    "EC2 parameters": Case(parse_parameters, text("a#=&"), 2001),
+    "OpenStack list": Case(lambda given: Fields(given).parts("a"), lambda count: {"a": [{}] * count}, ITEMS_MAX + 1),
+    "OpenStack object": Case(settings_of, lambda count: {str(n): "" for n in range(count)}, ITEMS_MAX + 1),
+}
+"""Inputs with just too many items."""
+
+REFUSED_AFTER_ONE_PASS = {
+    "lifecycle tags": Case(lifecycle.read_rules, tree("<Tag/>", RULE % "<And>@</And>"), 50_000),
+    "encryption": Case(encryption.parse, tree("<Rule/>"), 50_000),
+    "object lock": Case(object_lock.read_bucket_lock, tree("<Rule/>"), 50_000),
+    "ownership": Case(CONFIGURATIONS["BucketOwnershipControls"].read, tree("<Rule/>"), 50_000),
+    "ACL document": Case(
+        read_acl,
+        tree(
+            "<Grant><Grantee><ID>#</ID></Grantee><Permission>READ</Permission></Grant>",
+            "<AccessControlList>@</AccessControlList>",
+        ),
+        12_000,
+    ),
+    "ACL header": Case(lambda data: read_acl(None, {b"x-amz-grant-read": data}), text("id=#,"), 2000),
+}
+"""Inputs that are read once before they are refused, at about their limit of bytes or elements."""
+
+
+def names(cases: dict[str, Case]) -> list[Any]:
+    """Tracing the largest inputs takes seconds."""
+    slow = {name for name, case in cases.items() if case.count > 20_000 or name == "user data"}
+    return [pytest.param(name, marks=[pytest.mark.slow] * (name in slow)) for name in cases]
+
+
+@pytest.mark.parametrize("name", names(AT_THE_LIMIT))
+def test_valid_input_costs_linear_work(name: str) -> None:
+    """The largest input is accepted, and costs at most five times a quarter of it."""
+    case = AT_THE_LIMIT[name]
+    case.parse(case.make(case.count))
+    assert case.cost(case.count) <= 5 * case.cost(-(-case.count // 4))
+
+
+@pytest.mark.parametrize("name", names(BEYOND_THE_LIMIT))
+def test_too_many_items_are_refused_unread(name: str) -> None:
+    """Four times too many cost no more than just too many."""
+    case = BEYOND_THE_LIMIT[name]
+    with pytest.raises(REFUSALS):
+        case.parse(case.make(case.count))
+    assert case.cost(4 * case.count) <= case.cost(case.count)
+
+
+@pytest.mark.parametrize("name", names(REFUSED_AFTER_ONE_PASS))
+def test_invalid_input_costs_linear_work(name: str) -> None:
+    """The largest input is refused, and costs at most five times a quarter of it."""
+    case = REFUSED_AFTER_ONE_PASS[name]
+    with pytest.raises(REFUSALS):
+        case.parse(case.make(case.count))
+    assert case.cost(case.count) <= 5 * case.cost(case.count // 4)
+
+
+def test_the_segments_of_nested_manifests_are_collected_in_linear_work() -> None:
+    """Each name is hashed a few times, not once for each nested manifest."""
+
+    class Account(str):
+        def __hash__(self) -> int:  # in Python, so that it is counted
+            return 0
+
+    def manifest(*names: bytes) -> Manifest:
+        return Manifest(tuple(Segment(Account("a"), b"c", name, 1, "") for name in names), owned=False)
+
+    async def head_object(account: str, container: bytes, name: bytes) -> object:
+        return SimpleNamespace(manifest=manifest(b"part" + name) if name.isdigit() else None, metadata={})
+
+    service = SimpleNamespace(store=SimpleNamespace(head_object=head_object))
+    case = Case(
+        lambda given: finished(segments._collect(service, given, [], set(), 1)),
+        lambda count: manifest(*(b"%d" % n for n in range(count))),
+        SWIFT.slo_segment_count_max,
+    )
+    assert case.cost(case.count) <= 5 * case.cost(case.count // 4)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "utf-16-le"])
+@pytest.mark.parametrize("frame", ['<R xmlns="@"><a/></R>', '<R><a xmlns:p="@" p:b=""/></R>'])
+def test_a_long_name_space_is_refused(frame: str, encoding: str) -> None:
+    """The parser would copy it into every name, whatever the encoding."""
+    xml.parse(frame.replace("@", "n" * 128).encode(encoding), "R")
+    with pytest.raises(xml.MalformedDocument, match="name space"):
+        xml.parse(frame.replace("@", "n" * 129).encode(encoding), "R")
+
+
+def test_a_long_name_space_in_a_template_is_refused() -> None:
+    """Its ova.xml has the same limit."""
+    document = '<value xmlns:p="@"><struct><member><name>objects</name><value/></member></struct></value>'
+    assert xva._objects(document.replace("@", "n").encode()) == {}
+    with pytest.raises(BadImage):
+        xva._objects(document.replace("@", "n" * 129).encode())
+
+
+def test_a_trailer_of_blanks_is_refused_without_backtracking() -> None:
+    """A pattern that backtracks over the blanks would not end within the test's time limit."""
+    decoder = AwsChunkedDecoder(0, False)
+    decoder.feed(b"0\r\na:" + b" " * (TRAILER_BYTES_MAX - 3) + b"\x00")
+    with pytest.raises(S3Error, match="MalformedTrailerError"):
+        decoder.end()
