@@ -318,6 +318,14 @@ def test_the_segments_of_nested_manifests_are_collected_in_linear_work() -> None
     assert case.cost(case.count) <= 5 * case.cost(case.count // 4)
 
 
+def test_the_items_of_a_manifest_are_counted_before_it_is_decoded() -> None:
+    """A document with too many gets 413 although it is no JSON; commas in names do not count."""
+    with pytest.raises(SwiftError) as refused:
+        parse_manifest(b"[[" + b"[]," * 100_000, SWIFT)
+    assert refused.value.status == 413
+    assert len(parse_manifest(text(',{"path":"c/\\"' + "," * 1000 + '"}', '[{"path":"c/o"}@]')(999), SWIFT)) == 1000
+
+
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "utf-16-le"])
 @pytest.mark.parametrize("frame", ['<R xmlns="@"><a/></R>', '<R><a xmlns:p="@" p:b=""/></R>'])
 def test_a_long_name_space_is_refused(frame: str, encoding: str) -> None:

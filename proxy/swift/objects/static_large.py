@@ -17,8 +17,10 @@ from __future__ import annotations
 
 import hashlib
 import json
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from itertools import islice
 from typing import Any
 
 import orjson
@@ -30,6 +32,10 @@ from proxy.swift.settings import SwiftSettings
 from proxy.swift.times import iso_time
 
 _FIELDS = frozenset(("path", "etag", "size_bytes", "range"))
+_TOKEN = re.compile(r'"(?:[^"\\]++|\\.)*+"?|,')
+"""A string or a comma of JSON. They are counted first: decoding 8 MiB of empty lists would stall the proxy for seconds."""
+_TOKENS_PER_SEGMENT_MAX = 32
+"""A valid entry has up to twelve."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,8 +53,12 @@ class ManifestEntry:
 
 def parse_manifest(data: bytes, settings: SwiftSettings) -> list[ManifestEntry]:
     """The entries of a manifest. Raises SwiftError: 400 with a line for each that is wrong, 413 for too many."""
+    too_many = SwiftError(413, f"Number of segments must be <= {settings.slo_segment_count_max}")
     try:
-        listed: Any = json.loads(data)
+        text = data.decode(json.detect_encoding(data), "surrogatepass")
+        if next(islice(_TOKEN.finditer(text), _TOKENS_PER_SEGMENT_MAX * settings.slo_segment_count_max, None), None):
+            raise too_many
+        listed: Any = json.loads(text)
     except (ValueError, RecursionError):
         raise SwiftError(400, "Manifest must be valid JSON.") from None
     if not isinstance(listed, list):
@@ -56,7 +66,7 @@ def parse_manifest(data: bytes, settings: SwiftSettings) -> list[ManifestEntry]:
     if not listed:
         raise SwiftError(400, "Manifest must have at least one segment.")
     if len(listed) > settings.slo_segment_count_max:
-        raise SwiftError(413, f"Number of segments must be <= {settings.slo_segment_count_max}")
+        raise too_many
     entries: list[ManifestEntry] = []
     problems: list[str] = []
     for index, row in enumerate(listed):
