@@ -1,6 +1,6 @@
 """What the web console keeps about a user: second factors, and which sessions have been ended.
 
-A profile is one encrypted object, replaced by compare-and-swap, so a one-time code works once however many machines serve
+A profile is one encrypted stored record, so a one-time code works once however many machines serve
 the console. It is not part of the user's record, because earlier versions drop unknown fields when they rewrite that.
 
 Invariant: a profile that can't be read is an error, never an empty profile. That would switch the second factor off.
@@ -15,18 +15,15 @@ from typing import Final
 
 import orjson
 
-from proxy.identity.users import CorruptRecord, IdentityBusy, User
+from proxy.identity.users import CorruptRecord, User
 from proxy.store.cache import Cache
-from proxy.store.model import Conditions, NoSuchContainer, NoSuchObject, PreconditionFailed, PutObjectRequest
-from proxy.store.names import RESERVED_ACCOUNT
+from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.sealing import Sealer
 from proxy.store.store import ObjectStore
-from proxy.store.streams import BytesBody
 
 PROFILES: Final = b"\x00console-profiles"
 CACHE_S: Final = 5.0
 _FORMAT: Final = 1
-_ATTEMPTS: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,43 +74,40 @@ class ConsoleProfiles:
     """Those of one cluster. Methods raise StoreError and CorruptRecord."""
 
     def __init__(self, store: ObjectStore, cluster_key: bytes, monotonic: Callable[[], float] = time.monotonic) -> None:
-        self._store = store
+        self._records = store.records
         self._sealer = Sealer(cluster_key, b"ringstead console profiles 1")
-        self._cache: Cache[tuple[ConsoleProfile, str]] = Cache(monotonic, CACHE_S)
+        self._cache: Cache[ConsoleProfile] = Cache(monotonic, CACHE_S)
 
     async def get(self, user: User, *, fresh: bool = False) -> ConsoleProfile:
-        """As it was at most CACHE_S ago, or as it was last seen while the store does not answer."""
-        if fresh:
-            self._cache.expire(_name(user))
-        return (await self._cache.get(_name(user), self._read))[0]
+        """As it is now if `fresh`. Else at most CACHE_S old, or `STALE_S` while no majority answers."""
+        return await (self._cache.reload if fresh else self._cache.get)(_name(user), self._read)
 
     async def change(self, user: User, change: Callable[[ConsoleProfile], ConsoleProfile]) -> ConsoleProfile:
         """Replace it by what `change` makes of it, which is asked again if somebody else was quicker."""
-        name = _name(user)
-        for _ in range(_ATTEMPTS):
-            before, etag = await self._read(name)
-            after = change(before)
-            if not etag:
-                await self._store.create_container(RESERVED_ACCOUNT, PROFILES, {})
-            body = BytesBody(self._sealer.seal(orjson.dumps([_FORMAT, after]), name.encode()))
-            request = PutObjectRequest(conditions=Conditions((etag,)) if etag else Conditions(if_none_match=("*",)))
-            try:
-                await self._store.put_object(RESERVED_ACCOUNT, PROFILES, name.encode(), body, request)
-            except PreconditionFailed:
-                continue
-            self._cache.forget(name)
-            return after
-        raise IdentityBusy(f"others are changing the sign-in settings of {user.full_name}; try again")
+        name, results = _name(user), list[ConsoleProfile]()
 
-    async def _read(self, name: str) -> tuple[ConsoleProfile, str]:
-        try:
-            info, sealed = await self._store.read_object(RESERVED_ACCOUNT, PROFILES, name.encode())
-        except (NoSuchObject, NoSuchContainer):
-            return ConsoleProfile(), ""
+        def change_data(sealed: bytes | None) -> bytes:
+            results.append(change(self._open(name, sealed)))
+            return self._sealer.seal(orjson.dumps([_FORMAT, results[-1]]), name.encode())
+
+        await self._records.change(_record(name), change_data)
+        self._cache.forget(name)
+        return results[-1]
+
+    async def _read(self, name: str) -> ConsoleProfile:
+        return self._open(name, (await self._records.read(_record(name))).data)
+
+    def _open(self, name: str, sealed: bytes | None) -> ConsoleProfile:
+        if sealed is None:
+            return ConsoleProfile()
         version, fields = orjson.loads(self._sealer.open(sealed, name.encode()))
         if version != _FORMAT:
             raise CorruptRecord(f"the sign-in settings of {name} were written by a later version")
-        return ConsoleProfile(**fields | {"passkeys": [Passkey(**one) for one in fields["passkeys"]]}), info.etag
+        return ConsoleProfile(**fields | {"passkeys": [Passkey(**one) for one in fields["passkeys"]]})
+
+
+def _record(name: str) -> ObjectName:
+    return ObjectName(RESERVED_ACCOUNT, PROFILES, name.encode())
 
 
 def _name(user: User) -> str:

@@ -1,4 +1,4 @@
-"""IAM directories in the store: one object for each project, replaced only if nobody else changed it meanwhile.
+"""IAM directories in the store: one stored record for each project, replaced only if nobody else changed it meanwhile.
 
 Every read asks the store which document is current, and fetches and parses it only if it is a new one. So reading a
 directory of thousands of users usually costs one HEAD.
@@ -9,23 +9,15 @@ the project, therefore know no IAM user.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from proxy.identity.directory import Directory, decode_directory, encode_directory
 from proxy.identity.users import IdentityError
-from proxy.store.model import (
-    Conditions,
-    ListedObject,
-    ListQuery,
-    NoSuchAccount,
-    NoSuchContainer,
-    NoSuchObject,
-    PreconditionFailed,
-    PutObjectRequest,
-)
-from proxy.store.names import RESERVED_ACCOUNT
-from proxy.store.streams import BytesBody
+from proxy.store.names import RESERVED_ACCOUNT, ObjectName
+from proxy.store.records.ballots import RecordChanged
+from proxy.store.records.stored import JSON
 
 if TYPE_CHECKING:
     from proxy.store.store import ObjectStore
@@ -48,18 +40,14 @@ class DirectoryFull(IdentityError):
 
 async def read_directory(store: ObjectStore, project: str) -> Directory:
     """A project's current directory, empty if it has none. Raises CorruptRecord, Unavailable."""
-    name = (RESERVED_ACCOUNT, DIRECTORIES, project.encode())
-    try:
-        known = _parsed.get(project)
-        if known is not None and known.etag == (await store.head_object(*name)).etag:
-            return known
-        info, data = await store.read_object(*name)
-    except (NoSuchObject, NoSuchContainer):
+    known = _parsed.get(project, Directory(project))
+    stored = await store.records.read(_name(project), known_etag=known.etag)
+    if stored.data is None:
         return Directory(project)
-    known = _parsed.get(project)  # another task may have parsed it meanwhile
-    if known is not None and known.etag == info.etag:
+    if stored.etag == known.etag:
         return known
-    return _remember(decode_directory(project, data, info.etag))
+    known = _parsed.get(project, known)  # another task may have parsed it meanwhile
+    return known if stored.etag == known.etag else _remember(decode_directory(project, stored.data, stored.etag))
 
 
 async def write_directory(store: ObjectStore, directory: Directory, *, revokes: bool = False) -> None:
@@ -67,37 +55,42 @@ async def write_directory(store: ObjectStore, directory: Directory, *, revokes: 
 
     Raises DirectoryChanged, DirectoryFull, Unavailable.
     """
+    try:
+        stored = await store.records.replace(
+            _name(directory.project), directory.etag, _encode(directory, revokes), JSON
+        )
+    except RecordChanged:
+        raise DirectoryChanged(f"IAM of project {directory.project} is being changed by others; retry") from None
+    _remember(replace(directory, etag=stored.etag))
+
+
+async def change_directory(
+    store: ObjectStore, project: str, change: Callable[[Directory], tuple[Directory, bool]]
+) -> None:
+    """Store what `change` makes of a directory; it also says whether it `revokes`. Raises DirectoryFull, Unavailable."""
+
+    def change_data(data: bytes | None) -> bytes:
+        return _encode(*change(Directory(project) if data is None else decode_directory(project, data, "")))
+
+    await store.records.change(_name(project), change_data, JSON)
+
+
+async def all_directories(store: ObjectStore) -> list[Directory]:
+    """The directories of all projects."""
+    return [await read_directory(store, name) for name in await store.records.etags(RESERVED_ACCOUNT, DIRECTORIES)]
+
+
+def _name(project: str) -> ObjectName:
+    return ObjectName(RESERVED_ACCOUNT, DIRECTORIES, project.encode())
+
+
+def _encode(directory: Directory, revokes: bool) -> bytes:
     data = encode_directory(directory)
     if len(data) > DIRECTORY_BYTES_MAX and not revokes:
         raise DirectoryFull(
             f"the IAM entities and policies of a project take at most {DIRECTORY_BYTES_MAX >> 20} MiB; delete unused ones"
         )
-    if not directory.etag:
-        await store.create_container(RESERVED_ACCOUNT, DIRECTORIES, {})
-    conditions = Conditions(if_match=(directory.etag,)) if directory.etag else Conditions(if_none_match=("*",))
-    request = PutObjectRequest(content_type="application/json", conditions=conditions)
-    try:
-        info = await store.put_object(
-            RESERVED_ACCOUNT, DIRECTORIES, directory.project.encode(), BytesBody(data), request
-        )
-    except (PreconditionFailed, NoSuchObject):
-        raise DirectoryChanged(f"IAM of project {directory.project} is being changed by others; retry") from None
-    _remember(replace(directory, etag=info.etag))
-
-
-async def all_directories(store: ObjectStore) -> list[Directory]:
-    """The directories of all projects."""
-    found: list[Directory] = []
-    query = ListQuery()
-    while True:
-        try:
-            page = await store.list_objects(RESERVED_ACCOUNT, DIRECTORIES, query)
-        except (NoSuchAccount, NoSuchContainer):
-            return found
-        found += [await read_directory(store, one.name.decode()) for one in page.items if isinstance(one, ListedObject)]
-        if not page.truncated:
-            return found
-        query = ListQuery(marker=page.next_marker)
+    return data
 
 
 def _remember(directory: Directory) -> Directory:

@@ -5,9 +5,9 @@ must cost next to nothing on the hot path, must not depend on a database beside 
 at every proxy when a user is removed or a password is changed.
 
 Idea: users are objects of the store itself (see user_store), so they are replicated and repaired like all else. A proxy
-keeps what it read for a few seconds (`KNOWN_S`), and while the store can't be read at all, for longer
-(see `proxy.store.cache`): a cluster that has lost a user's replicas still serves those whom it knew. What is derived from a
-record (`_tokens`, `_keys`) is cached as long as the record, not longer: a removal would take twice the time.
+keeps what a majority has confirmed for a few seconds (`KNOWN_S`), and while no majority answers for `STALE_S` in all
+(see `proxy.store.cache`). A minority's answer never grants a right. What is derived from a record (`_tokens`, `_keys`)
+is cached as long as the record, not longer: a removal would take twice the time.
 
 A token is stateless (see `tokens`) and carries the user's *stamp*. The stamp is random and changes when the user is made
 anew, disabled or given a new password, so old tokens end as soon as the record is read again. Verified tokens are
@@ -74,7 +74,7 @@ from proxy.identity.users import (
     with_profile,
     without_key,
 )
-from proxy.store.cache import Cache, remember
+from proxy.store.cache import STALE_S, Cache, remember
 from proxy.store.sealing import Sealer, SecretUnreadable
 
 if TYPE_CHECKING:
@@ -118,6 +118,7 @@ class Identity:
         random_bytes: Callable[[int], bytes] = os.urandom,
         token_life_s: int = TOKEN_LIFE_S,
         known_s: float = KNOWN_S,
+        stale_s: float = STALE_S,
     ) -> None:
         self.store = store
         self.users = UserStore(store)
@@ -131,14 +132,14 @@ class Identity:
         self.failures = FailureLimiter(monotonic)
         self._changing = trio.Lock()
         """Changes from one process take turns, instead of failing each other's conditional writes."""
-        self._registry: Cache[Registry] = Cache(monotonic, known_s)
-        self._records: Cache[UserRecord] = Cache(monotonic, known_s)
-        self._owners: Cache[str] = Cache(monotonic, known_s)
+        self._registry: Cache[Registry] = Cache(monotonic, known_s, stale_s)
+        self._records: Cache[UserRecord] = Cache(monotonic, known_s, stale_s)
+        self._owners: Cache[str] = Cache(monotonic, known_s, stale_s)
         self._tokens: dict[bytes, tuple[float, User]] = {}
         self._keys: dict[str, tuple[float, User, str]] = {}
         self.session_tokens = SessionTokens(_derive(cluster_key, b"sessions"), random_bytes)
         self._read_directory = partial(read_directory, store)
-        self._directories: Cache[Directory] = Cache(monotonic, known_s)
+        self._directories: Cache[Directory] = Cache(monotonic, known_s, stale_s)
         self._sessions: dict[tuple[str, bytes], tuple[float, User, str]] = {}
 
     # ------------------------------------------------------------------------------------------------- who is asking
@@ -190,7 +191,7 @@ class Identity:
 
     def _fresh_until_s(self, record: UserRecord, project: str) -> float:
         """Until when a user's role in a project may be cached."""
-        until_s = self._records.fresh_until_s(record.user.full_name)
+        until_s = self._records.fresh_until_s(record.user.full_name, record)
         return min(until_s, self._registry.fresh_until_s("")) if needs_registry(record, project) else until_s
 
     async def by_access_key(self, access_key: str, token: bytes | None = None) -> tuple[User, str]:
@@ -267,9 +268,10 @@ class Identity:
         key_expires_us = user.key_expires_us if user else 0
         if session.role_id:
             user = role_session(await self._directory_with(session.project, session.role_id), session)
+            ends_s.append(self._directories.fresh_until_s(session.project))
             if not (await self.registry()).is_project_enabled(session.project):
                 raise UnknownAccessKey("the role's project is disabled")
-            ends_s += [self._directories.fresh_until_s(session.project), self._registry.fresh_until_s("")]
+            ends_s.append(self._registry.fresh_until_s(""))
         if user is None:
             raise BadCredentials("the session token is not valid")
         return min(ends_s), replace(user, session=session, key_expires_us=key_expires_us), secret
@@ -483,11 +485,15 @@ class Identity:
 
     async def remove_access_key(self, full_name: str, access_key: str) -> None:
         """Take an access key from a user. Raises UnknownUser, UnknownAccessKey."""
-        if access_key not in (await self.users.read(full_name)).user.access_keys:
-            raise UnknownAccessKey(f"{full_name} has no access key {access_key}")
-        left = await self.users.change(full_name, lambda record: with_keys(record, without_key(record, access_key)))
-        await self.users.release_key(access_key, key_holder(left.user))
+
+        def remove(record: UserRecord) -> UserRecord:
+            if access_key not in record.user.access_keys:
+                raise UnknownAccessKey(f"{full_name} has no access key {access_key}")
+            return with_keys(record, without_key(record, access_key))
+
+        left = await self.users.change(full_name, remove)
         self._forget(full_name, access_key)
+        await self.users.release_key(access_key, key_holder(left.user))
 
     def _forget(self, full_name: str, *access_keys: str) -> None:
         """Drop what this process remembers of a user (others do within `known_s`)."""

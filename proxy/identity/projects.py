@@ -104,7 +104,7 @@ class Projects:
             metadata = (await store.head_account(f"AUTH_{name}")).metadata  # has the keys of temporary URLs
             if cleared := {key: "" for key in metadata if key.startswith("meta:")}:
                 await store.update_account(f"AUTH_{name}", cleared)
-        await self._change_users(partial(_without_project, name))
+        await self._change_users(partial(_without_project, name), lambda _: True)
 
         def remove(registry: Registry) -> Registry:
             groups = {
@@ -152,18 +152,28 @@ class Projects:
     async def _change(self, change: Callable[[Registry], Registry]) -> Registry:
         """Change the registry in a way that may disable or enable projects."""
         before = await self._identity.registry(fresh=True)
-        await self._change_users(partial(_marked, (before, change(before))))
+        await self._change_users(partial(_marked, (before, change(before))), _is_suspended)
         after = await self._identity.change_registry(change)
         latest = None
         while latest != (latest := await self._identity.registry(fresh=True)):  # somebody may have changed it back
-            await self._change_users(partial(_marked, (latest,)))
+            await self._change_users(partial(_marked, (latest,)), _is_suspended)
         return after
 
-    async def _change_users(self, change: Callable[[UserRecord], UserRecord]) -> None:
-        for record in await self._identity.users.all():
-            if change(record) != record:
-                with suppress(UnknownUser):
-                    await self._identity.change_profile(record.user.full_name, change)
+    async def _change_users(
+        self, change: Callable[[UserRecord], UserRecord], loses_rights: Callable[[UserRecord], bool]
+    ) -> None:
+        """Change all users. For those who lose rights, a failed write that is not seen now must not appear later."""
+        users = self._identity.users
+        for listed in await users.all():
+            with suppress(UnknownUser):
+                name = listed.user.full_name
+                record = await users.read(name, final=True) if loses_rights(change(listed)) else listed
+                if record.user.iam is None and change(record) != record:
+                    await self._identity.change_profile(name, change)
+
+
+def _is_suspended(record: UserRecord) -> bool:
+    return record.profile.suspended
 
 
 def _marked(registries: tuple[Registry, ...], record: UserRecord) -> UserRecord:

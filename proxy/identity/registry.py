@@ -15,25 +15,15 @@ from typing import TYPE_CHECKING, Final
 
 from proxy.identity.profiles import DEFAULT_DOMAIN, Assignment, decode_assignments
 from proxy.identity.users import Conflict, CorruptRecord, NotFound
-from proxy.store.model import (
-    Conditions,
-    NoSuchContainer,
-    NoSuchObject,
-    PreconditionFailed,
-    PutObjectRequest,
-    Unavailable,
-)
-from proxy.store.names import RESERVED_ACCOUNT
-from proxy.store.streams import BytesBody
+from proxy.store.names import RESERVED_ACCOUNT, ObjectName
+from proxy.store.records.stored import JSON
 
 if TYPE_CHECKING:
     from proxy.store.store import ObjectStore
 
 REGISTRY_BYTES_MAX: Final = 4 * 1024 * 1024
-_CONTAINER: Final = b"\x00registry"
-_PLACE: Final = (RESERVED_ACCOUNT, _CONTAINER, b"registry")
+_NAME: Final = ObjectName(RESERVED_ACCOUNT, b"\x00registry", b"registry")
 _VERSION: Final = 1
-_ATTEMPTS: Final = 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,43 +106,35 @@ class RegistryStore:
     """Reads and changes the registry. All methods raise CorruptRecord and Unavailable."""
 
     def __init__(self, store: ObjectStore) -> None:
-        self._store = store
+        self._records = store.records
         self._parsed = (EMPTY, "")
 
-    async def read(self) -> Registry:
-        """The current registry."""
-        return (await self._read())[0]
+    async def read(self, *, final: bool = False) -> Registry:
+        """The current registry; `final` as in `StoredRecords.read`."""
+        registry, etag = self._parsed
+        stored = await self._records.read(_NAME, known_etag=etag, final=final)
+        if stored.etag != etag:
+            registry = EMPTY if stored.data is None else _decode(stored.data)
+            self._parsed = (registry, stored.etag)
+        return registry
 
     async def change(self, change: Callable[[Registry], Registry]) -> Registry:
         """Store a changed registry; `change` runs again if another process was quicker. Raises Conflict if it is full."""
-        for _ in range(_ATTEMPTS):
-            before, etag = await self._read()
-            after = change(before)
-            if after == before:
-                return after
-            data = _encode(after)
-            if len(data) > REGISTRY_BYTES_MAX and len(data) > len(_encode(before)) + len("false"):
-                raise Conflict(f"projects and groups take at most {REGISTRY_BYTES_MAX >> 20} MiB; delete unused ones")
-            if not etag:
-                await self._store.create_account(RESERVED_ACCOUNT, {})
-                await self._store.create_container(RESERVED_ACCOUNT, _CONTAINER, {})
-            conditions = Conditions(if_match=(etag,)) if etag else Conditions(if_none_match=("*",))
-            request = PutObjectRequest(content_type="application/json", conditions=conditions)
-            try:
-                await self._store.put_object(*_PLACE, BytesBody(data), request)
-            except (PreconditionFailed, NoSuchObject):
-                continue
-            return after
-        raise Unavailable("projects and groups are being changed by others; retry")
+        before = await self.read(final=True)
+        if change(before) == before:  # needs no write, so it works in a full cluster too
+            return before
 
-    async def _read(self) -> tuple[Registry, str]:
-        try:
-            info, data = await self._store.read_object(*_PLACE)
-        except (NoSuchObject, NoSuchContainer):
-            return EMPTY, ""
-        if info.etag != self._parsed[1]:
-            self._parsed = (_decode(data), info.etag)
-        return self._parsed
+        def change_data(before: bytes | None) -> bytes:
+            after = _encode(change(EMPTY if before is None else _decode(before)))
+            if len(after) > REGISTRY_BYTES_MAX and len(after) > len(before or b"") + len("false"):
+                raise Conflict(f"projects and groups take at most {REGISTRY_BYTES_MAX >> 20} MiB; delete unused ones")
+            return after
+
+        stored = await self._records.change(_NAME, change_data, JSON)
+        assert stored.data is not None
+        registry = _decode(stored.data)
+        self._parsed = (registry, stored.etag)
+        return registry
 
 
 def _encode(registry: Registry) -> bytes:

@@ -3,8 +3,8 @@
 Problem: names and access keys must be unique in the whole cluster, whatever commands race or die half-way, and there is
 no database but the store itself.
 
-Idea: a record is an object `PROJECT:NAME`; an access key is another, whose content is its owner's name. Both are made
-with If-None-Match: *, changed with If-Match. The user's record is the truth: a key whose owner does not list it belongs
+Idea: a record is an object `PROJECT:NAME`; an access key is another, whose content is its owner's name. Both are
+stored records (see `proxy.store.records.stored`). The user's record is the truth: a key whose owner does not list it belongs
 to nobody, is refused at log-in and may be taken by the next who asks for it. So no order of two writes needs undoing.
 
 IAM users are kept in their project's directory (see `directory_store`), and are read and changed here as records too. The
@@ -16,12 +16,12 @@ Invariant: internal containers (names that begin with NUL) of a reserved account
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from proxy.concurrency import for_each
 from proxy.identity.directory import Directory, IamUser, Role
-from proxy.identity.directory_store import DirectoryChanged, all_directories, read_directory, write_directory
+from proxy.identity.directory_store import all_directories, change_directory, read_directory
 from proxy.identity.principals import record_of, with_credentials
 from proxy.identity.profiles import DEFAULT_PROJECT
 from proxy.identity.registry import RegistryStore
@@ -37,19 +37,10 @@ from proxy.identity.users import (
     encode_record,
     is_name,
 )
-from proxy.store.model import (
-    Conditions,
-    ListedObject,
-    ListQuery,
-    NoSuchAccount,
-    NoSuchContainer,
-    NoSuchObject,
-    PreconditionFailed,
-    PutObjectRequest,
-    Unavailable,
-)
-from proxy.store.names import RESERVED_ACCOUNT
-from proxy.store.streams import BytesBody
+from proxy.store.names import RESERVED_ACCOUNT, ObjectName
+from proxy.store.records.ballots import RecordChanged
+from proxy.store.records.stored import JSON
+from proxy.store.streams import BytesBody  # noqa: F401  # version 0.1 offered it here
 
 if TYPE_CHECKING:
     from proxy.store.store import ObjectStore
@@ -57,8 +48,6 @@ if TYPE_CHECKING:
 ACCOUNT = RESERVED_ACCOUNT
 USERS = b"\x00users"
 ACCESS_KEYS = b"\x00access-keys"
-_CHANGE_ATTEMPTS = 10
-_NEW = Conditions(if_none_match=("*",))
 _READS_AT_ONCE = 16
 _IN_DIRECTORY = "/iam"
 """No user's name has a slash, so to version 0.1 a key with this owner is nobody's."""
@@ -74,6 +63,7 @@ class UserStore:
 
     def __init__(self, store: ObjectStore) -> None:
         self._store = store
+        self._records = store.records
         self._listed: dict[str, UserRecord] = {}
         """What `all` has read. An entry is used only while the listing shows its etag."""
         self.registry = RegistryStore(store)
@@ -84,24 +74,16 @@ class UserStore:
         for container in (USERS, ACCESS_KEYS):
             await self._store.create_container(ACCOUNT, container, {})
 
-    async def read(self, full_name: str) -> UserRecord:
-        """The record of PROJECT:NAME. Raises UnknownUser, CorruptRecord, Unavailable."""
+    async def read(self, full_name: str, *, final: bool = False) -> UserRecord:
+        """The record of PROJECT:NAME; `final` as in `StoredRecords.read`. Raises UnknownUser, CorruptRecord, Unavailable."""
         project, _, name = full_name.partition(":")
         if not is_name(project) or not is_name(name):
             raise UnknownUser(f"there is no user {full_name!r}")
-        try:
-            data, etag = await self._read(USERS, full_name.encode())
-        except (NoSuchObject, NoSuchContainer):
-            return record_of(*await self._iam_user(full_name))
-        return decode_record(full_name, data, etag)
-
-    async def _iam_user(self, full_name: str) -> tuple[Directory, IamUser]:
-        project, _, name = full_name.partition(":")
-        directory = await read_directory(self._store, project)
-        user = directory.find(IamUser, name)
-        if user is None or user.name != name:
-            raise UnknownUser(f"there is no user {full_name}")
-        return directory, user
+        stored = await self._records.read(_user(full_name), final=final)
+        if stored.data is None:
+            directory = await read_directory(self._store, project)
+            return record_of(directory, _user_in(directory, full_name))
+        return decode_record(full_name, stored.data, stored.etag)
 
     async def iam_users(self) -> list[UserRecord]:
         """The IAM users of all projects, by project and name."""
@@ -185,17 +167,7 @@ class UserStore:
 
     async def _etags(self, prefix: str = "") -> dict[str, str]:
         """The etags of records, by PROJECT:NAME."""
-        query = ListQuery(prefix=prefix.encode())
-        found: dict[str, str] = {}
-        while True:
-            try:
-                page = await self._store.list_objects(ACCOUNT, USERS, query)
-            except (NoSuchAccount, NoSuchContainer):
-                return found
-            found.update((item.name.decode(), item.etag) for item in page.items if isinstance(item, ListedObject))
-            if not page.truncated:
-                return found
-            query = replace(query, marker=page.next_marker)
+        return await self._records.etags(ACCOUNT, USERS, prefix)
 
     async def create(self, record: UserRecord) -> None:
         """Store a new user with the access keys. Raises UserExists, AccessKeyTaken."""
@@ -208,66 +180,70 @@ class UserStore:
             for access_key, _ in record.secret_keys:
                 await self.claim_key(access_key, full_name)
                 claimed.append(access_key)
-            await self._write(USERS, full_name.encode(), encode_record(record), _NEW)
-            await self._still_own(claimed, full_name)
-        except (PreconditionFailed, AccessKeyTaken) as error:
+            stored = await self._records.replace(_user(full_name), "", encode_record(record), JSON)
+            await self._still_own(claimed, full_name, stored.etag)
+        except (RecordChanged, AccessKeyTaken) as error:
+            winner = await self.find(full_name)
             for access_key in claimed:
-                await self.release_key(access_key, full_name)
+                if winner is None or access_key not in winner.user.access_keys:  # the same command may run twice
+                    await self.release_key(access_key, full_name)
             if isinstance(error, AccessKeyTaken):
                 raise
             raise UserExists(f"there is a user {full_name} already") from None
 
-    async def _still_own(self, access_keys: list[str], full_name: str) -> None:
+    async def _still_own(self, access_keys: list[str], full_name: str, etag: str) -> None:
         """Make sure that nobody took a key for an orphan before the record that lists it was there."""
         for access_key in access_keys:
             if await self.owner_of(access_key) != full_name:
-                await self._store.delete_object(ACCOUNT, USERS, full_name.encode())
+                with suppress(RecordChanged):
+                    await self._records.replace(_user(full_name), etag, None)
                 raise AccessKeyTaken(f"the access key {access_key} is taken")
 
     async def change(self, full_name: str, change: Callable[[UserRecord], UserRecord]) -> UserRecord:
         """Replace a record by a changed one, again where another process was quicker. Raises UnknownUser."""
-        for _ in range(_CHANGE_ATTEMPTS):
-            record = await self.read(full_name)
-            try:
-                if record.user.iam is not None:
-                    return await self._change_iam_user(full_name, change)
-                changed = change(record)
-                await self._write(
-                    USERS, full_name.encode(), encode_record(changed), Conditions(if_match=(record.etag,))
-                )
-            except (PreconditionFailed, NoSuchObject, DirectoryChanged):
-                continue
-            return changed
-        raise Unavailable(f"the record of {full_name} is being changed by others; retry")
-
-    async def _change_iam_user(self, full_name: str, change: Callable[[UserRecord], UserRecord]) -> UserRecord:
-        directory, user = await self._iam_user(full_name)
-        changed = with_credentials(user, change(record_of(directory, user)))
-        await write_directory(self._store, directory.with_(changed), revokes=len(changed.keys) <= len(user.keys))
-        return record_of(directory, changed)
+        return await self._replace(full_name, change)
 
     async def remove(self, full_name: str) -> UserRecord:
         """Remove a user and free the access keys. Raises UnknownUser."""
-        record = await self.read(full_name)
-        try:
-            if record.user.iam is None:
-                await self._store.delete_object(ACCOUNT, USERS, full_name.encode())
-            else:
-                directory, user = await self._iam_user(full_name)
-                await write_directory(self._store, directory.without(user), revokes=True)
-        except NoSuchObject:
-            raise UnknownUser(f"there is no user {full_name}") from None
+        record = await self._replace(full_name, lambda _: None)
         for access_key, _ in record.secret_keys:
             await self.release_key(access_key, key_holder(record.user))
         return record
 
+    async def _replace(self, full_name: str, change: Callable[[UserRecord], UserRecord | None]) -> UserRecord:
+        """Change a user of either kind; -> the new record. If `change` gives None, remove the user; -> the last record."""
+        if not all(map(is_name, full_name.partition(":")[::2])):
+            raise UnknownUser(f"there is no user {full_name!r}")
+        results: list[UserRecord] = []
+
+        def change_own(data: bytes | None) -> bytes | None:
+            if data is None:
+                raise _NoOwnRecord
+            record = decode_record(full_name, data)
+            changed = change(record)
+            results.append(changed or record)
+            return None if changed is None else encode_record(changed)
+
+        def change_in(directory: Directory) -> tuple[Directory, bool]:
+            user = _user_in(directory, full_name)
+            record = change(record_of(directory, user))
+            changed = user if record is None else with_credentials(user, record)
+            results.append(record_of(directory, changed))
+            after = directory.without(user) if record is None else directory.with_(changed)
+            return after, len(changed.keys) <= len(user.keys)
+
+        try:
+            await self._records.change(_user(full_name), change_own, JSON)
+        except _NoOwnRecord:
+            await change_directory(self._store, full_name.partition(":")[0], change_in)
+        return results[-1]
+
     async def owner_of(self, access_key: str) -> str:
         """PROJECT:NAME that an access key is said to be of. Raises UnknownAccessKey."""
-        try:
-            data, _ = await self._read(ACCESS_KEYS, access_key.encode())
-        except (NoSuchObject, NoSuchContainer):
-            raise UnknownAccessKey("no user has this access key") from None
-        return await self._resolve(access_key, data)
+        claim = await self._records.read(_claim(access_key))
+        if claim.data is None:
+            raise UnknownAccessKey("no user has this access key")
+        return await self._resolve(access_key, claim.data)
 
     async def _resolve(self, access_key: str, data: bytes) -> str:
         """PROJECT:NAME for what a key's object says; something that is no user's name where nobody has the key."""
@@ -280,36 +256,39 @@ class UserStore:
 
     async def claim_key(self, access_key: str, full_name: str) -> None:
         """Take an access key for a user (see `key_holder`) who is about to list it. Raises AccessKeyTaken."""
-        conditions = _NEW
         for _ in range(2):
-            try:
-                await self._write(ACCESS_KEYS, access_key.encode(), full_name.encode(), conditions)
-                return
-            except (PreconditionFailed, NoSuchObject):
-                try:
-                    data, etag = await self._read(ACCESS_KEYS, access_key.encode())
-                except NoSuchObject:
-                    continue
-            owner = await self.find(await self._resolve(access_key, data))
+            claim = await self._records.read(_claim(access_key))
+            owner = None if claim.data is None else await self.find(await self._resolve(access_key, claim.data))
             if owner is not None and access_key in owner.user.access_keys:
                 break
-            conditions = Conditions(if_match=(etag,))
+            with suppress(RecordChanged):
+                await self._records.replace(_claim(access_key), claim.etag, full_name.encode(), JSON)
+                return
         raise AccessKeyTaken(f"the access key {access_key} is taken")
 
     async def release_key(self, access_key: str, full_name: str) -> None:
         """Free an access key, if it is this user's."""
-        try:
-            data, etag = await self._read(ACCESS_KEYS, access_key.encode())
-            if data == full_name.encode():
-                await self._store.delete_object(ACCOUNT, ACCESS_KEYS, access_key.encode(), Conditions(if_match=(etag,)))
-        except (NoSuchObject, PreconditionFailed):
-            pass  # gone already, or another's by now: either way it is not this user's any more
+        claim = await self._records.read(_claim(access_key))
+        if claim.data == full_name.encode():
+            with suppress(RecordChanged):  # gone already, or another's by now
+                await self._records.replace(_claim(access_key), claim.etag, None)
 
-    async def _read(self, container: bytes, name: bytes) -> tuple[bytes, str]:
-        """A record's bytes and etag."""
-        info, data = await self._store.read_object(ACCOUNT, container, name)
-        return data, info.etag
 
-    async def _write(self, container: bytes, name: bytes, data: bytes, conditions: Conditions) -> None:
-        request = PutObjectRequest(content_type="application/json", conditions=conditions)
-        await self._store.put_object(ACCOUNT, container, name, BytesBody(data), request)
+class _NoOwnRecord(Exception):
+    """The user is an IAM user, or does not exist."""
+
+
+def _user(full_name: str) -> ObjectName:
+    return ObjectName(ACCOUNT, USERS, full_name.encode())
+
+
+def _claim(access_key: str) -> ObjectName:
+    return ObjectName(ACCOUNT, ACCESS_KEYS, access_key.encode())
+
+
+def _user_in(directory: Directory, full_name: str) -> IamUser:
+    name = full_name.partition(":")[2]
+    user = directory.find(IamUser, name)
+    if user is None or user.name != name:
+        raise UnknownUser(f"there is no user {full_name}")
+    return user

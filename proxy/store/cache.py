@@ -4,10 +4,12 @@ Problem: when a record expires, all requests of that moment would read it again;
 should not all wait for its timeout.
 
 Idea: one task reads, the others wait for its result or error. If the store is unavailable, the expired value is still
-served, for `STALE_S` in all, and reading is retried only every `known_s`.
+served, for `stale_s` in all, and reading is retried only every `known_s`.
 
-Invariant: never more than `ENTRIES_MAX` values; when it would be more, all are forgotten. Simpler than an order of use,
-and it happens only under attack.
+Invariants:
+- A value's age counts from the start of its read. So a change is felt after `known_s`, or after `stale_s` at the latest.
+- Never more than `ENTRIES_MAX` values; when it would be more, all are forgotten. Simpler than an order of use, and it
+  happens only under attack.
 """
 
 from __future__ import annotations
@@ -19,8 +21,8 @@ import trio
 
 from proxy.store.model import Unavailable
 
-STALE_S = 600.0
-"""How long a value is given while the store can't answer."""
+STALE_S = 60.0
+"""How long after its read a value is given while the store can't answer: the longest that a revoked right lasts."""
 ENTRIES_MAX = 10_000
 
 K = TypeVar("K")
@@ -35,77 +37,94 @@ def remember(cache: dict[K, V], key: K, value: V) -> None:
     cache[key] = value
 
 
+class Outdated(Unavailable):
+    """The store can't give the value, but knows that it has changed. A cached one must not be used."""
+
+
 class _Load(Generic[T]):
     """A value that is being read, for all who wait for it."""
 
-    __slots__ = ("done", "error", "value")
+    __slots__ = ("began_s", "done", "error", "forgotten", "value")
 
-    def __init__(self) -> None:
+    def __init__(self, began_s: float) -> None:
+        self.began_s = began_s
         self.done = trio.Event()
-        self.value: T | None = None
+        self.value: tuple[T] | None = None
+        """In a tuple, because None may be a value. Together with an error it is the stale value."""
         self.error: Exception | None = None
+        self.forgotten = False
+        """The value was changed during the read, which may have missed that."""
 
 
 class Cache(Generic[T]):
     """Values of the last `known_s`. Each is read by one task even if many ask, and kept longer while the store is away."""
 
-    def __init__(self, monotonic: Callable[[], float], known_s: float) -> None:
+    def __init__(self, monotonic: Callable[[], float], known_s: float, stale_s: float = STALE_S) -> None:
         self._monotonic = monotonic
         self._known_s = known_s
+        self._stale_s = stale_s
         self._values: dict[str, tuple[float, float, T]] = {}
         """Fresh until, stale from, value."""
         self._loading: dict[str, _Load[T]] = {}
 
     async def get(self, name: str, load: Callable[[str], Awaitable[T]]) -> T:
         """The value of `name`, by `load` where it is not cached or was read too long ago."""
+        asked_s = self._monotonic()
         while True:
             cached = self._values.get(name)
-            if cached is not None and cached[0] > self._monotonic():
+            if cached is not None and cached[0] > asked_s:
                 return cached[2]
-            loading = self._loading.get(name)
-            if loading is None:
-                return await self._load(name, load)
-            await loading.done.wait()
+            loading = await self._join(name, load)
+            if loading.value is None:
+                if loading.error is not None:
+                    raise loading.error
+            elif loading.error is not None or (not loading.forgotten and loading.began_s + self._known_s >= asked_s):
+                return loading.value[0]
+
+    async def reload(self, name: str, load: Callable[[str], Awaitable[T]]) -> T:
+        """The value from a read that begins after this call, never a stale one. Raises what `load` raises."""
+        if name in self._loading:
+            await self._loading[name].done.wait()
+        while True:
+            loading = await self._join(name, load)
             if loading.error is not None:
                 raise loading.error
             if loading.value is not None:
-                return loading.value
+                return loading.value[0]
 
-    async def reload(self, name: str, load: Callable[[str], Awaitable[T]]) -> T:
-        """The value from a read that begins after this call: one that is under way may miss the caller's own write."""
-        if name in self._loading:
-            await self._loading[name].done.wait()
-        self.expire(name)
-        return await self.get(name, load)
-
-    async def _load(self, name: str, load: Callable[[str], Awaitable[T]]) -> T:
-        loading = self._loading[name] = _Load[T]()
+    async def _join(self, name: str, load: Callable[[str], Awaitable[T]]) -> _Load[T]:
+        """The read that is under way, or a new one, once it has ended. A cancelled read has no value and no error."""
+        loading = self._loading.get(name)
+        if loading is not None:
+            await loading.done.wait()
+            return loading
+        loading = self._loading[name] = _Load[T](self._monotonic())
         try:
-            loading.value = await load(name)
-        except Unavailable as error:
-            cached = self._values.get(name)
-            if cached is None or cached[1] <= self._monotonic():
-                loading.error = error
-                raise
-            # Not asked again before `known_s` has passed, so that requests do not wait for a store that is away.
-            self._values[name] = (self._monotonic() + self._known_s, cached[1], cached[2])
-            loading.value = cached[2]
-        except Exception as error:
-            loading.error = error
-            self._values.pop(name, None)
-            raise
+            value = await load(name)
+        except Exception as error:  # given to all who wait
+            loading.error, loading.value = error, self._fall_back(name, error)
         else:
-            now_s = self._monotonic()
-            remember(self._values, name, (now_s + self._known_s, now_s + STALE_S, loading.value))
+            loading.value = (value,)
+            if not loading.forgotten:
+                remember(self._values, name, (loading.began_s + self._known_s, loading.began_s + self._stale_s, value))
         finally:
             del self._loading[name]
             loading.done.set()
-        return loading.value
+        return loading
 
-    def fresh_until_s(self, name: str) -> float:
-        """Until when the value is given without being read again, by the clock of this cache; 0 where there is none."""
+    def _fall_back(self, name: str, error: Exception) -> tuple[T] | None:
+        """The cached value, if it may still be given after this error."""
+        cached, now_s = self._values.pop(name, None), self._monotonic()
+        if cached is None or cached[1] <= now_s or not isinstance(error, Unavailable) or isinstance(error, Outdated):
+            return None
+        # Not asked again before `known_s` has passed, so that requests do not wait for a store that is away.
+        self._values[name] = (min(now_s + self._known_s, cached[1]), cached[1], cached[2])
+        return (cached[2],)
+
+    def fresh_until_s(self, name: str, value: T | None = None) -> float:
+        """Until when the value is given without being read again; 0 if there is none, or it is no longer `value`."""
         cached = self._values.get(name)
-        return 0.0 if cached is None else cached[0]
+        return 0.0 if cached is None or (value is not None and value is not cached[2]) else cached[0]
 
     def expire(self, name: str) -> None:
         """Read it afresh the next time, but keep the value for the case that the store is away."""
@@ -116,3 +135,5 @@ class Cache(Generic[T]):
     def forget(self, name: str) -> None:
         """Read it afresh the next time."""
         self._values.pop(name, None)
+        if name in self._loading:
+            self._loading[name].forgotten = True

@@ -18,24 +18,25 @@ Invariants:
 from __future__ import annotations
 
 import hashlib
+import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final
 
-from proxy.store.cache import remember
+from proxy.store.cache import Outdated, remember
 from proxy.store.containers import Containers
 from proxy.store.entry import object_info, pack_meta, row_payload
 from proxy.store.late_rows import LateRows
-from proxy.store.model import InsufficientStorage, NoSuchContainer, Overwritten, Unavailable
+from proxy.store.model import InsufficientStorage, ListedObject, ListQuery, NoSuchContainer, Overwritten, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.records.ballots import Ballots, RecordChanged
 from proxy.store.replicas.locking import Hold, try_hold
 from proxy.store.replicas.newest import Version, find_version
 from proxy.store.replicas.quorum import read, shortage
 from proxy.store.replicas.upload import Upload
-from proxy.store.streams import EMPTY_BODY, VersionStream, read_all
+from proxy.store.streams import EMPTY_BODY, VersionStream, looked_up_again, read_all
 from storage_node.wire.client import PutBlobHeader
 from storage_node.wire.operations import SMALL_BYTES_MAX, DeleteObject, Entry, Found, GetObject, PutObject, Status
 
@@ -60,10 +61,8 @@ class Record:
 class Unconfirmed(Unavailable):
     """No majority confirms the record. Retry when more devices are back."""
 
-    def __init__(self, *, outdated: bool) -> None:
+    def __init__(self) -> None:
         super().__init__("too few devices that should have this record answer; retry")
-        self.outdated = outdated
-        """A device has a newer version than the last that this process read, so a cached copy must not be used."""
 
 
 class StoredRecords:
@@ -99,14 +98,35 @@ class StoredRecords:
             remember(self._seen, name, record.timestamp)
             return record
         assert version is not None
-        raise Unconfirmed(outdated=_timestamp(version.entry) > self._seen.get(name, 0))
+        if _timestamp(version.entry) > self._seen.get(name, math.inf):
+            raise Outdated("the record has changed, and too few of its devices answer to confirm it; retry")
+        raise Unconfirmed
 
     async def read_degraded(self, name: ObjectName) -> Record:
         """The record as any replica has it, but not older than this process has seen. It must not decide anything."""
-        version = await find_version(self._cluster, name.key, data=True)
-        if version.degraded and (not version.live or _timestamp(version.entry) < self._seen.get(name, 0)):
-            raise Unconfirmed(outdated=False)
-        return await self._fetch(version)
+
+        async def attempt() -> Record:
+            version = await find_version(self._cluster, name.key, data=True)
+            if version.degraded and (not version.live or _timestamp(version.entry) < self._seen.get(name, 0)):
+                raise Unconfirmed
+            return await self._fetch(version)
+
+        return await looked_up_again(attempt)
+
+    async def etags(self, account: str, container: bytes, prefix: str = "") -> dict[str, str]:
+        """The etags of a container's records, by name, as a majority lists them. Failed writes may be missing."""
+        query, found = ListQuery(prefix=prefix.encode()), dict[str, str]()
+        while True:
+            try:
+                page = await self._containers.list_objects(account, container, query)
+            except NoSuchContainer:
+                return found
+            if page.container.consistency.degraded:
+                raise Unconfirmed
+            found.update((one.name.decode(), one.etag) for one in page.items if isinstance(one, ListedObject))
+            if not page.truncated:
+                return found
+            query = replace(query, marker=page.next_marker)
 
     async def _confirm(self, name: ObjectName, version: Version, known_etag: str, final: bool) -> Record:
         """The record of that version, once no later read can miss it."""
@@ -159,7 +179,13 @@ class StoredRecords:
         """
         for _ in range(CHANGE_ATTEMPTS):
             before = await self.read(name)
-            data = change(before.data)
+            try:
+                data = change(before.data)
+            except Exception:
+                # "There is no such key" must stay true: a failed write that added the key may not appear afterwards.
+                if (await self.read(name, known_etag=before.etag, final=True)).etag == before.etag:
+                    raise
+                continue
             with suppress(RecordChanged):
                 return await self.replace(name, before.etag, data, content_type)
         raise Unavailable("the record is being changed by others all the time; retry")

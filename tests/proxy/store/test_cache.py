@@ -6,7 +6,7 @@ import pytest
 import trio
 import trio.testing
 
-from proxy.store.cache import ENTRIES_MAX, STALE_S, Cache, remember
+from proxy.store.cache import ENTRIES_MAX, STALE_S, Cache, Outdated, remember
 from proxy.store.model import Unavailable
 
 
@@ -123,6 +123,53 @@ async def test_who_waits_for_a_cancelled_read_reads_itself() -> None:
         await trio.testing.wait_all_tasks_blocked()
         scope.cancel()
     assert answers == ["a 1"]
+
+
+async def test_a_slow_read_and_retries_do_not_extend_a_value() -> None:
+    """Both ages count from the start of the read that gave the value."""
+    time, source = Time(), Source()
+    known: Cache[str] = Cache(time, 5.0)
+
+    async def slow(name: str) -> str:
+        time.now_s += 4
+        return name
+
+    await known.get("a", slow)
+    assert known.fresh_until_s("a") == 1005
+    source.error = Unavailable("away")
+    time.now_s = 1000 + STALE_S - 1
+    assert await known.get("a", source) == "a"
+    time.now_s += 1
+    with pytest.raises(Unavailable):
+        await known.get("a", source)
+
+
+async def test_no_stale_value_where_it_is_not_wanted_or_known_to_be_old() -> None:
+    """A reload fails while the store is away, and a value that has changed is dropped at once."""
+    time, source = Time(), Source()
+    known: Cache[str] = Cache(time, 5.0)
+    await known.get("a", source)
+    source.error = Unavailable("away")
+    with pytest.raises(Unavailable):
+        await known.reload("a", source)
+    assert await known.get("a", source) == "a 1"
+    time.now_s += 6
+    source.error = Outdated("changed")
+    with pytest.raises(Outdated):
+        await known.get("a", source)
+
+
+async def test_a_read_that_a_change_overtakes_is_not_kept() -> None:
+    """After `forget` nobody gets the result of a read that began earlier."""
+    known: Cache[str] = Cache(Time(), 5.0)
+    values = ["new", "old"]
+
+    async def overtaken(name: str) -> str:
+        if len(values) == 2:
+            known.forget(name)
+        return values.pop()
+
+    assert [await known.get("a", overtaken) for _ in range(2)] == ["new", "new"]
 
 
 def test_the_cache_is_bounded() -> None:
