@@ -78,6 +78,7 @@ class ObjectStore:
             lambda name, body, request: self.writes.put_object(*name, body, request),
             master_keys,
             now_us,
+            records=self.records,
         )
         self.reads = reads = Reads(containers, now_us, keys=self.keys)
         self.commits = commits = Commits(containers, reads, self.late_rows)

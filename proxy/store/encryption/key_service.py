@@ -2,14 +2,16 @@
 
 Problem: every proxy needs every key, with no further server that can be down. A lost key loses all that it encrypted.
 
-Idea: the sealed keyring is an object of the reserved account, replicated like any other, changed by compare-and-swap and
-cached for seconds. What the cached keyring refuses is asked again of the stored one, so a new key works at once.
+Idea: the sealed keyring is a stored record of the reserved account, cached for seconds. What the cached keyring refuses is
+asked again of the stored one, so a new key works at once.
 
-A write that fails may still reach one replica, be read from there, and then be replaced. So a change takes two writes: the
-first stores the new secrets, and only when a majority has them does the second make a key point to them.
+A new secret is added in three steps: to the keyring, to the copies that are never replaced (see `secret_copies`), and
+only then as the current version of its key. Earlier releases read only the keyring, and can still replace it by a failed
+write. A secret that was lost in this way is found among the copies and put back.
 
 Invariants:
-- No object is encrypted with a secret that a majority of the keyring's replicas does not have.
+- No object is encrypted with a secret unless a majority has its copy.
+- A key that can be disabled is used only while a majority has lately confirmed that it is enabled.
 - A write that is to be encrypted fails if its key is not available. It is never stored as plaintext.
 """
 
@@ -24,7 +26,7 @@ from typing import Final, TypeAlias
 import structlog
 import trio
 
-from proxy.store.cache import Cache
+from proxy.store.cache import STALE_S, Cache
 from proxy.store.containers import CACHE_S, Containers
 from proxy.store.encryption.data_keys import SALT_BYTES, DataKey, customer_data_key
 from proxy.store.encryption.keyring import (
@@ -40,23 +42,21 @@ from proxy.store.encryption.keyring import (
     seal,
     unseal,
 )
+from proxy.store.encryption.secret_copies import SecretCopies
 from proxy.store.envelope import BucketEncryption, Encryption, Mode
+from proxy.store.late_rows import LateRows
 from proxy.store.model import (
     BodySource,
-    Conditions,
     CustomerKeysBlocked,
     EncryptionRefused,
-    KeyNotFound,
     KeysUnavailable,
-    NoSuchContainer,
-    NoSuchObject,
     ObjectInfo,
-    PreconditionFailed,
     PutObjectRequest,
+    StoreError,
     Unavailable,
 )
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
-from proxy.store.streams import BytesBody
+from proxy.store.records.stored import Record, StoredRecords
 
 MasterKeys: TypeAlias = Callable[[], Sequence[bytes]]
 """Gives the master keys that this machine has now, oldest first. Raises KeysUnavailable."""
@@ -64,7 +64,6 @@ MasterKeys: TypeAlias = Callable[[], Sequence[bytes]]
 KEYRING: Final = ObjectName(RESERVED_ACCOUNT, b"\x00keys", b"keyring")
 PROTOCOL_MIN: Final = 3
 """Nodes that speak an earlier protocol run a release that can't read encrypted objects."""
-_CHANGE_ATTEMPTS: Final = 20
 
 log = structlog.get_logger("proxy.keys")
 
@@ -106,14 +105,17 @@ class KeyService:
         master_keys: MasterKeys,
         now_us: Callable[[], int],
         random_bytes: Callable[[int], bytes] = os.urandom,
+        *,
+        records: StoredRecords | None = None,
+        stale_s: float = STALE_S,
     ) -> None:
         self._containers = containers
-        self._read = read
-        self._put = put
+        self._records = records or StoredRecords(containers, LateRows(containers))
+        self._copies = SecretCopies(containers, self._records, read, put, random_bytes)
         self._master_keys = master_keys
         self._now_us = now_us
         self._random_bytes = random_bytes
-        self._cache = Cache[Keyring](containers.cluster.monotonic, CACHE_S)
+        self._cache = Cache[StoredKeyring](containers.cluster.monotonic, CACHE_S, stale_s)
         self._last = StoredKeyring()
         self._first_use = trio.Lock()
 
@@ -133,12 +135,13 @@ class KeyService:
             assert encryption.customer_key is not None
             return DataKey(encryption.customer_key, b"", salt, encryption)
         name = S3_KEY if encryption.mode is Mode.S3 else name_of(encryption.key_id)
+        stored = await self._cache.get("", self._load)
         try:
-            secret = await self._find(lambda keyring: keyring.current_secret(name, account))
-        except KeyNotFound:
-            if name != S3_KEY:
-                raise
-            secret = (await self._with_s3_key()).current_secret(name, account)
+            secret = stored.keyring.current_secret(name, account)
+        except EncryptionRefused:
+            stored = await (self._with_s3_key() if name == S3_KEY else self._cache.reload("", self._load))
+            secret = stored.keyring.current_secret(name, account)
+        await self._copies.keep(secret, stored.master_key)  # an earlier release may have made it
         return DataKey(secret.value, secret.id, salt, encryption)
 
     async def for_read(self, info: ObjectInfo, customer_key: bytes | None) -> DataKey:
@@ -148,7 +151,13 @@ class KeyService:
             return key
         envelope = info.envelope
         assert envelope is not None
-        secret = await self._find(lambda keyring: keyring.secret(envelope.secret_id))
+        try:
+            secret = await self._confirmed_secret(envelope.secret_id)
+        except Unavailable:
+            # A secret never changes, and the key of SSE-S3 can't be disabled. So any replica will do for it.
+            if envelope.encryption.mode is not Mode.S3 or (found := await self._any_secret(envelope.secret_id)) is None:
+                raise
+            secret = found
         return DataKey.of(envelope, secret.value)
 
     def _check_nodes(self) -> None:
@@ -159,25 +168,38 @@ class KeyService:
                     f"Objects can be encrypted once all nodes are upgraded; {node} is not yet (ringstead upgrade finish)."
                 )
 
-    async def _find(self, pick: Callable[[Keyring], Secret]) -> Secret:
-        cached = await self._cache.get("", self._load)
-        with suppress(EncryptionRefused, KeysUnavailable):
-            return pick(cached)
-        return pick((await self.stored()).keyring)
+    async def _confirmed_secret(self, secret_id: bytes) -> Secret:
+        with suppress(EncryptionRefused):
+            keyring = (await self._cache.get("", self._load)).keyring
+            if secret_id in keyring.secrets:
+                return keyring.secret(secret_id)
+        keyring = (await self._cache.reload("", self._load)).keyring
+        if secret_id not in keyring.secrets and (lost := await self._copies.find(secret_id, self._master_keys())):
+            log.warning("the keyring has lost a secret, which is put back from its copy", key=lost.key_name)
+            keyring = keyring.with_secrets([lost])
+            with suppress(StoreError):
+                await self._change(lambda ring: ring.with_secrets([lost]))
+        return keyring.secret(secret_id)
 
-    async def _load(self, _: str) -> Keyring:
+    async def _any_secret(self, secret_id: bytes) -> Secret | None:
+        if secret_id not in self._last.keyring.secrets:
+            with suppress(Unavailable):
+                await self.stored()
+        return self._last.keyring.secrets.get(secret_id) or await self._copies.find(secret_id, self._master_keys())
+
+    async def _load(self, _: str) -> StoredKeyring:
         try:
-            return (await self.stored()).keyring
+            return await self.stored(certain=True)
         except KeysUnavailable as error:
             log.error("the keyring can't be opened", reason=str(error))
             raise
 
-    async def _with_s3_key(self) -> Keyring:
+    async def _with_s3_key(self) -> StoredKeyring:
         """The keyring, after the key of SSE-S3 was created by this process or another."""
         async with self._first_use:
-            keyring = (await self.stored()).keyring
-            if S3_KEY in keyring.keys:
-                return keyring
+            stored = await self.stored(certain=True)
+            if S3_KEY in stored.keyring.keys:
+                return stored
             secret = self._new_secret(S3_KEY)
             key = Key(S3_KEY, secret.id)
             return await self._add([secret], lambda ring: ring if S3_KEY in ring.keys else ring.with_keys(key))
@@ -213,20 +235,20 @@ class KeyService:
         Every key gets a new version too: the old master key and an old disk must not open what is written from now on.
         """
         master_key = self._master_keys()[-1]
-        secrets = [self._new_secret(name) for name in (await self._with_s3_key()).keys]
+        stored = await self._with_lost_secrets(await self._with_s3_key())
+        secrets = [self._new_secret(name) for name in stored.keyring.keys]
         await self._add(secrets, lambda keyring: keyring.rotated(secrets), master_key)
         return master_id(master_key)
 
     async def backup(self) -> tuple[bytes, str]:
         """The sealed keyring, with the key of SSE-S3 even if nothing uses it yet, and the id of its master key."""
-        await self._with_s3_key()
-        stored = await self.stored(certain=True)
+        stored = await self._with_lost_secrets(await self._with_s3_key())
         return seal(stored.keyring, stored.master_key, self._random_bytes(NONCE_BYTES)), master_id(stored.master_key)
 
     async def restore(self, sealed: bytes) -> int:
         """Add what a backup has and the keyring lacks; -> how many versions. Raises EncryptionRefused, Unavailable."""
         saved, _ = unseal(sealed, self._master_keys())
-        missing = saved.secrets.keys() - (await self.stored()).keyring.secrets.keys()
+        missing = saved.secrets.keys() - (await self.stored(certain=True)).keyring.secrets.keys()
         await self._add(list(saved.secrets.values()), lambda ring: replace(ring, keys={**saved.keys, **ring.keys}))
         return len(missing)
 
@@ -234,49 +256,51 @@ class KeyService:
 
     async def stored(self, *, certain: bool = False) -> StoredKeyring:
         """The keyring as it is now; `certain`: by a majority of its replicas. Raises Unavailable."""
+        last = self._last
         try:
-            info, sealed = await self._read(KEYRING)
-        except (NoSuchObject, NoSuchContainer):
-            return StoredKeyring()
-        if certain and info.consistency.degraded:
-            raise Unavailable("too few devices that hold the keyring answer; retry")
-        outdated = info.consistency.degraded and info.timestamp < self._last.timestamp
-        if info.etag != self._last.etag and not outdated:
-            self._last = StoredKeyring(*unseal(sealed, self._master_keys()), info.etag, info.timestamp)
-            self._cache.expire("")
+            record = await self._records.read(KEYRING, known_etag=last.etag)
+        except Unavailable:
+            if certain:
+                raise
+            record = await self._records.read_degraded(KEYRING)
+        return last if record.etag == last.etag else self._opened(record)
+
+    def _opened(self, record: Record) -> StoredKeyring:
+        self._last = StoredKeyring(*self._unseal(record.data), record.etag, record.timestamp)
+        self._cache.expire("")
         return self._last
+
+    def _unseal(self, sealed: bytes | None) -> tuple[Keyring, bytes]:
+        return (Keyring(), b"") if sealed is None else unseal(sealed, self._master_keys())
 
     def _new_secret(self, name: str) -> Secret:
         return Secret(self._random_bytes(8), name, self._now_us(), self._random_bytes(32))
 
+    async def _with_lost_secrets(self, stored: StoredKeyring) -> StoredKeyring:
+        """The keyring, after the secrets that only their copies have were put back."""
+        lost = await self._copies.others(stored.keyring.secrets.keys(), self._master_keys())
+        return await self._change(lambda ring: ring.with_secrets(lost)) if lost else stored
+
     async def _add(
         self, secrets: Sequence[Secret], use: Callable[[Keyring], Keyring], master_key: bytes = b""
-    ) -> Keyring:
-        """Store secrets, and then the change that uses them."""
+    ) -> StoredKeyring:
+        """Store secrets, copy all that have no copy yet, and then store the change that uses them."""
 
         def stage(keyring: Keyring) -> Keyring:
             staged = keyring.with_secrets(secrets)
             use(staged)  # a change that will be refused leaves nothing behind
             return staged
 
-        await self._change(stage, master_key)
-        return await self._change(use)
+        staged = await self._change(stage, master_key)
+        await self._copies.keep_all(staged.keyring.secrets.values(), staged.master_key)
+        return await self._change(lambda keyring: use(keyring.with_secrets(secrets)))
 
-    async def _change(self, change: Callable[[Keyring], Keyring], master_key: bytes = b"") -> Keyring:
-        for _ in range(_CHANGE_ATTEMPTS):
-            stored = await self.stored(certain=True)
-            keyring = change(stored.keyring)
+    async def _change(self, change: Callable[[Keyring], Keyring], master_key: bytes = b"") -> StoredKeyring:
+        def change_data(sealed: bytes | None) -> bytes:
+            keyring, in_use = self._unseal(sealed)
             nonce = self._random_bytes(NONCE_BYTES)
-            sealed = seal(keyring, master_key or stored.master_key or self._master_keys()[-1], nonce)
-            if not stored.etag:
-                await self._containers.create_container(KEYRING.account, KEYRING.container, {})
-            unchanged = Conditions(if_match=(stored.etag,)) if stored.etag else Conditions(if_none_match=("*",))
-            try:
-                written = await self._put(KEYRING, BytesBody(sealed), PutObjectRequest(conditions=unchanged))
-            except (PreconditionFailed, NoSuchObject):
-                continue
-            self._cache.expire("")
-            if written.consistency.degraded:
-                raise Unavailable("too few devices that hold the keyring answer; retry")
-            return keyring
-        raise Unavailable("the keyring is being changed by others all the time; retry")
+            return seal(change(keyring), master_key or in_use or self._master_keys()[-1], nonce)
+
+        record = await self._records.change(KEYRING, change_data)
+        self._cache.forget("")
+        return self._opened(record)

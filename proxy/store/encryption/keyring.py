@@ -5,7 +5,7 @@ secret that they were written with, by a random id, so keyrings with different h
 
 Stored form, also of a backup: magic with version, the master key's id, a nonce, and msgpack under AES-256-GCM.
 
-Rejected: a record for each key (a change of the master key could stop half way, and a backup would be no snapshot).
+Rejected: only a record for each key (a change of the master key could stop half way, and a backup would be no snapshot).
 
 Invariants: pure; no operation removes a secret.
 """

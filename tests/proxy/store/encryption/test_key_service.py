@@ -14,6 +14,7 @@ import trio
 from proxy.store.containers import CACHE_S
 from proxy.store.encryption.key_service import KEYRING, KeyService
 from proxy.store.encryption.keyring import name_of, unseal
+from proxy.store.encryption.secret_copies import COPIES
 from proxy.store.envelope import ENCRYPTION, BucketEncryption, Encryption, Mode, pack_bucket_encryption
 from proxy.store.model import (
     EncryptionRefused,
@@ -137,10 +138,12 @@ async def test_a_secret_whose_write_was_not_acknowledged_is_not_used(small: Smal
 
 
 async def test_a_backup_merges_with_a_new_keyring(small: SmallCluster) -> None:
-    """Objects from before and after the loss of the keyring are readable once it is restored."""
+    """Objects from before and after the loss of the keyring and its copies are readable once it is restored."""
     await put(small.store, b"before", S3)
     saved, _ = await small.store.keys.backup()
     await small.store.delete_object(*KEYRING)
+    for name in await small.store.records.etags(KEYRING.account, COPIES):
+        await small.store.delete_object(KEYRING.account, COPIES, name.encode())
     store = proxy(small)
     await put(store, b"after", S3)
     with pytest.raises(KeysUnavailable, match="key restore"):
