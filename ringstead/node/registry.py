@@ -1,4 +1,4 @@
-"""The cluster record in the object store: replicated like any object, changed by conditional writes.
+"""The cluster record in the object store: a stored record (see `proxy.store.records.stored`).
 
 So every node can manage the cluster, and none is special. A ring is put in force only after the record that holds it was
 stored, so two nodes never make different rings with one epoch.
@@ -11,10 +11,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from proxy.store.model import Conditions, PreconditionFailed, PutObjectRequest, Unavailable
+from proxy.store.model import NoSuchObject, Unavailable
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
+from proxy.store.records.ballots import RecordChanged
 from proxy.store.store import ObjectStore
-from proxy.store.streams import BytesBody
 from ring.generations import join
 from ring.moves import MoveState
 from ring.ring import loads
@@ -22,40 +22,41 @@ from ringstead.node.record import Record
 from ringstead.rings.files import RingFiles
 
 RECORD: Final = ObjectName(RESERVED_ACCOUNT, b"\x00nodes", b"record")
-_ATTEMPTS: Final = 20
 
 
 class Registry:
     """The record of one cluster. All methods raise StoreError."""
 
     def __init__(self, store: ObjectStore) -> None:
-        self._store = store
+        self._records = store.records
 
     async def create(self, record: Record) -> None:
         """Store the first record, unless there is one."""
-        await self._store.create_container(RECORD.account, RECORD.container, {})
-        with suppress(PreconditionFailed):
-            await self._put(record, Conditions(if_none_match=("*",)))
+        with suppress(RecordChanged):
+            await self._records.replace(RECORD, "", record.dumps())
+        await self.read_confirmed()  # the caller deletes its own copy next
 
     async def read(self) -> Record:
-        """The record; it may be stale while most of its replicas are down."""
-        return Record.loads((await self._store.read_object(*RECORD))[1])
+        """The record, to be shown. It may be stale while most of its replicas are down, or come from a failed write."""
+        return _loads((await self._records.read_degraded(RECORD)).data)
+
+    async def read_confirmed(self) -> Record:
+        """The record, to be acted on: every later one is based on it. Needs a majority of its replicas."""
+        return _loads((await self._records.read(RECORD, final=True)).data)
 
     async def change(self, change: Callable[[Record], Record]) -> Record:
         """Store what `change` makes of the record. It is called again if another node was quicker."""
-        for _ in range(_ATTEMPTS):
-            info, data = await self._store.read_object(*RECORD)
-            record = change(Record.loads(data))
-            with suppress(PreconditionFailed):
-                await self._put(record, Conditions(if_match=(info.etag,)))
-                return record
-        raise Unavailable("other nodes keep changing the list of nodes; try again")
+        try:
+            stored = await self._records.change(RECORD, lambda data: change(_loads(data)).dumps())
+        except Unavailable as error:
+            raise Unavailable(f"{error}; `ringstead status` says which disks are down") from error
+        return _loads(stored.data)
 
-    async def _put(self, record: Record, conditions: Conditions) -> None:
-        body, request = BytesBody(record.dumps()), PutObjectRequest(conditions=conditions)
-        written = await self._store.writes.put_object(*RECORD, body, request)
-        if written.consistency.degraded:
-            raise Unavailable("too few disks have stored the list of nodes; `ringstead status` says which are down")
+
+def _loads(data: bytes | None) -> Record:
+    if data is None:
+        raise NoSuchObject("the cluster has no list of nodes")
+    return Record.loads(data)
 
 
 def put_in_force(record: Record, ring_file: Path) -> None:
