@@ -38,6 +38,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} can't follow the ring"
           description: "`ringstead status` there says why. Until it does, no ring change is completed."
+      - alert: RingsteadClockWrong
+        expr: max by (node) (abs(ringstead_cluster_clock_offset_seconds)) > 5
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.node }} is off by {{ $value | humanizeDuration }}"
+          description: Set it with NTP. The cluster ignores it only while a majority of the clocks agree.
+      - alert: RingsteadDeletionWaitsForClocks
+        expr: ringstead_cluster_time_known == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reaches too few machines to know the time"
+          description: It deletes nothing by age. Start the machines that are down, or take them out of the ring.
       - alert: RingsteadDaemonBehind
         expr: ringstead_daemon_oldest_seconds > 3600
         for: 5m

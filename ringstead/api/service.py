@@ -76,10 +76,22 @@ async def serve_api(
     key = load_cluster_key(config.cluster_key_file)
     store = ObjectStore(cluster, master_keys=MasterKeyFile(proxy).load)
     store.reads.source = ReadThrough(store, key)
-    identity = Identity(store, key)
+
+    def now_s() -> float:
+        return store.now_us() / 1e6
+
+    identity = Identity(store, key, clock=now_s)
     ldap = ldap_users(config, identity)
     backend = Backend(
-        config=config, proxy=proxy, cluster=cluster, store=store, identity=identity, ldap=ldap, cloud=cloud, key=key
+        config=config,
+        proxy=proxy,
+        cluster=cluster,
+        store=store,
+        identity=identity,
+        ldap=ldap,
+        cloud=cloud,
+        key=key,
+        clock=now_s,
     )
     server = Server(make_app(backend), proxy, _tls(config, proxy))
 

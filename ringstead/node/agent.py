@@ -37,7 +37,7 @@ from ringstead.node.record import NewDisk, Place, Record
 from ringstead.node.registry import Registry, put_in_force
 from ringstead.node.settings import inheritable
 from ringstead.node.state import AGENT, Node
-from ringstead.processes.control import ask, control_path, serve_control
+from ringstead.processes.control import Answer, ask, control_path, serve_control
 from ringstead.processes.life import Stop
 from ringstead.processes.liveness import silent_services
 from ringstead.processes.sockets import listen, tcp_address
@@ -71,6 +71,10 @@ async def run_agent(node: Node, stop: Stop, ready: Callable[[], None]) -> None:
     sources = partial(sources_of, cluster.replicas)
     registry = Registry(ObjectStore(cluster))
     agent = Agent(node, registry, follower)
+
+    async def agreed_time(_: Mapping[str, Any]) -> Answer:
+        return {"agreed_us": cluster.time.agreed_us()}
+
     listener = trio.socket.from_stdlib_socket(listen(tcp_address(node.member.place.address, node.member.place.port)))
     async with trio.open_nursery() as nursery:
         await nursery.start(cluster.run)
@@ -82,7 +86,7 @@ async def run_agent(node: Node, stop: Stop, ready: Callable[[], None]) -> None:
         nursery.start_soon(agent.follow)
         serve = partial(agent.serve, server_context(key_file))
         await nursery.start(trio.serve_listeners, serve, [trio.SocketListener(listener)])
-        await nursery.start(serve_control, control_path(node.directory.run_dir, AGENT), {})
+        await nursery.start(serve_control, control_path(node.directory.run_dir, AGENT), {"time": agreed_time})
         ready()
         await stop.wait()
         nursery.cancel_scope.cancel()

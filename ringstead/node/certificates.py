@@ -8,6 +8,10 @@ nothing is gained by hiding the CA from a node. There is nothing more to distrib
 The certificate for other nodes does not expire: a wrong clock must not split the cluster. Its key is derived too, so tokens
 that pin it stay valid across restarts. The one for clients has a random key and a lifetime that browsers accept.
 
+That one is dated only by a time on which a majority of the machines agree. A node starts before it knows that time, so at
+its start it keeps the dates that it has. Only the very first certificate is dated by the node's own clock. `is_due` then
+finds one that is old, or that a wrong clock has dated.
+
 Rejected: a CA on the first node (lost with it); self-signed certificates (clients would have to trust each node).
 """
 
@@ -31,6 +35,10 @@ from ringstead.settings.wire_tls import TlsFiles
 
 PIN_BYTES: Final = 20
 HTTPS_LIFE: Final = timedelta(days=395)
+RENEW_AFTER: Final = timedelta(days=30)
+_BACKDATED: Final = timedelta(days=1)
+"""For clients whose clocks are behind."""
+_AHEAD_MAX: Final = timedelta(hours=1)
 _ALWAYS: Final = (datetime(1970, 1, 2, tzinfo=UTC), datetime(2200, 1, 1, tzinfo=UTC))
 
 
@@ -56,7 +64,7 @@ class Authority:
 
     def for_clients(self, names: Iterable[str], now: datetime) -> str:
         """Certificate and private key in PEM, for HTTPS."""
-        return self._issue(ec.generate_private_key(ec.SECP256R1()), names, (now - timedelta(days=1), now + HTTPS_LIFE))
+        return self._issue(ec.generate_private_key(ec.SECP256R1()), names, (now - _BACKDATED, now + HTTPS_LIFE))
 
     def _derive(self, purpose: str) -> ec.EllipticCurvePrivateKey:
         digest = hmac.digest(self._cluster_key, f"ringstead tls {purpose}".encode(), "sha256")
@@ -114,6 +122,19 @@ def issue_all(files: TlsFiles, address: str, names: Iterable[str], now: datetime
     files.authority.chmod(0o644)
     write_private(files.https, authority.for_clients([address, *names], now))
     write_private(files.node, authority.for_node(address))
+
+
+def issue_date(files: TlsFiles) -> datetime | None:
+    """The date of the node's certificate for clients; None if it has none that can be read."""
+    try:
+        return x509.load_pem_x509_certificate(files.https.read_bytes()).not_valid_before_utc + _BACKDATED
+    except (OSError, ValueError):
+        return None
+
+
+def is_due(issued: datetime | None, now: datetime) -> bool:
+    """Whether a certificate of that date is to be replaced: it is missing, old, or dated in the future."""
+    return issued is None or not now - RENEW_AFTER < issued < now + _AHEAD_MAX
 
 
 def pin_of(certificate_der: bytes) -> bytes:

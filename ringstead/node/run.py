@@ -11,19 +11,21 @@ import socket
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
 import structlog
 import trio
 
-from ringstead.errors import ClusterBusy, ConfigError, RingsteadError, ServiceFailed
+from ringstead.errors import ClusterBusy, ClusterDown, ConfigError, RingsteadError, ServiceFailed
+from ringstead.node.certificates import RENEW_AFTER, is_due, issue_date
 from ringstead.node.state import AGENT, Node
 from ringstead.one_machine import up
 from ringstead.one_machine.http_service import api_url
 from ringstead.one_machine.layout import Shape, remove_stale_sockets
 from ringstead.processes import logs
-from ringstead.processes.control import Answer, control_path, serve_control
+from ringstead.processes.control import Answer, ask, control_path, serve_control
 from ringstead.processes.life import Stop, one_failure, run_until_stopped, settle
 from ringstead.processes.sockets import is_port_free
 from ringstead.processes.supervisor import ServiceSpec, Supervisor
@@ -31,7 +33,8 @@ from ringstead.rings.in_force import load_ring
 from ringstead.settings.cluster_key import write_private
 
 LOOK_S: Final = 1.0
-RENEW_S: Final = 30 * 86400.0
+RENEW_S: Final = RENEW_AFTER.total_seconds()
+CERTIFICATE_LOOK_S: Final = 5.0
 
 log = structlog.get_logger("ringstead.node")
 
@@ -52,6 +55,18 @@ def run_node(node: Node, loads: Mapping[str, Callable[[], None]], say: Callable[
         supervisor = Supervisor(_specs(node, shape), {**servers, AGENT: servers["proxy"]} if "proxy" in servers else {})
         with one_failure():
             run_until_stopped(_Running(node, shape, supervisor, notify_socket, say).run)
+
+
+def renew_certificates(node: Node, agreed_us: int | None) -> bool:
+    """Issue them anew if they are due at that time; whether that was done. Raises ConfigError, OSError."""
+    if agreed_us is None:
+        return False
+    issued, now = issue_date(node.tls), datetime.fromtimestamp(agreed_us / 1e6, UTC)
+    if not is_due(issued, now):
+        return False
+    node.write_certificates(now)
+    log.info("the certificate is renewed", dated=now.isoformat(), was_dated=issued and issued.isoformat())
+    return True
 
 
 def left_text(node: Node) -> str:
@@ -136,6 +151,7 @@ class _Running:
             await nursery.start(serve_control, path, {**operations, "ready": ready})
             nursery.start_soon(self._announce, stop)
             nursery.start_soon(self._follow, stop)
+            nursery.start_soon(self._renew)
             await self._supervisor.run(stop)
             nursery.cancel_scope.cancel()
 
@@ -174,21 +190,33 @@ class _Running:
 
     async def _follow(self, stop: Stop) -> None:
         await self._supervisor.started.wait()
-        renew_s = trio.current_time() + RENEW_S
         while not self._node.left_file.exists():
             await trio.sleep(LOOK_S)
             try:
                 if (node := self._node.refreshed()) != self._node:
                     await self._supervisor.adopt(_specs(node, node.write_services()))
                     self._node = node
-                if trio.current_time() > renew_s:
-                    node.write_certificates()
-                    self._reload()
-                    renew_s += RENEW_S
             except (RingsteadError, OSError) as error:
                 log.error("the state folder can't be kept up to date", reason=str(error))
         self._say(left_text(self._node))
         stop.set()
+
+    async def _renew(self) -> None:
+        """Replace the certificate whenever it is due by the time on which the cluster agrees."""
+        await self._supervisor.started.wait()
+        agent, logged = control_path(self._node.directory.run_dir, AGENT), ""
+        while True:
+            try:
+                answer = await trio.to_thread.run_sync(ask, agent, "time", CERTIFICATE_LOOK_S, abandon_on_cancel=True)
+                if renew_certificates(self._node, answer.get("agreed_us")):
+                    self._reload()
+            except ClusterDown:
+                pass  # the agent is started again
+            except (RingsteadError, OSError) as error:
+                if str(error) != logged:
+                    logged = str(error)
+                    log.error("the certificate can't be renewed", reason=logged)
+            await trio.sleep(CERTIFICATE_LOOK_S)
 
     def _reload(self) -> None:
         for kind in ("proxy", "api", "controller"):

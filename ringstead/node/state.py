@@ -25,7 +25,7 @@ from typing import Any, Final
 
 from ring.durable import sync_directory
 from ringstead.errors import ConfigError
-from ringstead.node.certificates import issue_all
+from ringstead.node.certificates import issue_all, issue_date
 from ringstead.node.record import Member
 from ringstead.node.settings import NodeSettings, load_settings
 from ringstead.one_machine.layout import DataDirectory, Shape, common_settings, load_shape, write_shape
@@ -165,14 +165,17 @@ class Node:
         write_shape(directory, shape)
         return shape
 
-    def write_certificates(self) -> None:
-        """Issue them anew, for all names by which clients may ask for this machine."""
+    def write_certificates(self, now: datetime | None = None) -> None:
+        """Issue them anew, for all names by which clients may ask for this machine.
+
+        `now` is the time on which the cluster agrees. Without it they keep their dates.
+        """
         config, proxy = self.settings.config, self.proxy()
         domains = (*proxy.s3_domains, *proxy.website_domains)
         names = [*config.hostnames, socket.gethostname(), "localhost", "127.0.0.1", "::1", config.listen]
         names += [*domains, *(f"*.{domain}" for domain in domains)]
         usable = [name for name in names if name and name.isascii() and name not in ("0.0.0.0", "::")]
-        issue_all(self.tls, self.member.place.address, usable, datetime.now(UTC))
+        issue_all(self.tls, self.member.place.address, usable, now or issue_date(self.tls) or datetime.now(UTC))
 
     def attach(self, name: str, path: Path) -> None:
         """Make an empty device on a disk and link to it. It counts as filling until it was compared with its peers."""

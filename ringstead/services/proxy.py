@@ -141,12 +141,17 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
     )
     limits = http_limits(config, raise_file_limit())
     handle = tracing.handler(proxy_server.handle) if tracing else proxy_server.handle
-    counters = Counters(config.socket_dir)
+    counters = Counters(config.socket_dir, now_s)
     ledger = Ledger(store, counters)
     server = HttpServer(
-        handle, limits, access_log=proxy_server.observe, rejection_log=Rejections().record, meter=counters.count
+        handle,
+        limits,
+        access_log=proxy_server.observe,
+        rejection_log=Rejections().record,
+        meter=counters.count,
+        clock=now_s,
     )
-    serve_https(config, server, metrics, stop)
+    serve_https(config, server, metrics, stop, now_s)
 
     async def statistics(_: Mapping[str, Any]) -> Answer:
         return {
@@ -202,7 +207,9 @@ def load_tracing(config: ProxyConfig, store: ObjectStore) -> Tracing | None:
     return tracing
 
 
-def serve_https(config: ProxyConfig, server: HttpServer, metrics: Metrics, stop: Stop) -> None:
+def serve_https(
+    config: ProxyConfig, server: HttpServer, metrics: Metrics, stop: Stop, now_s: Callable[[], float] = time.time
+) -> None:
     """Give the server its certificate, if there is one, and on SIGHUP what settings and files say then. Raises ConfigError.
 
     A certificate that has expired is served all the same, and logged: some clients are told to accept it, and the others
@@ -225,7 +232,7 @@ def serve_https(config: ProxyConfig, server: HttpServer, metrics: Metrics, stop:
         try:
             settings = stop.read_settings()
             assert isinstance(settings, ProxyConfig)
-            certificate = check_https(settings)
+            certificate = check_https(settings, now_s)
         except ConfigError as error:
             log.error("SIGHUP changes nothing: there is no new certificate that can be used", reason=str(error))
         else:
@@ -239,12 +246,12 @@ def serve_https(config: ProxyConfig, server: HttpServer, metrics: Metrics, stop:
     stop.on_hangup = reload
 
 
-def check_https(config: ProxyConfig) -> ServerCertificate:
+def check_https(config: ProxyConfig, now_s: Callable[[], float] = time.time) -> ServerCertificate:
     """The certificate that the settings name, which is valid now. Raises ConfigError."""
     certificate = load_https(config)
     if certificate is None:
         raise ConfigError("tls_certificate_file is not set")
-    if problem := certificate.problem(time.time()):
+    if problem := certificate.problem(now_s()):
         raise ConfigError(f"{config.tls_certificate_file}: {problem}")
     return certificate
 

@@ -26,6 +26,9 @@ ROOT = Path(__file__).parents[2]
 RULES = ROOT / "docs" / "alerts.yml"
 DASHBOARD = ROOT / "packaging" / "grafana" / "ringstead.json"
 
+OF_SEVERAL_MACHINES = {"ClockWrong", "DeletionWaitsForClocks"}
+"""One machine can't cause these. They are tried on given series."""
+
 
 def lint(page: str) -> str:
     done = subprocess.run(["promtool", "check", "metrics"], input=page, capture_output=True, text=True, check=False)
@@ -41,6 +44,32 @@ def test_promtool_accepts_names_and_rules(cluster: TestCluster) -> None:
     assert len(lint(page).splitlines()) == 5
     assert re.findall(r"_device_object_count(\{.*)", page) == re.findall(r"_device_objects(\{.*)", page)
     subprocess.run(["promtool", "check", "rules", RULES], check=True)
+
+
+def test_the_alerts_on_clocks_fire_for_wrong_and_unknown_time(tmp_path: Path) -> None:
+    """A clock that is behind fires, one that is a second ahead does not."""
+    series = {
+        'ringstead_cluster_clock_offset_seconds{node="behind"}': "-600x20",
+        'ringstead_cluster_clock_offset_seconds{node="near"}': "1x20",
+        'ringstead_cluster_time_known{instance="alone"}': "0x20",
+    }
+    firing = 'ALERTS{{alertname="Ringstead{}", alertstate="firing", severity="warning", {}}}'
+    expected = [
+        firing.format("ClockWrong", 'node="behind"'),
+        firing.format("DeletionWaitsForClocks", 'instance="alone"'),
+    ]
+    check = {
+        "expr": f'ALERTS{{alertname=~"Ringstead({"|".join(OF_SEVERAL_MACHINES)})"}}',
+        "eval_time": "18m",
+        "exp_samples": [{"labels": labels, "value": 1} for labels in expected],
+    }
+    given = [{"series": name, "values": values} for name, values in series.items()]
+    test = {
+        "rule_files": [str(RULES)],
+        "tests": [{"interval": "1m", "input_series": given, "promql_expr_test": [check]}],
+    }
+    (tmp_path / "test.yml").write_text(json.dumps(test))
+    subprocess.run(["promtool", "test", "rules", tmp_path / "test.yml"], check=True)
 
 
 class Prometheus:
@@ -120,7 +149,7 @@ def test_each_fault_raises_its_alert(small_disk: Path, tmp_path: Path) -> None: 
                     assert prometheus.query(expression), panel["title"]
             (small_disk / "filler").unlink()
             faults_of_processes(cluster, prometheus, ask)
-        assert prometheus.caused == set(re.findall(r"alert: Ringstead(\w+)", RULES.read_text()))
+        assert prometheus.caused | OF_SEVERAL_MACHINES == set(re.findall(r"alert: Ringstead(\w+)", RULES.read_text()))
     finally:
         cluster.kill_all()
 

@@ -22,9 +22,11 @@ import trio
 from proxy.monitoring.health.asking import ask_statistics, states_of
 from proxy.monitoring.health.availability import DeviceState
 from proxy.monitoring.health.capacity import room_of
+from proxy.monitoring.health.clocks import clock_problem, deletion_waits, with_clocks, wrong_clocks
 from proxy.monitoring.health.verdict import Verdict, judge
 from proxy.monitoring.node_metrics import GAUGE, Family, left_here
 from proxy.store.replicas.cluster import Cluster
+from storage_node.cluster_time import ClockReport
 
 log = structlog.get_logger("proxy.monitoring.health")
 
@@ -49,6 +51,9 @@ class HealthWatch:
         self._problem = problem
         self._states: Mapping[int, DeviceState] = {}
         self._judged: object = None
+        self._of_devices: Verdict | None = None
+        """The verdict without the clocks."""
+        self._logged_clocks: tuple[frozenset[str], bool] = frozenset(), False
         self.verdict: Verdict | None = None
         """None until the devices were asked for the first time."""
 
@@ -79,14 +84,32 @@ class HealthWatch:
             unsettled,
             problem,
         )
-        if self.verdict is None or case != self._judged:
-            self.verdict = await trio.to_thread.run_sync(
+        if self._of_devices is None or case != self._judged:
+            self._of_devices = await trio.to_thread.run_sync(
                 lambda: judge(rings, states, unsettled=unsettled, problem=problem)
             )
             self._judged = case
         else:
-            self.verdict = replace(self.verdict, room=room_of(rings[0], states))
+            self._of_devices = replace(self._of_devices, room=room_of(rings[0], states))
+        clocks = self._cluster.time.report()
+        self.verdict = with_clocks(self._of_devices, clocks)
         self._states = states
+        self._log_clocks(clocks)
+
+    def _log_clocks(self, clocks: ClockReport) -> None:
+        """One line for each change."""
+        wrong, waits = frozenset(wrong_clocks(clocks)), deletion_waits(clocks)
+        wrong_before, waited = self._logged_clocks
+        self._logged_clocks = wrong, waits
+        if wrong and wrong != wrong_before:
+            problem, remedy = clock_problem(clocks)
+            log.warning("a clock is wrong", problem=problem, remedy=remedy)
+        elif wrong_before and not wrong:
+            log.info("the clocks that can be read agree again")
+        if waits and not waited:
+            log.warning("deletion by age waits: too few machines tell their time", read=sorted(clocks.offsets_s))
+        elif waited and not waits:
+            log.info("deletion by age goes on")
 
     def families(self) -> list[Family]:
         """The verdict as metrics; nothing before the first look."""
@@ -115,12 +138,27 @@ class HealthWatch:
                 "zone": str(device.zone),
             }
             up.add(state is not None and state.up, **labels)
-        families = [status, copies, wanted, followed, up]
+        families = [status, copies, wanted, followed, up, *self._clock_families()]
         if verdict.room is not None:
             room = Family("ringstead_cluster_room_bytes", "Data that fits before the first disk is full.", GAUGE)
             room.add(verdict.room.size_bytes)
             families.append(room)
         return families
+
+    def _clock_families(self) -> list[Family]:
+        offsets = Family(
+            "ringstead_cluster_clock_offset_seconds", "How far a machine's clock is ahead of the cluster's time.", GAUGE
+        )
+        known = Family(
+            "ringstead_cluster_time_known",
+            "0 while too few machines tell their time: nothing is deleted by age.",
+            GAUGE,
+        )
+        clocks = self._cluster.time.report()
+        for machine, offset_s in clocks.offsets_s.items():
+            offsets.add(offset_s, node=machine)
+        known.add(not deletion_waits(clocks))
+        return [offsets, known]
 
 
 def _condition(state: DeviceState) -> tuple[bool, ...]:

@@ -36,6 +36,7 @@ from ringstead.processes.control import ask, control_path
 from ringstead.processes.liveness import PROBE_TIMEOUT_S, SilentService, silent_services
 from ringstead.processes.sockets import tcp_address
 from ringstead.settings.config import ProxyConfig
+from storage_node.cluster_time import ClockReport
 
 if TYPE_CHECKING:
     from proxy.monitoring.health.verdict import Verdict
@@ -80,6 +81,8 @@ class ClusterStatus:
     """Nodes and disks that wait for `ringstead node apply`."""
     findings: list[Finding] = field(default_factory=list)
     """What else needs the operator, besides what the verdict says."""
+    clocks: ClockReport = field(default_factory=lambda: ClockReport({}, 0))
+    """How far each machine's clock is off."""
 
     @property
     def healthy(self) -> bool:
@@ -92,6 +95,8 @@ def show_status(data: Path, config: Path | None, *, as_json: bool, strict: bool 
 
     Scripts wait for a cluster with this command, and one device may be down then: that is no failure unless `strict`.
     """
+    from proxy.monitoring.health.clocks import wrong_clocks
+
     settings = Target(data, config).settings()
     found = run_command(lambda: _gather(settings))
     if as_json:
@@ -100,7 +105,7 @@ def show_status(data: Path, config: Path | None, *, as_json: bool, strict: bool 
     else:
         _print(found)
     require_one_up(found.devices, "node start" if _is_node(settings) else "up")
-    code = EXIT_CODES[found.verdict.level] or (EXIT_STRICT if found.silent else 0)
+    code = EXIT_CODES[found.verdict.level] or (EXIT_STRICT if found.silent or wrong_clocks(found.clocks) else 0)
     click.get_current_context().exit(code if strict or code == EXIT_FAILING else 0)
 
 
@@ -111,6 +116,7 @@ def _is_node(settings: ProxyConfig) -> bool:
 async def _gather(settings: ProxyConfig) -> ClusterStatus:
     from proxy.monitoring.health.asking import ask_statistics, states_of
     from proxy.monitoring.health.capacity import room_of
+    from proxy.monitoring.health.clocks import with_clocks
     from proxy.monitoring.health.room_history import RoomHistory
     from proxy.monitoring.health.verdict import judge
     from proxy.store.store import ObjectStore
@@ -128,7 +134,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         nursery.start_soon(probe)
         answers = await ask_statistics(cluster, ASK_TIMEOUT_S)
         devices, states = device_statuses(cluster, answers), states_of(cluster, answers)
-        rings = cluster.rings
+        rings, clocks = cluster.rings, cluster.time.report()
         behind = await _who_is_behind(cluster)
         forecast = await RoomHistory(ObjectStore(cluster)).forecast(room_of(rings[0], states))
         pending, elsewhere = await _ask_nodes(settings, cluster, devices) if on_node else (None, [])
@@ -139,7 +145,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
     daemons = ask_process("daemons", "status").get("daemons", {})
     unsettled = daemons.get("replicator", {}).get("statistics", {}).get("backlog", 0)
     problem = _ring_problem(settings, ask_process) or behind
-    verdict = judge(rings, states, unsettled=unsettled, problem=problem)
+    verdict = with_clocks(judge(rings, states, unsettled=unsettled, problem=problem), clocks)
     silent = [*here, *elsewhere]
     findings = [of_silent(one, is_proxy=one.name == settings.title or one.name.startswith("proxy")) for one in silent]
     verdict, findings = with_findings(verdict, [*findings, *([of_pending(pending, verdict)] if pending else [])])
@@ -160,6 +166,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         silent,
         pending,
         findings,
+        clocks,
     )
 
 
@@ -265,6 +272,8 @@ def _print(found: ClusterStatus) -> None:
         silent = sum(not service.node for service in found.silent)
         hanging = f", [red]{silent} {'does' if silent == 1 else 'do'} not answer[/]" if silent else ""
         console.print(f"processes  {len(found.services)}{hanging}, {deaths} died and were started again")
+    if len(found.clocks.offsets_s) > 1:
+        say(_clocks_line(found.clocks))
     ring_problem = found.ring_problem or found.rebalance.problem
     if ring_problem and ring_problem not in verdict.text:
         say(f"rings      {ring_problem}", "red")
@@ -276,6 +285,18 @@ def _print(found: ClusterStatus) -> None:
         console.print("daemons    [red]do not answer[/]")
     if found.controller:
         console.print(_controller_line(found.controller))
+
+
+def _clocks_line(clocks: ClockReport) -> str:
+    """The spread of the clocks that agree, and the offset of each other one."""
+    from proxy.monitoring.health.clocks import wrong_clocks
+
+    wrong = wrong_clocks(clocks)
+    right_s = [offset_s for machine, offset_s in clocks.offsets_s.items() if machine not in wrong]
+    spread_s = max(right_s, default=0.0) - min(right_s, default=0.0)
+    agreeing = [f"{len(right_s)} of {clocks.machine_count} agree within {spread_s:.3f} s"] * (len(right_s) > 1)
+    shown = wrong if agreeing else clocks.offsets_s
+    return "clocks     " + ", ".join([*agreeing, *(f"{name} {offset_s:+.1f} s" for name, offset_s in shown.items())])
 
 
 def _is_failing(verdict: Verdict) -> bool:

@@ -48,7 +48,7 @@ class _Dialects:
     def __init__(self, backend: Backend) -> None:
         settings = S3Settings(region=backend.proxy.s3_region, lifecycle_day_s=backend.proxy.lifecycle_day_s)
         activity = Activity(backend.store, settings)
-        self.s3 = activity.of_s3(S3App(backend.store, backend.identity, settings).handle)
+        self.s3 = activity.of_s3(S3App(backend.store, backend.identity, settings, now_us=backend.store.now_us).handle)
         self.swift = activity.of_swift(SwiftApp(backend.store, backend.identity).handle)
         if backend.cluster.background is not None:
             interval_s = min(backend.proxy.bucket_log_interval_s, _LOG_INTERVAL_S_MAX)

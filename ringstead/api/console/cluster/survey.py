@@ -12,6 +12,7 @@ import trio
 
 from proxy.monitoring.health.asking import ask_statistics, states_of
 from proxy.monitoring.health.availability import DeviceState
+from proxy.monitoring.health.clocks import with_clocks
 from proxy.monitoring.health.names import Names
 from proxy.monitoring.health.verdict import Level, Verdict, judge
 from proxy.store.cache import Cache
@@ -129,4 +130,4 @@ async def _take(backend: Backend) -> Survey:
     unsettled = daemons.get("replicator", {}).get("statistics", {}).get("backlog", 0)
     verdict = await trio.to_thread.run_sync(partial(judge, rings, states, unsettled=unsettled, problem=problem))
     disks = [Disk(device, names.device(device), answers.get(device.id)) for device in devices]
-    return Survey(rings, disks, states, verdict, daemons, processes)
+    return Survey(rings, disks, states, with_clocks(verdict, cluster.time.report()), daemons, processes)
