@@ -20,7 +20,8 @@ Invariants:
 - What any policy denies, no other rule allows. Administrators can always read, replace and delete a bucket's policy.
 - IAM users and roles get nothing for belonging to a project (see `identity_policy`).
 - A stranger is refused alike whether or not there is such a container.
-- While a container's devices can't be reached, its owner reads on, and everybody else is told to try again.
+- Without a majority for a container's or an account's settings, the owner and administrators can still read and list.
+  Every other request is told to try again. No right comes from a degraded read of an object's ACL or tags.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ from proxy.store.grants import (
     grants_to,
     without_groups,
 )
-from proxy.store.model import NoSuchContainer, NoSuchObject, Unavailable
+from proxy.store.model import NoSuchContainer, NoSuchObject, ObjectInfo, Unavailable
 from proxy.store.settings import OWNER_ENFORCED, ContainerSettings
 from proxy.store.store import ObjectStore
 
@@ -87,6 +88,9 @@ _NOT_BY_IAM: Final = frozenset((Action.MANAGE_ACCOUNT, Action.ADMINISTER_ACCOUNT
 """What no IAM policy gives. An account's metadata has the keys of signed URLs, which open all its objects."""
 _FOR_ANYBODY: Final = READS | LISTS | WRITES
 """What a policy can allow to people whom nobody knows: objects and listings, not the bucket itself."""
+
+_DEGRADED_READS: Final = READS | LISTS
+"""What an owner can do while no majority confirms the settings."""
 
 _CHANGES_NOTHING: Final = frozenset(action for action in Action if action.value.startswith(("Get", "List")))
 """What a reader or a read-only access key can do."""
@@ -405,12 +409,9 @@ async def authorize(
     missing: NoSuchContainer | None = None
     settings = ContainerSettings(account, container)
     if container:
-        await store.ensure_account(account)
+        reads_on = _reads_on(who, action, account)
+        await store.ensure_account(account, stale=reads_on)
         if action is not _CREATE_BUCKET:
-            is_iam = who.user is not None and who.user.iam is not None
-            reads_on = (
-                action in READS and not is_iam and may(who, action, Resource(settings, key, prefix), now_s).allowed
-            )
             try:
                 settings = await store.settings(account, container, stale=reads_on)
             except NoSuchContainer as error:
@@ -430,6 +431,18 @@ async def authorize(
     return settings
 
 
+def _reads_on(who: Who, action: Action, account: str) -> bool:
+    """Whether this is a read by somebody whose right does not come from the settings: the owner, or an administrator."""
+    user = who.user
+    return action in _DEGRADED_READS and user is not None and user.iam is None and owns(user, account)
+
+
+def _check_certain(info: ObjectInfo) -> None:
+    """Raise Unavailable if a minority described an object whose ACL or tags decide a right."""
+    if info.consistency.degraded:
+        raise Unavailable("too few devices that should have this object answer; retry")
+
+
 async def _grants_of_object(
     store: ObjectStore, settings: ContainerSettings, key: bytes, version: str | None
 ) -> Grants | None:
@@ -441,6 +454,8 @@ async def _grants_of_object(
     if settings.ownership == OWNER_ENFORCED:
         return ()
     grants = grants_of(info.metadata)
+    if grants:
+        _check_certain(info)
     return without_groups(grants) if settings.ignores_public_acls else grants
 
 
@@ -462,4 +477,6 @@ async def _resource(
         info = await store.head_object(settings.account, settings.container, key, version=version)
     except (NoSuchObject, NoSuchContainer):
         return Resource(settings, key, prefix)
+    if not _reads_on(who, action, settings.account):
+        _check_certain(info)
     return Resource(settings, key, prefix, dict(parse_qsl(info.metadata.get(_TAGGING, ""), keep_blank_values=True)))

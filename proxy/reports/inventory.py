@@ -97,7 +97,7 @@ class Inventories:
     async def _configuration(self, account: str, bucket: bytes, id_: str) -> Document:
         try:
             await self._store.ensure_account(account)
-            metadata = (await self._store.head_container(account, bucket)).metadata
+            metadata = (await self._store.containers.confirmed_container(account, bucket)).metadata
         except (NoSuchContainer, AccountDeleted):
             return {}
         configuration: Document = orjson.loads(metadata.get(INVENTORY + id_, "{}"))

@@ -107,7 +107,7 @@ class S3App:
         copying = Copying(store, registry, slow)
         multipart = Multipart(store, uploads, copying, slow, settings)
         self._operations: dict[str, Operation] = {
-            **Subresources(store).operations(),
+            **Subresources(store, settings.settle_s).operations(),
             **AclOperations(store).operations(),
             **self._cors.operations(),
             **DefaultEncryption(store, settings.settle_s).operations(),
@@ -116,7 +116,7 @@ class S3App:
             **InventorySettings(store).operations(),
             **Notifications(store, settings.settle_s).operations(),
             **WebsiteSettings(store).operations(),
-            **Policies(store).operations(),
+            **Policies(store, settings.settle_s).operations(),
             **Versioning(store, settings.settle_s).operations(),
             **ObjectLocks(store, settings.settle_s, now_us).operations(),
             "AbortMultipartUpload": multipart.abort,
@@ -219,7 +219,7 @@ class S3App:
         if call.operation in _ABOUT_NAMES:
             await self._unknown_hosts.check_change(call)
         if action is Action.CREATE_BUCKET or not call.bucket:
-            await self._store.ensure_account(call.account)
+            await self._store.ensure_account(call.account, stale=action is not Action.CREATE_BUCKET)
             try:
                 call.settings = await authorize(self._store, call.who, action, call.account, call.bucket)
                 if call.user.iam is not None and call.bucket:

@@ -11,7 +11,10 @@ What unfinished multipart uploads hold is not in the containers' totals. Whoever
 (proxy.s3.objects.unfinished) keeps a row for each bucket in an internal container, whose totals are added to the
 account's.
 
-Invariant: a proxy treats a deleted account as existing for a few seconds at most.
+Whether an account is deleted, and its quota, are settings: a read from a majority confirms them for `CACHE_S`, as it does
+those of a container (proxy.store.containers).
+
+Invariant: a proxy treats a deleted account as existing for `CACHE_S` at most, except for its owner's degraded reads.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ from dataclasses import replace
 
 from proxy.store.cache import remember
 from proxy.store.catalogs import Catalogs, is_live, items_of
-from proxy.store.containers import CACHE_S, Containers
+from proxy.store.containers import CACHE_S, HOME_CACHE_S, Containers
 from proxy.store.model import (
     DEGRADED,
     AccountDeleted,
@@ -58,7 +61,9 @@ class Accounts:
         self._containers = containers
         self._cluster = catalogs.cluster
         self._deleted_cache: dict[str, tuple[float, bool]] = {}
-        """When each was looked at, and whether it was deleted."""
+        """When the read began that confirmed each, and whether it was deleted."""
+        self._unconfirmed: dict[str, float] = {}
+        """Accounts whose devices gave no majority, and until when degraded reads don't ask them again."""
         self.quotas: dict[str, Quota] = {}
         """Of the accounts that had one at their last `ensure_account`."""
 
@@ -91,42 +96,50 @@ class Accounts:
         except NoSuchAccount:
             new = True
         if new or metadata:
-            await self._catalogs.put_catalog(ACCOUNT, account_key(account), metadata, create=True)
+            put = self._catalogs.put_settings if metadata else self._catalogs.put_catalog
+            await put(ACCOUNT, account_key(account), metadata, create=True)
             self._deleted_cache.pop(account, None)
         return new
 
     async def update_account(self, account: str, changes: Mapping[str, str]) -> None:
-        """Merge metadata; an empty value removes its item. Raises NoSuchAccount."""
+        """Merge metadata; an empty value removes its item. Raises NoSuchAccount, Unavailable."""
         await self.head_account(account)
-        if not await self._catalogs.put_catalog(ACCOUNT, account_key(account), changes, create=False):
+        if not await self._catalogs.put_settings(ACCOUNT, account_key(account), changes, create=False):
             raise NoSuchAccount(f"account {account} does not exist")
         self._deleted_cache.pop(account, None)
 
-    async def ensure_account(self, account: str) -> None:
-        """Raise AccountDeleted if the account was deleted more than a few seconds ago. Nothing else is asked of it.
+    async def ensure_account(self, account: str, *, stale: bool = False) -> None:
+        """Raise AccountDeleted if the account was deleted more than a few seconds ago, Unavailable if no majority says.
 
-        An account whose devices are all away is taken for what it was, so that its data does not depend on it.
+        `stale`: without a majority the account is taken for what it was, and its devices are asked once a second.
         """
-        now_s = self._cluster.monotonic()
+        began_s = self._cluster.monotonic()
         seen = self._deleted_cache.get(account)
-        if seen is None or now_s > seen[0] + CACHE_S:
+        expired = seen is None or began_s > seen[0] + CACHE_S
+        if expired and not (stale and began_s < self._unconfirmed.get(account, began_s)):
             try:
-                catalog, _ = await self._catalogs.find_catalog(ACCOUNT, account_key(account))
+                seen = await self._confirm(account, began_s)
             except Unavailable:
-                if seen is None:
-                    return
-            else:
-                metadata = items_of(catalog) if catalog is not None and is_live(catalog) else {}
-                self.quotas.pop(account, None)
-                if (quota := quota_of(metadata, ACCOUNT_QUOTA)) is not None:
-                    self.quotas[account] = quota
-                seen = now_s, DELETED in metadata
-                remember(self._deleted_cache, account, seen)
+                remember(self._unconfirmed, account, self._cluster.monotonic() + HOME_CACHE_S)
+                if not stale:
+                    raise
         if seen is not None and seen[1]:
             raise AccountDeleted(f"account {account} was deleted")
 
+    async def _confirm(self, account: str, began_s: float) -> tuple[float, bool]:
+        """Read an account's settings from a majority and cache them. Raises Unavailable."""
+        metadata = await self.account_metadata(account) or {}
+        seen = self._deleted_cache.get(account)
+        if seen is None or seen[0] <= began_s:
+            self.quotas.pop(account, None)
+            if (quota := quota_of(metadata, ACCOUNT_QUOTA)) is not None:
+                self.quotas[account] = quota
+            seen = began_s, DELETED in metadata
+            remember(self._deleted_cache, account, seen)
+        return seen
+
     def live_settings(self, account: str, container: bytes) -> ContainerSettings | None:
-        """The settings of a container, if it and its account were seen in the last seconds; else None. For the hot path."""
+        """The settings of a container, if it and its account were confirmed lately; else None. For the hot path."""
         now_s = self._cluster.monotonic()
         seen = self._deleted_cache.get(account)
         if seen is None or seen[1] or now_s > seen[0] + CACHE_S:
@@ -147,7 +160,7 @@ class Accounts:
             await self._containers.create_container(RESERVED_ACCOUNT, DELETED_ACCOUNTS, {})
             await self._containers.put_row(RESERVED_ACCOUNT, DELETED_ACCOUNTS, name, timestamp, 0, 0, b"")
         changes = {DELETED: str(microseconds(timestamp))}
-        if not await self._catalogs.put_catalog(ACCOUNT, account_key(account), changes, create=False):
+        if not await self._catalogs.put_settings(ACCOUNT, account_key(account), changes, create=False):
             raise NoSuchAccount(f"account {account} does not exist")
         self._deleted_cache.pop(account, None)
 

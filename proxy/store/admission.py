@@ -2,7 +2,12 @@
 
 Both dialects, the daemons and the services write through here, so none of them can forget either.
 
-Invariant: a container without a quota or notifications pays a few dictionary look-ups.
+A write begins under settings that are confirmed for a few seconds (proxy.store.containers), and may take longer. It is then
+checked against the present settings before it is acknowledged, and fails if it missed a change. The client's retry obeys.
+
+Invariants:
+- No write is acknowledged that ignores versioning, encryption or retention set more than `CACHE_S` earlier.
+- A container without a quota or notifications pays a few dictionary look-ups.
 """
 
 from __future__ import annotations
@@ -26,6 +31,7 @@ from proxy.store.model import (
     NoSuchVersion,
     ObjectInfo,
     PutObjectRequest,
+    Unavailable,
 )
 from proxy.store.names import ObjectName, internal
 from proxy.store.object_reads import Reads
@@ -33,7 +39,7 @@ from proxy.store.object_writes import Writes
 from proxy.store.quotas.ledger import Ledger
 from proxy.store.quotas.reservation import MeteredBody, Reservation
 from proxy.store.quotas.usage import Usage
-from proxy.store.settings import ContainerSettings
+from proxy.store.settings import ContainerSettings, missed_setting
 from proxy.store.upload_names import parts_container
 
 _PARTS: Final = parts_container(b"")
@@ -60,6 +66,7 @@ class Admission:
         if internal(bucket):
             return await self._writes.put_object(account, container, name, body, request)
         settings = self._containers.cached_settings(account, bucket) or await self._settings(account, bucket)
+        until_s = self._containers.confirmed_until_s(account, bucket)
         if settings.quota is None and account not in self._accounts.quotas:
             info = await self._writes.put_object(account, container, name, body, request)
         else:
@@ -69,6 +76,8 @@ class Admission:
                 info = await self._writes.put_object(account, container, name, metered, request)
         if container in self._containers.watched and request.conditions.imported is None:
             await self._events.written(ObjectName(account, container, name), info, created=True)
+        if self._containers.cluster.monotonic() > until_s and bucket == container:
+            await self._check_settings(settings, info)
         return info
 
     async def put_manifest(
@@ -83,11 +92,15 @@ class Admission:
     ) -> ObjectInfo:
         """Store an object that is made of others. The bytes of its own parts were admitted before."""
         target = ObjectName(account, container, name)
-        with closing(self._reservation(await self._settings(account, container), target)) as reservation:
+        settings = await self._settings(account, container)
+        until_s = self._containers.confirmed_until_s(account, container)
+        with closing(self._reservation(settings, target)) as reservation:
             await reservation.add(Usage(0 if manifest.owned else size_bytes, 1))
             info = await self._writes.put_manifest(*target, manifest, etag, size_bytes, request)
         if request.conditions.imported is None:
             await self._events.written(target, info, created=True)
+        if self._containers.cluster.monotonic() > until_s:
+            await self._check_settings(settings, info)
         return info
 
     async def update_object(
@@ -117,6 +130,8 @@ class Admission:
         bypass: bool = False,
     ) -> ObjectInfo:
         """Delete an object or a version. A repeated deletion repeats the event, which the first may not have queued."""
+        settings = None if internal(container) or version is not None else await self._settings(account, container)
+        until_s = self._containers.confirmed_until_s(account, container)
         stamp = self._containers.cluster.clock.stamp
         begun = stamp() if container in self._containers.watched else 0
         try:
@@ -130,11 +145,19 @@ class Admission:
             marker = info.delete_marker and version is None
             timestamp = info.timestamp if marker else max(begun or stamp(), info.timestamp + 1)
             await self._events.removed(ObjectName(account, container, name), timestamp, info.version, marker=marker)
+        if settings is not None and self._containers.cluster.monotonic() > until_s:
+            await self._check_settings(settings, info, deletion=True)
         return info
 
     async def _settings(self, account: str, container: bytes) -> ContainerSettings:
-        await self._containers.ensure_container(account, container)
-        return self._containers.last_settings(ObjectName(account, container, b""))
+        containers = self._containers
+        return containers.cached_settings(account, container) or await containers.settings(account, container)
+
+    async def _check_settings(self, before: ContainerSettings, written: ObjectInfo, *, deletion: bool = False) -> None:
+        """Raise Unavailable if a write that began under `before` does not obey the present settings."""
+        now = await self._settings(before.account, before.container)
+        if missed := missed_setting(before, now, written, deletion=deletion):
+            raise Unavailable(f"the container's {missed} was changed during this request; retry")
 
     def _reservation(self, settings: ContainerSettings, target: ObjectName) -> Reservation:
         account = settings.account

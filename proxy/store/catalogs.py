@@ -9,7 +9,13 @@ from one replica where the digests of a majority agree, and is merged of all whe
 Deleting is one step here and two for whoever calls: "empty" must hold on a majority and not just on one replica. Where a row
 arrived in between (a device answers NOT_EMPTY) the catalog is restored under a later timestamp and the deleter is told.
 
-Invariant: items are merged one by one, so that two clients who set different items both succeed.
+Items that are settings (a policy, versioning) are written with `put_settings` and read with `find_settings`.
+
+Invariants:
+- Items are merged one by one, so that two clients who set different items both succeed.
+- An acknowledged change of settings is on a majority of the primaries and replaces what they had, whatever the clocks say.
+- Settings that one read has confirmed are on a majority of the primaries, so later reads confirm them too, unless
+  the devices take no writes.
 """
 
 from __future__ import annotations
@@ -23,7 +29,7 @@ from proxy.store.entry import decode_text, encode_text
 from proxy.store.listing import FRUITLESS_ROUNDS_MAX, Fruitless, merged_page, page_request
 from proxy.store.model import CERTAIN, DEGRADED, LIST_LIMIT_MAX, Consistency, ListQuery, Metadata, Unavailable
 from proxy.store.replicas.cluster import Cluster, Placement, Replica
-from proxy.store.replicas.quorum import Gather, good_ones, read, without_old_copies, write_newest
+from proxy.store.replicas.quorum import Gather, good_ones, read, without_old_copies, write, write_newest
 from storage_node.wire.operations import (
     Answer,
     Catalog,
@@ -54,6 +60,28 @@ class Catalogs:
         self.cluster = cluster
 
     async def find_catalog(self, space: int, key: bytes) -> tuple[Catalog | None, Consistency]:
+        found, degraded = await self._replicas_of(space, key)
+        return merge_catalogs(found), DEGRADED if degraded else CERTAIN
+
+    async def find_settings(self, space: int, key: bytes) -> tuple[Catalog | None, Consistency]:
+        """`find_catalog` for a caller that acts on the items. Items that some replicas lack are written back first.
+
+        A failed change may be on one replica. Without the write-back, proxies that ask this replica would follow the
+        change and the others would not, until the replicator came. A failed write-back does not fail the read: full
+        devices must not stop reads, and the result still has every acknowledged change.
+        """
+        found, degraded = await self._replicas_of(space, key)
+        merged = merge_catalogs(found)
+        if degraded:
+            return merged, DEGRADED
+        if merged is not None and is_live(merged) and any(is_live(one) and one.meta != merged.meta for one in found):
+            placement = self.cluster.place(key)
+            repair = PutCatalog(space, placement.hash, key, merged.created_timestamp, merged.meta, False)
+            await write(self.cluster, placement, repair, use_handoffs=False)
+        return merged, CERTAIN
+
+    async def _replicas_of(self, space: int, key: bytes) -> tuple[list[Catalog], bool]:
+        """A catalog as each answering device has it, and whether too few answered."""
         placement = self.cluster.place(key)
         operation = GetCatalog(space, placement.hash, key)
 
@@ -65,7 +93,7 @@ class Catalogs:
         if found and not any(is_live(catalog) for catalog in found) and len(answers) < len(placement.primaries):
             answers, degraded = await read(self.cluster, placement, same, everyone=True)
             found = catalogs_in(answers)
-        return merge_catalogs(found), DEGRADED if degraded else CERTAIN
+        return found, degraded
 
     async def certain_catalog(self, space: int, key: bytes) -> Catalog | None:
         """A catalog for whoever removes something because of what it says: raises Unavailable without a majority."""
@@ -91,6 +119,32 @@ class Catalogs:
                 return 0
         timestamp, result = await write_newest(cluster, placement, make, also_final=frozenset((Status.MISSING,)))
         return timestamp if result.applied >= placement.need else 0
+
+    async def put_settings(self, space: int, key: bytes, changes: Metadata, *, create: bool) -> int:
+        """`put_catalog` for items that rights and writes depend on. Raises Unavailable without a majority of primaries.
+
+        Handoffs do not count, because a majority of the primaries would go on confirming the old settings. A device keeps
+        the item with the later timestamp and acknowledges either way, so each item is stamped after the one it replaces.
+        """
+        catalog = await self.certain_catalog(space, key)
+        if not create and (catalog is None or not is_live(catalog)):
+            return 0
+        held = catalog.meta if catalog is not None else {}
+        created = catalog.created_timestamp if catalog is not None else 0
+        after = max([created, *(set_at for _, set_at in held.values())]) + 1
+        placement = self.cluster.place(key)
+
+        def make(timestamp: int) -> PutCatalog:
+            items = {encode_text(name): (encode_text(value), max(timestamp, after)) for name, value in changes.items()}
+            return PutCatalog(space, placement.hash, key, timestamp, items, create)
+
+        timestamp, result = await write_newest(self.cluster, placement, make, also_final=frozenset((Status.MISSING,)))
+        if not result.degraded:
+            return timestamp
+        catalog = await self.certain_catalog(space, key)
+        if not create and (catalog is None or not is_live(catalog)):
+            return 0
+        raise Unavailable("too few devices that should have these settings took the change; retry")
 
     async def delete_catalog(self, space: int, key: bytes, metadata: Metadata) -> int:
         """Delete a catalog that was seen empty; the deletion's timestamp, or 0 if a row was there after all."""

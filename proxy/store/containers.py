@@ -15,25 +15,30 @@ that is earlier than the creation of today's container, the rows decide: an ackn
 is deleted while it holds any, and a deletion that failed half-way leaves the container with a later creation. An object
 without a row was left by an earlier container, and is treated as missing (`check_home`).
 
-A container and its settings (proxy.store.settings) are cached for some seconds.
+A container's settings (proxy.store.settings) are *confirmed* by a read from a majority of its primaries, for `CACHE_S` from
+the moment that read began. A minority may have missed a change, so its answer confirms nothing. It is kept only as "last
+seen", for the owner's degraded reads. Internal containers have no settings, and any answer confirms that they exist.
 
 Invariants:
+- `cached_settings`, `settings` and `versioning` give only confirmed settings, unless the caller asks for `stale` ones.
+  They include every change that was acknowledged more than `CACHE_S` before the call.
 - Where too few devices answer to tell which container an object belongs to, it is treated as existing.
 - Internal containers (proxy.store.names) have no row in their account, so that no listing or total shows them.
 """
 
 from __future__ import annotations
 
+import math
+from collections import OrderedDict
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 
 import trio
 
-from proxy.store.cache import remember
+from proxy.store.cache import ENTRIES_MAX, remember
 from proxy.store.catalogs import ROW_SUCCESS, Catalogs, is_live, items_of
 from proxy.store.entry import listed_objects
 from proxy.store.model import (
-    CERTAIN,
     Consistency,
     ContainerInfo,
     ContainerNotEmpty,
@@ -69,7 +74,7 @@ from storage_node.wire.operations import (
 )
 
 CACHE_S = 5.0
-"""How long a proxy takes a container that it has seen for existing. The devices check again with each row."""
+"""How long a read from a majority confirms a container and its settings. The devices check again with each row."""
 HOME_CACHE_S = 1.0
 """The same for reads of its objects, which ask whether it is still the container that they were written to."""
 SETTLE_S = (0.005, 0.02, 0.05, 0.1, 0.2, 0.4)
@@ -82,8 +87,8 @@ class Containers:
     def __init__(self, catalogs: Catalogs) -> None:
         self.catalogs = catalogs
         self.cluster = catalogs.cluster
-        self._cache: dict[tuple[str, bytes], tuple[float, ContainerSettings]] = {}
-        """When each was seen, and its settings."""
+        self._cache: OrderedDict[tuple[str, bytes], tuple[float, ContainerSettings]] = OrderedDict()
+        """When the read began that confirmed each (minus infinity: none did), and its settings. The oldest come first."""
         self.watched: set[bytes] = set()
         """The names of those that were seen with access logs or notifications, in any account."""
         self._home_cache: dict[tuple[str, bytes], tuple[float, int, bool]] = {}
@@ -92,39 +97,50 @@ class Containers:
     async def create_container(self, account: str, container: bytes, metadata: Metadata) -> bool:
         """Create a container, or merge metadata into it; True if it is new."""
         key = container_key(account, container)
-        catalog, _ = await self.catalogs.find_catalog(CONTAINER, key)
+        began_s = self.cluster.monotonic()
+        catalog, consistency = await self.catalogs.find_settings(CONTAINER, key)
         new = catalog is None or not is_live(catalog)
         if new or metadata:
-            await self.catalogs.put_catalog(CONTAINER, key, metadata, create=True)
-            catalog, _ = await self.catalogs.find_catalog(CONTAINER, key)
+            put = self.catalogs.put_settings if metadata and not internal(container) else self.catalogs.put_catalog
+            await put(CONTAINER, key, metadata, create=True)
+            began_s = self.cluster.monotonic()
+            catalog, consistency = await self.catalogs.find_settings(CONTAINER, key)
             if catalog is None or not is_live(catalog):
                 raise Unavailable("the container was deleted by another client while it was created; retry")
         assert catalog is not None
         created = catalog.created_timestamp  # of several who create it at once the first one's
         if not internal(container):
             await self._put_account_row(account, container, created, deleted=False, only_if_new=not new)
-        self._learn(account, container, _container_info(catalog, CERTAIN))
+        self._learn(account, container, _container_info(catalog, consistency), began_s)
         return new
 
     async def head_container(self, account: str, container: bytes) -> ContainerInfo:
-        """A container's totals and metadata. Raises NoSuchContainer, Unavailable."""
-        catalog, consistency = await self.catalogs.find_catalog(CONTAINER, container_key(account, container))
+        """A container's totals and metadata, perhaps degraded. Raises NoSuchContainer, Unavailable."""
+        began_s = self.cluster.monotonic()
+        catalog, consistency = await self.catalogs.find_settings(CONTAINER, container_key(account, container))
         info = _visible_container(catalog, consistency)
-        self._learn(account, container, info)
+        self._learn(account, container, info, began_s)
+        return info
+
+    async def confirmed_container(self, account: str, container: bytes) -> ContainerInfo:
+        """`head_container` for a caller that acts on the metadata: raises Unavailable without a majority."""
+        info = await self.head_container(account, container)
+        if info.consistency.degraded:
+            raise Unavailable("too few devices that should know this container's settings answer; retry")
         return info
 
     async def update_container(self, account: str, container: bytes, changes: Mapping[str, str]) -> None:
-        """Merge metadata; an empty value removes its item. Raises NoSuchContainer."""
-        if not await self.catalogs.put_catalog(CONTAINER, container_key(account, container), changes, create=False):
+        """Merge metadata; an empty value removes its item. Raises NoSuchContainer, Unavailable."""
+        if not await self.catalogs.put_settings(CONTAINER, container_key(account, container), changes, create=False):
             raise NoSuchContainer("the container does not exist")
         try:
-            await self.head_container(account, container)  # so that the change is felt here at once
+            await self.confirmed_container(account, container)  # so that the change is felt here at once
         except StoreError:
-            self.forget_container(account, container)
+            self._expire(account, container)
 
     async def delete_container(self, account: str, container: bytes) -> None:
         """Delete a container without objects or versions. Raises NoSuchContainer, ContainerNotEmpty."""
-        info = await self.head_container(account, container)
+        info = await self.confirmed_container(account, container)
         await self._until_empty(account, container)
         if not internal(container):
             with suppress(NoSuchContainer):
@@ -184,28 +200,34 @@ class Containers:
             await self.head_container(account, container)
 
     def cached_settings(self, account: str, container: bytes, now_s: float | None = None) -> ContainerSettings | None:
-        """The settings of a container that was seen in the last seconds; None if it was not."""
+        """The settings of a container that a majority confirmed in the last seconds; None if none did."""
         cached = self._cache.get((account, container))
         if cached is None or (self.cluster.monotonic() if now_s is None else now_s) > cached[0] + CACHE_S:
             return None
         return cached[1]
 
-    async def settings(self, account: str, container: bytes, *, stale: bool = False) -> ContainerSettings:
-        """The settings of a container, read now. Raises NoSuchContainer, Unavailable.
+    def confirmed_until_s(self, account: str, container: bytes) -> float:
+        """Until when `cached_settings` gives what it gives now, by the cluster's monotonic clock."""
+        cached = self._cache.get((account, container))
+        return -math.inf if cached is None else cached[0] + CACHE_S
 
-        `stale`: where its devices can't be reached, the settings as they were last seen, or the defaults. The devices are
-        then asked once a second, so that not every reader waits for them.
+    async def settings(self, account: str, container: bytes, *, stale: bool = False) -> ContainerSettings:
+        """The settings of a container, read now from a majority. Raises NoSuchContainer, Unavailable.
+
+        `stale`: without a majority, the settings as they were last seen, or the defaults. The devices are then asked once
+        a second, so that not every reader waits for them.
         """
         place = (account, container)
         home = self._home_cache.get(place)
         if stale and home is not None and not home[1] and self.cluster.monotonic() <= home[0]:
             return self._last_seen(place)
         try:
-            await self.head_container(account, container)
+            await (self.head_container if internal(container) else self.confirmed_container)(account, container)
         except Unavailable:
             if not stale:
                 raise
-            remember(self._home_cache, place, (self.cluster.monotonic() + HOME_CACHE_S, 0, False))
+            if self.cached_settings(account, container) is None:
+                remember(self._home_cache, place, (self.cluster.monotonic() + HOME_CACHE_S, 0, False))
         return self._last_seen(place)
 
     async def versioning(self, target: ObjectName) -> str:
@@ -257,8 +279,9 @@ class Containers:
             return False
         gone: NoSuchContainer | None = None
         try:
-            if home >= (await self.head_container(account, container)).timestamp:
-                return True
+            info = await self.head_container(account, container)
+            if home >= info.timestamp:
+                return not info.consistency.degraded or self.cached_settings(account, container) is not None
         except NoSuchContainer as error:
             gone = error
         except Unavailable:
@@ -281,6 +304,13 @@ class Containers:
         """A device said that the container is not there: look again next time."""
         self._cache.pop((account, container), None)
         self._home_cache.pop((account, container), None)
+
+    def _expire(self, account: str, container: bytes) -> None:
+        """Look again next time, but keep the settings for the writes that are under way (`last_settings`)."""
+        place = (account, container)
+        if place in self._cache:
+            self._cache[place] = (-math.inf, self._cache[place][1])
+        self._home_cache.pop(place, None)
 
     async def put_row(
         self,
@@ -316,7 +346,7 @@ class Containers:
         if result.applied >= placement.need:
             return result
         if Status.NO_CATALOG in result.statuses:
-            self.forget_container(account, container)
+            self._expire(account, container)
             return await self._settle_no_catalog(account, container, placement, row)
         raise shortage(result.statuses, result.detail, result.applied, placement.need)
 
@@ -381,22 +411,32 @@ class Containers:
         result.degraded |= consistency.degraded
         return result
 
-    def _learn(self, account: str, container: bytes, info: ContainerInfo) -> None:
-        """Remember a container as it was read, unless a read that began later has seen a later change."""
-        cached = self.cached_settings(account, container)
-        if cached is not None and cached.changed > info.meta_timestamp:
-            return
-        now_s = self.cluster.monotonic()
-        settings = parse(account, container, info)
-        if info.consistency.degraded and (last := self._last_seen((account, container))).changed > settings.changed:
-            settings = last  # a minority that missed a change must not turn versioning or encryption off again
-        if settings.logging or settings.notifications:
-            self.watched.add(container)
-        remember(self._cache, (account, container), (now_s, settings))
-        remember(
-            self._home_cache, (account, container), (now_s + HOME_CACHE_S, info.timestamp, bool(settings.versioning))
-        )
+    def _learn(self, account: str, container: bytes, info: ContainerInfo, began_s: float) -> None:
+        """Remember a container as a read saw it, unless a read that began later has confirmed it already."""
+        place = (account, container)
+        confirmed_s, last = self._cache.get(place) or (-math.inf, None)
         self.cluster.observe(container_key(account, container) + b"/", info.timestamp)
+        if info.consistency.degraded and not internal(container):
+            if last is None or (info.timestamp, info.meta_timestamp) > (last.created, last.changed):
+                self._keep(place, -math.inf, parse(account, container, info))
+        elif last is None or (began_s, info.meta_timestamp) >= (confirmed_s, last.changed):
+            self._keep(place, began_s, parse(account, container, info))
+        now_s = self.cluster.monotonic()
+        confirmed_s, settings = self._cache[place]
+        if now_s <= confirmed_s + CACHE_S:
+            home = min(now_s + HOME_CACHE_S, confirmed_s + CACHE_S), settings.created, bool(settings.versioning)
+            remember(self._home_cache, place, home)
+        elif info.consistency.degraded:
+            remember(self._home_cache, place, (now_s + HOME_CACHE_S, 0, False))
+
+    def _keep(self, place: tuple[str, bytes], confirmed_s: float, settings: ContainerSettings) -> None:
+        """Cache settings. A full cache drops its oldest entry only: writes that are under way need theirs."""
+        if settings.logging or settings.notifications:
+            self.watched.add(settings.container)
+        self._cache[place] = (confirmed_s, settings)
+        self._cache.move_to_end(place)
+        if len(self._cache) > ENTRIES_MAX:
+            self._cache.popitem(last=False)
 
     async def _put_account_row(
         self, account: str, container: bytes, timestamp: int, *, deleted: bool, only_if_new: bool

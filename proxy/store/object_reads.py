@@ -329,8 +329,10 @@ class Reads:
         """What HEAD says of a version that was found. Raises NoSuchObject, NoSuchContainer, Unavailable."""
         entry = version.entry
         if entry is None or entry.deleted:
-            await self._containers.head_container(account, container)
-            if version.degraded:
+            home_info = await self._containers.head_container(account, container)
+            # A container that a minority describes may keep versions by now, and the object may be one of them.
+            unsure = home_info.consistency.degraded and not version_id
+            if version.degraded or (unsure and self._containers.cached_settings(account, container) is None):
                 # A client takes "there is none" for the end of the matter: a minority's word is not enough for that.
                 raise Unavailable("too few devices that should have this object answer; retry")
             raise NoSuchObject("the object does not exist", entry.timestamp if entry else 0)

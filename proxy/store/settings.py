@@ -23,9 +23,10 @@ from proxy.store.envelope import ENCRYPTION, BucketEncryption, unpack_bucket_enc
 from proxy.store.grants import ACL, CREATOR, Grants, unpack_grants, without_groups
 from proxy.store.lifecycle import LIFECYCLE, unpack
 from proxy.store.lifecycle import Rules as LifecycleRules
-from proxy.store.model import ContainerInfo, Metadata
+from proxy.store.model import ContainerInfo, Metadata, ObjectInfo
 from proxy.store.object_lock import OBJECT_LOCK, BucketLock, unpack_bucket_lock
 from proxy.store.quota_limits import CONTAINER_QUOTA, Quota, quota_of
+from proxy.store.version_names import parse_id
 
 READ_ACL: Final = "sys:read-acl"
 WRITE_ACL: Final = "sys:write-acl"
@@ -118,7 +119,7 @@ def parse(account: str, container: bytes, info: ContainerInfo) -> ContainerSetti
         policy=metadata.get(POLICY, ""),
         restrict_public_policy=metadata.get(PUBLIC_ACCESS_BLOCK, "")[3:4] == "1",
         object_lock=unpack_bucket_lock(metadata[OBJECT_LOCK]) if OBJECT_LOCK in metadata else None,
-        versioning=metadata.get(VERSIONING, ""),
+        versioning=versioning_of(metadata),
         source=metadata.get(SOURCE, ""),
         migrated=MIGRATED in metadata,
         encryption=unpack_bucket_encryption(metadata[ENCRYPTION]) if ENCRYPTION in metadata else None,
@@ -132,6 +133,27 @@ def parse(account: str, container: bytes, info: ContainerInfo) -> ContainerSetti
         blocks_public_acls=metadata.get(PUBLIC_ACCESS_BLOCK, "")[:1] == "1",
         ignores_public_acls=metadata.get(PUBLIC_ACCESS_BLOCK, "")[1:2] == "1",
     )
+
+
+def versioning_of(metadata: Metadata) -> str:
+    """The state of versioning that is in force. Object lock implies ENABLED, even if a request to suspend raced with it."""
+    return ENABLED if OBJECT_LOCK in metadata else metadata.get(VERSIONING, "")
+
+
+def missed_setting(before: ContainerSettings, now: ContainerSettings, written: ObjectInfo, *, deletion: bool) -> str:
+    """The setting that changed during a write and that the write does not obey; "" if there is none.
+
+    A manifest has the encryption of its parts, which was decided when they were stored.
+    """
+    if now.versioning != before.versioning and (now.versioning == ENABLED) != bool(parse_id(written.version)):
+        return "versioning"
+    if deletion:
+        return ""
+    if now.encryption is not None and now.encryption != before.encryption and written.manifest is None:
+        return "default encryption"
+    if now.object_lock is not None and now.object_lock.mode and now.object_lock != before.object_lock:
+        return "default retention"
+    return ""
 
 
 def _grants(metadata: Metadata) -> Grants:

@@ -13,6 +13,7 @@ from contextlib import asynccontextmanager
 import pytest
 import trio
 
+from proxy.store.containers import HOME_CACHE_S
 from proxy.store.model import (
     NO_CONDITIONS,
     Conditions,
@@ -109,6 +110,8 @@ async def test_what_it_lacks_is_not_said_to_be_missing(local: bool) -> None:
 async def test_it_takes_writes_and_counts_once_it_is_filled(local: bool) -> None:
     """A write that it takes is on a majority; told that it is filled, it makes a majority of readers too."""
     async with emptied(local=local) as (cluster, replaced, _):
+        now_s = cluster.store.containers.confirmed_until_s(ACCOUNT, CONTAINER) - 1  # a write needs confirmed settings
+        cluster.cluster.monotonic = lambda: now_s
         await put(cluster)
         replica = cluster.cluster.replicas[replaced.ring_device.id]
         found = (await replica.client.call(GetStatistics())).statistics
@@ -119,6 +122,7 @@ async def test_it_takes_writes_and_counts_once_it_is_filled(local: bool) -> None
             while not (replica.filled and replica.client.filled):
                 await cluster.store.head_object(ACCOUNT, CONTAINER, NAME)
                 await trio.sleep(0.02)
+        now_s += 2 * HOME_CACHE_S
         assert not (await cluster.store.head_object(ACCOUNT, CONTAINER, NAME)).consistency.degraded
         with pytest.raises(NoSuchObject):
             await cluster.store.head_object(ACCOUNT, CONTAINER, b"never written")

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from proxy.store.model import Conditions, ListQuery, NoSuchObject, PreconditionFailed, PutObjectRequest, Unavailable
-from proxy.store.names import ObjectName
+from proxy.store.names import ObjectName, container_key
 from proxy.store.replicas.cluster import MovingPlacement, Placement
 from ring.builder.new_ring import build_ring
 from ring.ring import Ring
@@ -134,11 +134,12 @@ async def test_one_device_of_each_ring_may_be_away(cluster: SmallCluster) -> Non
 
 
 async def test_handoffs_stand_in_for_primaries_of_both_rings(cluster: SmallCluster) -> None:
-    """With a majority of the new primaries away a write lands on handoffs, says so, and is read back."""
+    """With a majority of an object's new primaries away a write lands on handoffs, says so, and is read back."""
     old, new = cluster.cluster.ring, other_ring(0, 1, 2, 6, 7, 8)
     cluster.adopt(new, old)
     await cluster.until_connected(connected=True, nodes=list(cluster.nodes.values()))
-    away = [cluster.nodes[number] for number in (6, 7, 8)]
+    of_container = cluster.primaries(container_key(ACCOUNT, b"c"))  # these must keep their majority
+    away = sorted((cluster.nodes[number] for number in (6, 7, 8)), key=lambda node: node in of_container)[:2]
     for node in away:
         await node.stop()
     await cluster.until_connected(connected=False, nodes=away)

@@ -6,7 +6,8 @@ devices hold the partition, in each ring in force, and on how proxies count answ
 Idea: apply the proxies' own rules (quorum.py, majority.py, locking.py) to whole ring tables at once:
 
 - A plain write needs as many devices as a majority of the partition's own. Any device of the newest ring may stand in for
-  one that takes no writes.
+  one that takes no writes. It also needs its container's and its account's settings, which a majority of their own devices
+  must confirm. They may lie in any partition.
 - A conditional write needs a majority of the partition's own devices, and so does the answer "there is no such object". A
   full device can still be locked and asked, a fenced one only asked.
 - A read of what exists needs one device that surely has it: one of the oldest ring in force that is not being filled. Data
@@ -74,7 +75,7 @@ class Service:
     unsure: int
     """Only devices that are being filled answer: part of the data may be missing."""
     unwritable: int
-    """Too few devices take a write."""
+    """Too few devices take a write, or confirm the settings of the containers and accounts that lie there."""
     undecided: int
     """Too few of its own devices answer for conditional writes, or to say for certain that something is not there."""
     unproven: int
@@ -125,8 +126,8 @@ class Tables:
             failing = members - taking
             stand_ins = np.clip(spare - (failing_all - failing), 0, failing)
             fewest = min(fewest, int((taking + stand_ins).min()))
-            unwritable = unwritable | (taking + stand_ins < need)
             certain = _informed(members, answering, _count(sure, table))
+            unwritable = unwritable | (taking + stand_ins < need) | ~certain
             held = _informed(members, _count(locks, table), _count(locks & sure, table))
             undecided = undecided | ~certain | ~held | (taking < need)
         oldest = self._tables[-1]

@@ -124,7 +124,7 @@ class _Case:
             service = self.service
             if service.silent or service.unsure or service.unwritable:
                 return ""
-            return "conditional writes and lookups of what does not exist fail; other reads and writes work"
+            return "conditional writes and changes of settings fail; reads and other writes work"
         names = list(self.names.largest(self._down() & self.kept))
         if not names:
             return "data is on its way to where the newest ring wants it" if self._down() else ""

@@ -49,13 +49,12 @@ class AclOperations:
 
     async def put_bucket_acl(self, call: Call) -> Response:
         """Replaces the list. Swift's ACL stays if the new list has all that it grants."""
-        info = await self._store.head_container(call.account, call.bucket)
+        info = await self._store.containers.confirmed_container(call.account, call.bucket)
         wanted, kept = _apart(await self._requested(call), grants(info.metadata))
         changes = {ACL: pack_grants(wanted)}
         if not kept:
             changes |= {READ_ACL: "", WRITE_ACL: ""}
-        if any(info.metadata.get(name, "") != value for name, value in changes.items()):
-            await change_settings(self._store, call, changes)
+        await change_settings(self._store, call, changes)
         return Response(200)
 
     async def put_object_acl(self, call: Call) -> Response:
@@ -66,10 +65,10 @@ class AclOperations:
         metadata = {name: value for name, value in info.metadata.items() if name != ACL}
         if wanted:
             metadata[ACL] = pack_grants(wanted)
-        if metadata != info.metadata:
-            await self._store.update_object(
-                call.account, call.bucket, call.key, metadata, None, info.version or None, only=ACL
-            )
+        # Also if nothing seems to change: the read may have seen a failed attempt that one replica has.
+        await self._store.update_object(
+            call.account, call.bucket, call.key, metadata, None, info.version or None, only=ACL
+        )
         return Response(200)
 
     async def _requested(self, call: Call, owner: str = "") -> Grants:

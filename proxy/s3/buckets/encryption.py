@@ -11,8 +11,6 @@ from __future__ import annotations
 from typing import Final
 from xml.etree.ElementTree import Element
 
-import trio
-
 from proxy.http.message import Response
 from proxy.s3.buckets.changes import change_settings
 from proxy.s3.call import Call, Operation
@@ -57,13 +55,12 @@ class DefaultEncryption:
         """PutBucketEncryption."""
         configuration = parse(await call.document(_ROOT, XML_BODY_BYTES_MAX))
         await self._store.keys.for_write(call.account, configuration.default)
-        await change_settings(self._store, call, {ENCRYPTION: pack_bucket_encryption(configuration)})
-        await trio.sleep(self._settle_s)
+        await change_settings(self._store, call, {ENCRYPTION: pack_bucket_encryption(configuration)}, self._settle_s)
         return Response(200)
 
     async def delete(self, call: Call) -> Response:
         """DeleteBucketEncryption. Objects stay as they are."""
-        await change_settings(self._store, call, {ENCRYPTION: ""})
+        await change_settings(self._store, call, {ENCRYPTION: ""}, self._settle_s)
         return Response(204)
 
 

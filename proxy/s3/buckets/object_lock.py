@@ -13,8 +13,6 @@ from collections.abc import Callable
 from typing import Final
 from xml.etree.ElementTree import Element
 
-import trio
-
 from proxy.http.message import Response
 from proxy.s3.access import may_bypass
 from proxy.s3.buckets.changes import change_settings
@@ -39,7 +37,7 @@ from proxy.store.object_lock import (
     retention_of,
     unpack_bucket_lock,
 )
-from proxy.store.settings import ENABLED, VERSIONING
+from proxy.store.settings import ENABLED, VERSIONING, versioning_of
 from proxy.store.store import ObjectStore
 
 _ROOT: Final = "ObjectLockConfiguration"
@@ -81,12 +79,12 @@ class ObjectLocks:
     async def put_configuration(self, call: Call) -> Response:
         """PutObjectLockConfiguration: also turns locks on, where versions are kept."""
         lock = read_bucket_lock(await call.document(_ROOT, XML_BODY_BYTES_MAX))
-        metadata = (await self._store.head_container(call.account, call.bucket)).metadata
-        if metadata.get(VERSIONING) != ENABLED:
+        metadata = (await self._store.containers.confirmed_container(call.account, call.bucket)).metadata
+        if versioning_of(metadata) != ENABLED:
             raise S3Error("InvalidBucketState", "Versions can be locked where the versioning of the bucket is Enabled.")
-        await change_settings(self._store, call, {OBJECT_LOCK: pack_bucket_lock(lock)})
-        if OBJECT_LOCK not in metadata:
-            await trio.sleep(self._settle_s)
+        await change_settings(
+            self._store, call, {VERSIONING: ENABLED, OBJECT_LOCK: pack_bucket_lock(lock)}, self._settle_s
+        )
         return Response(200)
 
     async def get_retention(self, call: Call) -> Response:

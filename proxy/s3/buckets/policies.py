@@ -5,6 +5,9 @@ public access block, the users that there are, and the room in its metadata.
 
 Source: API_PutBucketPolicy, API_GetBucketPolicy, API_DeleteBucketPolicy, API_GetBucketPolicyStatus.
 
+Setting or deleting a policy returns when every proxy follows the change. A bucket's first policy needs no wait if it only
+allows, because a proxy reads the settings again before it refuses a request.
+
 Invariant: a policy is shown as it was set, byte for byte, without an editor's byte-order mark.
 """
 
@@ -20,16 +23,18 @@ from proxy.s3.buckets.changes import change_settings
 from proxy.s3.call import Call, Operation
 from proxy.s3.errors import S3Error
 from proxy.s3.xml import CONTENT_TYPE, DocumentTooLong, document, element, read_body
+from proxy.store.names import CONTAINER, container_key
 from proxy.store.settings import POLICY, PUBLIC_ACCESS_BLOCK, ContainerSettings
 from proxy.store.store import ObjectStore
 from ring.text import plain_utf8
 
 
 class Policies:
-    """The operations on bucket policies."""
+    """The operations on bucket policies. `settle_s`: after so long every proxy knows new settings."""
 
-    def __init__(self, store: ObjectStore) -> None:
+    def __init__(self, store: ObjectStore, settle_s: float = 0.0) -> None:
         self._store = store
+        self._settle_s = settle_s
 
     def operations(self) -> dict[str, Operation]:
         """All of them, by name."""
@@ -58,14 +63,14 @@ class Policies:
 
     async def delete_policy(self, call: Call) -> Response:
         """DeleteBucketPolicy."""
-        await self._store.update_container(call.account, call.bucket, {POLICY: ""})
+        await change_settings(self._store, call, {POLICY: ""}, self._settle_s)
         return Response(204)
 
     async def put_policy(self, call: Call) -> Response:
         """PutBucketPolicy. Raises MalformedPolicy, and AccessDenied for a public one that is blocked."""
         text, policy = await self._policy_of(call)
         await self._check_principals(policy)
-        info = await self._store.head_container(call.account, call.bucket)
+        info = await self._store.containers.confirmed_container(call.account, call.bucket)
         if policy.is_public and info.metadata.get(PUBLIC_ACCESS_BLOCK, "")[2:3] == "1":
             raise S3Error(
                 "AccessDenied", "The bucket's public access block (BlockPublicPolicy) forbids a public bucket policy."
@@ -79,8 +84,14 @@ class Policies:
                 "This policy would keep you from changing it. If that is intended, confirm it with the header "
                 "x-amz-confirm-remove-self-bucket-access: true; an administrator can still change it.",
             )
-        await change_settings(self._store, call, {POLICY: text})
+        only_gives = all(statement.allows for statement in policy.statements) and not await self._ever_had_policy(call)
+        await change_settings(self._store, call, {POLICY: text}, 0.0 if only_gives else self._settle_s)
         return Response(204)
+
+    async def _ever_had_policy(self, call: Call) -> bool:
+        """Whether the bucket has a policy or the record of a deleted one, which some proxy may still follow."""
+        catalog = await self._store.certain_catalog(CONTAINER, container_key(call.account, call.bucket))
+        return catalog is not None and POLICY.encode() in catalog.meta
 
     async def _policy_of(self, call: Call) -> tuple[str, Policy]:
         try:

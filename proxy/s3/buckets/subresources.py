@@ -28,7 +28,7 @@ from proxy.s3.xml import (
     document,
     read_body,
 )
-from proxy.store.settings import OWNER_ENFORCED
+from proxy.store.settings import OWNER_ENFORCED, PUBLIC_ACCESS_BLOCK
 from proxy.store.store import ObjectStore
 
 _LISTS: dict[str, str] = {
@@ -81,10 +81,14 @@ _REFUSED = (
 
 
 class Subresources:
-    """The operations on what buckets and objects do not have, and on tags."""
+    """The operations on what buckets and objects do not have, and on tags.
 
-    def __init__(self, store: ObjectStore) -> None:
+    `settle_s`: after so long every proxy knows new settings.
+    """
+
+    def __init__(self, store: ObjectStore, settle_s: float = 0.0) -> None:
         self._store = store
+        self._settle_s = settle_s
 
     def operations(self) -> dict[str, Operation]:
         """All of them, by name."""
@@ -126,7 +130,8 @@ class Subresources:
         if stored == OWNER_ENFORCED and call.settings.grants:
             raise S3Error("InvalidBucketAclWithObjectOwnership")
         if configuration.item:
-            await self._store.update_container(call.account, call.bucket, {configuration.item: stored})
+            blocks = configuration.item == PUBLIC_ACCESS_BLOCK and "1" in stored
+            await change_settings(self._store, call, {configuration.item: stored}, self._settle_s if blocks else 0.0)
         return Response(200)
 
     async def delete_configuration(self, configuration: Configuration, call: Call) -> Response:

@@ -1,7 +1,7 @@
 """GetBucketVersioning, PutBucketVersioning and ListObjectVersions.
 
 Versions can be kept once every device of the cluster can find them: a proxy of an earlier release would overwrite what it
-does not know. Where a bucket begins to keep versions, the answer comes when no proxy can take it for one without any more.
+does not know. PutBucketVersioning returns when every proxy follows the new state, also if it is repeated.
 
 Source: API_PutBucketVersioning and API_ListObjectVersions of the Amazon S3 API Reference.
 """
@@ -10,8 +10,6 @@ from __future__ import annotations
 
 from functools import partial
 from typing import Final
-
-import trio
 
 from proxy.http.message import Response
 from proxy.s3.buckets.changes import change_settings
@@ -25,7 +23,7 @@ from proxy.s3.settings import XML_BODY_BYTES_MAX
 from proxy.s3.xml import CONTENT_TYPE, child_text, document, element
 from proxy.store.model import ListedPrefix
 from proxy.store.object_lock import OBJECT_LOCK
-from proxy.store.settings import ENABLED, SOURCE, SUSPENDED, VERSIONING
+from proxy.store.settings import ENABLED, SOURCE, SUSPENDED, VERSIONING, versioning_of
 from proxy.store.store import ObjectStore
 from proxy.store.version_listing import ListedVersion, VersionListing, list_versions
 from storage_node.timestamp import microseconds
@@ -53,7 +51,7 @@ class Versioning:
     async def get(self, call: Call) -> Response:
         """GetBucketVersioning: an empty document where versioning was never set."""
         info = await self._store.head_container(call.account, call.bucket)
-        status = info.metadata.get(VERSIONING)
+        status = versioning_of(info.metadata)
         return Response(200, [CONTENT_TYPE], document(_ROOT, element("Status", status) if status else ""))
 
     async def put(self, call: Call) -> Response:
@@ -64,8 +62,7 @@ class Versioning:
             raise S3Error("IllegalVersioningConfigurationException")
         if (child_text(root, "MfaDelete") or "Disabled").strip() != "Disabled":
             raise S3Error("NotImplemented", "Deleting with multi-factor authentication is not implemented.")
-        metadata = (await self._store.head_container(call.account, call.bucket)).metadata
-        before = metadata.get(VERSIONING)
+        metadata = (await self._store.containers.confirmed_container(call.account, call.bucket)).metadata
         if status == ENABLED:
             check_devices(self._store)
         elif OBJECT_LOCK in metadata:
@@ -74,14 +71,9 @@ class Versioning:
                 "An Object Lock configuration is present on this bucket, so the versioning state cannot be changed."
             )
             raise S3Error("InvalidBucketState", message)
-        if status != before:
-            if SOURCE in metadata:
-                raise S3Error(
-                    "InvalidBucketState", "Versioning can be changed when the bucket's migration is finished."
-                )
-            await change_settings(self._store, call, {VERSIONING: status})
-            if status == ENABLED:
-                await trio.sleep(self._settle_s)
+        if status != metadata.get(VERSIONING) and SOURCE in metadata:
+            raise S3Error("InvalidBucketState", "Versioning can be changed when the bucket's migration is finished.")
+        await change_settings(self._store, call, {VERSIONING: status}, self._settle_s)
         return Response(200)
 
     async def list_versions(self, call: Call) -> Response:

@@ -27,7 +27,8 @@ from urllib.parse import quote, unquote_to_bytes
 
 from proxy.http.dates import http_date
 from proxy.http.message import HeaderList, Request, parse_query
-from proxy.store.model import NoSuchAccount, NoSuchContainer
+from proxy.store.accounts import DELETED
+from proxy.store.model import NoSuchContainer
 from proxy.store.settings import signing_keys
 from proxy.swift.call import Service
 from proxy.swift.errors import SwiftError
@@ -127,11 +128,9 @@ def decorate(headers: HeaderList, parameters: Mapping[str, str], target: Target)
 
 
 async def _account_keys(service: Service, target: Target) -> Sequence[bytes]:
-    """The keys of the account. One that is not there has none."""
-    try:
-        return signing_keys((await service.store.head_account(target.account)).metadata)
-    except NoSuchAccount:
-        return ()
+    """The keys of the account, read from a majority. A missing or deleted account has none. Raises Unavailable."""
+    metadata = await service.store.account_metadata(target.account)
+    return () if metadata is None or DELETED in metadata else signing_keys(metadata)
 
 
 async def _signed_by_container(

@@ -10,7 +10,7 @@ from starlette.responses import Response, StreamingResponse
 
 from proxy.access.actions import Action
 from proxy.s3.errors import S3Error
-from proxy.store.model import ListedContainer, ListQuery, NoSuchAccount, NoSuchContainer
+from proxy.store.model import ListedContainer, ListQuery, NoSuchAccount, NoSuchContainer, Unavailable
 from proxy.store.settings import ENABLED, ContainerSettings
 from ringstead.api.console.buckets import archive
 from ringstead.api.console.buckets.access import readers
@@ -62,7 +62,7 @@ async def buckets(visit: Visit) -> Page:
     badges: dict[bytes, Cell] = {}
 
     async def look_at(name: bytes) -> None:
-        with suppress(NoSuchContainer):
+        with suppress(NoSuchContainer, Unavailable):
             badges[name] = await _badges(Bucket(visit, await visit.backend.store.settings(visit.user.account, name)))
 
     async with trio.open_nursery() as nursery:

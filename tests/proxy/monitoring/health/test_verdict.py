@@ -59,7 +59,7 @@ SIX = build_ring(ring_devices(6), part_power=6, replicas=3, seed=5)
             6,
             {0: DOWN, 3: DOWN, 1: DOWN, 4: DOWN},
             Level.FAILING,
-            "some requests fail: z1 and z2 are down; start one of them",
+            "writes fail: z1 and z2 are down; start one of them",
         ),
         (
             6,
