@@ -24,7 +24,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final, Literal, TypeAlias
 
 from proxy.store.entry import object_info
@@ -37,17 +37,18 @@ from proxy.store.leftover_segments import Take
 from proxy.store.model import NoSuchContainer, PreconditionFailed
 from proxy.store.names import ObjectName, split_object_key
 from proxy.store.object_lock import check_deletion
-from proxy.store.replicas.locking import hold_object, version_of
+from proxy.store.replicas.locking import DeviceTime, hold_object, version_of
 from proxy.store.replicas.newest import Version, find_certainly
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import is_version, own_name, version_id
 from storage_node.timestamp import wall_clock_us
-from storage_node.wire.operations import DeleteObject, Entry, Status
+from storage_node.wire.operations import DeleteObject, DeleteReleased, Entry, Status
 
 SETTLE_US: Final = 600_000_000
 """A row without its object stays so long: the object's writer may be about to write it, by a clock that is behind."""
 _SUCCESS: Final = frozenset((Status.APPLIED, Status.MISSING))
 
+Confirm: TypeAlias = Callable[[], Awaitable[None]]
 Settled: TypeAlias = Literal["deleted", "dropped", "early"]
 """What became of a row: its object is deleted; it meant nothing any more; it is too early to tell."""
 
@@ -76,44 +77,57 @@ class Expiry:
                 await store.expiry_queue.remove(row)
                 return "deleted"
         elif entry is not None:
-            await self._unlist(row.key, entry.timestamp)
+            await self._unlist(row.key, entry.timestamp, entry.timestamp - 1)
         if self._now_us() - row.queued_us < SETTLE_US:
             return "early"
         await store.expiry_queue.remove(row)
         return "dropped"
 
-    async def delete_version(self, version: Version, entry: Entry, take: Take) -> None:
-        """Delete exactly this version, and what it owns. Raises PreconditionFailed where it is not the newest any more."""
-        await self._delete(version, entry, take)
+    async def delete_version(self, version: Version, entry: Entry, take: Take, confirm: Confirm | None = None) -> None:
+        """Delete exactly this version, and what it owns. Raises PreconditionFailed where it has changed.
 
-    async def _delete(self, version: Version, entry: Entry, take: Take) -> None:
+        `confirm` runs while the object is locked, and raises to keep it. The devices refuse the deletion after the lock's
+        lease, so a stall cannot carry out an old decision.
+        """
+        await self._delete(version, entry, take, confirm)
+
+    async def _delete(self, version: Version, entry: Entry, take: Take, confirm: Confirm | None = None) -> None:
         """Delete this very version. Raises PreconditionFailed where it is not what a majority has."""
         store = self._store
+        stored = ObjectName(*split_object_key(version.key))
         noted = await store.leftover_segments.note_version(version)
+        time = DeviceTime()
 
         def check(newest: Entry | None) -> None:
             if newest is None or version_of(newest) != version_of(entry):
                 raise PreconditionFailed("the object has changed", "X-Delete-At", racing=True)
-            check_deletion(object_info(newest).metadata, self._now_us(), bypass=False)
+            check_deletion(object_info(newest).metadata, min(self._now_us(), time.now_us), bypass=False)
 
         store.cluster.observe(version.key, max(entry.timestamp, entry.meta_timestamp))
-        hold = await hold_object(store.cluster, version.key, check)
-        deletion = DeleteObject(hold.placement.hash, version.key, entry.timestamp + 1, hold.timestamp)
-        await hold.commit(deletion, _SUCCESS)
-        await self._unlist(version.key, entry.timestamp + 1)
-        stored = ObjectName(*split_object_key(version.key))
+        hold = await hold_object(store.cluster, version.key, check, time=time)
+        try:
+            if confirm is not None:
+                await confirm()
+        except BaseException:
+            await hold.release()
+            raise
+        # Nothing overwrites a version with an id, so its tombstone can have the present time and last as others do.
+        kind, timestamp = (
+            (DeleteReleased, hold.timestamp) if is_version(stored) else (DeleteObject, entry.timestamp + 1)
+        )
+        await hold.commit(kind(hold.placement.hash, version.key, timestamp, hold.timestamp), _SUCCESS)
+        await self._unlist(version.key, timestamp, entry.timestamp)
+        named = is_version(stored) or store.containers.last_settings(stored).versioning
         with expiring():
-            await store.events.removed(
-                own_name(stored), hold.timestamp, version_id(stored) if is_version(stored) else ""
-            )
+            await store.events.removed(own_name(stored), hold.timestamp, version_id(stored) if named else "")
         if noted is not None:
             await store.leftover_segments.clear(noted.leftover, take, self._now_us())
 
-    async def _unlist(self, key: bytes, timestamp: int) -> None:
+    async def _unlist(self, key: bytes, timestamp: int, deleted_timestamp: int) -> None:
         target = ObjectName(*split_object_key(key))
         try:
             if await self._store.containers.versioning(target):
-                await self._store.versions.unlist(target, timestamp, timestamp - 1)
+                await self._store.versions.unlist(target, timestamp, deleted_timestamp)
             else:
                 await self._store.put_row(*target, timestamp, 0, 0, b"", deleted=True)
         except NoSuchContainer:

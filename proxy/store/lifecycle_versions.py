@@ -53,17 +53,20 @@ def due_versions(
     open_end: bool,
     until_us: int,
     day_us: int = DAY_US,
+    behind_us: int = 0,
 ) -> list[DueVersion]:
     """Those that ended by `until_us`.
 
     `behind`: name and id that the page before this one ended with, if more versions of that name could follow. `open_end`:
-    more of the last name may follow now.
+    more of the last name may follow now. `behind_us`: the time that the row of `behind` shows, which for a rule's delete
+    marker is later than its id.
     """
     rules = tuple(rules)
+    behind_us = max(behind_us, microseconds(parse_id(behind[1])))
     due: list[DueVersion] = []
     for name, group in groupby(items, lambda item: item.name):
         versions = list(group)
-        newer, covered_us = (KEPT_MAX, microseconds(parse_id(behind[1]))) if name == behind[0] else (-1, 0)
+        newer, covered_us = (KEPT_MAX, behind_us) if name == behind[0] else (-1, 0)
         for version in versions:
             modified_us = microseconds(version.row.timestamp)
             found: Ending | None = None

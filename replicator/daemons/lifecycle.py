@@ -15,8 +15,8 @@ was deleted is gone, and reading is paced.
 What a rule says, and whether an object may go, is the store's business (here a protocol). It is told up to which moment
 things are due: `CLOCK_ERROR_DAYS` before now.
 
-Assumed of clocks: that of the machine which stored an object and that of the one which deletes it are together less than
-fifteen minutes wrong. Then nothing goes before its time. (S3 clients are refused beyond the same fifteen minutes.)
+"Now" is the time that the clocks of a majority of the machines have reached, so one wrong clock ends nothing early. The
+margin allows for an object that was stamped up to fifteen minutes in the past.
 
 Invariants: memory does not grow with the number of objects; a walk counts as done only if nothing in it failed.
 """
@@ -165,7 +165,10 @@ class _Walk:
 
 
 class Lifecycle:
-    """One node's. `now_us` is the wall clock in microseconds; without a path every start begins all walks anew."""
+    """One node's. Without a path every start begins all walks anew.
+
+    `now_us` is the time that a majority of the machines has reached, in microseconds; 0 while that is not known.
+    """
 
     def __init__(
         self,
@@ -312,6 +315,8 @@ class Lifecycle:
 
     def _due(self) -> list[Bucket]:
         """The buckets of this node that today's walk is not through with, but for those that failed a moment ago."""
+        if not self._now_us():
+            return []
         today = self._today()
         return [
             bucket

@@ -7,18 +7,19 @@ Idea: the listing gives candidates: rows with name, size and time, under the pre
 looked at itself, on all devices that can be reached, and the rules are applied to what it is now. It is deleted as that very
 version (proxy.removal.expiry): an overwrite, new tags or new metadata that come in between save it.
 
-Where the bucket keeps versions, an object that ended gets a delete marker in place of its deletion, on the same condition.
-First of all the listing of versions is gone through, for covered versions and delete markers that have ended
-(proxy.store.lifecycle_versions).
+Where the bucket keeps versions, an object that ended gets a delete marker in place of its deletion, on the same condition
+(proxy.removal.markers). First of all the listing of versions is gone through, for covered versions and delete markers that
+have ended (proxy.store.lifecycle_versions).
 
-Rules are read from a majority, again after `RULES_S` and after each wait for the pace. So a rule that was removed or
-narrowed deletes nothing any more after so many seconds, even where the daemon was paused in between.
+Rules are read from a majority, again after `RULES_S`, and are checked once more while the object is locked. So a rule that
+was removed or narrowed starts no deletion after so many seconds. One that has started ends with the lock's lease.
 
 Rejected: entries in the queue of expiry for each object (a changed rule would mean writing all of them anew).
 
 Invariants:
 - Nothing is deleted that the rules, as a majority had them in the last `RULES_S`, do not end at or before `until_us`.
 - Where devices that are needed don't answer, nothing is deleted.
+- No deletion and no delete marker beats a write that is later than the version that ended.
 """
 
 from __future__ import annotations
@@ -26,12 +27,15 @@ from __future__ import annotations
 import os
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple
 
 import trio
 from xxhash import xxh3_64_intdigest
 
 from proxy.removal.expiry import Expiry
+from proxy.removal.markers import cover_version
 from proxy.s3.errors import S3Error
 from proxy.s3.objects.upload_store import UploadStore
 from proxy.s3.request.headers import tags_of
@@ -39,7 +43,6 @@ from proxy.s3.settings import S3Settings
 from proxy.store.cache import remember
 from proxy.store.catalogs import is_live, items_of
 from proxy.store.entry import CorruptEntry, object_info
-from proxy.store.events.publisher import expiring
 from proxy.store.expiry_queue import lead_of
 from proxy.store.leftover_segments import Take
 from proxy.store.lifecycle import (
@@ -57,8 +60,6 @@ from proxy.store.lifecycle import (
 )
 from proxy.store.lifecycle_versions import DueVersion, complete_names, due_versions, lines_needed, still_due
 from proxy.store.model import (
-    Conditions,
-    DeleteMarker,
     ListedObject,
     ListQuery,
     NoSuchContainer,
@@ -75,7 +76,7 @@ from proxy.store.settings import SOURCE
 from proxy.store.store import ObjectStore
 from proxy.store.upload_names import initiated_us, split_marker
 from proxy.store.version_listing import ListedVersion, list_versions
-from proxy.store.version_names import NULL, version_id
+from proxy.store.version_names import stored_name, version_id
 from storage_node.timestamp import microseconds, wall_clock_us
 
 PAGE: Final = 1_000
@@ -84,7 +85,8 @@ CONCURRENCY: Final = 16
 ATTEMPTS: Final = 3
 """At an object that changes while it is looked at."""
 _IN_VERSIONS: Final = b"\x00v"
-"""How the marker of a page of versions begins: the object's name follows, NUL, and perhaps a version's id."""
+"""How the marker of a page of versions begins: the object's name follows, NUL, and perhaps a version's id, NUL and the time
+that its row shows."""
 _VERSIONS_DONE: Final = b"\x00"
 """The marker of the first page of objects, where versions were gone through before."""
 _ROWS_A_TURN: Final = 100
@@ -158,7 +160,7 @@ class Expiration:
             marker=listing.next_marker if listing.truncated else behind(prefix),
             row_count=page.row_count + len(rows),
             expired=expired,
-            failed=page.failed + failed,
+            failed=page.failed + failed + listing.container.consistency.degraded,
         )
 
     # ------------------------------------------------------------------------------------------------------------- rules
@@ -179,6 +181,11 @@ class Expiration:
         rules = unpack(await self._packed_rules(account, bucket))
         remember(self._rules, place, (began_s, rules))
         return rules
+
+    async def _confirm(self, target: ObjectName, rules: Rules, kept: bool) -> None:
+        """Raise PreconditionFailed if the rules have changed since a decision, or whether the bucket keeps versions."""
+        if await self._keeps_versions(target) != kept or await self._current_rules(*target[:2]) != rules:
+            raise PreconditionFailed("the bucket's settings have changed", "", racing=True)
 
     # ----------------------------------------------------------------------------------------------------------- objects
 
@@ -221,40 +228,48 @@ class Expiration:
 
     async def _settle(self, target: ObjectName, look_first: bool, until_us: int, take: Take) -> str | None:
         """Delete an object if it has ended; -> by which rule. Raises StoreError, CorruptEntry."""
-        kept = await self._keeps_versions(target)
         if look_first:
             newest = (
                 self._store.versions.newest(target)
-                if kept
+                if await self._keeps_versions(target)
                 else find_version(self._store.cluster, target.key, data=False)
             )
-            if await self._ended_by(target, await newest, until_us) is None:
+            version = await newest
+            rules = await self._current_rules(target.account, target.container)
+            if not version.degraded and self._ended_by(rules, target, version, until_us) is None:
                 return None  # tags that are not the rule's: most objects, perhaps
-        for attempt in range(ATTEMPTS):
-            if kept:
-                version = await self._store.versions.newest(target, certain=True)
-            else:
-                version = await find_certainly(self._store.cluster, target.key)
-            if version.entry is not None and version.entry.deleted:
-                await self._store.list_again(target.key)  # whoever deleted it died before its row went
-            rule_id = await self._ended_by(target, version, until_us)
-            if rule_id is None or version.entry is None:
-                return None
-            try:
-                if kept:
-                    entry = version.entry
-                    unchanged = Conditions(if_state=(entry.timestamp, entry.meta_timestamp))
-                    with expiring():
-                        await self._store.delete_object(*target, unchanged)
-                else:
-                    await self._expiry.delete_version(version, version.entry, take)
-                return rule_id
-            except PreconditionFailed:
-                if attempt == ATTEMPTS - 1:
-                    raise
-        return None
+        for _ in range(ATTEMPTS - 1):
+            with suppress(PreconditionFailed):
+                return await self._try_to_end(target, until_us, take)
+        return await self._try_to_end(target, until_us, take)
 
-    async def _ended_by(self, target: ObjectName, version: Version, until_us: int) -> str | None:
+    async def _try_to_end(self, target: ObjectName, until_us: int, take: Take) -> str | None:
+        """One attempt of `_settle`. Raises PreconditionFailed if the object or the settings change meanwhile."""
+        store = self._store
+        kept = await self._keeps_versions(target)
+        version = await (
+            store.versions.newest(target, certain=True) if kept else find_certainly(store.cluster, target.key)
+        )
+        entry = version.entry
+        if version.degraded:
+            raise Unavailable("too few devices that should have this object answer; retry")
+        if entry is None:
+            return None
+        if entry.deleted or object_info(entry).delete_marker:
+            await store.list_again(version.key)  # whoever deleted it died before its row went
+            return None
+        rules = await self._current_rules(target.account, target.container)
+        rule_id = self._ended_by(rules, target, version, until_us)
+        if rule_id is None:
+            return None
+        confirm = partial(self._confirm, target, rules, kept)
+        if kept:
+            await cover_version(store, target, version, confirm)
+        else:
+            await self._expiry.delete_version(version, entry, take, confirm)
+        return rule_id
+
+    def _ended_by(self, rules: Rules, target: ObjectName, version: Version, until_us: int) -> str | None:
         """The rule by which a version has ended; None: there is none, or nothing to end."""
         if not version.live:
             return None
@@ -263,7 +278,7 @@ class Expiration:
         if info.delete_marker:
             return None
         candidate = Candidate(target.name, info.size_bytes, info.modified_us, tags_of(info.metadata))
-        found = ending(await self._current_rules(target.account, target.container), candidate, self._day_us)
+        found = ending(rules, candidate, self._day_us)
         return found.rule.id if found is not None and found.at_us <= until_us else None
 
     # ---------------------------------------------------------------------------------------------------------- versions
@@ -278,7 +293,8 @@ class Expiration:
     async def _expire_versions(self, page: Page, account: str, bucket: bytes, until_us: int, take: Take) -> Page:
         """Delete covered versions and delete markers that ended, of the next names."""
         assert page.marker is not None
-        name, _, behind_id = page.marker[len(_IN_VERSIONS) :].partition(b"\x00")
+        name, _, rest = page.marker[len(_IN_VERSIONS) :].partition(b"\x00")
+        behind_id, _, behind_time = rest.partition(b"\x00")
         rules = await self._current_rules(account, bucket)
         prefix = next_prefix(prefixes_of(rules, versions=True), name)
         if prefix is None:
@@ -293,18 +309,21 @@ class Expiration:
         items = [item for item in listing.items if isinstance(item, ListedVersion)]
         whole = complete_names(items, truncated=listing.truncated)
         open_end = listing.truncated and len(whole) == len(items)
-        due = due_versions(rules, whole, begun, open_end=open_end, until_us=until_us, day_us=self._day_us)
+        behind_us = int(behind_time or 0)
+        due = due_versions(
+            rules, whole, begun, open_end=open_end, until_us=until_us, day_us=self._day_us, behind_us=behind_us
+        )
         expired, failed = await self._delete_versions(account, bucket, due, until_us, take)
         if open_end:
             last, version = listing.next_marker
-            following = last + b"\x00" + version.encode()
+            following = b"%b\x00%b\x00%d" % (last, version.encode(), microseconds(items[-1].row.timestamp))
         else:
             following = whole[-1].name + b"\x00" if listing.truncated else behind(prefix)
         return page._replace(
             marker=_IN_VERSIONS + following,
             row_count=page.row_count + len(items),
             expired=expired,
-            failed=page.failed + failed,
+            failed=page.failed + failed + listing.container.consistency.degraded,
         )
 
     async def _delete_versions(
@@ -323,7 +342,7 @@ class Expiration:
             async with turns[version.name], limit:
                 await take()
                 try:
-                    by = await self._settle_version(ObjectName(account, bucket, version.name), version, until_us)
+                    by = await self._settle_version(ObjectName(account, bucket, version.name), version, until_us, take)
                     expired.update([by] if by is not None else [])
                 except (NoSuchObject, ObjectLocked):
                     pass  # somebody else has deleted it; or it stays until another day
@@ -335,17 +354,20 @@ class Expiration:
                 nursery.start_soon(settle, version)
         return expired, failed
 
-    async def _settle_version(self, target: ObjectName, due: DueVersion, until_us: int) -> str | None:
+    async def _settle_version(self, target: ObjectName, due: DueVersion, until_us: int, take: Take) -> str | None:
         """Delete a version if it has ended as it is now; -> by which rule. Raises StoreError, CorruptEntry."""
         rules = await self._current_rules(target.account, target.container)
-        try:
-            info = await self._store.head_object(*target, raw_manifest=True, version=due.version)
-        except DeleteMarker as marker:
-            info = marker.info
+        stored = stored_name(target, due.version)
+        assert stored is not None
+        version = await find_certainly(self._store.cluster, stored.key)
+        if version.entry is None or version.entry.deleted:
+            await self._store.list_again(stored.key)  # whoever deleted it died before its row went
+            return None
+        info = object_info(version.entry)
         query = ListQuery(prefix=target.name, limit=lines_needed(rules))
         listing = await list_versions(self._store.containers, target.account, target.container, query)
-        newest = await self._store.versions.newest(target)
-        if info.consistency.degraded or listing.container.consistency.degraded or newest.degraded:
+        newest = await self._store.versions.newest(target, certain=True)
+        if listing.container.consistency.degraded or newest.degraded:
             raise Unavailable("too few devices that should know this object's versions answer; retry")
         lines = [item for item in listing.items if isinstance(item, ListedVersion) and item.name == target.name]
         if not lines or lines[0].version != version_id(name_of(newest)):
@@ -354,11 +376,7 @@ class Expiration:
         found = still_due(rules, due, candidate, lines, self._day_us)
         if found is None or found.at_us > until_us:
             return None
-        # Only a null version can be overwritten, and only tags can take a version out of a rule.
-        changeable = due.version == NULL or found.rule.tags
-        unchanged = Conditions(if_state=(info.timestamp, info.meta_timestamp) if changeable else None)
-        with expiring():
-            await self._store.delete_object(*target, unchanged, due.version)
+        await self._expiry.delete_version(version, version.entry, take, partial(self._confirm, target, rules, True))
         return found.rule.id
 
     # ----------------------------------------------------------------------------------------------------------- uploads
@@ -380,7 +398,7 @@ class Expiration:
                     continue
                 await take()
                 found = upload_ending(await self._current_rules(account, bucket), *for_upload)
-                if found is None:
+                if found is None or found.at_us > until_us:
                     continue
                 try:
                     upload = await self._uploads.find(account, bucket, key, upload_id)
