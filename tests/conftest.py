@@ -75,6 +75,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory, real_processes: None) -> I
     """One cluster with the default shape for all tests that do not harm it."""
     made = TestCluster(tmp_path_factory.mktemp("cluster") / "data")
     made.start()
+    made.shared = True
     yield made
     made.stop()
 

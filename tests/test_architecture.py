@@ -83,6 +83,8 @@ PURE = {
 }
 """What some rooms and files never import, since their decisions are free of it."""
 
+SLEEP = re.compile(r"(?<![`\w])time\.sleep\b|^from time import .*\bsleep\b", re.MULTILINE)
+HIDDEN_SLEEP = re.compile(r"Event\(\)\.wait\(\w|select\(\[\], \[\], \[\]")
 PROSE = re.compile(r'""".*?"""|#[^\n]*', re.DOTALL)
 """Docstrings and comments. Parsing every file for them would take half a minute."""
 FILE_NAME = re.compile(r"(?<![\w/.*-])[\w/-]+\.py\b")
@@ -289,16 +291,11 @@ def test_files_and_modules_that_texts_name_exist() -> None:
 
 
 def test_nothing_sleeps_in_threads() -> None:
-    """No `time.sleep`: what waits, waits for something."""
+    """No `time.sleep`: what waits, waits for a condition. Tests may not sleep in another way either."""
     wrong = [
-        f"{path.relative_to(ROOT)}:{node.lineno}"
+        str(path.relative_to(ROOT))
         for room in [*MAY_IMPORT, "tests", "bench"]
         for path in python_files(room)
-        if "time.sleep" in (text := path.read_text())
-        for node in ast.walk(ast.parse(text))
-        if isinstance(node, ast.Attribute)
-        and node.attr == "sleep"
-        and isinstance(node.value, ast.Name)
-        and node.value.id == "time"
+        if SLEEP.search(text := path.read_text()) or (room == "tests" and HIDDEN_SLEEP.search(text))
     ]
-    assert not wrong
+    assert wrong == ["tests/support/waiting.py"]

@@ -19,6 +19,7 @@ import requests
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
+from tests.conftest import ClusterFactory
 from tests.support.cluster import TestCluster
 
 SECRET = b"the plaintext of an encrypted object "
@@ -29,6 +30,7 @@ KMS = {"ServerSideEncryption": "aws:kms", "SSEKMSKeyId": "alias/payroll"}
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory, real_processes: None) -> Iterator[TestCluster]:
+    """For the tests that kill no process and change no key."""
     made = TestCluster(tmp_path_factory.mktemp("encrypted") / "data", "--devices-per-zone", "1").start()
     try:
         made.ringstead("key", "create", "payroll")
@@ -38,7 +40,18 @@ def cluster(tmp_path_factory: pytest.TempPathFactory, real_processes: None) -> I
 
 
 @pytest.fixture
+def own_cluster(make_cluster: ClusterFactory) -> TestCluster:
+    made = make_cluster("--devices-per-zone", "1")
+    made.ringstead("key", "create", "payroll")
+    return made
+
+
+@pytest.fixture
 def s3(cluster: TestCluster, bucket_name: str) -> Any:
+    return client_with_bucket(cluster, bucket_name)
+
+
+def client_with_bucket(cluster: TestCluster, bucket_name: str) -> Any:
     client = boto3.client(
         "s3",
         "us-east-1",
@@ -51,8 +64,9 @@ def s3(cluster: TestCluster, bucket_name: str) -> Any:
     return client
 
 
-def test_no_plaintext_reaches_a_disk(cluster: TestCluster, s3: Any, bucket_name: str) -> None:
+def test_no_plaintext_reaches_a_disk(own_cluster: TestCluster, bucket_name: str) -> None:
     """Whichever way an object comes, no file of the cluster holds it or its key, and it is readable after kill -9."""
+    cluster, s3 = own_cluster, client_with_bucket(own_cluster, bucket_name)
     s3.put_object(Bucket=bucket_name, Key="plain", Body=b"written before the default")
     rules = {"Rules": [{"ApplyServerSideEncryptionByDefault": {"SSEAlgorithm": "AES256"}}]}
     s3.put_bucket_encryption(Bucket=bucket_name, ServerSideEncryptionConfiguration=rules)
@@ -93,8 +107,9 @@ def test_no_plaintext_reaches_a_disk(cluster: TestCluster, s3: Any, bucket_name:
     assert swift("GET", "kms-30000", range="bytes=0-36,370000-370036").content.count(SECRET) == 2
 
 
-def test_the_operators_commands(cluster: TestCluster, s3: Any, bucket_name: str, tmp_path: Path) -> None:
+def test_the_operators_commands(own_cluster: TestCluster, bucket_name: str, tmp_path: Path) -> None:
     """Running proxies follow rotations and a new master key; mistakes get one line."""
+    cluster, s3 = own_cluster, client_with_bucket(own_cluster, bucket_name)
     s3.put_object(Bucket=bucket_name, Key="old", Body=SECRET, **KMS)
     backup = tmp_path / "keyring"
     assert "master add" in cluster.ringstead("key", "master", "rotate", check=False).stderr

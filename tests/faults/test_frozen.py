@@ -13,11 +13,12 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable
 
 import pytest
 import trio
 
+from tests.conftest import ClusterFactory
 from tests.faults.workload import Worker, make_workers, until_acknowledged
 from tests.support.cluster import TestCluster
 from tests.support.http_client import HttpClient
@@ -33,13 +34,10 @@ ANSWERED_S = 60.0
 process would not be answered at all: it stays frozen until the probes have their answers."""
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
-    """Three devices and two proxies, all of which run again when a test ends."""
-    options = ("--devices-per-zone", "1", "--workers", "2")
-    made = TestCluster(tmp_path_factory.mktemp("frozen") / "data", *options).start()
-    yield made
-    made.stop()
+@pytest.fixture
+def cluster(make_cluster: ClusterFactory) -> TestCluster:
+    """Three devices and two proxies for each test."""
+    return make_cluster("--devices-per-zone", "1", "--workers", "2")
 
 
 async def under_freeze(

@@ -1,18 +1,19 @@
 """kill -9 under load: of one process, of a proxy, of two of three replicas, and of everything at once.
 
 Every answer is judged as it comes (see workload.py): a lost or stale write, a wrong byte, an error that retries don't cure
-ends the test. `make test` kills everything three times, `make long` ten.
+ends the test. `make test-all` kills everything three times, `make long` ten.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import pytest
 import trio
 
 from storage_node.device.device import Device
+from tests.conftest import ClusterFactory
 from tests.faults.workload import Worker, make_workers, token_of, until_acknowledged
 from tests.support.cluster import TestCluster
 from tests.support.http_client import HttpClient
@@ -23,12 +24,10 @@ WRITES = 40
 DEATHS = 10 if os.environ.get("RINGSTEAD_FAULT_TESTS") == "all" else 3
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
-    """One with the default shape for all of these; each uses a container of its own and leaves all processes well."""
-    made = TestCluster(tmp_path_factory.mktemp("kills") / "data").start()
-    yield made
-    made.stop()
+@pytest.fixture
+def cluster(make_cluster: ClusterFactory) -> TestCluster:
+    """One with the default shape for each test."""
+    return make_cluster()
 
 
 async def under_load(workers: list[Worker], hurt: Callable[[], object], rounds: int) -> None:
@@ -101,10 +100,7 @@ async def test_two_of_three_replicas_are_gone(cluster: TestCluster) -> None:
 
 
 async def test_everything_dies_at_once_again_and_again(cluster: TestCluster) -> None:
-    """After each kill -9 of all processes under load every acknowledged write reads back; at the end fsck is clean.
-
-    The last one here: it stops the cluster.
-    """
+    """After each kill -9 of all processes under load every acknowledged write reads back; at the end fsck is clean."""
     workers = await make_workers(cluster)
     for _ in range(DEATHS):
         async with trio.open_nursery() as nursery:

@@ -7,7 +7,6 @@ says, the drained devices hold nothing and are out of the ring, and the old ring
 from __future__ import annotations
 
 import json
-import threading
 from collections.abc import Callable
 from typing import Any
 
@@ -23,7 +22,7 @@ from ringstead.rings.in_force import load_generations
 from storage_node.device.device import Device
 from storage_node.wire.operations import Entry, Space
 from tests.faults.devices import contents
-from tests.faults.workload import make_workers
+from tests.faults.workload import make_workers, until_acknowledged
 from tests.support.cluster import TestCluster
 from tests.support.waiting import until
 
@@ -41,6 +40,7 @@ async def test_a_zone_joins_and_a_node_is_drained_under_load(make_cluster: MakeC
         for worker in workers:
             nursery.start_soon(worker.run, stop)
             nursery.start_soon(keep_listing, worker, stop)
+        await until_acknowledged(workers, 100)  # so that there is something to move
         await trio.to_thread.run_sync(grow, cluster)
         await trio.to_thread.run_sync(drain, cluster)
         stop.set()
@@ -90,8 +90,6 @@ def state(cluster: TestCluster) -> Progress:
 
 def grow(cluster: TestCluster) -> None:
     """A fourth zone joins, slowed, paused, with a kill of the replicator; until it is done."""
-    wait = threading.Event()
-    wait.wait(2.0)  # of load, so that there is something to move
     assert rebalance(cluster, "grow", "--zones", "4", "--rate", "300kB")["added"] == ["z4d1", "z4d2"]
     assert [process.name for process in cluster.processes("storage")][-2:] == ["storage-z4d1", "storage-z4d2"]
     assert rebalance(cluster, "pause")["paused"]

@@ -11,7 +11,6 @@ import re
 import signal
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -21,6 +20,7 @@ from typing import Any
 import pytest
 
 from ringstead.one_machine.up import parse_exports
+from tests.support import waiting
 from tests.support.namespaces import Machine, Network, missing
 
 long = pytest.mark.skipif(os.environ.get("RINGSTEAD_NODE_TESTS") != "all", reason="set RINGSTEAD_NODE_TESTS=all")
@@ -31,10 +31,7 @@ DEADLINE_S = 600
 
 def until(condition: Callable[[], object], pause_s: float = 1.0) -> None:
     """Wait for something that must come."""
-    deadline_s = time.monotonic() + DEADLINE_S
-    while not condition():
-        assert time.monotonic() < deadline_s, "it did not happen"
-        threading.Event().wait(pause_s)
+    waiting.until(condition, "it did not happen", poll_s=pause_s, timeout_s=DEADLINE_S)
 
 
 class Host:
@@ -44,15 +41,18 @@ class Host:
         self.folder, self.address, self.namespace = folder, address, namespace
         self.state = folder / "state"
         self.endpoint = f"https://{address}:8080"
+        self.source: Path | None = None
+        """A folder with another version's source, which commands and the nodes that they start then run."""
         self._stack = stack
         stack.callback(self.kill)
 
     def run(self, *words: str | Path, code: int | None = 0, stdin: bytes = b"") -> str:
         """`ringstead WORDS`; -> its output, or its complaint where it is to fail."""
         inside = ("nsenter", f"--net=/run/netns/{self.namespace}") if self.namespace else ()
+        version = {"PYTHONPATH": str(self.source)} if self.source else {}
         done = subprocess.run(
             [*inside, sys.executable, "-m", "ringstead", *words],
-            env={**os.environ, "RINGSTEAD_NODE": str(self.folder / "node.toml")},
+            env={**os.environ, **version, "RINGSTEAD_NODE": str(self.folder / "node.toml")},
             cwd=self.folder,
             input=stdin,
             capture_output=True,

@@ -27,6 +27,7 @@ START_TIMEOUT_S = 300.0
 """Generous: a machine that runs other tests beside takes many times what an idle one does (4 s)."""
 STOP_TIMEOUT_S = 60.0
 UP_LINE = "Ringstead is up"
+SHARED = "later tests would meet the damage: use the fixture `make_cluster`"
 
 
 class Process(NamedTuple):
@@ -59,6 +60,8 @@ class TestCluster:
         self.options = (*options, "--xen" if xen else "--no-xen", "--api" if api else "--no-api")
         self.supervisor: subprocess.Popen[bytes] | None = None
         self.output = ""
+        self.shared = False
+        """Whether other tests use it too. Then nothing may kill or fence its parts."""
 
     @property
     def endpoint(self) -> str:
@@ -111,6 +114,7 @@ class TestCluster:
 
     def kill_all(self) -> None:
         """kill -9 of every process at once, the supervisor among them; returns when all are gone."""
+        assert not self.shared, SHARED
         supervisor = self.supervisor
         if supervisor is None:
             return
@@ -128,6 +132,7 @@ class TestCluster:
 
     def kill_supervisor(self) -> list[int]:
         """kill -9 of the supervisor alone; -> the pids that its services had, all of them gone."""
+        assert not self.shared, SHARED
         assert self.supervisor is not None
         pids = [process.pid for process in self.processes() if process.pid]
         ends = [os.pidfd_open(pid) for pid in pids]
@@ -145,6 +150,7 @@ class TestCluster:
 
     def kill(self, kind: str, index: int = 0, *, hold: bool = False, with_signal: str = "SIGKILL") -> Process:
         """Kill one service's process; -> what it was. With `hold` it stays down until `release`."""
+        assert not self.shared, SHARED
         process = self.processes(kind)[index]
         self.control("hold" if hold else "send", name=process.name, signal=with_signal)
         return process
@@ -167,7 +173,9 @@ class TestCluster:
     def ringstead(self, *arguments: str, check: bool = True) -> subprocess.CompletedProcess[str]:
         """Run `ringstead ARGUMENTS --data …` and give what came out."""
         command = [sys.executable, "-m", "ringstead", *arguments, "--data", str(self.data)]
-        return subprocess.run(command, capture_output=True, text=True, check=check, timeout=60)
+        done = subprocess.run(command, capture_output=True, text=True, check=check, timeout=60)
+        assert not (self.shared and arguments[:2] == ("device", "fence") and done.returncode == 0), SHARED
+        return done
 
     def command(self, *arguments: str, check: bool = True) -> subprocess.CompletedProcess[str]:
         """Run `ringstead ARGUMENTS`, which say themselves what they are about."""
@@ -183,10 +191,15 @@ class TestCluster:
 
 
 def free_port() -> int:
-    """A port that nobody listens at, below those that the kernel gives to outgoing connections."""
+    """A port that nobody listens at, below those that the kernel gives to outgoing connections.
+
+    Each of xdist's workers has its own share of the ports, because a port stays free until its server has started.
+    """
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    worker_count = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
     while True:
-        port = random.SystemRandom().randrange(7000, 9999, 2)  # the port after it is for the HTTP service
-        if is_port_free("127.0.0.1", port):
+        port = random.SystemRandom().randrange(7000 + 2 * worker, 9999, 2 * worker_count)
+        if is_port_free("127.0.0.1", port) and is_port_free("127.0.0.1", port + 1):  # that one is for the HTTP service
             return port
 
 

@@ -26,6 +26,7 @@ from ringstead.control_data.store_records import read_records
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.cluster_key import make_cluster_key
 from scheduler.database import open_engine
+from tests.conftest import ClusterFactory
 from tests.support.cluster import TestCluster
 from tests.support.postgresql import find_binaries, run_postgresql
 from tests.support.waiting import until
@@ -73,6 +74,10 @@ def source(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
 
 @pytest.fixture(scope="module")
 def file(source: TestCluster) -> Path:
+    return fill_and_back_up(source)
+
+
+def fill_and_back_up(source: TestCluster) -> Path:
     """A backup with a user, a quota, a master key, a named key, an event target, two buckets and a server."""
     data = source.data
     run(data, "user", "add", "alice", "--project", "photos")
@@ -135,9 +140,10 @@ def test_bucket_settings_are_reset_but_locks_stay(source: TestCluster, file: Pat
     assert "Nothing is missing" in run(data, "restore", file, "--only", "buckets", "--replace")
 
 
-def test_a_lost_machine_is_rebuilt(source: TestCluster, file: Path) -> None:
+def test_a_lost_machine_is_rebuilt(make_cluster: ClusterFactory) -> None:
     """From the backup alone: the old password works, all records are back, and they agree with the pool."""
-    data = source.data
+    source = make_cluster("--zones", "1", "--devices-per-zone", "1", "--workers", "1", xen=True)
+    data, file = source.data, fill_and_back_up(source)
     source.stop()
     pool = (data / "xensim").rename(data.parent / "pool")
     shutil.rmtree(data)

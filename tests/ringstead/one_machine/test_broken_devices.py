@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable
-from time import monotonic, sleep
+from time import monotonic
 from typing import Any
 from urllib.error import HTTPError
 
@@ -16,6 +16,7 @@ from storage_node.wire.client import PROGRESS_LOOK_S
 from tests.conftest import ClusterFactory
 from tests.ringstead.one_machine.test_up import swift
 from tests.support.cluster import TestCluster
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 
@@ -32,10 +33,7 @@ def shown(cluster: TestCluster, name: str) -> dict[str, Any]:
 
 def wait_for(cluster: TestCluster, condition: Callable[[], bool]) -> None:
     """Until something has come about, for minutes at most."""
-    give_up_s = monotonic() + 240
-    while not condition():
-        assert monotonic() < give_up_s, cluster.logs()
-        sleep(0.1)
+    until(condition, cluster.logs)
 
 
 def test_one_damaged_and_one_emptied_device_stop_nobody(make_cluster: ClusterFactory) -> None:

@@ -9,15 +9,14 @@ import socket
 import subprocess
 import sys
 import urllib.request
-from collections.abc import Iterator
 from pathlib import Path
-from time import monotonic, sleep
 from urllib.error import HTTPError
 
 import pytest
 
 from tests.conftest import ClusterFactory
 from tests.support.cluster import TestCluster
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 SMALL = ("--zones", "1", "--devices-per-zone", "1", "--workers", "1")
@@ -122,6 +121,8 @@ def test_status_shows_devices_and_backlog(cluster: TestCluster) -> None:
 
 def test_users_come_and_go(cluster: TestCluster) -> None:
     """A user made on the command line is listed, shown without secrets, and gone once removed."""
+    before = [user["user"] for user in json.loads(cluster.ringstead("user", "list", "--json").stdout)]
+    assert "admin:admin" in before
     made = json.loads(
         cluster.ringstead(
             *("user", "add", "carol", "--project", "music", "--email", "c@example.com", "--display-name", "Carol C"),
@@ -137,7 +138,7 @@ def test_users_come_and_go(cluster: TestCluster) -> None:
     assert json.loads(shown)["display_name"] == "Carol C"
     assert "carols-secret" not in shown
     users = [user["user"] for user in json.loads(cluster.ringstead("user", "list", "--json").stdout)]
-    assert users == ["admin:admin", "music:carol"]
+    assert sorted(users) == sorted([*before, "music:carol"])
     cluster.ringstead("user", "remove", "carol", "--project", "music")
     gone = cluster.ringstead("user", "show", "music:carol", check=False)
     assert (gone.returncode, gone.stdout) == (1, "")
@@ -200,25 +201,25 @@ def test_no_process_outlives_a_killed_supervisor(make_cluster: ClusterFactory) -
     assert b"box" in swift(cluster, "GET", "")
 
 
-def retried(cluster: TestCluster, method: str, path: str) -> bytes:
-    """A request as clients send it: again after 503, while proxies find back to two devices that were killed in a row."""
-    give_up_s = monotonic() + 30
-    while True:
+def create_container(cluster: TestCluster, name: str) -> None:
+    """As clients do: again after 503, while proxies reconnect to a device that was killed."""
+
+    def created() -> bool:
         try:
-            return swift(cluster, method, path)
+            swift(cluster, "PUT", name)
         except HTTPError as error:
-            if error.code != 503 or monotonic() > give_up_s:
+            if error.code != 503:
                 raise
-            sleep(0.1)
+            return False
+        return True
+
+    until(created, cluster.logs)
 
 
-@pytest.fixture(scope="module")
-def hurt(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TestCluster]:
-    """A cluster of three devices whose processes are killed now and then."""
-    options = ("--zones", "3", "--devices-per-zone", "1", "--workers", "1")
-    cluster = TestCluster(tmp_path_factory.mktemp("hurt") / "data", *options).start()
-    yield cluster
-    cluster.stop()
+@pytest.fixture
+def hurt(make_cluster: ClusterFactory) -> TestCluster:
+    """A cluster of three devices whose processes the test may kill."""
+    return make_cluster("--zones", "3", "--devices-per-zone", "1", "--workers", "1")
 
 
 @pytest.mark.parametrize("kind", ["storage", "daemons", "proxy"])
@@ -229,7 +230,7 @@ def test_a_killed_service_is_started_again(hurt: TestCluster, kind: str) -> None
     after = hurt.processes(kind)[0]
     assert after.pid not in (0, before.pid)
     assert after.deaths == before.deaths + 1
-    retried(hurt, "PUT", f"box-{kind}")
+    create_container(hurt, f"box-{kind}")
 
 
 def test_a_held_service_stays_down_until_released(hurt: TestCluster) -> None:
@@ -260,7 +261,7 @@ def test_services_are_started_again_without_the_fork_servers(hurt: TestCluster) 
     killed = hurt.kill("storage")
     hurt.wait_ready()
     assert hurt.processes("storage")[0].pid not in (0, killed.pid)
-    retried(hurt, "PUT", "box-again")
+    create_container(hurt, "box-again")
 
 
 def test_commands_without_a_cluster_say_so(tmp_path: Path) -> None:

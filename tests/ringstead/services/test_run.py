@@ -8,10 +8,9 @@ import select
 import signal
 import subprocess
 import sys
-import threading
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from time import monotonic
 
@@ -30,6 +29,7 @@ from storage_node.errors import DeviceInUse
 from storage_node.wire.client import DeviceClient
 from storage_node.wire.operations import GetStatistics, Statistics
 from tests.support.cluster import free_port
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 NODES = ("127.0.0.2", "127.0.0.3", "127.0.0.4")
@@ -242,15 +242,6 @@ def proxy_epochs(node: Node) -> list[int]:
     """Of the rings that a node's proxy follows."""
     epochs: list[int] = ask(node.folder / "run" / "proxy.control", "statistics")["epochs"]
     return epochs
-
-
-def until(condition: Callable[[], bool], what: str) -> None:
-    """Wait for something that running processes bring about."""
-    deadline_s = monotonic() + 30
-    waiting = threading.Event()
-    while not condition():
-        assert monotonic() < deadline_s, what
-        waiting.wait(0.05)
 
 
 def test_a_wrong_key_opens_nothing(nodes: list[Node]) -> None:

@@ -77,7 +77,7 @@ def test_two_controllers_share_a_database(engine: Engine) -> None:
 def test_a_controller_that_was_stopped_lets_go_of_nothing(engine: Engine) -> None:
     """One that wakes after another has taken its task up changes no claim, however late it finds out."""
     world = World(engine=engine, claims=SqlClaims(engine, lambda: EPOCH_S))
-    trio.run(_overtaken, world, clock=MockClock(autojump_threshold=0.02))
+    trio.run(_overtaken, world, clock=MockClock(autojump_threshold=0))
 
 
 def _taken_twice(world: World) -> tuple[TaskRecord, TaskRecord]:
@@ -117,7 +117,7 @@ async def _overtaken(world: World) -> None:
 def test_a_controller_that_was_stopped_claims_nothing(engine: Engine) -> None:
     """One that wakes after another has taken its task up claims no host and no byte, in whichever stage it was stopped."""
     world = World(engine=engine, claims=SqlClaims(engine, lambda: EPOCH_S))
-    trio.run(_claiming_late, world, clock=MockClock(autojump_threshold=0.02))
+    trio.run(_claiming_late, world, clock=MockClock(autojump_threshold=0))
 
 
 async def _claiming_late(world: World) -> None:

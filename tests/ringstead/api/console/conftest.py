@@ -7,8 +7,11 @@ from collections.abc import Iterator
 import pytest
 from playwright.sync_api import Browser
 
+from tests.conftest import ClusterFactory
 from tests.ringstead.api.console.browser import CHROMIUM, Tab, chromium
 from tests.support.cluster import TestCluster
+
+SHAPE = ("--devices-per-zone", "1", "--workers", "1")
 
 
 @pytest.fixture(scope="module")
@@ -29,7 +32,7 @@ def with_pools() -> bool:
 def console_cluster(tmp_path_factory: pytest.TempPathFactory, with_pools: bool) -> Iterator[TestCluster]:
     """Three devices."""
     data = tmp_path_factory.mktemp("console") / "data"
-    cluster = TestCluster(data, "--devices-per-zone", "1", "--workers", "1", xen=with_pools, api=True).start()
+    cluster = TestCluster(data, *SHAPE, xen=with_pools, api=True).start()
     yield cluster
     cluster.stop()
 
@@ -37,7 +40,23 @@ def console_cluster(tmp_path_factory: pytest.TempPathFactory, with_pools: bool) 
 @pytest.fixture
 def tab(browser: Browser, console_cluster: TestCluster) -> Iterator[Tab]:
     """Not signed in yet. The test fails if a script does."""
-    opened = Tab(browser, console_cluster)
+    yield from _open_tab(browser, console_cluster)
+
+
+@pytest.fixture
+def own_console_cluster(make_cluster: ClusterFactory, with_pools: bool) -> TestCluster:
+    """For a test that kills, fences or adds parts of a cluster."""
+    return make_cluster(*SHAPE, xen=with_pools, api=True)
+
+
+@pytest.fixture
+def own_tab(browser: Browser, own_console_cluster: TestCluster) -> Iterator[Tab]:
+    """A tab on a cluster that no other test uses."""
+    yield from _open_tab(browser, own_console_cluster)
+
+
+def _open_tab(browser: Browser, cluster: TestCluster) -> Iterator[Tab]:
+    opened = Tab(browser, cluster)
     yield opened
     opened.page.close()
     assert opened.faults == []

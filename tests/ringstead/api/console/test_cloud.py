@@ -29,6 +29,10 @@ _LIT = "canvas => canvas.getContext('2d').getImageData(0, 0, canvas.width, canva
 
 @pytest.fixture(scope="module")
 def admin(console_cluster) -> Console:
+    return prepared_admin(console_cluster)
+
+
+def prepared_admin(console_cluster) -> Console:
     """Has made the flavor `nano` and the public image `linux`."""
     user = Console(console_cluster, console_cluster.credentials["ST_USER"], console_cluster.credentials["ST_KEY"])
     user.press("/servers/flavors", "Create flavor", new_name="nano", vcpus="1", memory="128 MiB", disk="4 MiB")
@@ -254,9 +258,10 @@ def test_a_server_is_created_watched_given_a_volume_and_deleted(tab, admin):
     expect(tab.page.get_by_role("row", name="disk")).to_contain_text("available")
 
 
-def test_a_server_whose_pool_is_down_does_not_look_active(admin, console_cluster):
-    """The list says so, as the command line does. The simulator stays down, so this is the last test."""
+def test_a_server_whose_pool_is_down_does_not_look_active(own_console_cluster):
+    """The list says so, as the command line does."""
+    admin = prepared_admin(own_console_cluster)
     admin.press("/servers", "Create server", new_name="unseen", network="")
     wait_until(lambda: " backed up" in admin.page("/", {}), "the overview's count of backups")
-    console_cluster.kill("xensim", hold=True)
+    own_console_cluster.kill("xensim", hold=True)
     wait_until(lambda: ">pool down<" in admin.page("/servers", {"q": "unseen"}), "the pool's state")

@@ -107,8 +107,9 @@ def test_lists_with_odd_names(tab: Tab):
     tab.sees("Deleted the project 東京")
 
 
-def test_a_failure_shows_without_reloading(tab: Tab):
+def test_a_failure_shows_without_reloading(own_tab: Tab):
     """The overview reports a dead device, and the simulated loss of another zone takes it into account."""
+    tab = own_tab
     tab.sign_in()
     tab.sees("All data is safe")
     tab.cluster.kill("storage", 0, hold=True)
@@ -126,8 +127,9 @@ def test_a_failure_shows_without_reloading(tab: Tab):
     tab.sees("All objects could still be read and written")
 
 
-def test_fencing_a_device_and_slowing_a_service(tab: Tab):
+def test_fencing_a_device_and_slowing_a_service(own_tab: Tab):
     """The orders reach the processes."""
+    tab = own_tab
     tab.sign_in()
     tab.open("/devices")
     tab.click("Fence", row="z3d1")
@@ -141,8 +143,9 @@ def test_fencing_a_device_and_slowing_a_service(tab: Tab):
     tab.sees("3.0 MiB/s")
 
 
-def test_adding_a_device(tab: Tab):
+def test_adding_a_device(own_tab: Tab):
     """Only the plan that was shown is started, and afterwards the device serves."""
+    tab = own_tab
     tab.sign_in()
     tab.open("/devices")
     tab.click("Remove", row="z1d1")

@@ -59,7 +59,7 @@ class Operator:
         assert self.json(f"task wait {task}")["state"] == "done"
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def operator(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operator]:
     """A cluster with the server `web` in zone z1."""
     folder = tmp_path_factory.mktemp("backups")

@@ -116,7 +116,9 @@ def test_bad_input_is_one_line_and_leaves_nothing(shell: Shell, site: str, tmp_p
     """No image, key pair or server is made, no file is overwritten, and no secret is repeated."""
     Path("half").write_bytes(converted(tmp_path, "qcow2")[:400_000])
     shell("keypair create other --private-key secret")
-    create, wrong = "server create bad --flavor tiny --image cloud", f"--checksum {'0' * 64}"
+    Path("whole").write_bytes(b"an operating system".ljust(MIB, b"."))
+    shell("image create whole whole")
+    create, wrong = "server create bad --flavor tiny --image whole", f"--checksum {'0' * 64}"
     for line, cause in {
         "image create bad half": "truncated",
         "image create bad half --format vmdk": "it is qcow2",

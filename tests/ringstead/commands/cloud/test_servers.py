@@ -1,7 +1,6 @@
 """The scheduler as an operator has it: `ringstead up` with its simulated pools, driven through the command line alone.
 
-One story, told in order by one cluster, since each step stands on the ones before: servers from an image in three zones, a
-group kept apart, a volume, a move with its disks between hosts that share no storage, a host that dies, a zone emptied.
+Tests that kill or empty something have a cluster of their own. The tests of bad input share one, and leave it as it was.
 """
 
 from __future__ import annotations
@@ -13,7 +12,6 @@ import os
 import subprocess
 import sys
 import threading
-import time
 import tomllib
 import urllib.request
 from collections.abc import Iterator
@@ -29,6 +27,7 @@ from ringstead.cli import cli
 from ringstead.commands.cloud import client
 from ringstead.errors import RingsteadError
 from tests.support.cluster import TestCluster
+from tests.support.waiting import until
 from tests.support.xensim import running_xensim
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -98,41 +97,49 @@ class Cloud:
             return json.loads(response.read())
 
 
+@contextmanager
+def running_cloud(folder: Path) -> Iterator[Cloud]:
+    """A small cluster with an image in it."""
+    cluster = TestCluster(folder / "data", "--zones", "3", "--devices-per-zone", "1", "--workers", "1", xen=True)
+    try:
+        cluster.start().wait_ready()
+        (folder / "disk.raw").write_bytes(os.urandom(IMAGE_BYTES))
+        made = Cloud(cluster)
+        made.run("image", "create", "debian", str(folder / "disk.raw"))
+        _until_pools_are_up(made)
+        yield made
+    finally:
+        cluster.stop()
+
+
+@pytest.fixture
+def own_cloud(tmp_path: Path) -> Iterator[Cloud]:
+    """One without servers, for a single test."""
+    with running_cloud(tmp_path) as made:
+        yield made
+
+
 @pytest.fixture(scope="module")
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cloud]:
-    """A small cluster with an image in it."""
-    folder = tmp_path_factory.mktemp("cloud")
-    cluster = TestCluster(
-        folder / "data", "--zones", "3", "--devices-per-zone", "1", "--workers", "1", xen=True
-    ).start()
-    cluster.wait_ready()
-    (folder / "disk.raw").write_bytes(os.urandom(IMAGE_BYTES))
-    made = Cloud(cluster)
-    made.run("image", "create", "debian", str(folder / "disk.raw"))
-    _until_pools_are_up(made)
-    yield made
-    cluster.stop()
+    """One with the server `web1` in pool1, to which the volume `data` is attached."""
+    with running_cloud(tmp_path_factory.mktemp("cloud")) as made:
+        made.run("server", "create", "web1", "--flavor", "tiny", "--image", "debian", "--zone", "z1", "--wait")
+        made.run("volume", "create", "data", "--size", "1G", "--near", "web1", "--wait")
+        made.run("volume", "attach", "data", "web1", "--wait")
+        yield made
 
 
 def _until_pools_are_up(cloud: Cloud) -> None:
     """The simulator's pools are entered soon after the start, by the controller itself."""
-    for _ in range(60):
-        pools = cloud.run("pool", "list")
-        if len(pools) == 3 and all(pool["state"] == "up" and pool["hosts"] == 3 for pool in pools):
-            return
-        select_wait()
-    raise AssertionError(f"pools: {cloud.run('pool', 'list')}{cloud.cluster.logs()}")
+    until(
+        lambda: [(pool["state"], pool["hosts"]) for pool in cloud.run("pool", "list")] == [("up", 3)] * 3,
+        cloud.cluster.logs,
+    )
 
 
-def select_wait() -> None:
-    """A moment, between two looks at a process that tells nobody when it is done."""
-    import select
-
-    select.select([], [], [], 0.5)
-
-
-def test_the_demonstration(cloud: Cloud) -> None:
+def test_the_demonstration(own_cloud: Cloud) -> None:
     """What the scheduler is for, from an uploaded image to an emptied zone, and at the end all is as it is recorded."""
+    cloud = own_cloud
     # A server from the image into each zone.
     for zone in (1, 2, 3):
         made = cloud.run(
@@ -205,8 +212,9 @@ def _slave_with_a_server(cloud: Cloud) -> str:
     return f"{pool}-h3"
 
 
-def test_a_killed_controller_carries_on(cloud: Cloud) -> None:
+def test_a_killed_controller_carries_on(own_cloud: Cloud) -> None:
     """kill -9 of the controller in the middle of a build, a move and a deletion: each is finished by the next process."""
+    cloud = own_cloud
     spec = ("--flavor", "tiny", "--image", "debian", "--zone", "z1")
     for words in (
         ("server", "create", "phoenix", *spec),
@@ -233,9 +241,7 @@ def test_the_object_store_does_without_a_controller(tmp_path: Path, monkeypatch:
     try:
         with urllib.request.urlopen(f"{cluster.endpoint}/healthcheck", timeout=20) as response:
             assert response.status == 200
-        last_words, deadline = data / "logs" / "controller.err", time.monotonic() + 60
-        while not last_words.read_text() and time.monotonic() < deadline:  # it takes as long as the machine is busy
-            threading.Event().wait(0.1)
+        until((data / "logs" / "controller.err").read_text, "the controller says why it ends")
         refusal = Cloud(cluster).refusal("server", "list")
         assert "the controller does not start: " in refusal
         assert refusal.partition(" does not start: ")[2] in cluster.ringstead("status", check=False).stdout
@@ -290,7 +296,7 @@ def test_what_makes_no_sense_is_one_clear_line(cloud: Cloud) -> None:
     ):
         assert said in cloud.refusal(*words), words
     assert cloud.run("host", "list") == before
-    assert {server["name"] for server in cloud.run("server", "list")} == {"web1", "web2", "web3", "db1", "db2", "db3"}
+    assert {server["name"] for server in cloud.run("server", "list")} == {"web1"}
 
 
 def test_a_server_that_fits_nowhere_fails_and_leaves_nothing(cloud: Cloud) -> None:
@@ -346,7 +352,10 @@ def test_pools_that_cannot_be_used_are_refused(cloud: Cloud) -> None:
 
 def test_no_password_is_to_be_found(cloud: Cloud) -> None:
     """Pools' passwords are in no log, no answer, no process's arguments, and not readable in what is on disk."""
-    secret = "wr0ng-pa55word"
+    secret, url = "wr0ng-pa55word", cloud.run("pool", "list")[0]["url"]
+    assert secret not in cloud.refused(
+        "pool", "add", "other", url, "--zone", "z1", environment={"RINGSTEAD_POOL_PASSWORD": secret}
+    )
     texts = [path.read_text(errors="replace") for path in (cloud.cluster.data / "logs").iterdir()]
     texts += [Path(f"/proc/{process.pid}/cmdline").read_text() for process in cloud.cluster.processes() if process.pid]
     texts += [cloud.raw("pool", "list", "--json").stdout]

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import json
-import time
 import urllib.request
 from typing import Any
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from tests.conftest import ClusterFactory
 from tests.support.cluster import TestCluster
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
 NAMES = [
@@ -49,8 +50,9 @@ def test_each_daemon_tells_its_backlog_and_its_rates(cluster: TestCluster) -> No
     assert "partitions that could not be settled" in cluster.ringstead("daemon", "replicator").stdout
 
 
-def test_pause_and_rate_survive_the_death_of_the_process(cluster: TestCluster) -> None:
+def test_pause_and_rate_survive_the_death_of_the_process(make_cluster: ClusterFactory) -> None:
     """kill -9 of the daemons: the one that was paused stays paused, at the rate that it was given, until it is resumed."""
+    cluster = make_cluster("--devices-per-zone", "1", "--workers", "1")
     assert cluster.ringstead("daemon", "auditor", "pause").stdout.splitlines() == [
         "auditor is paused, also when its process begins anew",
         "`ringstead daemon auditor resume` lets it go on",
@@ -78,10 +80,10 @@ def test_pause_and_rate_survive_the_death_of_the_process(cluster: TestCluster) -
 
 def test_metrics_of_daemons_and_devices_are_on_the_proxies_page(cluster: TestCluster) -> None:
     """Backlog, age, pause and rate of each daemon, state and free space of each device, at the one /metrics."""
-    give_up_s = time.monotonic() + 30
     series: dict[str, set[str]] = {}
-    while not {"ringstead_device_up", "ringstead_auditor_done_part"} <= set(series) and time.monotonic() < give_up_s:
-        series = {}
+
+    def complete() -> bool:
+        series.clear()
         with urllib.request.urlopen(f"{cluster.endpoint}/metrics", timeout=20) as response:
             page = response.read().decode()
         for family in text_string_to_metric_families(page):
@@ -90,6 +92,9 @@ def test_metrics_of_daemons_and_devices_are_on_the_proxies_page(cluster: TestClu
                 series.setdefault(sample.name, set()).add(of)
                 if sample.name == "ringstead_device_up":
                     assert sample.value == 1.0
+        return {"ringstead_device_up", "ringstead_auditor_done_part"} <= set(series)
+
+    until(complete, lambda: sorted(series))
     for name in ("backlog", "oldest_seconds", "paused", "rate", "failures_total"):
         assert series[f"ringstead_daemon_{name}"] == set(NAMES)
     for name in ("up", "fenced", "full", "free_bytes", "writes_total"):

@@ -7,6 +7,7 @@ import subprocess
 
 import pytest
 
+from tests.conftest import ClusterFactory
 from tests.support.cluster import TestCluster
 
 pytestmark = pytest.mark.cluster
@@ -20,8 +21,9 @@ def refusal(done: subprocess.CompletedProcess[str]) -> str:
     return done.stderr
 
 
-def test_a_device_is_taken_out_of_service_and_back(cluster: TestCluster) -> None:
+def test_a_device_is_taken_out_of_service_and_back(make_cluster: ClusterFactory) -> None:
     """With a reason that all who ask are given; a second fence and a second release are refused."""
+    cluster = make_cluster("--workers", "1")
     said = cluster.ringstead("device", "fence", "z3d2", "--reason", "it [clicks] loudly").stdout
     try:
         assert "z3d2 takes no writes: it [clicks] loudly" in said

@@ -10,11 +10,9 @@ import contextlib
 import io
 import json
 import secrets
-import select
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -29,6 +27,7 @@ from scheduler.database import open_engine
 from scheduler.records.schema import sqlite_url
 from scheduler.records.tables import TASKS
 from tests.support.postgresql import find_binaries, run_postgresql
+from tests.support.waiting import until
 from tests.support.xensim import Xensim, running_xensim
 
 pytestmark = pytest.mark.cluster
@@ -154,7 +153,4 @@ def _held(simulator: Xensim) -> tuple[list[str], int]:
 
 
 def _until(holds: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + TIMEOUT_S
-    while not holds():
-        assert time.monotonic() < deadline, "it does not come to that"
-        select.select([], [], [], 0.1)
+    until(holds, "it does not come to that")
