@@ -1,4 +1,4 @@
-"""Release 0.1 and this version in one cluster, under load: forward, back, and forward for good."""
+"""Earlier releases and this version in one cluster, under load: forward, back, and forward for good."""
 
 from __future__ import annotations
 
@@ -17,23 +17,68 @@ from botocore.exceptions import ClientError
 from ringstead.processes.life import READY_LINE, READY_VARIABLE
 from ringstead.settings.cluster_key import write_private
 from tests.nodes.checker import BUCKET, Checker
-from tests.nodes.site import Host, long, open_site
+from tests.nodes.features import Features
+from tests.nodes.site import QUICK, Host, long, open_site
 
-pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(3600), long]
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(3600)]
 NEW = Path(__file__).parents[2]
-RELEASE = "e4adeb6"
+FIRST_RELEASE = "e4adeb6"
+LAST_RELEASE = "3757f56"
 CONFIG = ("--config", "proxy.toml")
 
 
-@pytest.fixture
-def old(tmp_path: Path) -> Path:
-    """The source of the release."""
-    archive = subprocess.run(["git", "archive", RELEASE], cwd=NEW, capture_output=True, check=False)
+def source_of(commit: str, folder: Path) -> Path:
+    """Unpack a release into a new folder."""
+    archive = subprocess.run(["git", "archive", commit], cwd=NEW, capture_output=True, check=False)
     if archive.returncode:
-        pytest.skip(f"this checkout does not have commit {RELEASE}")
-    (tmp_path / "old").mkdir()
-    subprocess.run(["tar", "-x", "-C", tmp_path / "old"], input=archive.stdout, check=True)
-    return tmp_path / "old"
+        pytest.skip(f"this checkout does not have commit {commit}")
+    folder.mkdir()
+    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+    return folder
+
+
+def test_joined_nodes_are_upgraded_from_the_last_release(tmp_path: Path) -> None:
+    """While nodes go forward and back one at a time, each reads what the others wrote, and no acknowledged write is lost."""
+    old = source_of(LAST_RELEASE, tmp_path / "old")
+    with open_site(tmp_path, 3) as site:
+        one, two, three = hosts = site.hosts
+        for host in hosts:
+            host.source = old
+        tokens = one.init(one.disk(), *QUICK)
+        two.join(tokens[0], "z2", two.disk())
+        three.join(tokens[1], "z3", three.disk())
+        one.run("node", "apply", "--yes", "--wait")
+        assert list((old / "proxy" / "__pycache__").glob("server.*")), "the proxies do not run the release"
+        one.run("flavor", "create", "kept", "--memory", "1G", "--vcpus", "1", "--disk", "1G")
+        checker = Checker(site.client, one.credentials(), [host.endpoint for host in hosts])
+        checker.store_first()
+        features = Features(checker, site)
+        features.write(one, two, three)
+
+        def restart(host: Host, source: Path | None) -> None:
+            """As the manual says."""
+            host.run("node", "may-stop", "--wait", "300")
+            checker.endpoints = [other.endpoint for other in hosts if other is not host]
+            host.run("node", "stop")
+            checker.until_written(3)
+            host.source = source
+            host.run("node", "start")
+            checker.endpoints = [other.endpoint for other in hosts]
+            checker.until_written(6)
+
+        with checker.load():
+            restart(three, None)
+            features.write(one, three, two)
+            restart(two, None)
+            features.write(two, one, three)
+            restart(three, old)  # not the first node: its controller's database does not go back
+            features.verify()
+            restart(one, None)
+            restart(three, None)
+        one.until_well()
+        features.verify()
+        assert "kept" in one.run("flavor", "list")
+        checker.verify(three.endpoint)
 
 
 def documented_files() -> Iterator[tuple[str, str]]:
@@ -77,8 +122,10 @@ def set_up(hosts: list[Host], old: Path) -> None:
             (host.folder / name).write_text(re.sub(r"(writer = \d*)1\n", rf"\g<1>{number}\n", own))
 
 
-def test_rolling_upgrade_and_downgrade_under_load(old: Path, tmp_path: Path) -> None:
-    """No acknowledged write is lost in either direction, and versioning waits for `upgrade finish`."""
+@long
+def test_rolling_upgrade_and_downgrade_under_load(tmp_path: Path) -> None:
+    """From release 0.1, no acknowledged write is lost in either direction, and versioning waits for `upgrade finish`."""
+    old = source_of(FIRST_RELEASE, tmp_path / "old")
     with open_site(tmp_path, 3) as site, ExitStack() as stack:
         hosts, first = site.hosts, site.hosts[0]
         set_up(hosts, old)
