@@ -8,14 +8,16 @@ INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 STAMP := $(VENV)/.ringstead-setup
 DEV_STAMP := $(VENV)/.ringstead-dev-setup
 PACKAGES := old_imports ring storage_node replicator proxy scheduler ringstead
-SOURCES := $(wildcard $(PACKAGES) tests bench)
+SOURCES := $(wildcard $(PACKAGES) tests bench docs)
 ARGS ?=
 SEED ?= 1
 JOBS ?= 2
+BIOME := .ci/javascript/node_modules/.bin/biome
+SCRIPTS = $(shell grep -rlIE '^\#!.*\b(ba)?sh$$' .ci packaging tests --exclude-dir=node_modules)
 # Container images often set this. Tests start hundreds of processes, and each would compile the whole project.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup dev clients run test test-all as-user boot long sim check docs lock clean bench
+.PHONY: help setup dev clients run test test-all as-user boot packages long sim check check-shell check-javascript docs lock clean bench
 
 help:
 	@echo "make run [ARGS=…]    a cluster on this machine (ARGS go to \`ringstead up\`)"
@@ -23,9 +25,10 @@ help:
 	@echo "make test-all        the same with the tests that are marked cluster or slow"
 	@echo "make as-user         the tests as an ordinary user, in a new clone; for root"
 	@echo "make boot            a Debian image, built by debootstrap and booted in QEMU; for root"
+	@echo "make packages        the wheel, the sdist, the Debian package and the container, installed and used; for root"
 	@echo "make long            client and fault tests and crash points at full size"
 	@echo "make sim SEED=… [COUNT=…] [AREA=…]  a whole cluster on a virtual clock, with faults, from a seed"
-	@echo "make check           ruff and mypy"
+	@echo "make check           ruff, mypy, shellcheck and Biome (needs npm)"
 	@echo "make docs            the pages on settings and commands, from the code"
 	@echo "make bench [ARGS=…]  the benchmarks"
 	@echo "make clients         the clients of the first steps, aws and swift, in the virtual environment"
@@ -74,7 +77,14 @@ boot: $(DEV_STAMP)
 	RINGSTEAD_DEBIAN=$(CURDIR)/build/debian RINGSTEAD_CLOUD_INIT=$(CURDIR)/build/debian \
 		$(BIN)/python -m pytest tests/scheduler/first_boot tests/ringstead/commands/cloud/test_week.py $(ARGS)
 
-# These two clients need other versions of OpenStack's libraries than ours, so each gets its own environment.
+# The user `nobody` must be able to read this folder.
+PACKAGES_FOLDER ?= /var/tmp/ringstead-packages
+packages: $(DEV_STAMP) build/kubernetes/installed
+	$(BIN)/python tests/packages/prepare.py $(PACKAGES_FOLDER)
+	RINGSTEAD_PACKAGES=$(PACKAGES_FOLDER) PATH="$$PATH:$(CURDIR)/build/kubernetes/bin" $(BIN)/python -m pytest -ra tests/packages $(ARGS)
+
+# These programs need other versions of some libraries than ours, so each gets its own environment.
+build/kubernetes/installed: WANTED = kubernetes-validate==1.37.0
 build/horizon/installed: WANTED = horizon==27.0.0
 build/ansible/installed: WANTED = ansible==12.3.0 openstacksdk==4.7.1
 build/%/installed:
@@ -100,6 +110,18 @@ check: $(DEV_STAMP)
 	$(BIN)/ruff check $(SOURCES)
 	$(BIN)/ruff format --check $(SOURCES)
 	$(BIN)/mypy
+	@$(MAKE) --no-print-directory --keep-going check-shell check-javascript
+
+check-shell:
+	@command -v shellcheck >/dev/null || { echo "shell scripts are not checked: install shellcheck" >&2; exit 1; }
+	shellcheck $(SCRIPTS)
+
+check-javascript: .ci/javascript/node_modules/.package-lock.json
+	$(BIOME) lint --error-on-warnings
+
+.ci/javascript/node_modules/.package-lock.json: .ci/javascript/package-lock.json
+	@command -v npm >/dev/null || { echo "JavaScript is not checked: install Node.js with npm" >&2; exit 1; }
+	npm --prefix .ci/javascript ci --ignore-scripts --no-audit --no-fund --silent
 
 docs: $(STAMP)
 	$(BIN)/python docs/generate.py
@@ -116,5 +138,5 @@ lock: $(DEV_STAMP)
 	$(LOCK) --constraint=requirements-dev.lock --extra=clients --output-file=requirements-clients.lock pyproject.toml
 
 clean:
-	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis *.egg-info build dist
+	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis *.egg-info build dist .ci/javascript/node_modules
 	find $(SOURCES) -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -1,6 +1,6 @@
 """Builds and installs Ringstead in every supported way, for test_installed.py. Needs root, Debian's mirror and PyPI.
 
-    python tests/packages/prepare.py FOLDER [--only container|pip] [--python PYTHON]...
+    python tests/packages/prepare.py FOLDER [--only container|pip|wheel] [--python PYTHON]...
 
 FOLDER/base is a Debian root, made by debootstrap unless it is there. The Containerfile's steps run in copies of it, so
 no container engine or image registry is needed. The wheel, the sdist and the git URL (of HEAD) are installed by `nobody`,
@@ -69,8 +69,8 @@ def copy(root: Path, source: str, target: str) -> None:
     run("cp", "-a", *sources, inside)
 
 
-def install_with_pip(folder: Path, pythons: list[str]) -> None:
-    """Leaves the virtual environments FOLDER/home/wheel, sdist and git."""
+def install_with_pip(folder: Path, pythons: list[str], names: list[str]) -> None:
+    """Leaves a virtual environment FOLDER/home/NAME for each of the names: wheel, sdist or git."""
     home = folder / "home"
     shutil.rmtree(home, ignore_errors=True)
     run(
@@ -85,19 +85,20 @@ def install_with_pip(folder: Path, pythons: list[str]) -> None:
         "extra_groups": [],
         "env": os.environ | {"HOME": str(home), "PATH": PATH},
     }
-    for (name, source), python in zip(sources.items(), itertools.cycle(pythons)):
+    for name, python in zip(names, itertools.cycle(pythons)):
         run(python, "-m", "venv", name, cwd=home, **user)
-        run(home / name / "bin/pip", "install", "--quiet", "--no-compile", source, cwd=home, **user)
+        run(home / name / "bin/pip", "install", "--quiet", "--no-compile", sources[name], cwd=home, **user)
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("folder", type=lambda text: Path(text).absolute())
-    parser.add_argument("--only", choices=("container", "pip"))
+    parser.add_argument("--only", choices=("container", "pip", "wheel"))
     parser.add_argument("--python", action="append")
     asked = parser.parse_args()
     asked.folder.mkdir(parents=True, exist_ok=True)
-    if asked.only != "pip":
+    if asked.only in (None, "container"):
         build_image(asked.folder)
     if asked.only != "container":
-        install_with_pip(asked.folder, asked.python or ["/usr/bin/python3"])
+        names = ["wheel"] if asked.only == "wheel" else ["wheel", "sdist", "git"]
+        install_with_pip(asked.folder, asked.python or ["/usr/bin/python3"], names)

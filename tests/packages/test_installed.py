@@ -40,9 +40,16 @@ def isolated(script: str, *enter: object, mounts: str = ":", **environment: str)
     return done.stdout
 
 
+def prepared(name: str) -> Path:
+    """A folder that prepare.py has made. Skips the test if its `--only` left that out."""
+    if not (FOLDER / name).exists():
+        pytest.skip(f"prepare.py has not made {name}")
+    return FOLDER / name
+
+
 @pytest.fixture
 def root(tmp_path: Path) -> Iterator[Path]:
-    subprocess.run(["cp", "-a", FOLDER / "image", tmp_path / "root"], check=True)
+    subprocess.run(["cp", "-a", prepared("image"), tmp_path / "root"], check=True)
     yield tmp_path / "root"
     shutil.rmtree(tmp_path / "root")
 
@@ -50,6 +57,7 @@ def root(tmp_path: Path) -> Iterator[Path]:
 @pytest.mark.parametrize("source", ["wheel", "sdist", "git"])
 def test_installed_by_pip(source: str) -> None:
     """A node starts, with its controller and console, and stores an object."""
+    environment = prepared(f"home/{source}")
     script = f"""
         cd; mkdir disk; {INIT} disk
         python {ROUND_TRIP} .local/state/ringstead
@@ -58,7 +66,7 @@ def test_installed_by_pip(source: str) -> None:
     with tempfile.TemporaryDirectory(dir=FOLDER) as home:
         shutil.chown(home, "nobody")
         user = ("setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups")
-        isolated(script, *user, HOME=home, PATH=f"{FOLDER}/home/{source}/bin:{PATH}")
+        isolated(script, *user, HOME=home, PATH=f"{environment}/bin:{PATH}")
 
 
 def test_the_container(root: Path) -> None:

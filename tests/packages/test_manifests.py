@@ -7,7 +7,10 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.skipif("RINGSTEAD_PACKAGES" not in os.environ, reason="set RINGSTEAD_PACKAGES")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif("RINGSTEAD_PACKAGES" not in os.environ, reason="set RINGSTEAD_PACKAGES"),
+]
 
 
 @pytest.mark.parametrize(

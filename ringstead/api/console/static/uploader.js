@@ -112,8 +112,10 @@ const COMMANDS = {
 async function addDropped(entry) {
   if (entry.isFile) return add(folder + entry.fullPath.slice(1), await new Promise(entry.file.bind(entry)));
   const reader = entry.createReader();
-  for (let batch; (batch = await new Promise(reader.readEntries.bind(reader))).length; advance()) {
+  const nextBatch = () => new Promise(reader.readEntries.bind(reader));
+  for (let batch = await nextBatch(); batch.length; batch = await nextBatch()) {
     for (const child of batch) await addDropped(child);
+    advance();
   }
 }
 
