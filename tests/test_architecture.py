@@ -101,16 +101,17 @@ def python_files(place: str) -> list[Path]:
     return [path] if path.is_file() else sorted(path.rglob("*.py"))
 
 
-def modules(path: Path) -> Iterator[tuple[int, str]]:
+@cache
+def modules(path: Path) -> tuple[tuple[int, str], ...]:
     """(line, dotted name) of all that a file imports, inside functions too; of `from a import b` it is `a.b`."""
+    found = []
     for node in ast.walk(ast.parse(path.read_text(), str(path))):
         if isinstance(node, ast.Import):
-            for alias in node.names:
-                yield node.lineno, alias.name
+            found += [(node.lineno, alias.name) for alias in node.names]
         elif isinstance(node, ast.ImportFrom):
             assert node.level == 0, f"{path}:{node.lineno}: relative imports hide where a thing comes from"
-            for alias in node.names:
-                yield node.lineno, f"{node.module}.{alias.name}"
+            found += [(node.lineno, f"{node.module}.{alias.name}") for alias in node.names]
+    return tuple(found)
 
 
 def imported(path: Path) -> Iterator[tuple[int, str]]:

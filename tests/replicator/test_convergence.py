@@ -148,6 +148,7 @@ def _state(replica: Catalog | None) -> object:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(25))
 async def test_random_divergence_ends(seed: int):
     """A seeded mess of writes that reached some replicas and not others (the seed is the test's name)."""

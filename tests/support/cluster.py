@@ -22,6 +22,7 @@ from ringstead.one_machine.layout import DataDirectory
 from ringstead.one_machine.up import parse_exports
 from ringstead.processes.control import ask, control_path
 from ringstead.processes.sockets import is_port_free
+from tests.support.waiting import until
 
 START_TIMEOUT_S = 300.0
 """Generous: a machine that runs other tests beside takes many times what an idle one does (4 s)."""
@@ -159,10 +160,10 @@ class TestCluster:
         """Let a held service run again; returns when it is ready."""
         self.control("release", name=self.processes(kind)[index].name)
 
-    def wait_ready(self, timeout_s: float = 55.0) -> None:
+    def wait_ready(self, timeout_s: float = START_TIMEOUT_S) -> None:
         """Until every service that is not held is ready."""
-        answer = self.control("wait", within_s=timeout_s)
-        assert answer["ready"], f"not ready within {timeout_s} s: {answer['services']}"
+        within_s = min(timeout_s, 30.0)  # each answer must come before `control` gives up
+        until(lambda: self.control("wait", within_s=within_s)["ready"], self.processes, timeout_s=timeout_s)
 
     def control(self, operation: str, **arguments: Any) -> dict[str, Any]:
         """Ask the supervisor."""

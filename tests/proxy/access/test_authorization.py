@@ -135,6 +135,7 @@ REQUESTS = (
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=4, deadline=None, suppress_health_check=list(HealthCheck))
 @given(CASES)
 @example([("other:tester", "other", by, "", rule) for by in ("main", "other", "root", "") for rule in POLICIES[:4]])

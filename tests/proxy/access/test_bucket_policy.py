@@ -225,6 +225,7 @@ COMPARED = [
 ]
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(st.lists(statements(), min_size=1, max_size=4), REQUESTS, SETTINGS, st.sampled_from(["a/1", "b", ""]))
 def test_decisions_are_those_of_aws(written, facts, of, key) -> None:

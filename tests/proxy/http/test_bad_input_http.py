@@ -276,6 +276,7 @@ def _open_files() -> int:
     return len(os.listdir("/proc/self/fd"))
 
 
+@pytest.mark.slow
 async def test_thousands_of_bad_requests_leak_nothing(logs: list[MutableMapping[str, Any]]) -> None:
     """Open files, tasks and connections are as before, and nothing was logged as our own failure."""
     streams: list[Pieces] = []

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from unittest.mock import AsyncMock, patch
 from urllib.parse import quote
 from xml.etree.ElementTree import Element, fromstring
 
@@ -135,7 +136,9 @@ async def s3_world(settings: S3Settings | None = None) -> AsyncIterator[S3World]
         app = S3App(small.store, identity, settings or S3Settings(settle_s=0))
         clients = []
         for project in ("main", "other"):
-            made = await identity.add_user(project, "tester", display_name=f"T. {project}")
+            # S3 needs no password, and hashing one would take most of a test's time.
+            with patch.object(identity, "hash_password", AsyncMock(return_value=(bytes(16), bytes(32)))):
+                made = await identity.add_user(project, "tester", display_name=f"T. {project}")
             clients.append(S3Client(app, made.user, made.secret_key))
         assert (await clients[0]("PUT", "/bucket")).status == 200
         yield S3World(app, small.store, identity, clients[0], clients[1])

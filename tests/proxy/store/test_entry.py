@@ -30,6 +30,7 @@ SEGMENTS = st.builds(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(SEGMENTS, max_size=6), st.booleans())
 def test_a_manifest_comes_back_as_it_was(segments: list[Segment], owned: bool) -> None:
     """Packing keeps every segment's place, name, size, etag and range."""
@@ -37,6 +38,7 @@ def test_a_manifest_comes_back_as_it_was(segments: list[Segment], owned: bool) -
     assert unpack_manifest(pack_manifest(manifest)) == manifest
 
 
+@pytest.mark.slow
 @given(TEXT, TEXT, st.integers(0, 2**63), st.dictionaries(TEXT, TEXT, max_size=4))
 def test_metadata_comes_back_as_it_was(etag: str, kind: str, size: int, metadata: dict[str, str]) -> None:
     """Packing keeps etag, content type, size and every item."""

@@ -318,6 +318,7 @@ def times(known: Known, name: bytes) -> Sequence[float]:
     return [at_s for at_s, walked in known.walked if walked == name]
 
 
+@pytest.mark.slow
 async def test_each_bucket_has_its_walk_once_a_day(autojump_clock: trio.testing.MockClock) -> None:
     """Soon after midnight, by the node that comes first; the next one only where that is away for a minute."""
     known = Known({b"first": 0, b"second": 1, b"none": None})

@@ -134,6 +134,7 @@ def in_mock_time(work: Callable[[], Awaitable[World]]) -> World:
     return trio.run(work, clock=MockClock(autojump_threshold=0))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(SCENARIOS))
 def test_a_controller_may_die_at_any_step(name: str) -> None:
     """Whatever step it dies at, the work ends as if it had not, with everything in its place."""
@@ -150,6 +151,7 @@ def test_a_controller_may_die_at_any_step(name: str) -> None:
 
 
 # One of each class: NextSr is obeyed as NextHost is, WrongState and Gone as Refused.
+@pytest.mark.slow
 @pytest.mark.parametrize("error", [TryAgain, NextHost, Refused, Unreachable, MigrationFailed])
 @pytest.mark.parametrize("name", ["build", "move", "volume", "evacuate"])
 def test_a_failed_build_or_move_leaves_nothing(name: str, error: type[HypervisorError]) -> None:

@@ -69,6 +69,7 @@ def compare(data) -> None:
                 inventory.check()
 
 
+@pytest.mark.slow
 @settings(max_examples=80, deadline=None)
 @given(st.data())
 def test_fast_is_plain(data):
@@ -112,6 +113,7 @@ def test_a_broken_fast_path_is_found_out(what, monkeypatch):
         seed(1)(bounds(given(st.data())(compare)))()
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None)
 @given(st.data())
 def test_explanation_agrees_with_placement(data):
@@ -303,6 +305,7 @@ def test_members_go_to_zones_and_nodes_apart():
         assert len(set(zones[:3])) == len(set(zones[3:])) == 3
 
 
+@pytest.mark.slow
 def test_a_new_host_unsettles_only_its_share():
     """With a host more, the ring sends elsewhere only those servers that it sends to the new host."""
     hosts = [host(number, zone=number % 3) for number in range(30)]

@@ -511,6 +511,7 @@ async def a_process_and_client(path: Path, address: str) -> AsyncIterator[tuple[
             yield process, client
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["unix", "tcp"])
 async def test_a_killed_process_is_noticed_at_once_and_used_again(kind: str, tmp_path: Path) -> None:
     """SIGKILL under load: waiting requests fail at once, what was acknowledged is there after the restart."""

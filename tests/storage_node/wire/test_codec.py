@@ -96,6 +96,7 @@ def test_random_fields_of_requests_are_protocol_errors(opcode: int, value: Any) 
             decode_requests(msgpack.packb((request,)))
 
 
+@pytest.mark.slow
 @given(st.sampled_from(sorted(DECODERS, key=lambda kind: kind.__name__)), st.lists(plain_values, max_size=21))
 def test_random_fields_of_any_type_are_protocol_errors(kind: type, values: list[Any]) -> None:
     """Every generated decoder gives its own type or ProtocolError."""

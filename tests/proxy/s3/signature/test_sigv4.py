@@ -68,6 +68,7 @@ def error_of(
     return caught.value
 
 
+@pytest.mark.slow
 @given(
     method=st.sampled_from(["GET", "HEAD", "PUT", "POST", "DELETE"]),
     key=keys,

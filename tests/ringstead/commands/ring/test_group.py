@@ -407,6 +407,7 @@ def test_files_of_a_newer_version_are_refused(made: Run, tmp_path: Path):
     assert "format version 2, and this program knows up to 1" in answer.error
 
 
+@pytest.mark.slow
 def test_both_commands_are_installed(tmp_path: Path):
     """`ringstead ring` and `ringstead-ring` are the same tool; an error is one line on standard error."""
     env = {**os.environ, "RINGSTEAD_RING": str(tmp_path / "ring.toml")}
@@ -420,6 +421,7 @@ def test_both_commands_are_installed(tmp_path: Path):
     assert done.stderr == "ringstead: 'x' is no device: write r1z2-10.0.0.1:6200/sdb\n"
 
 
+@pytest.mark.slow
 def test_a_reader_that_has_seen_enough_is_no_error(tmp_path: Path):
     """`ringstead ring | head -1` says nothing of a broken pipe."""
     command = [sys.executable, "-m", "ringstead", "ring", "--file", str(tmp_path / "ring.toml")]

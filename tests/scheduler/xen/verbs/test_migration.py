@@ -285,6 +285,7 @@ async def test_somebody_else_cancels_it(sim: Simulation, pool: XenPool) -> None:
         await other.close()
 
 
+@pytest.mark.slow
 async def test_three_at_once(sim: Simulation, pool: XenPool) -> None:
     """A fourth storage migration is TryAgain, as the pool has it."""
     inventory = await pool.inventory()
@@ -311,6 +312,7 @@ async def test_three_at_once(sim: Simulation, pool: XenPool) -> None:
     assert hosts.count(there.uuid) == 3
 
 
+@pytest.mark.slow
 async def test_a_server_on_its_way_is_not_taken_for_arrived(two: tuple[Simulation, XenPool, XenPool]) -> None:
     """Its record over there, halted and with our tags, is nobody's until the move is over: it still runs where it
     was."""

@@ -147,6 +147,7 @@ async def test_a_build_that_fails_leaves_nothing(sim: Simulation, pool: XenPool,
     assert not made.unfinished
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cut", ["before", "during", "after"])
 @pytest.mark.parametrize(
     ("method", "template"),

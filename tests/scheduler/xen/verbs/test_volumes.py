@@ -335,6 +335,7 @@ async def test_over_tls(tmp_path: Path) -> None:
         await pool.destroy_server("s1")
 
 
+@pytest.mark.slow
 async def test_memory_stays_bounded(pool: XenPool, sim: Simulation) -> None:
     """A piece at a time: an image much larger than what it costs to carry."""
     inventory = await pool.inventory()

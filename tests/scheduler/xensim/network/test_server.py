@@ -385,6 +385,7 @@ def test_tls_is_verified_against_the_certificate(tmp_path: Path) -> None:
         assert (tmp_path / "xensim-key.pem").stat().st_mode & 0o077 == 0
 
 
+@pytest.mark.slow
 def test_pools_are_kept_across_a_kill(tmp_path: Path) -> None:
     """Killed and started again: same references, the VM runs, its disk has its bytes, operations under way have failed."""
     with running_xensim("--latency", "0", "--state", str(tmp_path)) as running:

@@ -68,6 +68,7 @@ FIXTURE_OF_ALL = settings(
 )
 
 
+@pytest.mark.slow
 @FIXTURE_OF_ALL
 @given(rows=st.dictionaries(names, st.binary(min_size=1, max_size=2), max_size=25), bound=names)
 def test_walks_meet_the_names_in_order(
@@ -83,6 +84,7 @@ def test_walks_meet_the_names_in_order(
         assert list(backward(txn, BASE, bound)) == [item for item in ordered[::-1] if item[0] < bound]
 
 
+@pytest.mark.slow
 @FIXTURE_OF_ALL
 @given(
     newer=st.dictionaries(names, st.sampled_from([b"", b"new"]), max_size=15),
@@ -110,6 +112,7 @@ def test_the_newer_environment_wins(
             assert found == [item for item in wanted if item[0] >= bound]
 
 
+@pytest.mark.slow
 @FIXTURE_OF_ALL
 @given(
     newer=st.dictionaries(names, st.sampled_from([b"", b"new"]), max_size=15),
