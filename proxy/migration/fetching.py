@@ -21,7 +21,7 @@ import trio
 
 from proxy.migration.source_objects import SourceObject
 from proxy.s3.errors import S3Error
-from proxy.s3.objects.upload_store import Upload, UploadStore
+from proxy.s3.objects.upload_store import Fence, Upload, UploadStore
 from proxy.s3.settings import PART_NUMBER_MAX, S3Settings
 from proxy.store.envelope import Mode
 from proxy.store.model import (
@@ -136,19 +136,22 @@ class Fetcher:
         upload = await self._uploads.find(*target, await self._uploads.create(*target, info.content_type, {}))
         if upload is None:
             raise SourceUnavailable("a client has aborted the upload")
+        fence: Fence | None = None
         try:
+            await self._uploads.ensure_parts(upload)
             parts = [await self._copy_part(found, upload, number, request) for number in range(1, count + 1)]
             verified = found.encryption is not None or etag_of_parts([part.etag for part in parts]) == info.etag
             if not verified or sum(part.size_bytes for part in parts) != info.size_bytes:
                 raise BadDigest("the parts do not add up to the object's ETag and size")
-            upload = await self._uploads.claim(upload)  # from here on no client can abort it
+            fence = Fence(self._uploads, await self._uploads.claim(upload), info.etag)
+            request = replace(request, confirm=fence.confirm)
             await store.put_manifest(*target, Manifest(tuple(parts), owned=True), info.etag, info.size_bytes, request)
         except (StoreError, S3Error):
             with suppress(StoreError, S3Error):
-                await (self._uploads.finish(upload) if upload.claimed else self._uploads.abort(upload))
+                await (self._uploads.abort(upload) if fence is None else self._uploads.finish(fence.claimed))
             raise
         with suppress(StoreError):
-            await self._uploads.end(upload)
+            await self._uploads.end(fence.claimed)
 
     async def _copy_part(self, found: SourceObject, upload: Upload, number: int, whole: PutObjectRequest) -> Segment:
         name = ObjectName(upload.account, parts_container(upload.bucket), self._uploads.new_part_name(upload, number))

@@ -26,7 +26,7 @@ from proxy.store.bucket_names import BucketNames
 from proxy.store.expiry_queue import rank_of
 from proxy.store.imported import whiteouts_container
 from proxy.store.leftover_segments import Take
-from proxy.store.model import ContainerNotEmpty, ListQuery, NoSuchContainer, NoSuchObject, StoreError
+from proxy.store.model import ContainerNotEmpty, ListQuery, NoSuchContainer, NoSuchObject, StoreError, Unavailable
 from proxy.store.names import ACCOUNT, CONTAINER, RESERVED_ACCOUNT, ObjectName, account_key, container_key, internal
 from proxy.store.store import ObjectStore
 from proxy.store.upload_names import parts_container, uploads_container
@@ -130,16 +130,28 @@ class DeletedAccounts:
         with suppress(NoSuchContainer):
             if (await self._store.containers.settings(account, container)).object_lock is not None:
                 await self._empty(account, container, take, note)  # what has to stay keeps its parts
-        beside = uploads_container(container), versions_container(container), parts_container(container)
-        for name in (*beside, whiteouts_container(container)):
+        for name in (uploads_container(container), versions_container(container)):
             if not await self._remove(account, name, take, note):
                 return False
         await self._empty(account, container, take, note)
+        if not await self._is_empty(account, container):
+            return False  # a locked object may be among what is left, and needs its parts
+        for name in (parts_container(container), whiteouts_container(container)):
+            if not await self._remove(account, name, take, note):
+                return False
         await self._bucket_names.release(container, account)
         if not await self._remove(account, container, take, note):
             return False
         await self._store.unlist_container(account, row)
         return True
+
+    async def _is_empty(self, account: str, container: bytes) -> bool:
+        """Whether a majority lists nothing in a container."""
+        try:
+            page = await self._store.containers.list_objects(account, container, ListQuery(limit=1))
+        except NoSuchContainer:
+            return True
+        return not page.items and not page.container.consistency.degraded
 
     async def _remove(self, account: str, container: bytes, take: Take, note: Note) -> bool:
         """Empty a container and delete it; False where something was put into it meanwhile."""
@@ -169,6 +181,8 @@ class DeletedAccounts:
                     note(1, 0)
 
         while rows := await self._store.list_rows(CONTAINER, key, ListQuery(marker=marker, limit=PAGE)):
+            if not await self._is_marked(account):  # another reaper has finished, and the name may be in use again
+                raise Unavailable("the account is no longer marked as deleted")
             async with trio.open_nursery() as nursery:
                 for row in rows:
                     await take()

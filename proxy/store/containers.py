@@ -77,6 +77,8 @@ CACHE_S = 5.0
 """How long a read from a majority confirms a container and its settings. The devices check again with each row."""
 HOME_CACHE_S = 1.0
 """The same for reads of its objects, which ask whether it is still the container that they were written to."""
+FIRST_CREATED = "sys:first-created"
+"""On a container whose deletion was undone, which moves its creation: the creation timestamp that it had at first."""
 SETTLE_S = (0.005, 0.02, 0.05, 0.1, 0.2, 0.4)
 """Waits between looks at a container that is empty by the newest rows, but not at every replica yet."""
 
@@ -146,7 +148,8 @@ class Containers:
             with suppress(NoSuchContainer):
                 await self.delete_container(account, versions_container(container))
         self.forget_container(account, container)
-        timestamp = await self.catalogs.delete_catalog(CONTAINER, container_key(account, container), info.metadata)
+        restored = {FIRST_CREATED: str(info.timestamp), **info.metadata}
+        timestamp = await self.catalogs.delete_catalog(CONTAINER, container_key(account, container), restored)
         if not timestamp:
             raise ContainerNotEmpty("an object has just been stored in the container")
         if not internal(container):

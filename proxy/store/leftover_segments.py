@@ -8,19 +8,16 @@ out to have been overwritten or kept after all.
 Idea: before the manifest goes its bytes are copied into an object of an internal container, a note, under the key and
 version that they belong to. Whoever replaces or deletes the object goes on to delete the segments and then the note; the
 expirer, which finds the notes of those who died, does the same. A note whose manifest is still there says that the deletion
-never came about, and is thrown away when it is old. The parts that an upload leaves when it ends (aborted, or completed
-without them) are noted in the same way, under the key and version of its marker.
+never came about, and is thrown away when it is old.
+
+An upload that ends with parts to spare is noted under the key of its marker. That note names no parts: whoever clears it
+lists them. Earlier versions delete whatever such a note names, without the proof below.
 
 A writer may come between the look that made the note and the write. The devices say what a write replaced, so that is noted
-then, before the client is answered. Only who dies between these two leaves parts, and only if another client completed an
-upload of that very object in the same moment.
+then, before the client is answered. What no note names is found by the aborter (proxy.s3.objects.stray_parts).
 
-Invariants:
-- No segment is deleted while the version of the object that the note was made for is there, or may be there: a majority
-  of the object's own devices has to say that it is not.
-- A segment that the object's present manifest names as well (an upload completed twice) stays. So does one
-  that another version with the same etag names: with versioning, repeating a completion that failed late makes two.
-- A marker that was written again is an upload that goes on: only its deletion lets parts go.
+Invariant: a note is only a hint. A segment is deleted only on the proof of `proxy.store.part_owners`, so a note that is
+wrong, late or cleared twice loses nothing.
 """
 
 from __future__ import annotations
@@ -52,18 +49,19 @@ from proxy.store.model import (
 from proxy.store.names import CONTAINER, ObjectName, container_key, internal, split_object_key
 from proxy.store.object_commits import Commits
 from proxy.store.object_reads import Reads
-from proxy.store.replicas.newest import Version, find_certainly, find_version
-from proxy.store.replicas.newest_version import find_newest
+from proxy.store.part_owners import PartOwners, certain_rows, find_settled
+from proxy.store.replicas.newest import Version, find_version
 from proxy.store.replicas.quorum import WriteResult
 from proxy.store.streams import looked_up_again
-from proxy.store.upload_names import etag_of_parts, parts_container
-from proxy.store.version_names import is_version, own_name, versions_container, without_null_row
-from storage_node.timestamp import microseconds, wall_clock_us
+from proxy.store.upload_names import part_prefix, parts_container, split_marker, uploads_container
+from proxy.store.version_names import own_name
+from storage_node.timestamp import microseconds
 
 CONTAINER_NAME: Final = b"\x00leavings"
 STALE_US: Final = 3_600_000_000
 """A note of this age whose object is still there was made by someone who did not go on."""
 _DIGITS: Final = 20
+_UPLOADS: Final = uploads_container(b"")
 
 Take = Callable[[], Awaitable[None]]
 """Waited for before each deletion: the pace."""
@@ -89,7 +87,13 @@ def parse_leftover(name: bytes) -> Leftover | None:
 
 def is_marker(key: bytes) -> bool:
     """Whether a note's key is that of an upload's marker, not of a client's object."""
-    return internal(split_object_key(key)[1])
+    return split_object_key(key)[1].startswith(_UPLOADS)
+
+
+def _stands(leftover: Leftover, version: Version) -> bool:
+    """Whether what the note was made for is still there. A marker that was written again is an upload that goes on."""
+    entry = version.entry
+    return entry is not None and version.live and (entry.timestamp <= leftover.timestamp or is_marker(leftover.key))
 
 
 class Noted(NamedTuple):
@@ -116,6 +120,7 @@ class LeftoverSegments:
         self._containers = containers
         self._reads = reads
         self._commits = commits
+        self.owners = PartOwners(containers, reads)
         self._parts_cache: dict[tuple[str, bytes], tuple[float, bool]] = {}
         """Whether a container ever saw a multipart upload, and until when that counts."""
 
@@ -191,7 +196,10 @@ class LeftoverSegments:
     async def _clear_noted(self, noted: Noted) -> None:
         """Delete what a note says, as far as it goes now: the expirer does the rest."""
         with suppress(StoreError, CorruptEntry):
-            await self._clear(noted.leftover, noted.segments, trio.lowlevel.checkpoint, wall_clock_us())
+            unused = await self.unused(noted.leftover, noted.segments)
+            if unused is not None:
+                await self.delete_segments(unused, trio.lowlevel.checkpoint)
+                await self.forget(noted.leftover)
 
     # ------------------------------------------------------------------------------------------- for whoever comes later
 
@@ -226,54 +234,40 @@ class LeftoverSegments:
         return NotePage(found, page.next_marker if page.truncated else b"")
 
     async def clear(self, leftover: Leftover, take: Take, now_us: int) -> bool:
-        """Delete what a note names, then the note; False while its object is there. Raises StoreError."""
-        return await self._clear(leftover, None, take, now_us)
-
-    async def _clear(self, leftover: Leftover, segments: Sequence[Segment] | None, take: Take, now_us: int) -> bool:
-        """The same; `segments`: what the note says, if that is known."""
-        version = await find_certainly(self._cluster, leftover.key)
-        entry = version.entry
-        if (
-            entry is not None
-            and not entry.deleted
-            and (entry.timestamp <= leftover.timestamp or is_marker(leftover.key))
+        """Delete what a note names, then the note; False while its object or upload is there. Raises StoreError."""
+        unused = await self.unused(leftover)
+        if unused is not None:
+            await self.delete_segments(unused, take)
+            await self.forget(leftover)
+        elif now_us - microseconds(await self._noted(leftover)) > STALE_US and _stands(
+            leftover, await find_settled(self._cluster, leftover.key)
         ):
-            if now_us - microseconds(await self._noted(leftover)) > STALE_US:
-                await self.forget(leftover)
-            return False
+            await self.forget(leftover)
+        return unused is not None
+
+    async def unused(self, leftover: Leftover, segments: Sequence[Segment] | None = None) -> list[Segment] | None:
+        """Which of a note's segments may go; None: it is too early. `segments`: what the note says, if that is known."""
+        version = await find_settled(self._cluster, leftover.key)
+        if _stands(leftover, version):
+            return None
+        account, container, name = stored = ObjectName(*split_object_key(leftover.key))
+        if is_marker(leftover.key):
+            key, upload_id = split_marker(name)
+            target = ObjectName(account, container.removeprefix(_UPLOADS), key)
+            parts = parts_container(target.container)
+            rows = await certain_rows(self._containers, account, parts, part_prefix(key, upload_id))
+            segments = [Segment(account, parts, row.name, row.size_bytes, row.etag) for row in rows]
+            return await self.owners.unused(target, segments, everywhere=version.entry is None)
         if segments is None:
             segments = await self._segments(leftover)
-        kept = await self._named_by(version)
-        for key in await self._similar_versions(ObjectName(*split_object_key(leftover.key)), segments):
-            kept |= (await self._named_by(await find_certainly(self._cluster, key))).intersection(segments)
+        replaced = version.entry is not None and version.entry.timestamp > leftover.timestamp
+        return await self.owners.unused(own_name(stored), segments, written=leftover.timestamp, everywhere=not replaced)
+
+    async def delete_segments(self, segments: Sequence[Segment], take: Take) -> None:
+        """Delete segments that `owners` has found unused. Raises StoreError."""
         for segment in segments:
-            if segment in kept:
-                continue
             await take()
             await self._delete(ObjectName(segment.account, segment.container, segment.name))
-        await self.forget(leftover)
-        return True
-
-    async def _named_by(self, version: Version) -> set[Segment]:
-        if version.entry is None or version.entry.deleted or not version.entry.manifest:
-            return set()
-        return set(unpack_manifest(await self._reads.read_version(version)).segments)
-
-    async def _similar_versions(self, stored: ObjectName, segments: Sequence[Segment]) -> list[bytes]:
-        """The keys of the object's versions that may consist of the same segments."""
-        if not is_version(stored) and not self._containers.last_settings(stored).versioning:
-            return []
-        target, etag = own_name(stored), etag_of_parts([segment.etag for segment in segments])
-        beside = target.account, versions_container(target.container)
-        keys = {(await find_newest(self._cluster, target, data=False, newest=True)).key}  # its row may be missing
-        marker, truncated = b"", True
-        with suppress(NoSuchContainer):
-            while truncated:
-                page = await self._containers.list_objects(*beside, ListQuery(target.name + b"\x00", marker=marker))
-                rows = (row for row in page.items if isinstance(row, ListedObject) and row.etag == etag)
-                keys.update(without_null_row(ObjectName(*beside, row.name)).key for row in rows)
-                marker, truncated = page.next_marker, page.truncated
-        return sorted(keys)
 
     async def forget(self, leftover: Leftover) -> None:
         """Delete a note."""

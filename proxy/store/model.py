@@ -24,7 +24,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol, TypeAlias
 
@@ -304,6 +304,8 @@ class PutObjectRequest:
     """None: by the container's default. For a manifest it says how the parts are encrypted, and there is no default."""
     envelope: Envelope | None = None
     """Instead of `encryption`, for an upload's marker and manifest: stored as it is, and nothing is encrypted."""
+    confirm: Callable[[], Awaitable[None]] | None = None
+    """For a manifest: awaited while the object is locked for the write. If it raises, nothing is stored."""
 
 
 # ---------------------------------------------------------------------------------------------------------------- errors

@@ -9,14 +9,17 @@ With a majority locked, the condition is checked against the newest version that
 lock, or the locks are released and nothing has changed. Of two racing writers at most one has a majority; one that finds
 the other's lock releases its own, waits for a random time and tries again.
 
-What a version replaces is not looked at here, but in `object_writes`. That is why `removal.leftover_segments`, which
+The manifest of a multipart upload is always written under the lock, so that the devices refuse a completion that has
+stalled (proxy.store.part_owners).
+
+What a version replaces is not looked at here, but in `object_writes`. That is why `leftover_segments`, which
 `object_writes` asks, can store its own notes through this module.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import trio
@@ -42,7 +45,7 @@ from proxy.store.replicas.cluster import Placement
 from proxy.store.replicas.locking import DeviceTime, Hold, hold_object
 from proxy.store.replicas.newest import Version, find_version, is_new_locally
 from proxy.store.replicas.newest_version import find_newest, name_of
-from proxy.store.replicas.quorum import WriteResult, shortage, write_newest
+from proxy.store.replicas.quorum import WriteResult, shortage, write, write_newest
 from proxy.store.replicas.upload import Upload
 from proxy.store.streams import EMPTY_BODY
 from proxy.store.version_names import is_version, own_name, position
@@ -52,6 +55,9 @@ from storage_node.wire.operations import SMALL_BYTES_MAX, DeleteObject, DeleteRe
 HASH_IN_THREAD_BYTES: Final = 64 * 1024
 """MD5 of less than this takes less time than handing it to a thread and back."""
 _TOMBSTONE_SUCCESS: Final = frozenset((Status.APPLIED, Status.MISSING))
+_CONFIRMED_ATTEMPTS: Final = 4
+
+Confirm = Callable[[], Awaitable[None]]
 
 
 class _InDoubt(Exception):
@@ -74,25 +80,50 @@ class Commits:
     # ----------------------------------------------------------------------------------------------------------- bytes
 
     async def put_bytes(
-        self, target: ObjectName, data: bytes, meta: bytes, conditions: Conditions, *, manifest: bool = False
+        self,
+        target: ObjectName,
+        data: bytes,
+        meta: bytes,
+        conditions: Conditions,
+        *,
+        manifest: bool = False,
+        confirm: Confirm | None = None,
     ) -> tuple[int, WriteResult]:
         """Store bytes at hand on a majority; the version's timestamp. Its row is still to be written."""
         if len(data) > SMALL_BYTES_MAX:
             upload = await self.open_upload(target)
             try:
                 await upload.send([data], EMPTY_BODY)
-                return await self.put_upload(target, upload, meta, conditions, manifest=manifest)
+                return await self.put_upload(target, upload, meta, conditions, manifest=manifest, confirm=confirm)
             finally:
                 await upload.abort()
         key = target.key
         placement = self._cluster.place(key)
-        if conditions:
-            hold = await self.hold(target, conditions)
+        if conditions or confirm:
+            hold = await self._hold_confirmed(target, conditions, confirm)
             stamp = hold.timestamp
             return stamp, await hold.commit(PutObject(placement.hash, key, stamp, meta, data, manifest, stamp))
         return await write_newest(
             self._cluster, placement, lambda stamp: PutObject(placement.hash, key, stamp, meta, data, manifest)
         )
+
+    async def put_confirmed(
+        self, target: ObjectName, manifest: bytes, meta: bytes, conditions: Conditions, confirm: Confirm
+    ) -> tuple[int, WriteResult]:
+        """`put_bytes` for a manifest, under a lock that was taken before `confirm` was awaited. Raises what that raises.
+
+        A plain write does not wait for the lock. If one overtakes the manifest, all is repeated under a later timestamp.
+        """
+        attempts = 1 if conditions or is_version(target) else _CONFIRMED_ATTEMPTS
+        while True:
+            attempts -= 1
+            begun = self._cluster.stamp(target.key)
+            try:
+                return await self.put_bytes(target, manifest, meta, conditions, manifest=True, confirm=confirm)
+            except Unavailable:
+                found = await find_version(self._cluster, target.key, data=False) if attempts else None
+                if found is None or found.degraded or found.entry is None or found.entry.timestamp < begun:
+                    raise
 
     async def open_upload(self, target: ObjectName) -> Upload:
         """An upload to the target's devices, begun once this clock is past what they hold."""
@@ -106,12 +137,19 @@ class Commits:
         return upload
 
     async def put_upload(
-        self, target: ObjectName, upload: Upload, meta: bytes, conditions: Conditions, *, manifest: bool = False
+        self,
+        target: ObjectName,
+        upload: Upload,
+        meta: bytes,
+        conditions: Conditions,
+        *,
+        manifest: bool = False,
+        confirm: Confirm | None = None,
     ) -> tuple[int, WriteResult]:
         """The same for bytes that were sent."""
         key = target.key
         placement = self._cluster.place(key)
-        hold = await self.hold(target, conditions) if conditions else None
+        hold = await self._hold_confirmed(target, conditions, confirm) if conditions or confirm else None
         stamp = hold.timestamp if hold else self._cluster.stamp(key)
         lock = stamp if hold else None
         result = await upload.commit(PutBlobHeader(placement.hash, key, stamp, meta, manifest, lock))
@@ -183,6 +221,16 @@ class Commits:
             _TOMBSTONE_SUCCESS,
         )
 
+    async def take_back(self, target: ObjectName, timestamp: int) -> WriteResult:
+        """Delete the write with this timestamp, without its row. Any later write stays."""
+        kind = DeleteReleased if is_version(target) else DeleteObject
+        placement = self._cluster.place(target.key)
+        deletion = kind(placement.hash, target.key, timestamp + 1)
+        result = await write(self._cluster, placement, deletion, _TOMBSTONE_SUCCESS | {Status.NEWER})
+        if result.applied < placement.need:
+            raise shortage(result.statuses, result.detail, result.applied, placement.need)
+        return result
+
     async def put_held_tombstone(
         self, target: ObjectName, check: Callable[[Entry | None, int], None]
     ) -> tuple[int, WriteResult]:
@@ -219,6 +267,23 @@ class Commits:
         if conditions.imported is not None:
             try:
                 await check_import(self._containers, own_name(target), conditions.imported)
+            except BaseException:
+                await hold.release()
+                raise
+        return hold
+
+    async def _hold_confirmed(self, target: ObjectName, conditions: Conditions, confirm: Confirm | None) -> Hold:
+        if conditions:
+            hold = await self.hold(target, conditions)
+        else:
+            try:
+                hold = await hold_object(self._cluster, own_name(target).key, lambda _: None)
+            except PreconditionFailed:
+                raise Unavailable("the object is being written by others all the time; retry") from None
+        if confirm is not None:
+            hold.drop_unheard()
+            try:
+                await confirm()
             except BaseException:
                 await hold.release()
                 raise

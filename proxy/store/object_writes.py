@@ -156,9 +156,11 @@ class Writes:
         meta = _packed(target, etag, request.content_type, size_bytes, metadata, home, envelope)
         await self.announce_end(target, delete_at_of(metadata))
         noted = await self._leftover_segments.before_put(target)
-        timestamp, result = await self._commits.put_bytes(
-            target, pack_manifest(manifest), meta, request.conditions, manifest=True
-        )
+        data, conditions = pack_manifest(manifest), request.conditions
+        if request.confirm is None:
+            timestamp, result = await self._commits.put_bytes(target, data, meta, conditions, manifest=True)
+        else:
+            timestamp, result = await self._commits.put_confirmed(target, data, meta, conditions, request.confirm)
         written = _Written(timestamp, result, noted, meta, manifest)
         info = await self._finish_put(target, written, etag, size_bytes, request.content_type)
         return info if key is None else key.reveal(info)
@@ -326,6 +328,7 @@ class Writes:
             check_deletion(info.metadata, self._now_us(), bypass=False)
         noted = await self._leftover_segments.before(target.key) if found.entry.manifest else None
         result, degraded = await self._commits.delete(target, found.placement, conditions)
+        degraded |= await self._versions.after_plain_deletion(target)
         await self._leftover_segments.after(target.key, noted, result)
         return replace(info, consistency=DEGRADED) if degraded else info
 
@@ -470,9 +473,15 @@ class Writes:
                 info = object_info(entry)
                 row_degraded = await self._late_rows.write(target, timestamp, 0, info.size_bytes, payload_of(info))
         except NoSuchContainer:
-            _, deleted = await self._commits.put_tombstone(target, self._cluster.place(target.key))
+            # A deletion of the container that is about to be undone looks the same. So a write that has replaced
+            # something stays: if the container is really gone, the auditor removes it.
+            if not result.replaced_timestamp:
+                deleted = await self._commits.take_back(target, timestamp)
+                await self._leftover_segments.after(target.key, None, deleted)
             await self._leftover_segments.after(target.key, noted, result)
-            await self._leftover_segments.after(target.key, None, deleted)
+            raise
+        except Unavailable:
+            self._late_rows.add(target.key)
             raise
         await self._leftover_segments.after(target.key, noted, result)
         degraded = row_degraded or result.degraded

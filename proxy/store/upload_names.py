@@ -21,6 +21,11 @@ import hashlib
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from proxy.store.names import ObjectName
+
+UPLOAD_ID = "sys:upload-id"
+"""On the completed object: which upload made it, so that a repeated completion is recognised."""
+
 _NUL = b"\x00"
 _TIME_DIGITS = 14
 _RANDOM_BYTES = 9
@@ -68,6 +73,11 @@ def initiated_us(upload_id: bytes) -> int:
 def marker_name(key: bytes, upload_id: bytes) -> bytes:
     """The marker of an upload."""
     return key + _NUL + upload_id
+
+
+def marker_key(target: ObjectName, upload_id: bytes) -> bytes:
+    """The full key of the marker of an upload to this object."""
+    return ObjectName(target.account, uploads_container(target.container), marker_name(target.name, upload_id)).key
 
 
 def split_marker(name: bytes) -> tuple[bytes, bytes]:

@@ -4,7 +4,7 @@ Problem: an upload whose client has died keeps its parts for ever, and no listin
 
 Idea: each bucket with uploads has a container of their markers. Each node watches those on its own devices as the updater
 does (`replicator.comparing.container_watch`), and notes the buckets where uploads came or went. Buckets that have some
-are looked at again every `interval_s`, which costs two reads while nothing changes. What is done for a bucket is the
+are looked at again every `interval_s`, which costs three reads while nothing changes. What is done for a bucket is the
 store's business (here a protocol); the node with the first of the markers' devices that can be reached does it, without
 an election.
 
@@ -44,7 +44,7 @@ Take = Callable[[], Awaitable[None]]
 
 
 class Held(Protocol):
-    """What a bucket's uploads hold after a look."""
+    """What a bucket's uploads hold after a look. With a true attribute `sweeping`, the next look goes on with the bucket."""
 
     @property
     def upload_count(self) -> int:
@@ -204,3 +204,5 @@ class Aborter:
             log.info("old uploads are aborted", account=bucket[0], bucket=str(bucket[1]), count=held.aborted)
         if held.upload_count:
             self._held[bucket] = held
+        if getattr(held, "sweeping", False):  # optional: the protocol was released without it
+            self._noted[bucket] = None

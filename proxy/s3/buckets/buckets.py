@@ -4,12 +4,15 @@ A bucket is a container of the caller's account; what S3 adds is the one name sp
 names, and the location, which is kept as metadata and has no effect.
 
 Creating a bucket that the caller has already succeeds and changes nothing, as in us-east-1. Deleting one drops its
-multipart uploads in progress, as AWS does; see `proxy.s3.objects.upload_store`.
+multipart uploads in progress, as AWS does. Creating one deletes nothing: an upload belongs to one creation of
+its bucket. See `proxy.s3.objects.upload_store`.
 
 Source: API_CreateBucket, API_DeleteBucket, API_HeadBucket, API_ListBuckets, API_GetBucketLocation.
 """
 
 from __future__ import annotations
+
+from contextlib import suppress
 
 import trio
 
@@ -40,7 +43,7 @@ from proxy.s3.settings import BUCKET_TAG_COUNT_MAX, LIST_BUCKETS_MAX, XML_BODY_B
 from proxy.s3.xml import CONTENT_TYPE, MalformedDocument, document, element, escape, local_name
 from proxy.store.bucket_names import BucketNames
 from proxy.store.grants import ACL, CREATOR, pack_grants
-from proxy.store.model import ListedContainer, ListQuery, NoSuchAccount, NoSuchContainer, ObjectListing
+from proxy.store.model import ListedContainer, ListQuery, NoSuchAccount, NoSuchContainer, ObjectListing, StoreError
 from proxy.store.names import CONTAINER, container_key
 from proxy.store.object_lock import OBJECT_LOCK, BucketLock, pack_bucket_lock
 from proxy.store.settings import (
@@ -132,9 +135,9 @@ class Buckets:
             known = await self._store.certain_catalog(CONTAINER, container_key(call.account, call.bucket))
             metadata[CREATOR] = f"{call.user.id} {call.user.display_name}"
             await self._store.create_container(call.account, call.bucket, metadata)
+            await self._registry.claim(call.bucket, call.account)  # a deletion may have released it meanwhile
             if VERSIONING in metadata and known is not None:
                 await trio.sleep(self._settings.settle_s)  # some proxy may still know the bucket that was here before
-            await self._uploads.drop_all(call.account, call.bucket)
         else:
             # The caller's own already, by S3 or, whoever has claimed the name, by Swift.
             differs = any(
@@ -187,8 +190,9 @@ class Buckets:
     async def delete_bucket(self, call: Call) -> Response:
         """DeleteBucket. Uploads in progress do not keep it; they go with it."""
         await self._store.delete_container(call.account, call.bucket)
-        await self._uploads.drop_all(call.account, call.bucket)
-        await self._registry.release(call.bucket, call.account)
+        with suppress(StoreError):  # the aborter does the rest
+            await self._uploads.drop_all(call.account, call.bucket)
+        await self._registry.release_deleted(call.bucket, call.account)
         return Response(204)
 
     async def get_location(self, call: Call) -> Response:

@@ -7,9 +7,12 @@ Idea: claim the upload, choose the parts (pure), make the manifest, write it, re
 Until the manifest is written nothing has changed and a failure gives the claim back. After it the object exists and says
 which upload it came from, so a repeated request finds it and gets the same answer.
 
+The manifest is written under the object's lock, and the claim is renewed while that is held (`Fence`). So a completion
+that has lost its claim stores nothing, however long it has stalled.
+
 A write that fails may have stored its manifest all the same. With versioning, a retry then makes a second version from the
-same upload. Versions can share parts only if they have the same etag (proxy.store.leftover_segments), so the etag is pinned
-in the marker before the first write, and a retry with other parts is refused.
+same upload. Versions that share parts are found by their etag (proxy.store.part_owners), so the renewal pins the etag in
+the marker, and a retry with other parts is refused.
 
 The etag is the MD5 of the parts' MD5s, "-", and their number. The checksum is either of the parts' checksums likewise
 (COMPOSITE) or that of the whole object, combined from the parts' without reading them (FULL_OBJECT). An upload that was
@@ -19,7 +22,7 @@ Source: API_CompleteMultipartUpload of the Amazon S3 API Reference; "Checking ob
 
 Invariants:
 - The object's parts are attempts that were stored whole and that the request named, in ascending order of their numbers.
-- A part is deleted only after the marker of this very claim was.
+- Success is answered only for a manifest that a majority has.
 """
 
 from __future__ import annotations
@@ -27,7 +30,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from xml.etree.ElementTree import Element
 
 from proxy.http.message import HeaderList, Response
@@ -37,7 +40,7 @@ from proxy.s3.errors import S3Error, invalid_argument
 from proxy.s3.objects.copying import checksum_elements
 from proxy.s3.objects.multipart import Multipart, no_such_upload
 from proxy.s3.objects.objects import DEGRADED
-from proxy.s3.objects.upload_store import UPLOAD_ID, Part, Upload, UploadStore
+from proxy.s3.objects.upload_store import UPLOAD_ID, Fence, Part, Upload, UploadStore
 from proxy.s3.request.conditions import write_conditions
 from proxy.s3.request.encryption import (
     customer_key,
@@ -53,21 +56,24 @@ from proxy.store.model import (
     Manifest,
     NoSuchObject,
     ObjectInfo,
-    PreconditionFailed,
     PutObjectRequest,
-    QuotaExceeded,
     Segment,
     StoreError,
+    Unavailable,
 )
 from proxy.store.names import ObjectName
+from proxy.store.replicas.newest import find_certainly
 from proxy.store.store import ObjectStore
 from proxy.store.upload_names import etag_of_parts, parts_container
+from proxy.store.version_names import NULL, stored_name
 
-_REFUSALS = (PreconditionFailed, NoSuchObject, QuotaExceeded)
-"""After these it is certain that nothing was stored."""
 _OTHER_PARTS = (
     "An earlier request may have completed this upload with other parts. Repeat that one, or abort the upload."
 )
+
+
+class _NotOnMajority(Unavailable):
+    """The upload's manifest was found, but its write had failed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +123,7 @@ class Completion:
         """Complete an upload that is in progress. Raises NoSuchUpload where it is not."""
         upload = await self._multipart.upload_of(call)
         if upload.claimed:
-            with suppress(S3Error):  # the object may be there already, and only the marker be left
+            with suppress(S3Error, _NotOnMajority):  # the object may be there already, and only the marker be left
                 info = await self._completed_before(call, named)
                 if conditions.imported is None:  # whoever stored it may have died before the event
                     await self._store.events.written(
@@ -127,30 +133,25 @@ class Completion:
                     await self._uploads.finish(upload)
                 return info
         claimed = await self._uploads.claim(upload)
+        fence = Fence(self._uploads, claimed, etag_of_parts([part.etag for part in named]))
         try:
-            attempts = await self._uploads.attempts(claimed)
+            attempts = await self._uploads.attempts(claimed, certain=True)
             parts = choose_parts(named, attempts)
             etag, size_bytes = etag_of_parts([part.etag for part in parts]), sum(part.size_bytes for part in parts)
             if upload.pinned_etag not in ("", etag):
                 raise S3Error("InvalidPart", _OTHER_PARTS, fields=(("UploadId", upload.upload_id.decode()),))
             check_size(call.headers.get(b"x-amz-mp-object-size"), size_bytes)
-            request = await self._request(call, claimed, named, parts, conditions)
-            if call.settings.versioning:
-                claimed = await self._uploads.pin(claimed, etag)
+            request = replace(await self._request(call, claimed, named, parts, conditions), confirm=fence.confirm)
             manifest = _manifest(claimed, parts)
             info = await self._store.put_manifest(
                 call.account, call.bucket, call.key, manifest, etag, size_bytes, request
             )
-        except BaseException as error:
-            await self._uploads.give_back(
-                claimed.with_pin(upload.pinned_etag) if isinstance(error, _REFUSALS) else claimed
-            )
+        except BaseException:
+            await self._uploads.give_back(fence.claimed)
             raise
         chosen = {part.name for part in parts}
         with suppress(StoreError):  # the object is there; what cannot be tidied up now is found by the next request
-            if upload.pinned_etag:  # the earlier version may use other attempts at the same parts
-                chosen |= await self._uploads.parts_in_use(claimed)
-            await self._uploads.end(claimed, [part for part in attempts if part.name not in chosen])
+            await self._uploads.end(fence.claimed, [part for part in attempts if part.name not in chosen])
         return info
 
     async def _request(
@@ -179,8 +180,21 @@ class Completion:
             raise no_such_upload(upload_id)
         if info.etag != etag_of_parts([part.etag for part in named]):
             raise S3Error("InvalidPart", fields=(("UploadId", upload_id),))
+        await self._make_sure(ObjectName(call.account, call.bucket, call.key), info)
         key = customer_key(call.headers)
         return info if key is None else unlocked(info, key)
+
+    async def _make_sure(self, target: ObjectName, info: ObjectInfo) -> None:
+        """Before an earlier request's manifest is acknowledged: a majority must have it, and it must be listed."""
+        stored = stored_name(target, info.version or NULL) or target
+        found = await find_certainly(self._store.cluster, stored.key)
+        if (
+            found.entry is None
+            or found.entry.timestamp != info.timestamp
+            or not found.placement.suffices(found.sources)
+        ):
+            raise _NotOnMajority("too few devices have the object that this upload became; retry")
+        await self._store.list_again(stored.key)
 
     async def _checksum(
         self, call: Call, upload: Upload, named: Sequence[NamedPart], parts: Sequence[Part]

@@ -177,6 +177,7 @@ class Multipart:
         md5: bytes | None,
         encryption: Encryption | None,
     ) -> ObjectInfo:
+        await self._uploads.ensure_parts(upload)
         name = self._uploads.new_part_name(upload, number)
         request = PutObjectRequest(expected_md5=md5, late_metadata=late, encryption=encryption)
         info = await self._store.put_object(upload.account, parts_container(upload.bucket), name, body, request)
@@ -249,7 +250,8 @@ class Multipart:
         async def look(entry: tuple[bytes, bytes] | bytes) -> None:
             if not isinstance(entry, bytes):
                 upload = await self._uploads.find(call.account, call.bucket, *entry)
-                described[entry[1]] = upload.marker.metadata if upload else {}
+                if upload is not None:
+                    described[entry[1]] = upload.marker.metadata
 
         await for_each(page, look, self._settings.part_concurrency)
         content = _render_uploads(call, request, page, len(entries) > len(page) > 0, described)
@@ -327,10 +329,10 @@ def _render_uploads(
     parts.append(f"<MaxUploads>{request.max_uploads}</MaxUploads>")
     parts.append(f"<IsTruncated>{'true' if truncated else 'false'}</IsTruncated>")
     for entry in page:
-        if isinstance(entry, bytes):
+        if isinstance(entry, bytes) or entry[1] not in described:
             continue
         key, upload_id = entry
-        metadata = described.get(upload_id, {})
+        metadata = described[upload_id]
         parts.append(
             f"<Upload><Key>{name(key)}</Key><UploadId>{upload_id.decode()}</UploadId>{_people(call, metadata)}"
             f"<StorageClass>STANDARD</StorageClass><Initiated>{iso_date(initiated_us(upload_id))}</Initiated>"

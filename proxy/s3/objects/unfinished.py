@@ -10,35 +10,41 @@ container's totals are then what the account's unfinished uploads hold, and one 
 
 The age is counted from the last part, not from the beginning: an upload that goes on for weeks is not forgotten.
 
+The same look sweeps the bucket for stray parts (`proxy.s3.objects.stray_parts`), seven times in an upload's age: daily.
+
 Invariants:
 - An upload is ended by its claim, as by a client, so that none is aborted while it is being completed.
-- What a bucket holds is deleted with it only if a majority says that the bucket was deleted, and only what was there then.
+- An upload is old only by a majority's listing of its parts, read under that claim.
+- An upload goes with its bucket only if a majority says that this creation of the bucket was deleted.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from proxy.s3.errors import S3Error
-from proxy.s3.objects.upload_store import UPLOAD_ID, UploadStore
+from proxy.s3.objects.stray_parts import sweep_page
+from proxy.s3.objects.upload_store import UPLOAD_ID, Part, Upload, UploadStore
 from proxy.s3.settings import S3Settings
 from proxy.store.accounts import UNFINISHED
+from proxy.store.cache import remember
 from proxy.store.catalogs import ROW_SUCCESS, is_live
 from proxy.store.expiry_queue import lead_of
-from proxy.store.model import ListedObject, ListQuery, NoSuchContainer, NoSuchObject
+from proxy.store.model import ListQuery, NoSuchContainer, NoSuchObject
 from proxy.store.names import CONTAINER, container_key
 from proxy.store.replicas.quorum import shortage, write
 from proxy.store.store import ObjectStore
-from proxy.store.upload_names import initiated_us, parts_container, split_marker, uploads_container
+from proxy.store.upload_names import initiated_us, parts_container, uploads_container
 from storage_node.timestamp import microseconds, wall_clock_us
-from storage_node.wire.operations import PutRow, Status
+from storage_node.wire.operations import Catalog, PutRow, Status
 
 Take = Callable[[], Awaitable[None]]
 """Waited for before each upload that is looked at, and each part of a deleted bucket that is removed: the pace."""
-_PAGE: Final = 1000
+_SWEEPS_PER_AGE: Final = 7
 _UPLOADS: Final = uploads_container(b"")
 
 
@@ -49,6 +55,8 @@ class Held(NamedTuple):
     size_bytes: int
     aborted: int = 0
     """Uploads that were removed in this look because they were old."""
+    sweeping: bool = False
+    """Whether the search for stray parts has more pages to read."""
 
 
 NOTHING: Final = Held(0, 0)
@@ -65,6 +73,16 @@ class _Seen:
     """The last part of that upload which has waited longest for one."""
 
 
+class _Sweep(NamedTuple):
+    """Where the search for a bucket's stray parts stands."""
+
+    marker: bytes = b""
+    complete: bool = True
+    """Whether all parts before the marker could be judged."""
+    done_us: int | None = None
+    """When the last search ended that judged every part."""
+
+
 class Unfinished:
     """The unfinished uploads of one cluster. `now_us` is the wall clock, in microseconds."""
 
@@ -78,6 +96,7 @@ class Unfinished:
         self._uploads = UploadStore(store, S3Settings(), now_us, random_bytes)
         self._now_us = now_us
         self._seen: dict[tuple[str, bytes], _Seen] = {}
+        self._sweeps: dict[tuple[str, bytes], _Sweep] = {}
 
     def leads(self, account: str, bucket: bytes) -> bool:
         """Whether this machine has the first device of the bucket's markers that can be reached: it looks after them."""
@@ -86,24 +105,40 @@ class Unfinished:
     async def tend(self, account: str, bucket: bytes, age_us: int, take: Take) -> Held:
         """Abort what has had no new part for `age_us`, end what is complete, count the rest. Raises StoreError.
 
-        Costs two reads where nothing has changed and nothing is due.
+        Costs three reads where nothing has changed and nothing is due.
         """
         place = (account, bucket)
         stamp = self._store.cluster.clock.stamp()
-        state = await self._state(account, bucket)
+        catalog = await self._uploads.bucket_catalog(account, bucket)
+        if catalog is not None and not is_live(catalog):
+            await self._uploads.drop_all(account, bucket, take)
+            await self._record(account, bucket, stamp, NOTHING)
+            self._seen.pop(place, None)
+            return NOTHING
+        state = (catalog and catalog.deleted_timestamp, *await self._state(account, bucket))
         seen = self._seen.get(place)
         if seen is not None and seen.state == state and self._now_us() - seen.idle_since_us < age_us:
-            return seen.held._replace(aborted=0)
-        if await self._is_deleted(account, bucket):
-            await self._drop_rest(account, bucket, take)
-            found = _Seen(state, NOTHING, self._now_us())
+            held = seen.held._replace(aborted=0)
         else:
-            found = await self._look(account, bucket, state, age_us, take)
-        await self._record(account, bucket, stamp, found.held)
-        self._seen.pop(place, None)
-        if found.held.upload_count:
-            self._seen[place] = found
-        return found.held
+            found = await self._look(place, catalog, state, age_us, take)
+            held = found.held
+            await self._record(account, bucket, stamp, held)
+            self._seen.pop(place, None)
+            if held.upload_count:
+                self._seen[place] = found
+        return held._replace(sweeping=await self._sweep(place, age_us // _SWEEPS_PER_AGE, take))
+
+    async def _sweep(self, place: tuple[str, bytes], interval_us: int, take: Take) -> bool:
+        """Search the next page for stray parts, if a search is due; whether more pages follow."""
+        sweep = self._sweeps.get(place, _Sweep())
+        if sweep.done_us is not None and abs(self._now_us() - sweep.done_us) < interval_us:
+            return False
+        page = await sweep_page(self._store, *place, sweep.marker, take)
+        sweep = _Sweep(page.next_marker, sweep.complete and page.complete)
+        if not page.next_marker:
+            sweep = _Sweep(done_us=self._now_us() if sweep.complete else None)
+        remember(self._sweeps, place, sweep)
+        return bool(page.next_marker)
 
     async def _state(self, account: str, bucket: bytes) -> tuple[object, ...]:
         catalogs = [
@@ -112,35 +147,49 @@ class Unfinished:
         ]
         return tuple(each and (each.row_count, each.size_bytes, each.newest_row_timestamp) for each in catalogs)
 
-    async def _look(self, account: str, bucket: bytes, state: tuple[object, ...], age_us: int, take: Take) -> _Seen:
+    async def _look(
+        self, place: tuple[str, bytes], catalog: Catalog | None, state: tuple[object, ...], age_us: int, take: Take
+    ) -> _Seen:
         """Look at every upload of a bucket."""
         upload_count = size_bytes = aborted = 0
         idle_since_us = self._now_us()
         marker, truncated = b"", True
         while truncated:
-            items, truncated = await self._uploads.list_markers(account, bucket, b"", marker)
+            items, truncated = await self._uploads.list_markers(*place, b"", marker)
             for item in items:
                 marker = item.name
                 await take()
-                upload = await self._uploads.find(account, bucket, *split_marker(item.name))
-                if upload is None:  # whoever ended it died before its row went
-                    await self._uploads.drop(account, uploads_container(bucket), item.name)
+                upload = await self._uploads.find_listed(*place, item.name)
+                if upload is None:
+                    continue
+                if upload.outlived(catalog):
+                    await self._uploads.discard(upload)
                     continue
                 parts = await self._uploads.attempts(upload)
-                last_us = max([initiated_us(upload.upload_id), *(microseconds(part.timestamp) for part in parts)])
-                is_old = self._now_us() - last_us >= age_us
-                if is_old or (
-                    upload.claimed and await self._is_complete(account, bucket, upload.key, upload.upload_id)
-                ):
-                    try:
-                        aborted += await self._uploads.abort(upload) and is_old
+                last_us = _last_use_us(upload, parts)
+                with suppress(S3Error):  # somebody is completing it
+                    if self._now_us() - last_us >= age_us and await self._abort_if_old(upload, age_us):
+                        aborted += 1
                         continue
-                    except S3Error:
-                        pass  # somebody is completing it
+                    if upload.claimed and await self._is_complete(*place, upload.key, upload.upload_id):
+                        await self._uploads.abort(upload)
+                        continue
                 upload_count += 1
                 size_bytes += sum(part.size_bytes for part in parts)
                 idle_since_us = min(idle_since_us, last_us)
         return _Seen(state, Held(upload_count, size_bytes, aborted), idle_since_us)
+
+    async def _abort_if_old(self, upload: Upload, age_us: int) -> bool:
+        """Abort an upload if it is still old once it is claimed. Raises S3Error if it can't be claimed, StoreError."""
+        claimed = await self._uploads.claim(upload)
+        ended = False
+        try:
+            parts = await self._uploads.attempts(claimed, certain=True)
+            ended = self._now_us() - _last_use_us(claimed, parts) >= age_us and await self._uploads.end(claimed, parts)
+        finally:
+            if not ended:
+                await self._uploads.give_back(claimed)
+        return ended
 
     async def _is_complete(self, account: str, bucket: bytes, key: bytes, upload_id: bytes) -> bool:
         """Whether an upload's object is there: whoever completed it died before the end, or is about to come to it."""
@@ -149,30 +198,6 @@ class Unfinished:
         except (NoSuchObject, NoSuchContainer):
             return False
         return info.metadata.get(UPLOAD_ID) == upload_id.decode()
-
-    # --------------------------------------------------------------------------------------------- buckets that are gone
-
-    async def _is_deleted(self, account: str, bucket: bytes) -> bool:
-        """Whether a majority says that the bucket was deleted. Not to have heard of it says nothing. Raises Unavailable."""
-        catalog = await self._store.certain_catalog(CONTAINER, container_key(account, bucket))
-        return catalog is not None and not is_live(catalog)
-
-    async def _drop_rest(self, account: str, bucket: bytes, take: Take) -> None:
-        """Remove what a deleted bucket has left: whoever deleted it died on the way."""
-        for container in (uploads_container(bucket), parts_container(bucket)):
-            marker, truncated = b"", True
-            while truncated:
-                try:
-                    page = await self._store.list_objects(account, container, ListQuery(marker=marker, limit=_PAGE))
-                except NoSuchContainer:
-                    break
-                if not await self._is_deleted(account, bucket):
-                    return  # made again, and cleared by whoever did that
-                for item in page.items:
-                    await take()
-                    if isinstance(item, ListedObject):
-                        await self._uploads.drop(account, container, item.name)
-                marker, truncated = page.next_marker, page.truncated
 
     # ------------------------------------------------------------------------------------------------------------ usage
 
@@ -194,6 +219,10 @@ class Unfinished:
             result = await write(cluster, placement, row, ROW_SUCCESS)
         if result.applied < placement.need:
             raise shortage(result.statuses, result.detail, result.applied, placement.need)
+
+
+def _last_use_us(upload: Upload, parts: Sequence[Part]) -> int:
+    return max([initiated_us(upload.upload_id), *(microseconds(part.timestamp) for part in parts)])
 
 
 def bucket_of(key: bytes) -> tuple[str, bytes] | None:

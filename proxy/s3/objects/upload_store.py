@@ -6,14 +6,17 @@ ways. Its parts, once the upload is completed, are the object; deleting one of t
 Idea: the upload *is* its marker (names in `proxy.store.upload_names`): its metadata is what the object will have, its body
 who is completing it. Completing begins by claiming the marker with a conditional write, so of two completions, or of a
 completion and an abort, one proceeds and the other is told to try again. A claim whose proxy died is taken over after
-`completion_s_max`. Whatever fails gives the claim back.
+`completion_s_max`. Whatever fails gives the claim back. A claim only keeps requests out of each other's way: what stops a
+completion that has lost it is `Fence`.
 
-Parts that nobody will need (attempts that were not chosen, all parts of an aborted upload) are noted under the marker
-(proxy.store.leftover_segments), then the marker goes, then they do: if whoever ends the upload dies, the expirer
-deletes the rest.
+When an upload ends with parts to spare, it is noted (proxy.store.leftover_segments), then the marker goes, then they do.
+If whoever ends the upload dies, or a device is away, the expirer deletes the rest.
+
+A marker names the creation of the bucket that it was begun in. Once that creation is deleted the upload is over, whether or
+not the name has a new bucket.
 
 Invariants:
-- A part is deleted only after the marker of its upload, and only if it is in no manifest.
+- A part is deleted only on the proof of `proxy.store.part_owners`.
 - Nothing of an upload is visible outside these containers until its manifest is written.
 """
 
@@ -27,13 +30,16 @@ import trio
 
 from proxy.concurrency import for_each
 from proxy.s3.errors import S3Error
+from proxy.s3.objects.stray_parts import sweep_page
 from proxy.s3.settings import S3Settings
+from proxy.store.catalogs import is_live, items_of
+from proxy.store.containers import FIRST_CREATED
 from proxy.store.encryption.data_keys import customer_data_key
-from proxy.store.entry import unpack_manifest
 from proxy.store.envelope import Encryption, Envelope
-from proxy.store.leftover_segments import Leftover
+from proxy.store.leftover_segments import Leftover, Take
 from proxy.store.model import (
     Conditions,
+    ContainerNotEmpty,
     ListedObject,
     ListQuery,
     Metadata,
@@ -42,36 +48,37 @@ from proxy.store.model import (
     ObjectInfo,
     PreconditionFailed,
     PutObjectRequest,
-    Segment,
     StoreError,
+    Unavailable,
 )
-from proxy.store.names import ObjectName
-from proxy.store.replicas.newest import find_certainly
+from proxy.store.names import CONTAINER, ObjectName, container_key
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
+from proxy.store.upload_names import UPLOAD_ID as UPLOAD_ID
 from proxy.store.upload_names import (
     PartName,
     attempt_random_bytes,
+    marker_key,
     marker_name,
     new_upload_id,
     part_bound,
     part_name,
     part_prefix,
     parts_container,
+    split_marker,
     split_part,
     upload_random_bytes,
     uploads_container,
 )
-from proxy.store.version_names import versions_container
 from storage_node.timestamp import microseconds
+from storage_node.wire.operations import Catalog
 
 ALGORITHM = "sys:upload-algorithm"
 CHECKSUM_TYPE = "sys:upload-checksum-type"
 INITIATOR = "sys:upload-initiator"
-UPLOAD_ID = "sys:upload-id"
-"""On the completed object: which upload made it, so that a repeated completion is recognised."""
 _PINNED_ETAG = "sys:upload-etag"
-_OF_THE_UPLOAD = frozenset((ALGORITHM, CHECKSUM_TYPE, INITIATOR, _PINNED_ETAG))
+_BUCKET_CREATED = "sys:upload-bucket-created"
+_OF_THE_UPLOAD = frozenset((ALGORITHM, CHECKSUM_TYPE, INITIATOR, _PINNED_ETAG, _BUCKET_CREATED))
 
 _PAGE = 1000
 _OPEN = b""
@@ -92,6 +99,23 @@ class Upload:
     marker: ObjectInfo
 
     @property
+    def target(self) -> ObjectName:
+        """The object that it will become."""
+        return ObjectName(self.account, self.bucket, self.key)
+
+    @property
+    def bucket_created(self) -> int:
+        """A timestamp at which its bucket existed: the creation, or for a marker that does not say, the marker's own."""
+        return int(self.marker.metadata.get(_BUCKET_CREATED, self.marker.timestamp))
+
+    def outlived(self, bucket: Catalog | None) -> bool:
+        """Whether the bucket that it was begun in has been deleted, by this catalog. A deletion that was undone is none."""
+        if bucket is None or bucket.deleted_timestamp < self.bucket_created:
+            return False
+        first = items_of(bucket).get(FIRST_CREATED) if is_live(bucket) else None
+        return first is None or int(first) > self.bucket_created
+
+    @property
     def algorithm(self) -> str:
         """The checksum that its parts have ("crc32"); "" where none was chosen."""
         return self.marker.metadata.get(ALGORITHM, "")
@@ -103,7 +127,7 @@ class Upload:
 
     @property
     def pinned_etag(self) -> str:
-        """Of the version that an earlier completion may have stored; "" if none got that far."""
+        """Of the object that an earlier completion may have stored; "" if none got that far."""
         return self.marker.metadata.get(_PINNED_ETAG, "")
 
     def with_pin(self, etag: str) -> Upload:
@@ -141,6 +165,24 @@ class Part:
     """Of its checksum, in capitals as listings have it; "" for none."""
 
 
+class Fence:
+    """Keeps a completion that has lost its claim from storing anything.
+
+    `confirm` belongs in the manifest's `PutObjectRequest`. It runs while the object is locked, and the devices refuse the
+    manifest once that lock is gone.
+    """
+
+    def __init__(self, uploads: UploadStore, claimed: Upload, etag: str) -> None:
+        self._uploads = uploads
+        self._etag = etag
+        self.claimed = claimed
+        """The claim as it was written last."""
+
+    async def confirm(self) -> None:
+        """Renew the claim and pin the etag. Raises as `UploadStore.claim`."""
+        self.claimed = await self._uploads.pin(self.claimed, self._etag)
+
+
 class UploadStore:
     """Uploads and their parts. `now_us` is the wall clock, `random_bytes` gives so many random bytes."""
 
@@ -168,7 +210,9 @@ class UploadStore:
         envelope: Envelope | None = None,
     ) -> bytes:
         """Begin an upload; its id. Raises NoSuchContainer if the bucket is not there."""
-        await self._store.head_container(account, bucket)
+        info = await self._store.head_container(account, bucket)
+        if not info.consistency.degraded:
+            metadata = {**metadata, _BUCKET_CREATED: str(info.timestamp)}
         upload_id = new_upload_id(self._now_us(), self._random_bytes(upload_random_bytes()))
         container = uploads_container(bucket)
         request = PutObjectRequest(content_type, metadata, envelope=envelope)
@@ -182,12 +226,27 @@ class UploadStore:
 
     async def find(self, account: str, bucket: bytes, key: bytes, upload_id: bytes) -> Upload | None:
         """The upload; None where it is not in progress. Raises NoSuchContainer if the bucket is not there."""
+        upload = await self.find_marker(account, bucket, key, upload_id)
+        if upload is not None:
+            known = self._store.cached_settings(account, bucket)
+            if known is not None and known.created <= upload.bucket_created:
+                return upload
+            if not upload.outlived(await self.bucket_catalog(account, bucket)):
+                return upload
+        await self._store.head_container(account, bucket)
+        return None
+
+    async def find_marker(self, account: str, bucket: bytes, key: bytes, upload_id: bytes) -> Upload | None:
+        """The upload, even if its bucket was deleted; None if it has no marker."""
         try:
             marker = await self._store.head_object(account, uploads_container(bucket), marker_name(key, upload_id))
         except (NoSuchObject, NoSuchContainer):
-            await self._store.head_container(account, bucket)
             return None
         return Upload(account, bucket, key, upload_id, marker)
+
+    async def bucket_catalog(self, account: str, bucket: bytes) -> Catalog | None:
+        """What a majority says of the bucket's creation and deletion. Raises Unavailable."""
+        return await self._store.certain_catalog(CONTAINER, container_key(account, bucket))
 
     async def claim(self, upload: Upload) -> Upload:
         """Take the upload for ending it. Raises SlowDown while another holds it, NoSuchUpload if it is over."""
@@ -196,12 +255,13 @@ class UploadStore:
         return await self._rewrite(upload, self._random_bytes(_CLAIM_RANDOM_BYTES))
 
     async def pin(self, claimed: Upload, etag: str) -> Upload:
-        """Record that a version with this etag is about to be stored, and renew the claim. Raises as `claim`."""
+        """Record that an object with this etag is about to be stored, and renew the claim. Raises as `claim`."""
         return await self._rewrite(claimed.with_pin(etag), self._random_bytes(_CLAIM_RANDOM_BYTES))
 
     def _claim_is_old(self, upload: Upload) -> bool:
-        """Whether whoever claimed the upload counts as dead."""
-        return self._now_us() - upload.marker.modified_us >= self._settings.completion_s_max * 1_000_000
+        """Whether whoever claimed the upload counts as dead. A wrong clock can only make a completion fail."""
+        now_us = self._now_us()  # 0 in a daemon that does not know the majority's time
+        return now_us > 0 and abs(now_us - upload.marker.modified_us) >= self._settings.completion_s_max * 1_000_000
 
     async def give_back(self, upload: Upload) -> None:
         """Let go of a claim after a failure; what cannot be let go of is taken over later."""
@@ -215,9 +275,7 @@ class UploadStore:
     async def _rewrite(self, upload: Upload, body: bytes) -> Upload:
         """The marker with another body, if it is still the one that `upload` was read from."""
         marker = upload.marker
-        request = PutObjectRequest(
-            marker.content_type, marker.metadata, Conditions(if_match=(marker.etag,)), envelope=marker.envelope
-        )
+        request = PutObjectRequest(marker.content_type, marker.metadata, _unchanged(marker), envelope=marker.envelope)
         name = marker_name(upload.key, upload.upload_id)
         try:
             written = await self._store.put_object(
@@ -230,28 +288,36 @@ class UploadStore:
         return Upload(upload.account, upload.bucket, upload.key, upload.upload_id, written)
 
     async def end(self, upload: Upload, unused: Sequence[Part] = ()) -> bool:
-        """Remove the marker of an upload that is claimed, and parts that nobody will need; False if the claim was lost.
+        """Remove the marker of an upload that is claimed; False if the claim was lost.
 
-        Raises StoreError where it is not known whether the marker is gone. Parts that can't be removed now go later.
+        If any parts may be `unused`, all that no manifest names are deleted, now or later. Raises StoreError where it is not
+        known whether the marker is gone.
         """
-        container = parts_container(upload.bucket)
-        noted = None
-        if unused:
-            segments = [Segment(upload.account, container, part.name, part.size_bytes, part.etag) for part in unused]
-            key = ObjectName(
-                upload.account, uploads_container(upload.bucket), marker_name(upload.key, upload.upload_id)
-            ).key
-            noted = Leftover(key, upload.marker.timestamp)
-            await self._store.leftover_segments.note_segments(noted, segments)
+        noted = await self._note(upload, upload.marker.timestamp) if unused else None
         if not await self._remove_marker(upload):
-            if noted is not None:
-                await self._store.leftover_segments.forget(noted)
             return False
         if noted is not None:
-            with suppress(StoreError):
-                await self.drop_parts(upload.account, upload.bucket, [part.name for part in unused])
-                await self._store.leftover_segments.forget(noted)
+            await self._clear(upload, noted)
         return True
+
+    async def discard(self, upload: Upload) -> None:
+        """Remove an upload that has outlived its bucket, whoever holds its claim. Raises StoreError."""
+        noted = await self._note(upload, upload.marker.timestamp)
+        await self.drop(upload.account, uploads_container(upload.bucket), marker_name(upload.key, upload.upload_id))
+        await self._clear(upload, noted)
+
+    async def _note(self, upload: Upload, timestamp: int) -> Leftover:
+        leftover = Leftover(marker_key(upload.target, upload.upload_id), timestamp)
+        await self._store.leftover_segments.note_segments(leftover, ())
+        return leftover
+
+    async def _clear(self, upload: Upload, noted: Leftover) -> None:
+        """Delete the unused parts of an upload that has ended, if that can be done now. Otherwise the expirer does."""
+        with suppress(StoreError):
+            unused = await self._store.leftover_segments.unused(noted)
+            if unused is not None:
+                await self.drop_parts(upload.account, upload.bucket, [segment.name for segment in unused])
+                await self._store.leftover_segments.forget(noted)
 
     async def _remove_marker(self, upload: Upload) -> bool:
         """Delete the marker as it was claimed; False if somebody else has changed it."""
@@ -260,7 +326,7 @@ class UploadStore:
                 upload.account,
                 uploads_container(upload.bucket),
                 marker_name(upload.key, upload.upload_id),
-                Conditions(if_match=(upload.marker.etag,)),
+                _unchanged(upload.marker),
             )
         except (PreconditionFailed, NoSuchObject, NoSuchContainer):
             return False
@@ -280,50 +346,33 @@ class UploadStore:
 
         False if the claim was lost. Raises StoreError.
         """
-        attempts = await self.attempts(claimed)
-        used = await self.parts_in_use(claimed)
-        return await self.end(claimed, [part for part in attempts if part.name not in used])
+        return await self.end(claimed, await self.attempts(claimed))
 
     async def parts_in_use(self, upload: Upload) -> set[bytes]:
-        """The parts that the key's object and versions consist of: the upload's, if a completion died before its end."""
-        used: set[bytes] = set()
-        for key in await self._keys_of_object(upload):
-            version = await find_certainly(self._store.cluster, key)
-            if version.entry is not None and not version.entry.deleted and version.entry.manifest:
-                used.update(
-                    segment.name for segment in unpack_manifest(await self._store.read_version(version)).segments
-                )
-        return used
-
-    async def _keys_of_object(self, upload: Upload) -> set[bytes]:
-        """Where the upload's object may be stored: under the plain name, or as any multipart version."""
-        target = ObjectName(upload.account, upload.bucket, upload.key)
-        keys = {target.key}
-        beside = versions_container(upload.bucket)
-        marker, truncated = b"", True
-        with suppress(NoSuchContainer):
-            while truncated:
-                query = ListQuery(upload.key + b"\x00", marker=marker, limit=_PAGE)
-                page = await self._store.list_objects(upload.account, beside, query)
-                rows = [row for row in page.items if isinstance(row, ListedObject) and "-" in row.etag]
-                keys.update(
-                    ObjectName(upload.account, beside, row.name).key for row in rows if row.name != query.prefix
-                )
-                marker, truncated = page.next_marker, page.truncated
-            keys.add((await self._store.versions.newest(target, certain=True)).key)  # its row may be missing
-        return keys
+        """The parts that the key's object and its listed versions consist of now. Raises Unavailable."""
+        return await self._store.leftover_segments.owners.in_use(upload.target)
 
     # ---------------------------------------------------------------------------------------------------------- parts
+
+    async def ensure_parts(self, upload: Upload) -> None:
+        """Create the container for parts if it is missing: the deletion of an earlier bucket may have taken it."""
+        try:
+            await self._store.ensure_container(upload.account, parts_container(upload.bucket))
+        except NoSuchContainer:
+            await self._store.create_container(upload.account, parts_container(upload.bucket), {})
 
     def new_part_name(self, upload: Upload, number: int) -> bytes:
         """A name for a new attempt at a part."""
         random = self._random_bytes(attempt_random_bytes())
         return part_name(upload.key, upload.upload_id, number, self._now_us(), random)
 
-    async def attempts(self, upload: Upload, after_number: int = 0, number_count: int | None = None) -> list[Part]:
+    async def attempts(
+        self, upload: Upload, after_number: int = 0, number_count: int | None = None, *, certain: bool = False
+    ) -> list[Part]:
         """The attempts at the parts behind number `after_number`, by number and then by age.
 
         With `number_count` no more than are needed to know so many numbers in full, and whether there are others.
+        `certain`: raises Unavailable unless a majority lists them.
         """
         container = parts_container(upload.bucket)
         prefix = part_prefix(upload.key, upload.upload_id)
@@ -337,6 +386,8 @@ class UploadStore:
                 page = await self._store.list_objects(upload.account, container, query)
             except NoSuchContainer:
                 break
+            if certain and page.container.consistency.degraded:
+                raise Unavailable("too few replicas of the listing of parts answer; retry")
             for item in page.items:
                 name = split_part(item.name) if isinstance(item, ListedObject) else None
                 if isinstance(item, ListedObject) and name is not None:
@@ -348,47 +399,57 @@ class UploadStore:
     async def settle_part(self, upload: Upload, part: bytes) -> bool:
         """After a part was stored: whether its upload is still there, or was completed with it.
 
-        If not, the part is deleted: nobody would ever do it again. Whoever holds the upload's claim may have listed its
-        parts before this one came, so it is waited for.
+        If not, the part is deleted, now or later. Whoever holds the upload's claim may have listed its parts before this
+        one came, so it is waited for.
         """
         while found := await self.find(upload.account, upload.bucket, upload.key, upload.upload_id):
             if not found.claimed or self._claim_is_old(found):
                 return True
             await trio.sleep(_CLAIMED_WAIT_S)
-        try:
-            info = await self._store.head_object(upload.account, upload.bucket, upload.key)
-            manifest = info.manifest
-        except NoSuchObject:
-            manifest = None
-        if manifest is not None and any(segment.name == part for segment in manifest.segments):
-            return True
-        await self.drop_parts(upload.account, upload.bucket, (part,))
-        return False
+        await self._clear(upload, await self._note(upload, self._store.cluster.clock.stamp()))
+        return part in await self.parts_in_use(upload)
 
     async def drop_parts(self, account: str, bucket: bytes, names: Iterable[bytes]) -> None:
-        """Delete these attempts."""
+        """Delete these attempts. The caller has to know that no manifest can name them."""
         container = parts_container(bucket)
         await for_each(names, lambda name: self.drop(account, container, name), self._settings.part_concurrency)
 
-    async def drop_all(self, account: str, bucket: bytes) -> None:
-        """Delete everything of a bucket that is gone: uploads in progress and parts that were left."""
-        for container in (uploads_container(bucket), parts_container(bucket)):
-            await self._drop_container(account, container)
+    async def drop_all(self, account: str, bucket: bytes, take: Take = trio.lowlevel.checkpoint) -> None:
+        """Delete what a deleted bucket has left: its uploads, stray parts, and their containers. Raises StoreError.
 
-    async def _drop_container(self, account: str, container: bytes) -> None:
-        while True:
-            try:
-                page = await self._store.list_objects(account, container, ListQuery(limit=_PAGE))
-            except NoSuchContainer:
-                return
-            names = [item.name for item in page.items if isinstance(item, ListedObject)]
-            if not names:
-                break
-            await for_each(names, lambda name: self.drop(account, container, name), self._settings.part_concurrency)
-        try:
-            await self._store.delete_container(account, container)
-        except StoreError:
-            return  # a part that was still under way; whoever creates this bucket again cleans up
+        Uploads and objects of a newer bucket of that name are not touched.
+        """
+        catalog = await self.bucket_catalog(account, bucket)
+        if catalog is None:
+            return
+        marker, truncated = b"", True
+        while truncated:
+            items, truncated = await self.list_markers(account, bucket, b"", marker)
+            for item in items:
+                marker = item.name
+                await take()
+                upload = await self.find_listed(account, bucket, item.name)
+                if upload is not None and upload.outlived(catalog):
+                    await self.discard(upload)
+        if is_live(catalog):
+            return
+        marker = b""
+        while marker := (await sweep_page(self._store, account, bucket, marker, take)).next_marker:
+            pass
+        with suppress(ContainerNotEmpty):
+            # The markers' container goes last: the aborter finds the bucket by it.
+            for container in (parts_container(bucket), uploads_container(bucket)):
+                catalog = await self.bucket_catalog(account, bucket)
+                if catalog is not None and not is_live(catalog):
+                    with suppress(NoSuchContainer):
+                        await self._store.delete_container(account, container)
+
+    async def find_listed(self, account: str, bucket: bytes, name: bytes) -> Upload | None:
+        """`find_marker` for a listed marker. Removes the row of one that was deleted."""
+        upload = await self.find_marker(account, bucket, *split_marker(name))
+        if upload is None:
+            await self._store.list_again(ObjectName(account, uploads_container(bucket), name).key)
+        return upload
 
     async def drop(self, account: str, container: bytes, name: bytes) -> None:
         """Delete a marker or a part, if it is there."""
@@ -422,6 +483,11 @@ def newest_attempts(parts: Iterable[Part]) -> list[Part]:
 def modified_us(part: Part) -> int:
     """When the part was stored, microseconds since 1970."""
     return microseconds(part.timestamp)
+
+
+def _unchanged(marker: ObjectInfo) -> Conditions:
+    """Only this very write of the marker. Its etag is not enough: all unclaimed markers have the same."""
+    return Conditions(if_match=(marker.etag,), if_state=(marker.timestamp, marker.meta_timestamp))
 
 
 def _part(item: ListedObject, name: PartName) -> Part:

@@ -97,6 +97,11 @@ class Hold:
             if replica not in self._holders:
                 replica.client.submit(unlocked, _ignore, WRITE_TIMEOUT_S)
 
+    def drop_unheard(self) -> None:
+        """Let go of primaries that have not answered, so that only those that are locked by now can commit."""
+        release(self.placement, self.timestamp, self._unheard)
+        self._holders = list(self._holders)
+
     def settle(self) -> None:
         """It was written under the lock by other ways than `commit`: primaries that lock only now are let go."""
         release(self.placement, self.timestamp, self._unheard)
