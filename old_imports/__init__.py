@@ -5,7 +5,8 @@ Problem: programs that import parts of Ringstead must keep working when a module
 Idea: one table of moved modules (`table.py`) and one finder, installed by the `__init__` of every top-level package. An
 import by the old path gives the module at its new path itself, not a copy, so classes stay identical and state is
 shared. Where a package has the name that a module had, `names_of` gives the package that module's names. Classes that were
-replaced are found by their old names (RENAMED), once the module was imported by its old path.
+replaced are found by their old names (RENAMED), once the module was imported by its old path. Using an old path or
+name also gives classes the members that they had then (RESTORED, and the package `members`).
 
 Rejected: a file with re-exports at each old path (hundreds of them hide the real ones); a warning (the old paths stay).
 """
@@ -19,7 +20,7 @@ from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 
-from old_imports.table import MOVED, RENAMED
+from old_imports.table import MOVED, RENAMED, RESTORED
 
 
 class _Moved(MetaPathFinder, Loader):
@@ -35,7 +36,8 @@ class _Moved(MetaPathFinder, Loader):
         # The import system returns what stands in sys.modules afterwards.
         present = sys.modules[module.__name__] = importlib.import_module(MOVED[module.__name__])
         if present.__name__ in RENAMED:
-            vars(present)["__getattr__"] = _renamed(present.__name__)
+            vars(present)["__getattr__"] = renamed_in(present.__name__)
+        _restore_members(present.__name__)
 
 
 def install() -> None:
@@ -44,13 +46,19 @@ def install() -> None:
         sys.meta_path.insert(0, _Moved())
 
 
-def _renamed(module: str) -> Callable[[str], object]:
+def _restore_members(module: str) -> None:
+    if module in RESTORED:
+        importlib.import_module(f"old_imports.members.{RESTORED[module]}")
+
+
+def renamed_in(module: str) -> Callable[[str], object]:
     """A `__getattr__` for the names that a module had in an earlier version."""
 
     def get(name: str) -> object:
         place = RENAMED[module].get(name)
         if place is None:
             raise AttributeError(f"module {module!r} has no attribute {name!r}")
+        _restore_members(module)
         owner, _, now = place.rpartition(".")
         return getattr(importlib.import_module(owner), now)
 
@@ -63,6 +71,8 @@ def names_of(module: str) -> Callable[[str], object]:
     def get(name: str) -> object:
         if name.startswith("__"):
             raise AttributeError(name)
-        return getattr(importlib.import_module(module), name)
+        found = getattr(importlib.import_module(module), name)
+        _restore_members(module)
+        return found
 
     return get

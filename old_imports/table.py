@@ -297,6 +297,9 @@ RENAMED = {
     "proxy.store.shared_text": {"Spelled": "proxy.store.shared_text.InternedText"},
     "replicator.daemons.reaper": {"Graves": "replicator.daemons.reaper.DeletedAccounts"},
     "ringstead.services.daemons.control": {"Desk": "ringstead.services.daemons.control.DaemonControl"},
+    "ringstead.services.daemons.store_daemons": {
+        "StoreGraves": "ringstead.services.daemons.store_daemons.StoreDeletedAccounts"
+    },
     "ringstead.services.storage.control": {"DeviceDesk": "ringstead.services.storage.control.DeviceControl"},
     "scheduler.xensim.model.database": {
         "GRAVESTONES_MAX": "scheduler.xensim.model.database.TOMBSTONES_MAX",
@@ -305,3 +308,30 @@ RENAMED = {
     "scheduler.xen.verbs.transfer": {"Wire": "scheduler.xen.verbs.transfer.TransferConnection"},
 }
 """By module as it is called now: names that an earlier version had in it, and what does the same today."""
+
+RESTORED = {
+    "proxy.http.client_socket": "connections",
+    "proxy.http.leaders": "connections",
+    "proxy.removal.deleted_accounts": "store",
+    "proxy.s3.buckets.buckets": "s3",
+    "proxy.s3.buckets.subresources": "s3",
+    "proxy.store.accounts": "store",
+    "proxy.store.bucket_names": "store",
+    "proxy.store.containers": "store",
+    "proxy.store.leftover_segments": "store",
+    "proxy.store.object_reads": "store",
+    "proxy.store.object_writes": "store",
+    "proxy.store.replicas.quorum": "store",
+    "proxy.store.store": "store",
+    "replicator.daemons.expirer": "daemons",
+    "replicator.daemons.reaper": "daemons",
+    "ringstead.services.controller.released": "controller",
+    "ringstead.services.daemons.store_daemons": "store_daemons",
+    "scheduler.xen.verbs.arrivals": "arrivals",
+    "scheduler.xensim.calls.vm_migrate": "xensim",
+    "storage_node.device.upkeep.recovery": "device",
+    "storage_node.device.writes.apply": "device",
+    "storage_node.device.writes.decide": "device",
+    "storage_node.wire.bulk_client": "bulk_client",
+}
+"""By module as it is called now: the module of `old_imports.members` that gives its classes the members of 0.1.0."""

@@ -81,6 +81,10 @@ class AddPool(Request[PoolDetails]):
             *zone,
             controller.tools.now_s(),
         )
+        return await self._add(context, record)
+
+    async def _add(self, context: Context, record: PoolRecord) -> PoolDetails:
+        controller = context.controller
         if await controller.read(lambda c: store.count_of(c, PoolRecord, name=record.name)):
             raise store.NameTaken(f"there is a pool {record.name!r} already")
         uuid = await self._probe(context, record)

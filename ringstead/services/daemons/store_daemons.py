@@ -12,6 +12,7 @@ from typing import Final, Literal
 
 import structlog
 
+from old_imports import renamed_in
 from proxy.removal.deleted_accounts import (
     DeletedAccount,
     DeletedAccounts,
@@ -132,8 +133,7 @@ class StoreDeletedAccounts:
     """The names in version 0.1.0."""
 
 
-StoreGraves = StoreDeletedAccounts
-"""The name in version 0.1.0."""
+__getattr__ = renamed_in(__name__)
 
 
 class StoreUploads:

@@ -1,0 +1,98 @@
+"""Members of 0.1.0's ServerDesk and CloudDesk: a method for each operation of the control socket.
+
+The socket's operations turn errors into answers. These methods raise them, as the scheduler's own exceptions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any, ClassVar, Final
+
+from old_imports.members import extension
+from ringstead.processes.control import Answer, Operation
+from ringstead.services.controller import control_api
+from ringstead.services.controller.messages import Message
+from ringstead.services.controller.released import CloudDesk, ServerDesk
+from scheduler.records.types import PoolRecord
+from scheduler.service.errors import ServiceError
+from scheduler.service.pools import AddPool
+from scheduler.service.service import CloudService, Context, Request
+
+_OF_SERVER_DESK: Final = {
+    "server": "create list show delete power migrate snapshot snapshot-delete revert console place",
+    "group": "create list delete",
+    "volume": "create list show attach detach extend snapshot snapshot-delete delete",
+    "flavor": "create list delete",
+    "image": "register list delete capture",
+    "task": "wait list",
+}
+_OF_CLOUD_DESK: Final = {
+    "pool": "add list remove",
+    "host": "list disable enable set evacuate rebalance",
+    "az": "list",
+    "zone": "show drain enable",
+    "quota": "show set",
+    "": "reconcile statistics",
+}
+_TABLES: Final = (
+    control_api._servers_and_groups,
+    control_api._volumes,
+    control_api._images_and_flavors,
+    control_api._pools_and_hosts,
+    control_api._zones_and_the_rest,
+)
+
+
+async def _ask(cloud: CloudService, request: Request[Any]) -> Any:
+    try:
+        return await cloud.ask(control_api.OPERATOR, request)
+    except ServiceError as error:
+        raise (error.__cause__ or error) from None
+
+
+def _method(name: str) -> Callable[[ServerDesk | CloudDesk, Message], Awaitable[Answer]]:
+    async def method(self: ServerDesk | CloudDesk, request: Message) -> Answer:
+        def serve(read: Callable[[Message], Request[Any]], write: Callable[[Any], Answer]) -> Operation:
+            async def operation(message: Message) -> Answer:
+                return write(await _ask(self._cloud, read(message)))
+
+            return operation
+
+        operations = {key: operation for table in _TABLES for key, operation in table(serve).items()}
+        return await operations[name](request)
+
+    method.__doc__ = f"The operation {name}. Raises SchedulerError, HypervisorError."
+    return method
+
+
+def _add_methods(desk: type, verbs_by_noun: dict[str, str]) -> None:
+    """The method of `volume.snapshot-delete` is volume_snapshot_delete. Those of servers leave the noun out."""
+    for noun, verbs in verbs_by_noun.items():
+        for verb in verbs.split():
+            name = f"{noun}.{verb}" if noun else verb
+            method = name.removeprefix("server.").replace(".", "_").replace("-", "_")
+            setattr(desk, "list_servers" if method == "list" else method, _method(name))
+
+
+_add_methods(ServerDesk, _OF_SERVER_DESK)
+_add_methods(CloudDesk, _OF_CLOUD_DESK)
+
+
+@dataclass(frozen=True)
+class _AddRecord(Request[None]):
+    """Add a pool whose record, and so whose id, the caller has made."""
+
+    action: ClassVar[str] = AddPool.action
+    record: PoolRecord
+    request: AddPool
+
+    async def perform(self, context: Context) -> None:
+        await self.request._add(context, self.record)
+
+
+@extension
+class _CloudDesk(CloudDesk):
+    async def add_pool(self, record: PoolRecord, password: str) -> None:
+        """Connect to a pool, look at it, and only then record it. Raises SchedulerError, HypervisorError."""
+        await _ask(self._cloud, _AddRecord(record, AddPool(record.name, record.url, record.user, password)))
