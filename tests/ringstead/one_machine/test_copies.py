@@ -11,6 +11,7 @@ from ringstead.errors import RingsteadError
 from ringstead.one_machine.copies import note_home, settle_in
 from ringstead.one_machine.layout import DataDirectory, open_directory
 from ringstead.settings.cluster_key import copy_file, is_copy, load_cluster_key, load_wire_key
+from tests.conftest import ClusterFactory
 from tests.ringstead.one_machine.test_up import swift
 from tests.support.cluster import TestCluster
 
@@ -68,8 +69,9 @@ def test_devices_of_the_original_are_not_opened(original: DataDirectory, tmp_pat
 
 
 @pytest.mark.cluster
-def test_a_copy_runs_beside_the_original(cluster: TestCluster, tmp_path: Path) -> None:
+def test_a_copy_runs_beside_the_original(make_cluster: ClusterFactory, tmp_path: Path) -> None:
     """What was stored before can be fetched from it; what either stores afterwards the other never has."""
+    cluster = make_cluster("--devices-per-zone", "1", "--workers", "1")
     swift(cluster, "PUT", "copied")
     swift(cluster, "PUT", "copied/before", b"content")
     copy = TestCluster(tmp_path / "copy")

@@ -10,7 +10,7 @@ import pytest
 from proxy.monitoring.health.forecast import DAY_S, HOUR_S, Sample, forecast
 from proxy.monitoring.health.room_history import HOURS_KEPT, RoomHistory
 from ringstead.commands.access import Target, open_store
-from tests.support.cluster import TestCluster
+from tests.conftest import ClusterFactory
 from tests.support.small_cluster import small_cluster
 
 GIB = 1024**3
@@ -58,8 +58,9 @@ async def test_samples_are_bounded_and_skip_outages() -> None:
 
 
 @pytest.mark.cluster
-async def test_status_shows_the_forecast(cluster: TestCluster) -> None:
+async def test_status_shows_the_forecast(make_cluster: ClusterFactory) -> None:
     """The command reads the stored samples, for people and for programs."""
+    cluster = make_cluster("--devices-per-zone", "1", "--workers", "1")
     now_s = time.time()
     async with open_store(Target(cluster.data).settings()) as store:
         for hour in range(24, 73):

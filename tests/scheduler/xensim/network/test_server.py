@@ -29,6 +29,13 @@ def xensim() -> Iterator[Xensim]:
         yield running
 
 
+@pytest.fixture
+def own_xensim() -> Iterator[Xensim]:
+    """The same for a test that kills a host."""
+    with running_xensim("--latency", "0", "--seed", "1", "--shared-gib", "1") as running:
+        yield running
+
+
 @pytest.fixture(autouse=True)
 def no_faults_left(xensim: Xensim) -> Iterator[None]:
     """What a test ordered is over when it ends."""
@@ -254,8 +261,10 @@ def test_a_poll_is_answered_by_a_change(xensim: Xensim, session: Session) -> Non
     assert [event["ref"] for event in answer["Value"]["events"]] == [network]  # type: ignore[index]
 
 
-def test_a_dead_master_answers_nothing_but_its_control(xensim: Xensim, session: Session) -> None:
+@pytest.mark.cluster
+def test_a_dead_master_answers_nothing_but_its_control(own_xensim: Xensim) -> None:
     """Its connections are cut, and the others send there until one of them is promoted; it comes back as a slave."""
+    xensim, session = own_xensim, Session(own_xensim.urls[0])
     host = session.call("host.get_all")[1]
     assert xensim.control("POST", "/hosts/pool1-h1/kill", {}, at=1) == {"host": "pool1-h1", "done": "kill"}
     try:
