@@ -17,7 +17,10 @@ from bench.plan import Plan
 from bench.systems.base import free_port
 
 STAMP = re.compile(rb"[0-9a-f]{16}")
-pytestmark = pytest.mark.skipif(shutil.which("wrk") is None, reason="wrk is not installed (Debian: wrk)")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(shutil.which("wrk") is None, reason="wrk is not installed (Debian: wrk)"),
+]
 ANSWER = b"HTTP/1.1 204 No Content\r\n\r\n"
 
 

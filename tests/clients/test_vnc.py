@@ -12,6 +12,8 @@ import pytest
 from tests.clients.test_xenapi_binding import login
 from tests.support.xensim import Xensim, running_xensim
 
+pytestmark = pytest.mark.cluster
+
 asyncvnc = pytest.importorskip("asyncvnc")
 
 

@@ -15,6 +15,8 @@ import pytest
 
 from tests.support.xensim import running_xensim
 
+pytestmark = pytest.mark.cluster
+
 FOLDER = Path(__file__).with_name("xen_api")
 
 

@@ -11,6 +11,8 @@ import XenAPI
 
 from tests.support.xensim import Xensim, running_xensim
 
+pytestmark = pytest.mark.cluster
+
 GIB = 1 << 30
 MIB = 1 << 20
 

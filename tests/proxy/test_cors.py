@@ -278,6 +278,7 @@ const send = async (url, options) => {
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(BROWSER is None, reason="no Chromium or Chrome is installed")
 async def test_a_page_uploads_from_a_browser(front: Front, tmp_path: Path, memory_path: Path) -> None:
     """By presigned PUT and by form, and reads back data, ETag and errors; in a bucket without a rule it reads nothing."""

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ring.topology import Device
 from ring.walk import WalkOrder
+
+pytestmark = pytest.mark.slow
 
 DEVICES = st.lists(
     st.tuples(st.integers(0, 1), st.integers(0, 2), st.integers(0, 20), st.sampled_from([0.0, 1.0, 1.0, 2.5])),

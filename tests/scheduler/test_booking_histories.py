@@ -65,6 +65,7 @@ def test_histories_in_memory():
     run(type("InMemory", (Histories,), {}), EXAMPLES, STEPS, shrinks=True)
 
 
+@pytest.mark.slow
 def test_histories_reach_every_answer():
     """In the histories of one seed a commit refuses at least ten times for each reason that there is."""
     reached = run(type("Seeded", (Histories,), {}), EXAMPLES, STEPS, seed_=22)
@@ -102,6 +103,7 @@ def sqlite_engines(tmp_path) -> Iterator[tuple[Engine, Engine]]:
         engine.dispose()
 
 
+@pytest.mark.slow
 def test_histories_in_sqlite(sqlite_engines):
     """Claims in a SQLite file, used by two controllers, keep every promise, whoever writes between reading and writing."""
     assert run_sql(sqlite_engines, 12)["raced"]
@@ -228,6 +230,7 @@ BROKEN = {
 """What is broken, in whose name, by what, and how the histories must say it."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("what", BROKEN)
 def test_a_missing_check_is_found_out(what, monkeypatch):
     """Without this check the histories fail, for this check's reason, within the stated number of examples."""
@@ -237,6 +240,7 @@ def test_a_missing_check_is_found_out(what, monkeypatch):
         run(type("Broken", (Histories,), {}), FOUND_WITHIN, STEPS, seed_=1)
 
 
+@pytest.mark.slow
 def test_a_missing_comparison_of_generations_is_found_out(sqlite_engines, monkeypatch):
     """Where rows are written whatever their generation, two claims at the same moment leave sums that are none."""
 

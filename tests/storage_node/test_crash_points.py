@@ -27,6 +27,8 @@ from tests.storage_node.crash_disk import Choice, Event, Machine, RecordingDisk,
 from tests.storage_node.crash_script import ACKNOWLEDGED, BEGUN, OBJECTS, History, observe
 from tests.storage_node.devices import SMALL, StillClock, die, make_device, open_device
 
+pytestmark = pytest.mark.slow
+
 ALL = os.environ.get("RINGSTEAD_CRASH_POINTS") == "all"
 TORN = 10 if ALL else 2
 SUBSETS_MAX = 64 if ALL else 0

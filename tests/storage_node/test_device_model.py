@@ -96,6 +96,7 @@ class Chooser:
         return ListRows(*random.choice(CATALOGS), start, end, prefix, delimiter, random.randint(0, 6), *flags)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_long_random_walk_agrees_with_the_model(seed: int) -> None:
     """Whatever happens to a device in whatever order, it is what the model is (the seed is the test's name)."""

@@ -19,6 +19,8 @@ from storage_node.device.files.disk import overwrites_in_place
 from storage_node.wire.operations import GetObject, PutObject, Status
 from tests.storage_node.devices import drive_all, hash_of, make_device, open_device
 
+pytestmark = pytest.mark.slow
+
 MIB = 1 << 20
 
 

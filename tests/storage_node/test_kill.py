@@ -8,12 +8,16 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import pytest
+
 from storage_node.device.device import Device, PutBlob
 from storage_node.device.reads.reader import LocalReader
 from storage_node.wire.operations import Found, FoundRows, FoundStatistics, GetObject, GetStatistics, ListRows, Status
 from tests.storage_node.devices import SMALL, die, make_device, open_device
 from tests.storage_node.model import Model
 from tests.storage_node.writing_child import CATALOG, OBJECTS, blob_place, operation
+
+pytestmark = pytest.mark.cluster
 
 KILLS = 8
 SEED = 20_240_817

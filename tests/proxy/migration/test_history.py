@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from proxy.migration.history import SourceRow, stamped
+
+pytestmark = pytest.mark.slow
 
 
 @seed(14)

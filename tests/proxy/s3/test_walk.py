@@ -16,6 +16,8 @@ import pytest
 
 from tests.proxy.s3.client import S3World
 
+pytestmark = pytest.mark.slow
+
 KEYS = ["a", "a/b", "a/b/c", "a/c", "a//", "b", "b/ä", "b+", "c d", "c%", "d/é/e", "z"]
 PREFIXES = ["", "", "a", "a/", "a/b", "b", "q"]
 DELIMITERS = ["", "", "/", "/b", "b"]

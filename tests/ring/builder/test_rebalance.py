@@ -105,6 +105,7 @@ def test_a_drained_device_gives_one_replica_of_a_partition_at_a_time():
     assert not np.isin(memory.ring.table, [0, 1, 2]).any()
 
 
+@pytest.mark.slow
 @given(designs(), st.randoms(use_true_random=False))
 @settings(max_examples=50, deadline=None)
 def test_every_history_in_steps(design: Design, rng: random.Random):

@@ -9,6 +9,8 @@ from __future__ import annotations
 import re
 from itertools import product
 
+import pytest
+
 from proxy.identity.users import ProjectRole
 from ringstead.api.app import OPENSTACK_APIS
 from ringstead.api.core.routes import Rule
@@ -17,6 +19,8 @@ from scheduler.lifecycle.self_service import SelfService
 from scheduler.service.networks import CreateProjectNetwork
 from tests.ringstead.api.support import served_api
 from tests.scheduler.served import IMAGE
+
+pytestmark = pytest.mark.slow
 
 ROUTES = [(route.method, f"/{api.name}{route.path}", route.rule) for api in OPENSTACK_APIS for route in api.routes]
 ROLES = ("reader", "member", "admin")

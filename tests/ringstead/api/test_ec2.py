@@ -21,6 +21,8 @@ from scheduler.service.networks import CreateProjectNetwork
 from scheduler.service.routers import CreateRouter
 from tests.ringstead.api.support import served_api
 
+pytestmark = pytest.mark.slow
+
 session = cache(boto3.Session)
 
 

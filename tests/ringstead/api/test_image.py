@@ -50,6 +50,7 @@ async def patch(client: httpx.AsyncClient, image: str, *steps: tuple[str, str, o
     return (await client.patch(image, json=body, headers={"content-type": PATCH_TYPE})).status_code
 
 
+@pytest.mark.slow
 async def test_a_private_image_is_its_projects_alone(api: ServedApi) -> None:
     """Others neither see nor boot it, and publishing it takes the name from nobody."""
     alice, bob, root = await api.user(), await api.user("other", "bob"), await api.user("ops", "root", admin=True)
@@ -72,6 +73,7 @@ async def test_a_private_image_is_its_projects_alone(api: ServedApi) -> None:
     assert (clouds.project, (await alice.delete(f"{IMAGES}/{clouds.id}")).status_code) == ("", 403)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("qemu-img"), reason="qemu-img is not installed")
 async def test_a_converted_image_comes_back_as_it_was_sent(api: ServedApi, tmp_path: Path) -> None:
     """Servers get the disk in a qcow2 file, clients get the file, and deleting removes both."""
@@ -92,6 +94,7 @@ async def test_a_converted_image_comes_back_as_it_was_sent(api: ServedApi, tmp_p
     assert list(api.cloud.shelf.objects) == ["debian"]
 
 
+@pytest.mark.slow
 async def test_a_refused_upload_leaves_nothing(api: ServedApi) -> None:
     """The image stays queued, and of two uploads at once only one is kept."""
     alice = await api.user()
@@ -115,6 +118,7 @@ async def test_a_refused_upload_leaves_nothing(api: ServedApi) -> None:
     assert api.cloud.disk("web root").startswith(b"quick")
 
 
+@pytest.mark.slow
 async def test_settings_take_effect(api: ServedApi) -> None:
     """A patch is applied whole or not at all; protection, minimum sizes and firmware are obeyed."""
     alice = await api.user()
@@ -136,6 +140,7 @@ async def test_settings_take_effect(api: ServedApi) -> None:
     assert (await api.cloud.server("web")).record.firmware is Firmware.UEFI
 
 
+@pytest.mark.slow
 async def test_lists_filter_sort_and_page(api: ServedApi) -> None:
     """Following `next` gives each match once."""
     alice = await api.user()

@@ -20,6 +20,8 @@ from scheduler.service.errors import ServiceError
 from tests.ringstead.api.support import ServedApi, served_api
 from tests.scheduler.networks.test_pools import find, open_ports
 
+pytestmark = pytest.mark.slow
+
 
 @dataclass
 class Neutron:
@@ -88,7 +90,6 @@ async def test_networks_get_vlans_of_their_own(api: ServedApi, alice: Neutron) -
     await root.update("network", network, 409, shared=False)
 
 
-@pytest.mark.slow
 async def test_a_port_outlives_its_servers(api: ServedApi, alice: Neutron) -> None:
     """It brings its MAC, address and rules to one server at a time, and hosts follow a change of its groups."""
     cloud, (network, _) = api.cloud, await alice.lan()
@@ -122,7 +123,6 @@ async def test_a_port_outlives_its_servers(api: ServedApi, alice: Neutron) -> No
     assert b"10.1.0.9" in cloud.disk("second config drive")
 
 
-@pytest.mark.slow
 async def test_a_router_gets_its_cards_in_any_order(api: ServedApi, alice: Neutron) -> None:
     """It starts with none, takes subnets at once and a gateway later, and keeps what a floating IP needs."""
     wanted = NewNetwork(vlan=9, external=True)
@@ -153,7 +153,6 @@ async def test_a_router_gets_its_cards_in_any_order(api: ServedApi, alice: Neutr
     assert (api.cloud.rows("VM", "edge"), await alice.send("GET", "ports?fields=id")) == ([], {"ports": [{"id": port}]})
 
 
-@pytest.mark.slow
 async def test_what_hosts_cannot_do_is_refused(alice: Neutron) -> None:
     """By name, and with nothing created."""
     network, _ = await alice.lan()
@@ -182,7 +181,6 @@ async def test_what_hosts_cannot_do_is_refused(alice: Neutron) -> None:
     assert [await alice.send("GET", kind) for kind in kinds] == before
 
 
-@pytest.mark.slow
 async def test_quotas_hold_for_every_way_in(api: ServedApi, alice: Neutron) -> None:
     """A server's card counts like a port from the API."""
     root, (network, _) = Neutron(await api.user("ops", "root", admin=True)), await alice.lan()
@@ -197,7 +195,6 @@ async def test_quotas_hold_for_every_way_in(api: ServedApi, alice: Neutron) -> N
     await alice.create("port", network_id=network)
 
 
-@pytest.mark.slow
 async def test_lists_filter_sort_and_page(alice: Neutron) -> None:
     """Links lead through the matches in both directions."""
     network, subnet = await alice.lan()

@@ -56,6 +56,7 @@ def test_figures_are_exact_after_kill_9(make_cluster):
     assert cluster.ringstead("usage", "--csv", "--project", "=1+1").stdout.splitlines()[1].startswith("'=1+1,0")
 
 
+@pytest.mark.slow
 async def test_a_deleted_server_stays_in_the_usage(tmp_path):
     """In Nova's form, for its project and for administrators."""
     async with served_api(tmp_path) as api:

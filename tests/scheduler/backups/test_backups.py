@@ -16,8 +16,9 @@ from scheduler.records.types import ServerRecord, TaskState, VolumeRecord
 from scheduler.service import backups, quotas, servers, volumes
 from tests.scheduler.site import MIB, Site, long
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 @pytest.mark.parametrize("purpose", ["nbd", ""])
 async def test_later_backups_hold_the_changes_and_need_no_earlier_one(site: Site, purpose: str) -> None:
     """Changed and zeroed blocks are restored, only they are read where NBD is served, and unused blocks are freed."""
@@ -41,7 +42,6 @@ async def test_later_backups_hold_the_changes_and_need_no_earlier_one(site: Site
     assert not any(vdi["is_a_snapshot"] for vdi in site.rows("VDI"))
 
 
-@pytest.mark.slow
 async def test_interrupted_tracking_loses_nothing(site: Site) -> None:
     """What was written while another tool had tracking switched off is in the next backup."""
     site.serve_nbd("insecure_nbd")
@@ -100,7 +100,6 @@ async def test_a_new_server_without_room_for_its_volumes_is_removed(site: Site) 
     assert await site.leftovers() == []
 
 
-@pytest.mark.slow
 async def test_lost_answers_are_survived(site: Site) -> None:
     """The connection breaks after each call that a backup and an exchange of disks make."""
     site.serve_nbd()
@@ -120,7 +119,6 @@ async def test_lost_answers_are_survived(site: Site) -> None:
     ]
 
 
-@pytest.mark.slow
 async def test_damage_is_found_and_repaired(site: Site) -> None:
     """A wrong block fails verification, a restore leaves its target alone, and the next backup stores the block again."""
     site.serve_nbd()
@@ -158,7 +156,6 @@ async def test_a_lock_holds_without_the_database(site: Site) -> None:
     assert site.read("copy") == content
 
 
-@pytest.mark.slow
 async def test_a_schedule_makes_tests_and_expires_backups(site: Site) -> None:
     """One backup a day; a failure is shown, deletes nothing and is tried again."""
     site.ahead_s = DAY_S - site.tools.now_s() % DAY_S + 60

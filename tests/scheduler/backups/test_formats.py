@@ -21,7 +21,10 @@ from scheduler.xensim.network.certificate import certificate
 from tests.scheduler.site import Site
 from tests.scheduler.xen.simulated import Image
 
-pytestmark = pytest.mark.skipif(not shutil.which("qemu-nbd"), reason="qemu-img and qemu-nbd are not installed")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not shutil.which("qemu-nbd"), reason="qemu-img and qemu-nbd are not installed"),
+]
 
 DISK = random.Random(1).randbytes(BLOCK_BYTES) + ZEROS + b"end." * 1024
 

@@ -34,6 +34,7 @@ KERNEL_OPTIONS = (
 )
 
 pytestmark = [
+    pytest.mark.slow,
     pytest.mark.skipif(not DEBIAN.name, reason="minutes: in `make long` (RINGSTEAD_DEBIAN)"),
     pytest.mark.skipif(os.geteuid() != 0, reason="only root can read all files of the Debian folder"),
     pytest.mark.skipif(not shutil.which("qemu-system-x86_64"), reason="qemu-system-x86_64 is not installed"),

@@ -7,6 +7,7 @@ import json
 import random
 from typing import Any
 
+import pytest
 from pycdlib.pycdlib import PyCdlib
 
 from scheduler.first_boot.drive import PARTITION_BYTES, config_drive
@@ -24,6 +25,8 @@ from tests.scheduler.first_boot.test_drive import KEY, OTHER_KEY
 from tests.scheduler.lifecycle.test_adopt_vm import operators_vm
 from tests.scheduler.site import Site, long
 from tests.scheduler.xen.simulated import content_of
+
+pytestmark = pytest.mark.slow
 
 SETUP = FirstBoot("shop.example.org", public_keys=(KEY,), user_data=b"#!/bin/sh\nmkfs /dev/xvdc\n")
 

@@ -20,6 +20,8 @@ from tests.scheduler.served import IMAGE, served_cloud
 from tests.scheduler.xen.simulated import MIB, Image, content_of, shared_sr, simulation
 from tests.scheduler.xen.test_crashes import Death
 
+pytestmark = pytest.mark.slow
+
 
 async def test_an_image_is_uploaded_once_and_attracts_servers(tmp_path: Path) -> None:
     """Servers built at the same time and a volume share one upload; the copy goes with the image, and the clones stay."""

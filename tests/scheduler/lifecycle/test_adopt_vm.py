@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
 from scheduler.hypervisor import ServerSpec
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.records import tables
@@ -13,6 +15,8 @@ from scheduler.service import backups, networks, quotas, servers, volumes
 from scheduler.service.adoption import AdoptVm, DisownServer
 from scheduler.xen.verbs.guests import vm_record
 from tests.scheduler.site import MIB, Site, long
+
+pytestmark = pytest.mark.slow
 
 MAC = "02:00:00:00:00:07"
 """The simulated guest reports 10.0.0.7."""

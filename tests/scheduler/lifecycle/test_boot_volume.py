@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.operations import BlockDevice, NewServer
@@ -9,6 +11,8 @@ from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.types import ServerRecord
 from scheduler.service import backups, changes, images, servers, volumes
 from tests.scheduler.site import MIB, Site
+
+pytestmark = pytest.mark.slow
 
 
 async def test_the_volume_survives_all_that_happens_to_its_server(site: Site) -> None:

@@ -12,6 +12,7 @@ import contextlib
 import random
 from dataclasses import dataclass, replace
 
+import pytest
 import trio
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
@@ -24,6 +25,8 @@ from scheduler.lifecycle.observed import repair
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState
 from tests.scheduler.lifecycle.invariants import check_always, check_settled
 from tests.scheduler.lifecycle.world import GIB, Step, World
+
+pytestmark = pytest.mark.slow
 
 LEASE_S = 6.0
 NAMES = ("a", "b", "c", "d", "e", "f")

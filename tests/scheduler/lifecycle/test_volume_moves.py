@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from scheduler.records.types import TaskState, VolumeRecord
 from scheduler.service import servers, volume_types, volumes
 from tests.scheduler.site import Site, long
+
+pytestmark = pytest.mark.slow
 
 
 async def test_types_decide_where_volumes_are_made_and_moved(site: Site) -> None:

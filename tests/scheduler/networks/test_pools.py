@@ -25,6 +25,8 @@ from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.pool import Pool
 from tests.scheduler.served import ServedCloud, served_cloud
 
+pytestmark = pytest.mark.slow
+
 FILTERED = Protection.SECURITY_GROUPS
 ETH0 = "Pool-wide network associated with eth0"
 

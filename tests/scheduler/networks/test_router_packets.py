@@ -24,6 +24,8 @@ from scheduler.networks import router_config
 from scheduler.networks.router_config import Leg, RouterPlan
 from tests.support import namespaces
 
+pytestmark = pytest.mark.cluster
+
 FLOATING, OWN, FAR = "203.0.113.50", "203.0.113.2", "198.51.100.1"
 LEGS = [Leg(f"02:00:00:00:00:0{n}", each) for n, each in enumerate((f"{OWN}/24", "10.1.0.1/24", "10.2.0.1/24"))]
 PLAN = RouterPlan(LEGS[0], "203.0.113.1", tuple(LEGS[1:]), {FLOATING: "10.1.0.5"})

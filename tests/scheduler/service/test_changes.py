@@ -28,6 +28,8 @@ from tests.scheduler.served import IMAGE, ServedCloud, served_cloud
 from tests.scheduler.xen.simulated import MIB
 from tests.scheduler.xen.test_crashes import Death, Reaper
 
+pytestmark = pytest.mark.slow
+
 WEB = ("web", "demo")
 ALPINE = b"another system".ljust(MIB, b"-")
 KEY, OTHER_KEY = (keys.generate(name)[0].line for name in ("ann", "bob"))

@@ -86,6 +86,7 @@ async def at_every_step(
     return step
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("template", ["", "Alpine Linux 3"])
 async def test_making_a_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, template: str) -> None:
     """One whole server with its disks, and nothing beside it."""
@@ -147,6 +148,7 @@ async def test_volumes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert await at_every_step(tmp_path, monkeypatch, prepare, work, check) > 12
 
 
+@pytest.mark.slow
 async def test_going_back_to_a_snapshot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The volume that was set aside is put back, whoever finishes."""
 
@@ -171,6 +173,7 @@ async def test_going_back_to_a_snapshot(tmp_path: Path, monkeypatch: pytest.Monk
     assert await at_every_step(tmp_path, monkeypatch, prepare, work, check) > 6
 
 
+@pytest.mark.slow
 async def test_moving_with_a_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """There in the end, with its disk and its ids."""
     monkeypatch.setattr(context, "QUIET_POLL_S", 0.02)
@@ -193,6 +196,7 @@ async def test_moving_with_a_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     assert await at_every_step(tmp_path, monkeypatch, prepare, move, check) >= 3
 
 
+@pytest.mark.slow
 async def test_moving_to_another_pool(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whoever finishes finds one server over there, with its disk and volume, which have other UUIDs; nothing is left."""
     monkeypatch.setattr(context, "QUIET_POLL_S", 0.02)
@@ -245,6 +249,7 @@ async def test_moving_to_another_pool(tmp_path: Path, monkeypatch: pytest.Monkey
     assert step > 5
 
 
+@pytest.mark.slow
 async def test_removing_a_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Gone with its disks and snapshots, whoever finishes; the volume stays."""
 

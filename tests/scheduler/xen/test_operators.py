@@ -34,6 +34,8 @@ from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.failure import Failure
 from tests.scheduler.xen.direct import Calls, Cloud
 
+pytestmark = pytest.mark.slow
+
 STEPS = int(os.environ.get("RINGSTEAD_OPERATOR_STEPS", "120"))
 STEPS_PER_HISTORY = 30
 NAMES = ["web", "db"]

@@ -15,6 +15,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
+import pytest
 from hypothesis import HealthCheck, Phase, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
@@ -26,6 +27,8 @@ from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.schema import INVERSES
 from scheduler.xensim.model.tables.words import ENUMS
 from tests.scheduler.xensim.world import GIB, Client, World
+
+pytestmark = pytest.mark.slow
 
 REFUSALS_OF_STATE = {
     "VM_BAD_POWER_STATE",

@@ -19,6 +19,8 @@ import trio
 from scheduler.service.images import CreateFlavor
 from tests.ringstead.api.compute.conftest import SERVERS, Demo
 
+pytestmark = pytest.mark.slow
+
 HERE = Path(__file__).parent
 ANSIBLE = os.environ.get("RINGSTEAD_ANSIBLE", "")
 

@@ -28,7 +28,7 @@ from tests.support.small_cluster import CLUSTER_KEY, small_cluster
 from tests.support.waiting import until
 
 SLAPD = shutil.which("slapd") or shutil.which("/usr/sbin/slapd")
-pytestmark = pytest.mark.skipif(not SLAPD, reason="slapd is not installed")
+pytestmark = [pytest.mark.cluster, pytest.mark.skipif(not SLAPD, reason="slapd is not installed")]
 
 BASE, ROOT = "o=example", "cn=root,o=example"
 CAROL, DEVS = f"cn=Carol (QA),{BASE}", f"cn=Devs,{BASE}"
@@ -147,7 +147,6 @@ async def test_a_failing_server_shuts_nobody_out(slapd: Slapd, identity: Identit
     assert (await identity.login(token, fresh=True)).record.user.name == "carol"
 
 
-@pytest.mark.cluster
 def test_settings_and_commands(slapd: Slapd, make_cluster) -> None:
     """With the server in api.toml, a member of an LDAP group gets a token that the object store accepts."""
     cluster = make_cluster("--zones", "1", "--devices-per-zone", "1", "--workers", "1", api=True)
