@@ -146,8 +146,10 @@ class MajorityTime(LocalTime):
         self._machine_count = len(machines)
         offsets_us = sorted(reading.offset_us for reading in self._fresh().values())
         has_majority = len(offsets_us) >= self._majority
-        if not offsets_us or (self._had_majority and not has_majority):
-            return
+        if not has_majority:
+            if self._had_majority:
+                return
+            offsets_us = sorted([*offsets_us, self.own_offset_us()])  # one other clock alone must not outvote this one
         low_us, high_us = offsets_us[(len(offsets_us) - 1) // 2], offsets_us[len(offsets_us) // 2]
         before_us = self._offset_us if self._had_majority and self._offset_us is not None else self.own_offset_us()
         self._offset_us = min(max(before_us, low_us), high_us)

@@ -70,6 +70,15 @@ def test_without_a_majority_nothing_is_old_and_the_time_runs_on() -> None:
     assert (process.time.reached_us(), process.time.agreed_us(), process.time.now_us()) == (0, None, process.true_us)
 
 
+def test_a_new_process_does_not_follow_the_only_clock_that_answers() -> None:
+    """Two others outvote it, even if they are no majority."""
+    process = Process()
+    process.read(YEAR_US, None, None, None, None)
+    assert process.time.now_us() == NOW_US
+    process.read(YEAR_US, YEAR_US, None, None, None)
+    assert (process.time.now_us(), process.time.reached_us()) == (NOW_US + YEAR_US, 0)
+
+
 @pytest.mark.parametrize("skew_us", [YEAR_US, -YEAR_US])
 def test_two_machines_ignore_the_clock_that_jumps(skew_us: int) -> None:
     """They delete by the slower one, and agree on no time."""

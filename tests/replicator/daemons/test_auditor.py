@@ -337,6 +337,16 @@ async def test_an_object_with_versions_is_checked_once():
         assert auditor.statistics().relisted == 1
 
 
+async def test_an_object_from_the_future_without_a_row_is_listed():
+    """It would not grow old for years."""
+    async with fleet_of() as fleet:
+        for number in fleet.primaries(KEY):
+            fleet.apply(number, PutObject(fleet.hash(KEY), KEY, from_microseconds(2 * NOW_US), b"", b""))
+        for number in fleet.primaries(CATALOG):
+            fleet.apply(number, PutCatalog(CONTAINER, fleet.hash(CATALOG), CATALOG, at(1), {}))
+        assert (await listed_by(fleet))[1] == [KEY]
+
+
 async def test_an_object_without_a_row_is_listed_once():
     """By the device that is its first primary."""
     async with fleet_of() as fleet:

@@ -11,7 +11,7 @@ import trio
 from replicator.daemons.replicator import Replicator, ReplicatorSettings
 from storage_node.device.device import Device
 from storage_node.device.writes.retention import HOLD, pack_lock
-from storage_node.timestamp import Clock
+from storage_node.timestamp import Clock, from_microseconds
 from storage_node.wire.operations import (
     DeleteCatalog,
     DeleteObject,
@@ -66,6 +66,15 @@ async def settled(fleet: Fleet) -> None:
 
 
 # --------------------------------------------------------------------------------------------------------------- objects
+
+
+async def test_what_is_stamped_in_the_future_is_copied_at_once():
+    """Objects, containers and rows: nobody waits until the clock has caught up."""
+    async with fleet_of() as fleet:
+        ahead = from_microseconds(NOW_US + 600_000_000)
+        fleet.apply(fleet.primaries(KEY)[0], put(fleet, ahead))
+        fleet.apply(fleet.primaries(CATALOG)[0], make(fleet, ahead), row(fleet, b"o", ahead))
+        await settled(fleet)
 
 
 async def test_an_object_that_two_lack_is_copied():

@@ -9,6 +9,7 @@ import ssl
 import subprocess
 import sys
 from dataclasses import replace
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
@@ -16,10 +17,11 @@ import trio
 
 from ringstead.cli import cli
 from ringstead.errors import RingsteadError, UsageError
-from ringstead.node.certificates import Authority
+from ringstead.node.certificates import Authority, issue_date
 from ringstead.node.disks import check_mount, parse_mounts
 from ringstead.node.location import node_file
 from ringstead.node.protocol import ask_with_token
+from ringstead.node.run import renew_certificates
 from ringstead.node.settings import inheritable, settings_of
 from ringstead.node.state import Node
 from ringstead.node.tokens import Token
@@ -121,6 +123,20 @@ def test_settings_reach_the_services_however_the_file_is_saved() -> None:
     assert node.proxy(27).s3_region == "eu-1"
     assert len({node.writer("agent"), *(each.writer for each in node.services() if hasattr(each, "writer"))}) == 32
     assert "good settings" in call(cli, ["config", "check", str(node_file())]).out
+
+
+@pytest.mark.parametrize("days_ahead", [400, 2, -31, -400])
+def test_a_certificate_is_dated_only_by_the_time_that_a_majority_agrees_on(days_ahead: int) -> None:
+    """A start keeps the dates. One that is old, or that a wrong clock has dated, is replaced once that time is known."""
+    init("--allow-folders disk")
+    node, agreed = Node.load(node_file()), datetime(2031, 1, 1, tzinfo=UTC)
+    agreed_us = int(agreed.timestamp() * 1e6)
+    node.write_certificates(agreed + timedelta(days=days_ahead))
+    assert not renew_certificates(node, None)
+    assert renew_certificates(node, agreed_us)
+    node.write_certificates()
+    assert issue_date(node.tls) == agreed
+    assert not renew_certificates(node, agreed_us + 29 * 86_400_000_000)
 
 
 def test_the_printed_commands_suit_a_container() -> None:
