@@ -109,7 +109,9 @@ class Copying:
         replace_tags = _directive(headers, b"x-amz-tagging-directive")
         algorithm = _requested_algorithm(headers)
         content_type, given = object_metadata(headers)
-        own = lock_metadata(call.settings, headers) | await self._acls.of_object(call.user, call.settings, headers)
+        own = lock_metadata(call.settings, headers, self._store.now_us) | await self._acls.of_object(
+            call.user, call.settings, headers
+        )
         conditions = write_conditions(headers)
         encryption = wanted_encryption(headers)
         account, opened = await self.open_source(call, source)

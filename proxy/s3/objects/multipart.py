@@ -79,7 +79,7 @@ class Multipart:
     async def create(self, call: Call) -> Response:
         """CreateMultipartUpload."""
         content_type, metadata = object_metadata(call.headers)
-        metadata |= lock_metadata(call.settings, call.headers)
+        metadata |= lock_metadata(call.settings, call.headers, self._store.now_us)
         metadata |= await self._acls.of_object(call.user, call.settings, call.headers)
         algorithm, checksum_type = chosen_checksum(call.headers)
         if algorithm:

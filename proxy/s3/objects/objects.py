@@ -205,7 +205,7 @@ class Objects:
         if b"content-range" in headers:
             raise not_implemented("Content-Range")  # a piece would replace the whole object (RFC 9110 section 14.5)
         content_type, metadata = object_metadata(headers)
-        metadata |= lock_metadata(call.settings, headers)
+        metadata |= lock_metadata(call.settings, headers, self._store.now_us)
         if call.user.account != call.account or not ACL_HEADERS.isdisjoint(headers):
             metadata |= await self._acls.of_object(call.user, call.settings, headers)
         check_length(call)

@@ -113,7 +113,7 @@ class Posting:
             await self._access.admit(who, Action.PUT_OBJECT_ACL, bucket, key)
         if (settings.policy or user.iam) and TAGGING in metadata:
             await self._access.admit(who, Action.PUT_OBJECT_TAGGING, bucket, key)
-        if locks := lock_metadata(settings, headers):
+        if locks := lock_metadata(settings, headers, self._store.now_us):
             for action, name in ((Action.PUT_OBJECT_RETENTION, RETENTION), (Action.PUT_OBJECT_LEGAL_HOLD, LEGAL_HOLD)):
                 if name in locks:
                     await self._access.admit(who, action, bucket, key)

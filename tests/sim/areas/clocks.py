@@ -38,7 +38,7 @@ from tests.sim.web_clients import WebClients, must, succeeded
 from tests.sim.world import BASE_US, Unsettled, Violation, grid
 
 DAY_S = 86_400
-ERRORS_S = (120, 600, 3 * 3_600, 9 * DAY_S, 400 * DAY_S, 3_650 * DAY_S)
+ERRORS_S = (120, 600, 600, 3 * 3_600, 9 * DAY_S, 400 * DAY_S, 3_650 * DAY_S)
 STAMP_ERROR_S = (TOLERANCE_US + PULL_US_MAX) / 1e6
 DATE_ERROR_S = TOLERANCE_US / 1e6 + 1
 """Of a time of expiry, which is in whole seconds."""
@@ -66,10 +66,10 @@ class Workload(WebClients):
 
     def __init__(self, cluster: SimCluster, random: Random) -> None:
         super().__init__(cluster, clients=2, pause_s=1.5)
-        self._wrong = cluster.machines[random.randrange(len(cluster.machines))]
-        self._not_upgraded = random.random() < 0.4
-        if self._not_upgraded:
-            self._wrong = cluster.machines[0]
+        self._not_upgraded = random.random() < 0.3
+        first = random.choice([cluster.ring.primaries(partition)[0].id for partition in range(cluster.ring.part_count)])
+        self._wrong = cluster.machines[0 if self._not_upgraded or random.random() < 0.2 else first]
+        """Mostly a machine with the first replica of a partition: its daemons do the deleting there."""
         self._informed: list[Proxy] = []
         self._kept: list[Kept] = []
         self._uploads: list[tuple[str, str]] = []
@@ -94,8 +94,8 @@ class Workload(WebClients):
         """The last setting stays while the cluster heals."""
         while True:
             await trio.sleep(grid(random.uniform(0.5, 6)))
-            sign = 1 if self._not_upgraded else random.choice((1, 1, -1))
-            error_s = 0 if random.random() < 0.15 else sign * random.choice(ERRORS_S)
+            sign = 1 if self._not_upgraded else random.choice((1, 1, 1, -1))
+            error_s = 0 if self._wrong.skew_us and random.random() < 0.3 else sign * random.choice(ERRORS_S)
             self._wrong.set_skew(error_s * 1_000_000)
             self._world.note(f"     {self._wrong}'s clock is {error_s} s ahead")
             self._world.counts["fault: a clock is far off"] += 1
@@ -167,7 +167,7 @@ class Workload(WebClients):
                 self._kept.append(Kept(target.key, until_s, "reclaimer"))
 
     async def _begin_upload(self, random: Random, proxy: Proxy) -> None:
-        """No run lasts long enough for an upload to grow old."""
+        """Hardly any run lasts long enough for an upload to grow old."""
         path = _path(self._new_name(random, "upload"))
         answer = await self.s3(proxy, "POST", path, query="uploads")
         if isinstance(answer, Answer) and succeeded(answer):
@@ -199,7 +199,7 @@ class Workload(WebClients):
         return any(entry.deleted for entry in entries)
 
     async def check_healed(self) -> None:
-        for path, upload_id in self._uploads:
+        for path, upload_id in self._uploads if self._world.now_s < self._cluster.shape.upload_age_s else ():
             answer = await self.s3(self._right_proxy(), "GET", path, query=f"uploadId={upload_id}")
             if isinstance(answer, Answer) and answer.status == 404:
                 raise Violation(f"the fresh upload of {path} was aborted")
@@ -222,7 +222,7 @@ def _checksum(body: bytes) -> dict[str, str]:
 
 def _shape(shape: Shape, random: Random) -> Shape:
     daemons = tuple(sorted(random.sample(DELETERS, 2)))
-    return replace(small(shape, random), daemons=daemons, day_s=10.0, upload_age_s=3_600.0, round_s=10.0)
+    return replace(small(shape, random), daemons=daemons, day_s=10.0, upload_age_s=500.0, round_s=10.0)
 
 
 def _own_clock_deletes() -> AbstractContextManager[object]:
