@@ -8,8 +8,11 @@ none depends on another (docs/decisions/backups-are-lists-of-blocks.md).
     blocks/SOURCE/SHA256      a Zstandard frame
     manifests/SOURCE/BACKUP   see `scheduler.backups.manifest`
 
-Invariants: every block that is read is checked against its name. A manifest is written after its blocks and deleted before
-them. The caller never runs `collect_garbage` while a backup of the same source is written.
+Invariants:
+- Every block that is read is checked against its name.
+- A manifest is written after its blocks and deleted before them.
+- A backup reuses only blocks that a good backup names. Any other may be half-way through a deletion, and is written anew.
+- `collect_garbage` deletes a block only after its caller has confirmed that no backup of the source has begun meanwhile.
 """
 
 from __future__ import annotations
@@ -18,7 +21,8 @@ import hashlib
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
-from typing import Final, Protocol, TypeVar
+from functools import partial
+from typing import Final, Protocol, TypeAlias, TypeVar
 
 import trio
 
@@ -29,6 +33,8 @@ from scheduler.zstd import zstd
 
 T = TypeVar("T")
 R = TypeVar("R")
+Confirm: TypeAlias = Callable[[], Awaitable[None]]
+"""Raises if the caller may no longer delete."""
 
 BLOCKS_AT_ONCE: Final = 8
 """Hides the store's latency, and bounds the memory of a transfer."""
@@ -38,19 +44,19 @@ class BackupStore(Protocol):
     """Objects by name. Every method raises TryAgain while the store cannot answer for certain."""
 
     async def put(self, name: str, data: bytes) -> None:
-        """Store it durably."""
+        """Store it durably. No deletion that began earlier removes it."""
         ...
 
-    async def get(self, name: str) -> bytes | None:
-        """None if there is no such object."""
+    async def get(self, name: str, *, certain: bool = True) -> bytes | None:
+        """None if there is no such object. Unless `certain`, any replica may answer, though the object may be deleted."""
         ...
 
     async def lock(self, name: str, until_s: float) -> None:
         """Nobody can delete it before that time. Never shortens a lock."""
         ...
 
-    async def delete(self, name: str) -> bool:
-        """Whether it is gone: False if it is locked."""
+    async def delete(self, name: str, confirm: Confirm | None = None) -> bool:
+        """Whether it is gone: False if it is locked. Deletes only what was stored before `confirm` returned."""
         ...
 
     async def names(self, prefix: str) -> list[str]:
@@ -75,9 +81,12 @@ class Repository:
         self._blocks = f"blocks/{source_id}/"
         self._manifests = f"manifests/{source_id}/"
 
-    async def write_disk(self, blocks: Blocks, onto: BlockMap, known: set[bytes], progress: Progress) -> Written:
+    async def write_disk(
+        self, blocks: Blocks, onto: BlockMap, known: set[bytes], progress: Progress, *, reusable: Collection[bytes] = ()
+    ) -> Written:
         """Store blocks that replace those of `onto`. Digests in `known` count as stored, and new ones are added to it.
-        `progress` is told the number of blocks."""
+        Those in `reusable`, which a good backup must name, are stored only if they are damaged. `progress` is told the
+        number of blocks."""
         written = Written(dict(onto))
 
         async def write(block: tuple[int, bytes]) -> None:
@@ -89,8 +98,10 @@ class Repository:
             digest = written.blocks[index] = await digest_of(data)
             if digest not in known:
                 known.add(digest)
-                stored_bytes = await self._write_block(digest, data)
-                written.stored_bytes += stored_bytes
+                if not (digest in reusable and await self._is_whole(digest)):
+                    packed = await trio.to_thread.run_sync(zstd.compress, data)
+                    await self._store.put(self._blocks + digest.hex(), packed)
+                    written.stored_bytes += len(packed)
 
         batch: list[tuple[int, bytes]] = []
         async with aclosing(blocks):
@@ -103,18 +114,15 @@ class Repository:
         await _gather(write, batch)
         return written
 
-    async def _write_block(self, digest: bytes, data: bytes) -> int:
-        """An interrupted attempt or an older backup may have stored it; a damaged one is replaced."""
+    async def _is_whole(self, digest: bytes) -> bool:
         try:
             await self._read_block(digest)
         except Damaged:
-            packed = await trio.to_thread.run_sync(zstd.compress, data)
-            await self._store.put(self._blocks + digest.hex(), packed)
-            return len(packed)
-        return 0
+            return False
+        return True
 
-    async def _read_block(self, digest: bytes) -> bytes:
-        packed = await self._store.get(self._blocks + digest.hex())
+    async def _read_block(self, digest: bytes, *, certain: bool = True) -> bytes:
+        packed = await self._store.get(self._blocks + digest.hex(), certain=certain)
         if packed is None:
             raise Damaged(f"block {digest.hex()[:16]} of the backup is missing")
         return await trio.to_thread.run_sync(_unpack, packed, digest)
@@ -126,13 +134,13 @@ class Repository:
             await _gather(self._read_block, batch)
 
     def image(self, manifest: Manifest, disk_index: int) -> VhdImage:
-        """A disk as a pool imports it. Reading it raises Damaged."""
+        """A disk as a pool imports it. Reading it raises Damaged. Any replica will do, since each block is checked."""
         digests = manifest.blocks[disk_index]
         indexes = sorted(digests)
 
         async def blocks() -> Blocks:
             for batch in _batches(indexes):
-                found = await _gather(self._read_block, [digests[index] for index in batch])
+                found = await _gather(partial(self._read_block, certain=False), [digests[index] for index in batch])
                 for block in zip(batch, found, strict=True):
                     yield block
 
@@ -142,9 +150,17 @@ class Repository:
         """With this the backup exists."""
         await self._store.put(self._manifests + manifest.record.id, await trio.to_thread.run_sync(encode, manifest))
 
-    async def read_manifest(self, backup_id: str) -> Manifest:
-        """Raises Damaged."""
-        data = await self._store.get(self._manifests + backup_id)
+    async def has_manifest(self, backup_id: str) -> bool:
+        """Whether the backup exists, whole or not."""
+        return await self._store.get(self._manifests + backup_id) is not None
+
+    async def stored_digests(self) -> set[bytes]:
+        """Of all blocks that are listed. None is read."""
+        return {bytes.fromhex(name.removeprefix(self._blocks)) for name in await self._store.names(self._blocks)}
+
+    async def read_manifest(self, backup_id: str, *, certain: bool = True) -> Manifest:
+        """Raises Damaged. A restore needs no `certain` answer."""
+        data = await self._store.get(self._manifests + backup_id, certain=certain)
         if data is None:
             raise Damaged(f"the manifest of backup {backup_id} is missing")
         return await trio.to_thread.run_sync(decode, data, backup_id)
@@ -162,7 +178,7 @@ class Repository:
         """Whether it is gone: False if it is locked."""
         return await self._store.delete(self._manifests + backup_id)
 
-    async def collect_garbage(self, recorded: Iterable[str]) -> bool:
+    async def collect_garbage(self, recorded: Iterable[str], confirm: Confirm | None = None) -> bool:
         """Delete the blocks that no manifest names; False if locks keep some.
 
         Manifests that are not among the `recorded` backups count too: the database may be older than the store. Raises
@@ -172,7 +188,8 @@ class Repository:
         unused = set(await self._store.names(self._blocks))
         for backup_id in sorted(listed.union(recorded)):
             unused -= {self._blocks + digest.hex() for digest in (await self.read_manifest(backup_id)).digests()}
-        gone = [await _gather(self._store.delete, batch) for batch in _batches(sorted(unused))]
+        delete = partial(self._store.delete, confirm=confirm)
+        gone = [await _gather(delete, batch) for batch in _batches(sorted(unused))]
         return all(map(all, gone))
 
 

@@ -34,6 +34,7 @@ from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.networking import keeper
 from scheduler.lifecycle.observed.image_copies import keep_sweeping
 from scheduler.lifecycle.observed.refresh import Refresher
+from scheduler.lifecycle.observed.store_audit import StoreAudit
 from scheduler.lifecycle.observed.watch import Watcher
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.pools import PoolLink
@@ -108,6 +109,8 @@ class Controller:
         await database.transact(lambda connection: tasks.give_back_all(connection, self.name))
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
+            audit = StoreAudit(self.tools)
+            nursery.start_soon(audit.run)
             await self.sync_pools()
             task_status.started()
             with trio.move_on_after(FIRST_LOOK_S):
@@ -118,7 +121,7 @@ class Controller:
             nursery.start_soon(self._keep_house)
             nursery.start_soon(keep_sweeping, self.tools)
             if self.tools.backups is not None:
-                nursery.start_soon(run_planner, self.tools)
+                nursery.start_soon(run_planner, self.tools, lambda: audit.backups_checked)
 
     async def _keep_looking(self) -> None:
         while True:

@@ -22,6 +22,7 @@ from sqlalchemy import Connection, and_, bindparam, exists, select, text, update
 
 from scheduler.lifecycle.machine import MACHINES
 from scheduler.records import store
+from scheduler.records.backups import BACKUPS
 from scheduler.records.tables import TASKS
 from scheduler.records.types import TaskRecord, TaskState
 
@@ -159,11 +160,12 @@ def give_back_all(connection: Connection, owner: str) -> int:
 
 
 def forget_closed(connection: Connection, before_s: float) -> int:
-    """Remove tasks that ended before that time. How many."""
+    """Remove tasks that ended before that time. How many. Those that made backups tell their order, and stay with them."""
     from sqlalchemy import delete
 
     closed = and_(TASKS.c.state != TaskState.OPEN.value, TASKS.c.finished_s < before_s)
-    return connection.execute(delete(TASKS).where(closed)).rowcount
+    orders_backup = and_(TASKS.c.kind == "backup", TASKS.c.data["backup"].as_string().in_(select(BACKUPS.c.id)))
+    return connection.execute(delete(TASKS).where(closed, ~orders_backup)).rowcount
 
 
 def with_data(task: TaskRecord, data: Mapping[str, Any]) -> TaskRecord:

@@ -123,6 +123,8 @@ class Tools:
     new_id: Callable[[], str]
     lease_clock: Callable[[Connection], float] | None = None
     backups: BackupStore | None = None
+    is_time_agreed: Callable[[], bool] = field(default=lambda: True)
+    """Whether the clocks of a majority of the machines agree with `now_s`."""
 
 
 @dataclass(frozen=True)

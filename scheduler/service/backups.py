@@ -6,7 +6,7 @@ A request that names an `id` can be repeated, and is answered with the same back
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import ClassVar
 
 from sqlalchemy import Connection
@@ -163,10 +163,20 @@ class ScanBackups(Request[Scan]):
             await context.controller.request(lambda desk: store.add(desk.connection, backup))
             return backup
 
+        blocks: dict[str, set[bytes]] = {}
         for source_id, backup_id in await stored_backups(objects):
+            if backup_id in known:
+                continue
+            repository = Repository(objects, source_id)
+            if source_id not in blocks:
+                blocks = {source_id: await repository.stored_digests()}
             try:
-                if backup_id not in known:
-                    found.append(await record((await Repository(objects, source_id).read_manifest(backup_id)).record))
+                manifest = await repository.read_manifest(backup_id)
+                backup = manifest.record
+                if missing := manifest.digests() - blocks[source_id]:
+                    fault = f"{len(missing)} of its blocks are not in the object store"
+                    backup = replace(backup, state=BackupState.DAMAGED, fault=fault, verified_s=0.0)
+                found.append(await record(backup))
             except SchedulerError as error:
                 problems.append(str(error))
         return Scan(tuple(found), tuple(problems))
@@ -218,7 +228,7 @@ class ShowProtection(Request[tuple[Protection, ...]]):
 def _protection(
     source: Source, covering: list[ScheduleRecord], backups: list[BackupRecord], now_s: float
 ) -> Protection:
-    newest = next(iter(policy.good(backups)), None)
+    newest = next(iter(policy.good(backups, now_s)), None)
     return Protection(
         SourceKind.SERVER if isinstance(source, ServerRecord) else SourceKind.VOLUME,
         source.id,
@@ -252,7 +262,7 @@ class RestoreNewServer(InProject[ServerWork]):
         controller = context.controller
         wanted = RestoredServer(self.server, self.zone, self.network, self.disks, self.stopped, check_id(self.id))
         backup = await controller.read(lambda c: operations.complete_backup(c, self.name, self.project))
-        manifest = await operations.repository_of(controller.tools, backup).read_manifest(backup.id)
+        manifest = await operations.repository_of(controller.tools, backup).read_manifest(backup.id, certain=False)
         await controller.refresher.look()
         seen = [link.inventory for link in controller.tools.pools.links.values() if link.inventory is not None]
         macs = {mac for inventory in seen for vm in inventory.vms for mac, _ in vm.cards}
@@ -371,7 +381,7 @@ class CreateSchedule(InProject[ScheduleDetails]):
     async def perform(self, context: Context) -> ScheduleDetails:
         def create(desk: TransactionContext) -> ScheduleDetails:
             schedule = schedules.create_schedule(desk, self.name, self.project, self.settings)
-            planner.plan(desk)
+            planner.plan(desk, expire=False)
             return _details(desk, schedule)
 
         return await context.controller.request(create)

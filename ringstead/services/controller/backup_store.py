@@ -3,12 +3,15 @@
 They are in a container of the reserved account, which no client can reach. It keeps versions and has object lock, so the
 storage nodes themselves refuse to delete a locked backup, whatever the controller's database says.
 
-Invariant: a listing that may be incomplete is an error, because blocks are deleted by what listings lack.
+Invariants:
+- An answer that no majority of the primaries gave is an error. Only restores may read from fewer.
+- Each write makes a new version, and each deletion names one. A deletion that failed or stalled, and takes effect later,
+  therefore cannot remove what was written after it.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
@@ -17,6 +20,7 @@ from proxy.store.model import (
     ListedObject,
     ListQuery,
     Metadata,
+    NoSuchContainer,
     NoSuchObject,
     ObjectInfo,
     ObjectLocked,
@@ -47,14 +51,14 @@ class StoreBackups:
         self._created = False
 
     @asynccontextmanager
-    async def _object(self, name: str) -> AsyncIterator[ObjectName]:
+    async def _object(self, name: str, *, create: bool = True) -> AsyncIterator[ObjectName]:
         for replica in self._store.cluster.replicas.values():
             if replica.client.connected and replica.client.version < ROUTES[GetNewest].since:
                 raise Refused(
                     f"backups work once all nodes are upgraded; {replica.device.node} is not yet (ringstead upgrade finish)"
                 )
         try:
-            if not self._created:
+            if create and not self._created:
                 await self._store.create_account(RESERVED_ACCOUNT, {})
                 await self._store.create_container(RESERVED_ACCOUNT, CONTAINER, _SETTINGS)
                 self._created = True
@@ -65,13 +69,22 @@ class StoreBackups:
     async def put(self, name: str, data: bytes) -> None:
         """See `BackupStore.put`."""
         async with self._object(name) as target:
-            await self._store.put_object(*target, BytesBody(data), PutObjectRequest())
-
-    async def get(self, name: str) -> bytes | None:
-        """See `BackupStore.get`."""
-        async with self._object(name) as target:
+            before = None
             with suppress(NoSuchObject):
-                return bytes((await self._store.read_object(*target))[1])
+                before = _certain(await self._store.head_object(*target))
+            written = _certain(await self._store.put_object(*target, BytesBody(data), PutObjectRequest()))
+            if before is not None and before.version != written.version:
+                with suppress(StoreError):  # it is locked, or goes together with the new one
+                    await self._store.delete_object(*target, version=before.version)
+
+    async def get(self, name: str, *, certain: bool = True) -> bytes | None:
+        """See `BackupStore.get`."""
+        async with self._object(name, create=certain) as target:
+            with suppress(NoSuchObject, NoSuchContainer):
+                info, data = await self._store.read_object(*target)
+                if certain:
+                    _certain(info)
+                return bytes(data)
         return None
 
     async def lock(self, name: str, until_s: float) -> None:
@@ -84,15 +97,17 @@ class StoreBackups:
             return {**info.metadata, object_lock.RETENTION: object_lock.pack_retention(retention)}
 
         async with self._object(name) as target:
-            await self._store.change_held(target, None, extended)
+            _certain(await self._store.change_held(target, None, extended))
 
-    async def delete(self, name: str) -> bool:
+    async def delete(self, name: str, confirm: Callable[[], Awaitable[None]] | None = None) -> bool:
         """See `BackupStore.delete`. All versions go: a repeated write leaves two."""
         async with self._object(name) as target:
             try:
                 while True:
-                    newest = await self._store.head_object(*target)
-                    await self._store.delete_object(*target, version=newest.version)
+                    newest = _certain(await self._store.head_object(*target))
+                    if confirm is not None:
+                        await confirm()
+                    _certain(await self._store.delete_object(*target, version=newest.version))
             except ObjectLocked:
                 return False
             except NoSuchObject:
@@ -115,3 +130,9 @@ class StoreBackups:
                 if not page.truncated:
                     return found
                 marker = page.next_marker
+
+
+def _certain(info: ObjectInfo) -> ObjectInfo:
+    if info.consistency.degraded:
+        raise Unavailable("too few of the devices that hold a part of the backup answer")
+    return info

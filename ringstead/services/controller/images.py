@@ -79,6 +79,18 @@ class StoreImages:
                 with contextlib.suppress(StoreError):
                     await self._store.delete_object(ACCOUNT, SEGMENTS, segment.name)
 
+    async def has(self, object_name: str) -> bool:
+        """Whether a majority has it. ImageUnreadable."""
+        try:
+            info = await self._store.head_object(ACCOUNT, CONTAINER, object_name.encode())
+        except (NoSuchObject, NoSuchContainer):
+            return False
+        except StoreError as error:
+            raise ImageUnreadable(f"the image's object cannot be read: {error or type(error).__name__}") from error
+        if info.consistency.degraded:
+            raise ImageUnreadable("too few devices that should have the image's object answer")
+        return True
+
     async def delete(self, object_name: str) -> None:
         """Remove it; content when it is gone. ImageUnreadable."""
         place = (ACCOUNT, CONTAINER, object_name.encode())

@@ -188,10 +188,11 @@ async def _control(
         Pools(reconnect),
         chooser,
         images,
-        time.time,
+        lambda: objects.now_us() / 1e6,
         lambda: str(uuid.uuid4()),
         database_clock,
         backups=StoreBackups(objects),
+        is_time_agreed=lambda: cluster.time.agreed_us() is not None,
     )
     settings = controller_settings(config)
     topology = config.topology_file

@@ -1,13 +1,14 @@
 """Actions that make, verify, test and delete backups.
 
 A backup goes through `snapshot`, `export`, `seal` and `tidy`. Export stores the blocks, reads them back, and only then
-writes the manifest: a backup that exists has been verified. A controller that repeats it finds the blocks that were stored
-already. Changed block tracking only saves reading: whatever goes wrong with it, the whole disk is read instead.
+writes the manifest: a backup that exists has been verified. A backup whose manifest exists keeps its snapshots and its
+content, also if the database has gone back to an earlier stage. Changed block tracking only saves reading: whatever goes
+wrong with it, the whole disk is read instead.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import Any, Final
@@ -63,6 +64,8 @@ async def snapshot_for_backup(job: Job) -> Outcome:
     """Snapshot all disks, one right after the other. A repetition takes all anew, so they are never far apart."""
     backup = await read_backup(job)
     source, volumes = await job.tools.database.transact(lambda c: _idle_source(c, backup))
+    if await repository_of(job.tools, backup).has_manifest(backup.id):
+        return Outcome(data={"pool": source.pool_id})
     hypervisor = job.tools.pools.hypervisor(source.pool_id)
     verbs = backup_verbs(hypervisor)
     inventory = await job.tools.pools.look(source.pool_id, fresh=True)
@@ -122,34 +125,42 @@ def _disks_of(
 async def export_backup(job: Job) -> Outcome:
     """Store and verify the blocks, then write the manifest."""
     backup = await read_backup(job)
-    base = None if job.task.data["full"] else await _newest_manifest(job, backup)
-    try:
-        manifest = await _Export(job, backup, base).run()
-    except Damaged:
-        if base is None:
-            raise
-        base = None  # a block that it shares with older backups is bad: storing it again repairs those too
-        manifest = await _Export(job, backup, None).run()
-    await repository_of(job.tools, backup).write_manifest(manifest)
+    repository = repository_of(job.tools, backup)
+    if await repository.has_manifest(backup.id):
+        manifest, has_base = await repository.read_manifest(backup.id), False
+        await repository.verify(manifest.digests(), job.progress)
+    else:
+        manifest, has_base = await _export(job, backup)
+    await repository.write_manifest(manifest)  # one that was found may be on a single replica
     note = manifest.record.note
-    return Outcome(data={"described": {}, "has_base": base is not None, "notices": [note] if note else []})
+    return Outcome(data={"described": {}, "has_base": has_base, "notices": [note] if note else []})
+
+
+async def _export(job: Job, backup: BackupRecord) -> tuple[Manifest, bool]:
+    """The manifest, and whether it was built on the newest backup."""
+    newest = await _newest_manifest(job, backup)
+    if newest is not None and not job.task.data["full"]:
+        with suppress(Damaged):  # a block that it shares with older backups is bad: storing it again repairs those too
+            return await _Export(job, backup, newest).run(), True
+    return await _Export(job, backup, None, newest.digests() if newest else ()).run(), False
 
 
 async def _newest_manifest(job: Job, backup: BackupRecord) -> Manifest | None:
     others = await job.tools.database.transact(lambda c: store.all_of(c, BackupRecord, source_id=backup.source_id))
-    for newest in policy.good(others)[:1]:
+    for newest in policy.good(others, job.tools.now_s())[:1]:
         with suppress(Damaged):
             return await repository_of(job.tools, backup).read_manifest(newest.id)
     return None
 
 
 class _Export:
-    """One attempt to bring a backup's snapshots into the store. Blocks of `base` count as stored."""
+    """One attempt to store a backup's snapshots. Blocks of `base` count as stored, `reusable` ones once they are read."""
 
-    def __init__(self, job: Job, backup: BackupRecord, base: Manifest | None) -> None:
+    def __init__(self, job: Job, backup: BackupRecord, base: Manifest | None, reusable: Collection[bytes] = ()) -> None:
         self._job = job
         self._backup = backup
         self._base = base
+        self._reusable = reusable
         self._repository = repository_of(job.tools, backup)
         self._hypervisor = job.tools.pools.hypervisor(str(job.task.data["pool"]))
         self._known = set() if base is None else base.digests()
@@ -184,7 +195,7 @@ class _Export:
     async def _whole(self, index: int, progress: Progress) -> Written:
         async with exported(self._hypervisor, snapshot_id(self._backup.id, index)) as vhd:
             return await self._repository.write_disk(
-                vhd.blocks(), {}, self._known, lambda n: progress(n / len(vhd.offsets))
+                vhd.blocks(), {}, self._known, lambda n: progress(n / len(vhd.offsets)), reusable=self._reusable
             )
 
     async def _incremental(self, index: int, progress: Progress) -> Written | None:
@@ -219,7 +230,7 @@ class _Export:
 
 async def seal_backup(job: Job) -> Outcome:
     """Lock it if that was asked for, and record it as available."""
-    manifest = await read_manifest(job)
+    manifest = await read_manifest(job, certain=True)
     record = manifest.record
     if record.locked_until_s:
         base = await _newest_manifest(job, record) if job.task.data["has_base"] else None
@@ -266,7 +277,7 @@ def _verified(job: Job, **more: Any) -> Outcome:
 async def verify_backup(job: Job) -> Outcome:
     """Read every block."""
     try:
-        manifest = await read_manifest(job)
+        manifest = await read_manifest(job, certain=True)
         await repository_of(job.tools, manifest.record).verify(manifest.digests(), job.progress)
     except Damaged as error:
         return _damaged(job, error)
@@ -276,7 +287,7 @@ async def verify_backup(job: Job) -> Outcome:
 async def restore_for_test(job: Job) -> Outcome:
     """Restore each disk to the storage that has most room, read it back from there, and delete it."""
     try:
-        manifest = await read_manifest(job)
+        manifest = await read_manifest(job, certain=True)
         for index, disk in enumerate(manifest.record.disks):
             room, sr_id = max(((room, sr_id) for sr_id, room in (await room_by_sr(job)).items()), default=(0, ""))
             if room < disk.size_bytes:
@@ -289,6 +300,8 @@ async def restore_for_test(job: Job) -> Outcome:
             await hypervisor.create_disk(spec, part_of(job.progress, index, len(manifest.blocks)))
             await assert_content(hypervisor, spec.disk_id, manifest.blocks[index])
             await hypervisor.delete_disk(spec.disk_id)
+        # A restore reads from any replica, which proves nothing about a majority.
+        await repository_of(job.tools, manifest.record).verify(manifest.digests(), job.progress)
     except Damaged as error:
         return _damaged(job, error)
     return _verified(job, tested_s=job.tools.now_s(), test_fault="")
@@ -328,7 +341,8 @@ async def prune_backups(job: Job) -> Outcome:
     locked = [each for each in marked if not await repository.delete_manifest(each.id)]
     notices, is_clean = [], False
     try:
-        is_clean = await repository.collect_garbage(each.id for each in (*policy.good(backups), *locked))
+        recorded = [each.id for each in (*policy.good(backups), *locked)]
+        is_clean = await repository.collect_garbage(recorded, lambda: job.tools.database.transact(job.fenced))
     except Damaged as error:
         notices.append(f"no space was freed: {error}; delete that backup")
 

@@ -10,7 +10,7 @@ task is never just too new.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 import structlog
@@ -38,11 +38,17 @@ TRANSFERS_MAX: Final = 4
 """Schedules start no backup or test restore while this many run in the cluster."""
 
 
-async def run_planner(tools: Tools) -> None:
-    """Until cancelled."""
+async def run_planner(tools: Tools, may_expire: Callable[[], bool] = lambda: True) -> None:
+    """Until cancelled. Retention waits until `may_expire`, and for a time that a majority of the machines agrees on."""
+
+    def one_round(connection: Connection) -> None:
+        plan(
+            TransactionContext(connection, tools.now_s(), tools.new_id), expire=may_expire() and tools.is_time_agreed()
+        )
+
     while True:
         try:
-            await tools.database.transact(lambda c: plan(TransactionContext(c, tools.now_s(), tools.new_id)))
+            await tools.database.transact(one_round)
             with trio.move_on_after(SWEEP_S_MAX):
                 await sweep(tools)
         except Exception:  # the next round may work, and the controller's other work must go on
@@ -50,7 +56,7 @@ async def run_planner(tools: Tools) -> None:
         await trio.sleep(ROUND_S)
 
 
-def plan(desk: TransactionContext) -> None:
+def plan(desk: TransactionContext, *, expire: bool = True) -> None:
     """One round. Sources that have waited longest go first, and backups before tests."""
     connection = desk.connection
     locked = [store.find(connection, ScheduleRecord, s.id, lock=True) for s in store.all_of(connection, ScheduleRecord)]
@@ -58,9 +64,8 @@ def plan(desk: TransactionContext) -> None:
     untested: list[BackupRecord] = []
     for schedule in (each for each in locked if each is not None and not each.paused):
         made = by_source(store.all_of(connection, BackupRecord, schedule_id=schedule.id))
-        for backups in made.values():
-            for backup in policy.expired(schedule, backups, desk.now_s):
-                operations.mark_for_deletion(connection, backup)
+        for backups in made.values() if expire else ():
+            _expire(desk, schedule, backups)
         for source in filter(operations.has_disks, sources_of(connection, schedule)):
             backups = made.get(source.id, [])
             if policy.is_due(schedule, backups, desk.now_s):
@@ -74,6 +79,14 @@ def plan(desk: TransactionContext) -> None:
     for backup in untested:
         if _may_start(connection, backup.source_id):
             operations.verify_backup(desk, backup.id, backup.project, restore=True)
+
+
+def _expire(desk: TransactionContext, schedule: ScheduleRecord, backups: list[BackupRecord]) -> None:
+    if policy.expired(schedule, backups, desk.now_s):  # most rounds need not read the tasks
+        made = store.all_of(desk.connection, TaskRecord, subject=queue_of(backups[0].source_id))
+        order = {task.data["backup"]: task.id for task in made if task.kind == "backup"}
+        for backup in policy.expired(schedule, backups, desk.now_s, order):
+            operations.mark_for_deletion(desk.connection, backup)
 
 
 def by_source(backups: Iterable[BackupRecord]) -> dict[str, list[BackupRecord]]:
@@ -109,7 +122,7 @@ async def sweep(tools: Tools) -> None:
     ]
     if not seen:
         return
-    working, bases = await tools.database.transact(_needed)
+    working, bases = await tools.database.transact(lambda connection: _needed(connection, tools.now_s()))
     for hypervisor, inventory in seen:
         for disk_id in _unneeded(inventory, working, bases):
             try:
@@ -118,7 +131,7 @@ async def sweep(tools: Tools) -> None:
                 log.warning("a temporary disk could not be removed", disk=disk_id, reason=str(error))
 
 
-def _needed(connection: Connection) -> tuple[tuple[str, ...], dict[str, str]]:
+def _needed(connection: Connection, now_s: float) -> tuple[tuple[str, ...], dict[str, str]]:
     """How the ids of open tasks' disks begin; and the snapshots of the newest backups, each with its disk's uuid."""
     working = tuple(
         f"{prefix}{task.data[key]}-"
@@ -126,7 +139,7 @@ def _needed(connection: Connection) -> tuple[tuple[str, ...], dict[str, str]]:
         for prefix, key in ((BACKUP_DISK, "backup"), (SCRATCH_DISK, "scratch"))
         if key in task.data
     )
-    backups = by_source(policy.good(store.all_of(connection, BackupRecord, state=BackupState.AVAILABLE)))
+    backups = by_source(policy.good(store.all_of(connection, BackupRecord, state=BackupState.AVAILABLE), now_s))
     bases = {
         operations.snapshot_id(newest.id, index): disk.uuid
         for newest, *_ in backups.values()

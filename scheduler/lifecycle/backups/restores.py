@@ -30,10 +30,10 @@ async def read_backup(job: Job) -> BackupRecord:
     return backup
 
 
-async def read_manifest(job: Job) -> Manifest:
-    """Of the backup that the task names. Gone, Damaged."""
+async def read_manifest(job: Job, *, certain: bool = False) -> Manifest:
+    """Of the backup that the task names; `certain`: by a majority of its replicas. Gone, Damaged."""
     backup = await read_backup(job)
-    return await repository_of(job.tools, backup).read_manifest(backup.id)
+    return await repository_of(job.tools, backup).read_manifest(backup.id, certain=certain)
 
 
 async def restored_image(job: Job) -> ImageSource | None:

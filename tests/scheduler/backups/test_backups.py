@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import uuid
 
 import pytest
@@ -11,8 +12,11 @@ from scheduler.backups.policy import DAY_S
 from scheduler.backups.vhd import BLOCK_BYTES, ZEROS
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
 from scheduler.lifecycle.labels import Labels
+from scheduler.lifecycle.observed.store_audit import StoreAudit
+from scheduler.lifecycle.tasks import forget_closed
 from scheduler.records.backups import BACKUPS, BackupRecord, BackupState
-from scheduler.records.types import ServerRecord, TaskState, VolumeRecord
+from scheduler.records.tables import TASKS
+from scheduler.records.types import ServerRecord, TaskRecord, TaskState, VolumeRecord
 from scheduler.service import backups, quotas, servers, volumes
 from tests.scheduler.site import MIB, Site, long
 
@@ -205,3 +209,36 @@ async def test_a_tag_covers_later_servers(site: Site) -> None:
     assert await site.ask(backups.ListBackups()) == ()
     assert [each.state for each in site.records(BackupRecord)] == [BackupState.DELETED]
     assert [name.partition("/")[0] for name in await site.objects.names("")] == ["blocks"]
+
+
+async def test_a_backup_whose_data_is_gone_is_not_shown_as_verified(site: Site) -> None:
+    """The audit finds a missing manifest, and a scan finds missing blocks."""
+    await site.volume("data")
+    gone, kept = await site.backup("gone", volume="data"), await site.backup("kept", volume="data")
+    await site.objects.delete(f"manifests/{gone.source_id}/{gone.id}")
+    await StoreAudit(site.tools).check_backups()
+    found = [(each.state, bool(each.verified_s)) for each in site.records(BackupRecord)]
+    assert found == [(BackupState.DAMAGED, False), (BackupState.AVAILABLE, True)]
+    with site.engine.begin() as connection:
+        connection.execute(delete(BACKUPS))
+    await site.objects.delete((await site.objects.names("blocks/"))[0])
+    (scanned,) = (await site.ask(backups.ScanBackups())).found
+    assert (scanned.id, scanned.state) == (kept.id, BackupState.DAMAGED)
+
+
+async def test_a_repeated_backup_task_keeps_the_first_content(site: Site) -> None:
+    """The database has gone back to the task's first stage; the next backup still has all changes."""
+    site.serve_nbd()
+    first = await site.volume("data")
+    await site.backup("first", volume="data")
+    later = site.write("data", 5 * MIB)
+    with site.engine.begin() as connection:
+        connection.execute(update(TASKS).where(TASKS.c.kind == "backup").values(state="open", stage="snapshot"))
+    await site.settle()
+    await site.backup("second", volume="data")
+    for name, content in (("first", first), ("second", later)):
+        await site.do(backups.RestoreNewVolume(name, "demo", f"from-{name}"))
+        assert site.read(f"from-{name}") == content
+    with site.engine.begin() as connection:
+        forget_closed(connection, math.inf)
+    assert [task.kind for task in site.records(TaskRecord)] == ["backup", "backup"]

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from scheduler.backups.policy import DAY_S, expired, good, interval_start_s, is_due
+from scheduler.backups.policy import DAY_S, expired, good, interval_start_s, is_due, problem, to_test
 from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord, SourceKind
 
 NEW_YEAR_S = datetime(2025, 1, 1, tzinfo=UTC).timestamp()
@@ -48,3 +48,20 @@ def test_intervals() -> None:
     weekly = replace(SCHEDULE, every_s=7 * DAY_S, at_s=7200)
     assert f"{datetime.fromtimestamp(interval_start_s(weekly, NEW_YEAR_S), UTC):%F %R}" == "2024-12-29 02:00"
     assert [is_due(weekly, [made(day)], NEW_YEAR_S) for day in (-3, -2, 300)] == [True, False, True]
+
+
+def test_a_backup_from_the_future_counts_for_nothing() -> None:
+    """It is kept and reported, displaces no other, and delays neither backups nor tests."""
+    schedule, now_s = ScheduleRecord("s", "s", "demo", keep_last=1), NEW_YEAR_S + 2 * DAY_S
+    backups = [made(0), made(1), replace(made(3), tested_s=NEW_YEAR_S + 3 * DAY_S, locked_until_s=0)]
+    assert expired(schedule, backups, now_s) == [made(0)]
+    assert is_due(schedule, backups, now_s)
+    assert to_test(schedule, backups, now_s) == made(1)
+    assert "01-04 is dated in the future" in problem([schedule], backups, now_s)
+
+
+def test_the_backup_that_was_made_last_is_kept_whatever_its_date() -> None:
+    """Its clock was behind, or the date of an older one has come meanwhile."""
+    schedule, backups = ScheduleRecord("s", "s", "demo", keep_last=1), [made(5), made(6), made(0)]
+    order = {each.id: number for number, each in enumerate(backups)}
+    assert expired(schedule, backups, NEW_YEAR_S + 7 * DAY_S, order) == [made(5)]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import os
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -12,7 +13,10 @@ import pytest
 from proxy.store.model import ListQuery, NoSuchContainer
 from ringstead.services.controller.images import ACCOUNT, CONTAINER, SEGMENTS, StoreImages, inspect_file
 from scheduler.hypervisor import TryAgain
+from scheduler.lifecycle.observed.store_audit import MISSING, StoreAudit
+from scheduler.lifecycle.tools import ImageUnreadable
 from scheduler.records.types import ImageRecord, ImageState
+from tests.scheduler.lifecycle.world import World
 from tests.support.small_cluster import SmallCluster, small_cluster
 
 SEGMENT_BYTES = 300_000
@@ -94,3 +98,19 @@ def test_files_are_what_they_look_like(tmp_path: Path) -> None:
     path.write_bytes(b"QFI\xfb" + bytes(1000))
     with pytest.raises(ValueError, match="a qcow2 image"):
         inspect_file(path, "auto")
+
+
+async def test_an_image_is_in_error_while_its_object_is_missing() -> None:
+    """A store that does not answer proves nothing."""
+    world = World()
+    async with small_cluster(1, local=False) as cluster:
+        images = StoreImages(cluster.store)
+        audit = StoreAudit(replace(world.tools()[0], images=images))
+        await audit.check_images()
+        assert [(each.state, each.fault) for each in world.records(ImageRecord)] == [(ImageState.ERROR, MISSING)]
+        await images.save("image-1", pieces(b"an image"))
+        await audit.check_images()
+        await cluster.nodes[0].stop()
+        with pytest.raises(ImageUnreadable):
+            await audit.check_images()
+        assert [(each.state, each.fault) for each in world.records(ImageRecord)] == [(ImageState.READY, "")]

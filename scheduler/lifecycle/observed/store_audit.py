@@ -1,0 +1,103 @@
+"""Compares the records of backups and images with the object store.
+
+Problem: after a restore of the database, or onto empty disks, records say `available` and `ready` of data that is gone.
+People rely on them, and retention counts such backups as good ones.
+
+Idea: when a controller starts, and every few minutes, look for each backup's manifest and each image's objects. Blocks
+are not read: `ringstead backup verify` does that.
+
+Invariants: only a majority's answer changes a record, and nothing is deleted.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final, Protocol, runtime_checkable
+
+import structlog
+import trio
+from sqlalchemy import Connection
+
+from scheduler.backups.repository import Repository, stored_backups
+from scheduler.hypervisor import HypervisorError
+from scheduler.lifecycle.tools import ImageUnreadable, Tools
+from scheduler.records import store
+from scheduler.records.backups import BackupRecord, BackupState
+from scheduler.records.templates import data_images
+from scheduler.records.types import ImageRecord, ImageState
+
+log = structlog.get_logger("scheduler.audit")
+
+AUDIT_S: Final = 300.0
+RETRY_S: Final = 5.0
+MISSING: Final = "its data is not in the object store"
+
+
+@runtime_checkable
+class SearchableImages(Protocol):
+    """An `ImageLibrary` that can be audited."""
+
+    async def has(self, object_name: str) -> bool:
+        """Raises ImageUnreadable while no majority answers."""
+        ...
+
+
+class StoreAudit:
+    """The audits of one controller."""
+
+    def __init__(self, tools: Tools) -> None:
+        self._tools = tools
+        self.backups_checked = False
+        """Until then, records may show backups that are gone, and retention must wait."""
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        while True:
+            wait_s = RETRY_S
+            try:
+                await self.check_backups()
+                await self.check_images()
+                wait_s = AUDIT_S
+            except (HypervisorError, ImageUnreadable) as error:
+                log.debug("backups and images could not be looked for", reason=str(error))
+            except Exception:  # the controller's other work must go on
+                log.exception("backups and images could not be looked for")
+                wait_s = AUDIT_S
+            await trio.sleep(wait_s)
+
+    async def check_backups(self) -> None:
+        """An available backup without a manifest becomes damaged. Raises HypervisorError."""
+        objects, transact = self._tools.backups, self._tools.database.transact
+        backups = await transact(lambda c: store.all_of(c, BackupRecord, state=BackupState.AVAILABLE))
+        if objects is not None and backups:
+            listed = set(await stored_backups(objects))
+            for backup in (each for each in backups if (each.source_id, each.id) not in listed):
+                if not await Repository(objects, backup.source_id).has_manifest(backup.id):
+                    await transact(partial(_mark_backup, backup))
+        self.backups_checked = True
+
+    async def check_images(self) -> None:
+        """A ready image without its objects is in error until they are back. Raises ImageUnreadable."""
+        library, transact = self._tools.images, self._tools.database.transact
+        if not isinstance(library, SearchableImages):
+            return
+        for image in await transact(lambda c: store.all_of(c, ImageRecord)):
+            was_whole = image.state is ImageState.READY
+            if was_whole or image.fault == MISSING:
+                found = [await library.has(each.object_name) for each in (image, *data_images(image))]
+                if all(found) != was_whole:
+                    await transact(partial(_mark_image, image, all(found)))
+
+
+def _mark_backup(backup: BackupRecord, connection: Connection) -> None:
+    if store.find(connection, BackupRecord, backup.id, lock=True) == backup:
+        log.warning("a backup is not in the object store", backup=backup.name)
+        values = {"state": BackupState.DAMAGED, "fault": MISSING, "verified_s": 0.0, "tested_s": 0.0}
+        store.change(connection, BackupRecord, backup.id, **values)
+
+
+def _mark_image(image: ImageRecord, is_whole: bool, connection: Connection) -> None:
+    if store.find(connection, ImageRecord, image.id, lock=True) == image:
+        log.warning("an image is back" if is_whole else "an image is not in the object store", image=image.name)
+        state, fault = (ImageState.READY, "") if is_whole else (ImageState.ERROR, MISSING)
+        store.change(connection, ImageRecord, image.id, state=state, fault=fault)

@@ -1,0 +1,53 @@
+"""Backups in a real store whose replicas differ, and beside deletions that come late."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+import pytest
+
+from proxy.store.names import RESERVED_ACCOUNT
+from ringstead.services.controller.backup_store import CONTAINER, StoreBackups
+from scheduler.backups.repository import Repository
+from scheduler.backups.vhd import BLOCK_BYTES, Blocks
+from scheduler.hypervisor import TryAgain
+from scheduler.lifecycle.tools import LostLease
+from tests.proxy.store.records.site import C, site_of
+
+
+async def write(repository: Repository) -> set[bytes]:
+    """Store a disk of one block; its digest."""
+
+    async def blocks() -> Blocks:
+        yield 0, b"x" * BLOCK_BYTES
+
+    return set((await repository.write_disk(blocks(), {}, set(), lambda _: None)).blocks.values())
+
+
+async def test_a_minority_serves_restores_and_nothing_else() -> None:
+    """It may have what a majority has deleted."""
+    async with site_of() as site:
+        await StoreBackups(await site.proxy()).put("block", b"data")
+        alone = StoreBackups(await site.proxy(C))
+        for attempt in (lambda: alone.get("block"), lambda: alone.put("block", b""), lambda: alone.delete("block")):
+            with pytest.raises(TryAgain):
+                await attempt()
+        assert await alone.get("block", certain=False) == b"data"
+
+
+async def test_a_late_deletion_does_not_hit_a_block_that_was_needed_again() -> None:
+    """The garbage collector stalls after it has chosen the block, and has lost its task when it goes on."""
+    async with site_of() as site:
+        store = await site.proxy()
+        repository, digests = Repository(StoreBackups(store), "server"), set()
+        await write(repository)
+
+        async def confirm() -> None:
+            if digests:
+                raise LostLease
+            digests.update(await write(repository))
+
+        with suppress(LostLease):
+            await repository.collect_garbage([], confirm)
+        await repository.verify(digests, lambda _: None)
+        assert (await store.head_container(RESERVED_ACCOUNT, CONTAINER)).object_count == len(digests) == 1
