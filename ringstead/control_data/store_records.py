@@ -20,14 +20,12 @@ from proxy.store.model import (
     ListQuery,
     NoSuchContainer,
     NoSuchObject,
-    PutObjectRequest,
     Unavailable,
 )
-from proxy.store.names import RESERVED_ACCOUNT
+from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.quota_limits import ACCOUNT_QUOTA
 from proxy.store.row_table import RowTable
 from proxy.store.store import ObjectStore
-from proxy.store.streams import BytesBody
 from ringstead.control_data.archive import SavedRecord
 from ringstead.control_data.bucket_records import BUCKETS, read_buckets, write_bucket
 
@@ -70,9 +68,8 @@ async def write_record(store: ObjectStore, record: SavedRecord) -> None:
     elif record.kind in TABLES:
         await RowTable(store.containers, container).put(name, record.data)
     else:
-        await store.create_container(RESERVED_ACCOUNT, container, {})
-        request = PutObjectRequest(record.content_type)
-        await store.put_object(RESERVED_ACCOUNT, container, name, BytesBody(record.data), request)
+        target = ObjectName(RESERVED_ACCOUNT, container, name)
+        await store.records.change(target, lambda _: record.data, record.content_type)
 
 
 async def _read_objects(store: ObjectStore, kind: str) -> list[SavedRecord]:

@@ -8,8 +8,8 @@ replaced cannot overwrite its successor's blocks.
 
 Rejected: blocks named by their content (several deletions a second, each a tombstone for two weeks).
 
-Invariants: the head is read from a majority and written only if unchanged; blocks are encrypted, and checked against the
-head's digests.
+Invariants: the head is a stored record (`proxy.store.records.stored`), so it never goes back and is written only if
+unchanged; blocks are encrypted, and checked against the head's digests.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ from typing import Final, NamedTuple
 import msgpack
 import xxhash
 
-from proxy.store.model import Conditions, NoSuchContainer, NoSuchObject, PutObjectRequest, Unavailable
-from proxy.store.names import RESERVED_ACCOUNT
+from proxy.store.model import NoSuchObject, PutObjectRequest, Unavailable
+from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.sealing import Sealer
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
@@ -34,7 +34,7 @@ CONTAINER: Final = b"\x00scheduler-database"
 BLOCK_BYTES: Final = 96 * 1024
 """Small enough to be written in one message."""
 FORMAT: Final = 1
-_HEAD: Final = b"head"
+_HEAD: Final = ObjectName(RESERVED_ACCOUNT, CONTAINER, b"head")
 
 
 class Block(NamedTuple):
@@ -90,28 +90,23 @@ class StoredDatabase:
     async def head(self) -> Head | None:
         """None if no controller has written one. Raises RingsteadError for a later format."""
         try:
-            info, data = await self._store.read_object(RESERVED_ACCOUNT, CONTAINER, _HEAD)
-        except (NoSuchObject, NoSuchContainer):
+            record = await self._store.records.read(_HEAD)
+        except Unavailable as error:
+            raise Unavailable("too few devices answer to tell which controller is active") from error
+        if record.data is None:
             return None
-        if info.consistency.degraded:
-            raise Unavailable("too few devices answer to tell which controller is active")
-        version, *values = msgpack.unpackb(data)
+        version, *values = msgpack.unpackb(record.data)
         if version != FORMAT:
             raise RingsteadError(
                 "the stored database was written by a later version of Ringstead; upgrade this machine"
             )
         term, token, holder, lease_s, automatic, blocks = values
-        return Head(term, token, holder, lease_s, automatic, tuple(Block(*block) for block in blocks), info.etag)
+        return Head(term, token, holder, lease_s, automatic, tuple(Block(*block) for block in blocks), record.etag)
 
     async def write_head(self, head: Head) -> Head:
         """Replace the head that has `head.etag`. Raises PreconditionFailed if another controller was quicker."""
-        if not head.etag:
-            await self._store.create_container(RESERVED_ACCOUNT, CONTAINER, {})
         data = msgpack.packb((FORMAT, head.term, head.token, head.holder, head.lease_s, head.automatic, head.blocks))
-        conditions = Conditions(if_match=(head.etag,)) if head.etag else Conditions(if_none_match=("*",))
-        request = PutObjectRequest(conditions=conditions)
-        info = await self._store.put_object(RESERVED_ACCOUNT, CONTAINER, _HEAD, BytesBody(data), request)
-        return replace(head, etag=info.etag)
+        return replace(head, etag=(await self._store.records.replace(_HEAD, head.etag, data)).etag)
 
     async def write_block(self, block: Block, image: bytes) -> None:
         """Store that block of the image."""
