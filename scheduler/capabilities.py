@@ -1,4 +1,4 @@
-"""What a pool's driver may offer beyond `Hypervisor`: backups, consoles, and giving VMs back.
+"""What a pool's driver may offer beyond `Hypervisor`: backups, consoles, giving VMs back, and marks of tasks.
 
 They are separate protocols so that a driver without them stays a valid `Hypervisor`; asking it for one is `Refused`. The
 rules of `scheduler.hypervisor` hold here too: things are named by our ids, and every verb can be repeated.
@@ -6,7 +6,7 @@ rules of `scheduler.hypervisor` hold here too: things are named by our ids, and 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Final, Protocol, TypeAlias, cast
 
@@ -78,6 +78,23 @@ class DisownVerbs(Protocol):
     async def disown(self, server_id: str, vm_uuid: str, disk_ids: Collection[str]) -> None:
         """Take this cluster's marks off a server's VM, its cards, disks and snapshots, and off these other disks."""
         ...
+
+
+class MarkVerbs(Protocol):
+    """A few short texts that the pool keeps for this cluster: see `scheduler.lifecycle.holds`."""
+
+    async def read(self) -> Sequence[str]:
+        """The marks that the pool has now."""
+        ...
+
+    async def write(self, mark: str, replaced: Sequence[str]) -> None:
+        """Add a new mark, and then remove the `replaced` ones. `read` has been called before."""
+        ...
+
+
+def mark_verbs(hypervisor: Hypervisor) -> MarkVerbs | None:
+    """None for a driver without them."""
+    return cast("MarkVerbs | None", getattr(hypervisor, "task_marks", None))
 
 
 def backup_verbs(hypervisor: Hypervisor) -> BackupVerbs:

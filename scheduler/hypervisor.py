@@ -246,6 +246,8 @@ class PoolInventory:
     vms: tuple[VmFacts, ...]
     templates: tuple[str, ...] = ()
     """Names of the templates that a server can be made from."""
+    task_marks: tuple[str, ...] = field(default=(), compare=False)
+    """See `scheduler.capabilities.MarkVerbs`."""
 
 
 # ---------------------------------------------------------------------------------------------------------- what is asked

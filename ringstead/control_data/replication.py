@@ -12,6 +12,7 @@ Invariants:
 - Blocks are written only right after a successful write of the head. An earlier write of unknown outcome, which may list
   the same slots, can then no longer come into force.
 - With automatic failover `deadline_s` passes before any standby takes over.
+- A controller starts only after a majority has shown it the head, or on an operator's word.
 - A database that was never replicated is replaced only on an operator's word.
 """
 
@@ -21,7 +22,6 @@ import fcntl
 import json
 import math
 import os
-import secrets
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import asdict, dataclass, replace
@@ -31,7 +31,8 @@ from typing import Final
 import structlog
 import trio
 
-from proxy.store.model import StoreError
+from proxy.store.model import PreconditionFailed, StoreError
+from ringstead.control_data.held_tasks import TAKEN_OVER, with_tasks_held
 from ringstead.control_data.sqlite_file import SqliteFile, write_whole
 from ringstead.control_data.stored_database import Head, StoredDatabase, blocks_of
 from ringstead.errors import RingsteadError
@@ -91,6 +92,7 @@ class Replication:
         lease_s: float,
         automatic: bool,
         now_s: Callable[[], float] = trio.current_time,
+        random_bytes: Callable[[int], bytes] = os.urandom,
     ) -> None:
         self.file = file
         self.name = name
@@ -100,7 +102,9 @@ class Replication:
         """The head as it was last read."""
         self._stored = stored
         self._now_s = now_s
+        self._random_bytes = random_bytes
         self._seen_s = self._copied_s = now_s()
+        self._seen_changing = False
         self._renewed_s = -math.inf
         self._copied_version: int | None = None
 
@@ -119,6 +123,16 @@ class Replication:
         """Whether the holder has stopped, or was silent for a whole lease."""
         return self.seen is not None and self._now_s() - self._seen_s >= self.seen.lease_s
 
+    @property
+    def holder_seen_alive(self) -> bool:
+        """Whether the head was seen to change within its lease. A head that was only just found may be years old."""
+        return self._seen_changing and not self.expired
+
+    @property
+    def may_start_without_store(self) -> bool:
+        """Whether it can be promoted while the store is down: the store's nodes may be servers that it has to start."""
+        return not self.automatic and not read_marker(self.file.path).standby and self.file.exists
+
     async def activate(self, *, promoted: bool = False, keep_local: bool = False) -> bool:
         """Become the active controller if this one may. `promoted`: an operator says that a silent holder is gone."""
         async with self._locked():
@@ -126,9 +140,10 @@ class Replication:
             try:
                 head = await self._read()
             except StoreError:
-                # Servers must be manageable while the store is down: its nodes may be among them.
-                if self.automatic or marker.standby or (marker.tokens and not self.file.exists):
+                # Only the operator knows that no other controller took over while this one was off.
+                if not (promoted and keep_local and self.may_start_without_store):
                     raise
+                log.warning("this controller starts without the store, on the operator's word")
                 return True
             if head is not None and not marker.owns(head):
                 await self._note(replace(marker, standby=True))
@@ -138,7 +153,7 @@ class Replication:
                     return False
                 if not keep_local:
                     await self._install(head)
-                await self._write(replace(head, term=secrets.token_hex(8)))
+                await self._write(replace(head, term=self._random_bytes(8).hex()))
                 log.warning("this controller takes over", previous=head.holder)
             elif head is None and marker.standby and not promoted:
                 return False  # the store has lost the copy, and another machine has newer records
@@ -147,6 +162,8 @@ class Replication:
                     await self._install(head)
                 try:
                     await self._write(head)
+                except PreconditionFailed:
+                    raise
                 except StoreError:  # a full store, for one, must not keep anybody from deleting images and backups
                     if self.automatic or marker.standby or not self.file.exists:
                         raise
@@ -186,7 +203,10 @@ class Replication:
     async def _install(self, head: Head) -> None:
         if head.blocks:
             self._copied_version = None
-            kept = await trio.to_thread.run_sync(self.file.install, await self._stored.image(head))
+            image = await self._stored.image(head)
+            if head.lease_s:  # its holder did not stop in order, so the last changes may be missing
+                image = await trio.to_thread.run_sync(with_tasks_held, image, TAKEN_OVER)
+            kept = await trio.to_thread.run_sync(self.file.install, image)
             await self._next_token(head)  # from now on this is a replicated database
             log.info("the database was fetched from the store", previous_kept_in=str(kept or ""))
 
@@ -196,11 +216,12 @@ class Replication:
     async def _read(self) -> Head | None:
         head = await self._stored.head()
         if head != self.seen:
+            self._seen_changing = self.seen is not None
             self.seen, self._seen_s = head, self._now_s()
         return head
 
     async def _write(self, head: Head | None, *, release: bool = False) -> Head:
-        head, started_s = head or Head(secrets.token_hex(8)), self._now_s()
+        head, started_s = head or Head(self._random_bytes(8).hex()), self._now_s()
         token, lease_s = await self._next_token(head), 0.0 if release else self.lease_s
         head = replace(head, token=token, holder=self.name, lease_s=lease_s, automatic=self.automatic)
         head = await self._stored.write_head(head)
@@ -213,7 +234,7 @@ class Replication:
         marker = read_marker(self.file.path)
         if head.token in marker.tokens[:-1]:
             return marker.tokens[-1]
-        token = secrets.token_hex(16)
+        token = self._random_bytes(16).hex()
         await self._note(replace(marker, tokens=(*marker.tokens, token)[-TOKENS_KEPT:]))
         return token
 

@@ -7,6 +7,7 @@ cluster; the store's records do. The command does what is possible now and can b
 
 Invariants:
 - Nothing is deleted, and a backup of another cluster changes nothing.
+- Destructive tasks that were open at the time of the backup are held for the operator.
 - Keys, rings and the list of nodes are never replaced: objects written since depend on the present ones.
 """
 
@@ -26,6 +27,7 @@ from ring.text import plain_utf8, text_of
 from ringstead.control_data.archive import Backup, Places, SavedFile, SavedRecord
 from ringstead.control_data.backup import normal
 from ringstead.control_data.bucket_records import BUCKETS, would_change
+from ringstead.control_data.held_tasks import RESTORED, with_tasks_held
 from ringstead.control_data.replication import marker_path
 from ringstead.control_data.sqlite_file import SqliteFile, sqlite_path, write_whole
 from ringstead.control_data.store_records import KEYRING, NODES, OBJECTS, QUOTAS, TABLES
@@ -131,7 +133,7 @@ def scheduler_step(backup: Backup, config: ControllerConfig, *, overwrite: bool)
         from ringstead.control_data import postgresql
 
         used = postgresql.has_records(config.database)
-        action = partial(postgresql.load, config.database, backup.scheduler)
+        action = partial(_load, backup, config.database)
     else:
         # With a marker and no file, the controller fetches the store's copy, which is newer.
         used = SqliteFile(path).exists or marker_path(path).exists()
@@ -155,11 +157,17 @@ def _find(backup: Backup, path: Path) -> SavedFile | None:
     return next((one for one in backup.files if one.path == path), None)
 
 
+def _load(backup: Backup, url: str) -> None:
+    from ringstead.control_data import postgresql
+
+    postgresql.load(url, with_tasks_held(backup.scheduler, RESTORED))
+
+
 def _install(backup: Backup, path: Path) -> None:
     like = _find(backup, backup.places.key_file)
     assert like is not None
     _make_folder(path.parent, like)
-    SqliteFile(path).install(backup.scheduler)
+    SqliteFile(path).install(with_tasks_held(backup.scheduler, RESTORED))
     _give(path, like)
 
 

@@ -9,6 +9,7 @@ never at it at once, short of one that the kernel stops for longer than a lease;
 a later one has overtaken (`Superseded`), and the reconciler finds the rest.
 
 Invariants: an action starts only with a lease of at least `MARGIN` of its length ahead; nothing is stored without the fence.
+A destructive task that may have run already is held instead (`scheduler.lifecycle.holds`).
 """
 
 from __future__ import annotations
@@ -24,9 +25,10 @@ import trio
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
-from scheduler.lifecycle import tasks
+from scheduler.lifecycle import holds, tasks
 from scheduler.lifecycle.actions.table import ACTIONS, note
 from scheduler.lifecycle.machine import MACHINES, Event, advance, cancel
+from scheduler.lifecycle.task_guard import MayHaveRun, TaskGuard
 from scheduler.lifecycle.tools import Job, LostLease, Outcome, Tools, outcome_of
 from scheduler.records.types import TaskRecord, TaskState
 
@@ -142,7 +144,16 @@ class Executor:
         if task.cancelled:
             await self._store(task, cancel(task, self._tools.now_s()), Outcome())
             return None
-        outcome = await self._perform(task)
+        progress = _Progress()
+        job = Job(self._tools, task, progress)
+        guard = TaskGuard(job)
+        try:
+            outcome = await self._perform(job, guard, progress)
+        except MayHaveRun as doubt:
+            log.warning("a task is held for the operator", task=task.id, kind=task.kind, reason=str(doubt))
+            await self._store(task, holds.held(holds.with_cleared(task, doubt.marks), str(doubt)), Outcome())
+            return None
+        task = tasks.with_data(task, guard.data)
         self._performed += 1
         if outcome is None:
             await self._store(task, cancel(task, self._tools.now_s()), Outcome())
@@ -160,7 +171,11 @@ class Executor:
                 reason=outcome.reason,
                 attempt=task.attempt,
             )
-        return await self._store(task, after, outcome)
+        if after.state is TaskState.OPEN:
+            return await self._store(task, after, outcome)
+        await self._store(task, tasks.with_data(after, guard.closing_data()), outcome)
+        await guard.after_task()
+        return None
 
     async def _store(self, held: TaskRecord, after: TaskRecord, outcome: Outcome) -> TaskRecord | None:
         now_s = self._tools.now_s()
@@ -185,29 +200,30 @@ class Executor:
         clock = self._tools.lease_clock
         return self._tools.now_s() if clock is None else clock(connection)
 
-    async def _perform(self, task: TaskRecord) -> Outcome | None:
-        """Run the action under a lease that is renewed. None when somebody cancelled the task. Raises LostLease."""
-        progress = _Progress()
-        ended: list[Outcome | LostLease] = []
+    async def _perform(self, job: Job, guard: TaskGuard, progress: _Progress) -> Outcome | None:
+        """Run the action under a renewed lease. None when somebody cancelled the task. Raises LostLease, MayHaveRun."""
+        task = job.task
+        ended: list[Outcome | LostLease | MayHaveRun] = []
         watch = _Watch()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_lease, task, progress, nursery.cancel_scope, watch)
-            ended.append(await self._act(Job(self._tools, task, progress)))
+            ended.append(await self._act(job, guard))
             nursery.cancel_scope.cancel()
         if ended:
-            if isinstance(ended[0], LostLease):
+            if isinstance(ended[0], Exception):
                 raise ended[0]
             return ended[0]
         if watch.cancelled:
             return None
         raise LostLease(f"the lease of task {task.id} ran out")
 
-    async def _act(self, job: Job) -> Outcome | LostLease:
+    async def _act(self, job: Job, guard: TaskGuard) -> Outcome | LostLease | MayHaveRun:
         """Perform the action. A failure that nobody foresaw is a defect: logged, and tried again like a passing one, since
         undoing is always right and giving up never is."""
         try:
+            await guard.before_stage()
             return await ACTIONS[MACHINES[job.task.kind].stages[job.task.stage].action](job)
-        except LostLease as error:
+        except (LostLease, MayHaveRun) as error:
             return error
         except Exception as error:
             outcome = outcome_of(error)

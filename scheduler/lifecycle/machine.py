@@ -44,7 +44,7 @@ class Event(Enum):
     IMPOSSIBLE = "impossible"
     """Refused, in the wrong state, or gone: trying again changes nothing."""
     ARRIVED = "arrived"
-    """The rollback of a move found the server at its target."""
+    """The rollback of a move found the server at its target, or a revert has brought the disks back."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -280,7 +280,12 @@ MACHINES: Final[Mapping[str, Machine]] = {
         verb="start server again",
     ),
     "snapshot": _simple("snapshot_server", "snapshot server"),
-    "revert": _simple("revert_server", "revert server"),
+    # One stage that runs twice, because earlier releases know no second one: for the disks, and then for the rest.
+    "revert": Machine(
+        "do",
+        {"do": Stage("revert_server", {Event.OK: Go(DONE), Event.ARRIVED: Go("do")}, Go(FAILED), 6, Event.IMPOSSIBLE)},
+        verb="revert server",
+    ),
     "snapshot-delete": _simple("delete_snapshot", "delete snapshot", attempts_max=None),
     "capture": Machine(
         "freeze",

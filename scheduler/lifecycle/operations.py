@@ -22,7 +22,7 @@ from sqlalchemy import Connection, func, select
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.first_boot.servers import FirstBoot, forget_first_boot, record_first_boot
 from scheduler.hypervisor import PowerAction
-from scheduler.lifecycle import tasks
+from scheduler.lifecycle import holds, tasks
 from scheduler.lifecycle.display_names import names_for
 from scheduler.lifecycle.image_catalog import check_minimums, find_image
 from scheduler.lifecycle.labels import Labels, check_description, labelled
@@ -112,6 +112,8 @@ class TransactionContext:
     def not_busy(self, noun: str, name: str, subject: str) -> None:
         """Busy while a task is at work on it."""
         task = tasks.open_task(self.connection, subject)
+        if task is not None and holds.is_held(task):
+            raise Busy(f"{noun} {name} is busy: task {task.id}, {MACHINES[task.kind].verb}, is {task.error}")
         if task is not None:
             raise Busy(f"{noun} {name} is busy: task {task.id}, {MACHINES[task.kind].verb}, is at stage {task.stage}")
 
@@ -550,6 +552,9 @@ class Found:
     disk_bytes: int = 0
     may_be: str = ""
     """The server or disk id that it is the original or a copy of, where nothing in the pool tells which."""
+    own_id: str = ""
+    """The server or disk id that it carries, if it is this cluster's. A record that was lost is made again under it."""
+    root_disk_id: str = ""
 
 
 def adopt_server(desk: TransactionContext, name: str, project: str, vm: Found) -> tuple[ServerRecord, TaskRecord]:
@@ -562,15 +567,16 @@ def adopt_server(desk: TransactionContext, name: str, project: str, vm: Found) -
     except store.NoSuchRecord:
         check_name("server", name)
         check_name("project", project)
+        forgotten = vm.own_id and not store.count_of(desk.connection, ServerRecord, id=vm.own_id)
         server = ServerRecord(
-            desk.new_id(),
+            vm.own_id if forgotten else desk.new_id(),
             name,
             project,
             ServerState.BUILDING,
             max(1, vm.memory_bytes >> 20),
             max(1, vm.vcpu_count),
             vm.disk_bytes,
-            desk.new_id(),
+            vm.root_disk_id if forgotten and vm.root_disk_id else desk.new_id(),
             "",
             desk.now_s,
         )
@@ -592,7 +598,9 @@ def adopt_volume(desk: TransactionContext, name: str, project: str, disk: Found)
     except store.NoSuchRecord:
         check_name("volume", name)
         check_name("project", project)
-        volume = VolumeRecord(desk.new_id(), name, project, VolumeState.CREATING, disk.disk_bytes, desk.now_s)
+        known = any(store.count_of(desk.connection, kind, id=disk.own_id) for kind in (VolumeRecord, SnapshotRecord))
+        volume_id = disk.own_id if disk.own_id and not known else desk.new_id()
+        volume = VolumeRecord(volume_id, name, project, VolumeState.CREATING, disk.disk_bytes, desk.now_s)
         store.add(desk.connection, volume)
     deletion = tasks.open_task(desk.connection, volume.id)
     if deletion is not None and deletion.kind == "volume-delete" and not volume.disk_uuid and disk.may_be == volume.id:

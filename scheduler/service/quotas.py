@@ -7,6 +7,7 @@ from typing import ClassVar
 
 from scheduler.errors import RequestError
 from scheduler.lifecycle.executor import ExecutorStatistics
+from scheduler.lifecycle.held_operations import held_count
 from scheduler.lifecycle.operations import check_name, open_task_count
 from scheduler.placement.claim import ProjectUsage, Quota, Role
 from scheduler.service.service import Context, Request
@@ -72,6 +73,8 @@ class Statistics:
     pools: int
     pools_down: int
     open_tasks: int
+    held_tasks: int = 0
+    """Open tasks that wait for the operator."""
 
 
 @dataclass(frozen=True)
@@ -90,4 +93,5 @@ class ShowStatistics(Request[Statistics]):
             pools=len(pools),
             pools_down=sum(1 for link in pools if link.problem),
             open_tasks=await controller.read(open_task_count),
+            held_tasks=await controller.read(held_count),
         )

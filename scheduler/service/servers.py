@@ -190,7 +190,10 @@ class AdoptServer(InProject[ServerWork]):
         sizes = {disk.uuid: disk.size_bytes for disk in pools.seen(pool_id).disks}
         root = next((sizes.get(disk.disk, 0) for disk in vm.disks), 0)
         may_be = vm.copy_of if vm.unnamed else ""
-        found = operations.Found(pool_id, vm.uuid, vm.memory_bytes, vm.vcpu_count, root, may_be)
+        own = {disk.disk_id for disk in pools.seen(pool_id).disks if disk.server_id and disk.server_id == vm.server_id}
+        root_id = next((disk.disk_id for disk in vm.disks[:1] if disk.disk_id in own), "")
+        own_id = "" if vm.unfinished else vm.server_id
+        found = operations.Found(pool_id, vm.uuid, vm.memory_bytes, vm.vcpu_count, root, may_be, own_id, root_id)
         answer = await begin_work(context, lambda d: operations.adopt_server(d, self.name, self.project, found))
         deletes = await await_adoption(context.controller, answer.task_id, f"VM {vm.uuid}")
         return ServerWork(answer.server, answer.task_id, vm.uuid if deletes else "")

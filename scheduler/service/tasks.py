@@ -5,8 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar, Final
 
-from scheduler.lifecycle import operations
+from scheduler.lifecycle import held_operations, operations
 from scheduler.lifecycle.controller import Controller
+from scheduler.lifecycle.task_guard import seen_marks
 from scheduler.lifecycle.tools import LACKS
 from scheduler.records import store
 from scheduler.records.types import TaskRecord, TaskState
@@ -49,6 +50,29 @@ class ListTasks(Request[tuple[TaskRecord, ...]]):
         where |= {"subject": self.subject} if self.subject else {}
         found = await context.controller.read(lambda c: store.all_of(c, TaskRecord, **where))
         return tuple(task for task in found if context.sees("task", str(task.id), task.project))
+
+
+@dataclass(frozen=True)
+class RunTask(Request[TaskRecord]):
+    """Continue a task that is held because it may have run already. For administrators."""
+
+    action: ClassVar[str] = "task.run"
+    task_id: int
+
+    async def perform(self, context: Context) -> TaskRecord:
+        marks = seen_marks(context.controller.tools.pools)
+        return await context.request(lambda desk: held_operations.run_task(desk, self.task_id, marks))
+
+
+@dataclass(frozen=True)
+class DropTask(Request[TaskRecord]):
+    """End a held task without changing any pool. For administrators."""
+
+    action: ClassVar[str] = "task.drop"
+    task_id: int
+
+    async def perform(self, context: Context) -> TaskRecord:
+        return await context.request(lambda desk: held_operations.drop_task(desk, self.task_id))
 
 
 async def await_claim(controller: Controller, task_id: int, complaint: str, within_s: float = PLACE_S_MAX) -> None:

@@ -8,6 +8,8 @@ from typing import ClassVar, Final
 
 from sqlalchemy import Connection, select
 
+from scheduler.capabilities import is_temporary
+from scheduler.disk_ids import cached_image
 from scheduler.hypervisor import DiskFacts
 from scheduler.lifecycle import operations, tasks, volume_operations
 from scheduler.lifecycle.operations import TransactionContext, known_zone
@@ -226,7 +228,9 @@ class AdoptVolume(InProject[VolumeWork]):
         pool_id, disk = context.controller.tools.pools.named("disk", self.disk)
         assert isinstance(disk, DiskFacts)
         may_be = disk.copy_of if disk.unnamed else ""
-        found = operations.Found(pool_id, disk.uuid, disk_bytes=disk.size_bytes, may_be=may_be)
+        is_volume = not (disk.server_id or disk.snapshot_of or is_temporary(disk.disk_id) or cached_image(disk.disk_id))
+        own_id = disk.disk_id if is_volume and not disk.unfinished else ""
+        found = operations.Found(pool_id, disk.uuid, disk_bytes=disk.size_bytes, may_be=may_be, own_id=own_id)
         answer = await _begin(context, lambda d: operations.adopt_volume(d, self.name, self.project, found))
         deletes = await await_adoption(context.controller, answer.task_id, f"disk {disk.uuid}")
         return VolumeWork(answer.volume, answer.task_id, disk.uuid if deletes else "")

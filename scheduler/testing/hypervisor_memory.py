@@ -15,7 +15,7 @@ Invariant: whatever a connection does, the pool's own invariants hold (`schedule
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import replace
 from typing import Final, TypeVar
@@ -83,6 +83,27 @@ async def no_fault(verb: str, step: str, subject: str) -> None:
     await trio.lowlevel.checkpoint()
 
 
+class MemoryMarks:
+    """The `MarkVerbs` of a MemoryPool. `begin` is the connection's first step of a verb."""
+
+    def __init__(self, pool: MemoryPool, begin: Callable[[str, str], Awaitable[None]], step: Step) -> None:
+        self._pool = pool
+        self._begin = begin
+        self._step = step
+
+    async def read(self) -> Sequence[str]:
+        """At once."""
+        await self._begin("read_marks", self._pool.uuid)
+        return sorted(self._pool.task_marks)
+
+    async def write(self, mark: str, replaced: Sequence[str]) -> None:
+        """In the steps begin, answer; the replaced marks go after the answer."""
+        await self._begin("write_mark", mark)
+        self._pool.task_marks.add(mark)
+        await self._step("write_mark", "answer", mark)
+        self._pool.task_marks.difference_update(replaced)
+
+
 class MemoryHypervisor:
     """One controller's connection to a MemoryPool. `peers`: pools by uuid that servers can be sent to."""
 
@@ -90,6 +111,7 @@ class MemoryHypervisor:
         self._pool = pool
         self._step = step
         self._peers = peers if peers is not None else {pool.uuid: pool}
+        self.task_marks = MemoryMarks(pool, self._begin, step)
 
     @property
     def name(self) -> str:

@@ -46,6 +46,7 @@ class MemoryPool:
     overruns: int = 0
     migrating: int = 0
     numbers: Iterator[int] = field(default_factory=itertools.count)
+    task_marks: set[str] = field(default_factory=set)
 
     def new_uuid(self, kind: str) -> str:
         """A uuid that nothing here had before."""
@@ -101,6 +102,7 @@ class MemoryPool:
             tuple(self.disks.values()),
             tuple(self.vms.values()),
             self.templates,
+            tuple(sorted(self.task_marks)),
         )
 
 

@@ -17,7 +17,7 @@ from contextlib import AbstractAsyncContextManager
 
 import trio
 
-from scheduler.capabilities import BackupVerbs, ConsoleVerbs, DisownVerbs
+from scheduler.capabilities import BackupVerbs, ConsoleVerbs, DisownVerbs, MarkVerbs
 from scheduler.changes import ChangeVerbs
 from scheduler.hypervisor import (
     Adoption,
@@ -56,6 +56,7 @@ from scheduler.xen.verbs.disowning import Disowning
 from scheduler.xen.verbs.migration import Migrations
 from scheduler.xen.verbs.servers import Servers
 from scheduler.xen.verbs.snapshots import Snapshots
+from scheduler.xen.verbs.task_marks import TaskMarks
 from scheduler.xen.verbs.traffic import Traffic
 from scheduler.xen.verbs.transfer import Transfers
 from scheduler.xen.verbs.volumes import Volumes
@@ -89,6 +90,7 @@ class XenPool:
         self.backups: BackupVerbs = Backups(context, disks, self._volumes)
         self.consoles: ConsoleVerbs = Consoles(context, self._servers)
         self.changes: ChangeVerbs = Changes(context, disks, self._attachments, transfers)
+        self.task_marks: MarkVerbs = TaskMarks(context)
         self._free: dict[str, int] = {}
         self._free_at = -math.inf
         self._free_of = -1

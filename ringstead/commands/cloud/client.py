@@ -119,10 +119,12 @@ class Controller:
             elif not quiet and line != shown:
                 click.echo(line, err=True)
             shown = line
-            if state["state"] != "open" or state.get("refusals", 0) >= REFUSALS_MAX:
+            if state["state"] != "open" or state.get("held") or state.get("refusals", 0) >= REFUSALS_MAX:
                 break
         if terminal:
             click.echo("\r\x1b[K", nl=False, err=True)
+        if state.get("held"):
+            raise RingsteadError(f"task {task}, {state['verb']}, is {state['error']}")
         if state["state"] == "open":
             raise RingsteadError(
                 f"task {task}, {state['verb']}, is not done: {state['error']}. It goes on by itself once that has changed"
@@ -135,6 +137,8 @@ class Controller:
 
 
 def _progress_line(task: dict[str, Any]) -> str:
+    if task.get("held"):
+        return f"{task['verb']}: held"
     line = f"{task['verb']}: {task['stage'] if task['state'] == 'open' else task['state']}"
     if task["state"] == "open":
         if 0 < task["progress"] < 1:
@@ -229,7 +233,9 @@ def show_list(
 
 def state_text(thing: dict[str, Any]) -> str:
     """A server's or volume's state, and what is being done to it."""
-    return thing["state"] if not thing["task"] else f"{thing['state']} ({thing['task']['verb']})"
+    if not thing["task"]:
+        return str(thing["state"])
+    return f"{thing['state']} ({thing['task']['verb']}{', held' if thing['task'].get('held') else ''})"
 
 
 def table(columns: Sequence[str], rows: Sequence[Sequence[object]], *, right: Sequence[str] = ()) -> None:

@@ -28,6 +28,7 @@ from ringstead.errors import RingsteadError, UsageError
 
 PASSWORD_VARIABLE: Final = "RINGSTEAD_POOL_PASSWORD"
 PASSWORD_BYTES_MAX: Final = 4096
+TASK_NUMBER_MAX: Final = (1 << 31) - 1
 
 
 @click.group()
@@ -438,7 +439,7 @@ def task_list(ended: bool, data: Path, config: Path | None, as_json: bool) -> No
             "ID": "id",
             "WORK": "verb",
             "ON": lambda each: short(each["subject"]),
-            "STATE": "state",
+            "STATE": lambda each: "held" if each.get("held") else each["state"],
             "STAGE": "stage",
             "DONE": lambda each: f"{each['progress']:.0%}",
             "TROUBLE": "error",
@@ -455,3 +456,26 @@ def task_wait(number: int, data: Path, config: Path | None, as_json: bool) -> No
     """Wait for a task; exit code 1 if it failed, or cannot go on before you do something."""
     state = Controller(data, config).follow(number, quiet=as_json)
     say(state, f"task {number}, {state['verb']}: {state['state']}", as_json=as_json)
+
+
+@task.command(name="run")
+@click.argument("number", type=click.IntRange(1, TASK_NUMBER_MAX))
+@wait_option
+@cloud_command
+def task_run(number: int, wait: bool, data: Path, config: Path | None, as_json: bool) -> None:
+    """Continue a held task. If it has run already, it runs again, and may destroy what was written since."""
+    controller = Controller(data, config)
+    state = controller.ask("task.run", task=number)["task"]
+    if wait:
+        state = controller.follow(number, quiet=as_json)
+    say(state, f"task {number}, {state['verb']}: {state['state'] if wait else 'continues'}", as_json=as_json)
+
+
+@task.command(name="drop")
+@click.argument("number", type=click.IntRange(1, TASK_NUMBER_MAX))
+@cloud_command
+def task_drop(number: int, data: Path, config: Path | None, as_json: bool) -> None:
+    """End a held task without changing any pool."""
+    state = Controller(data, config).ask("task.drop", task=number)["task"]
+    text = f"task {number}, {state['verb']}: dropped; `ringstead reconcile` compares the records with the pools"
+    say(state, text, as_json=as_json)

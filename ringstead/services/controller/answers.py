@@ -10,6 +10,7 @@ from enum import Enum
 from typing import Any
 
 from ringstead.processes.control import Answer
+from scheduler.lifecycle.holds import is_held
 from scheduler.lifecycle.machine import MACHINES, REFUSALS
 from scheduler.records.templates import data_images
 from scheduler.records.types import ImageRecord, SnapshotRecord, TaskRecord
@@ -37,6 +38,7 @@ def task(record: TaskRecord) -> Answer:
         "subject": record.subject,
         "stage": record.stage,
         "state": record.state.value,
+        "held": is_held(record),
         "attempt": record.attempt,
         "round": record.round,
         "progress": round(record.progress, 3),
@@ -257,4 +259,5 @@ def statistics(found: Statistics) -> Answer:
         "pools": found.pools,
         "pools_down": found.pools_down,
         "open": found.open_tasks,
+        "held": found.held_tasks,
     }

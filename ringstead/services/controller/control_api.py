@@ -331,6 +331,8 @@ def _zones_and_the_rest(serve: Serve) -> dict[str, Operation]:
         "task.wait": serve(
             lambda m: tasks.WaitForTask(int(m["task"]), float(m.get("within_s", 0.0))), answers.awaited_task
         ),
+        "task.run": serve(lambda m: tasks.RunTask(int(m["task"])), answers.awaited_task),
+        "task.drop": serve(lambda m: tasks.DropTask(int(m["task"])), answers.awaited_task),
         "task.list": serve(
             lambda m: tasks.ListTasks(ended=bool(m.get("all"))),
             lambda found: {"tasks": [answers.task(each) for each in found]},

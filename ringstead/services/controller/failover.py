@@ -34,6 +34,9 @@ log = structlog.get_logger("ringstead.controller")
 
 COPY_INTERVAL_S: Final = 1.0
 LAST_COPY_S_MAX: Final = 5.0
+STORE_WAIT_S: Final = 5.0
+"""How long a controller that starts together with the store waits for it, before it stands by."""
+STORE_RETRY_S: Final = 0.2
 FIGURES_INTERVAL_S: Final = 5.0
 _FAILURES: Final = (StoreError, RingsteadError, OSError)
 
@@ -64,7 +67,10 @@ class Failover:
         """Wait until this controller is the active one; False if it is told to stop first."""
         if with_api := self._config.api_file.exists():
             from ringstead.api.service import serve_api  # takes seconds, so before a lease has to be renewed
-        await self._try_to_activate()
+        until_s = trio.current_time() + STORE_WAIT_S
+        while not await self._try_to_activate() and self._problem and trio.current_time() < until_s and not stop.asked:
+            with trio.move_on_after(STORE_RETRY_S):
+                await stop.wait()
         if self._active:
             return True
         log.info("standing by", reason=self._standby_text())
@@ -131,7 +137,7 @@ class Failover:
     async def _try_to_activate(self) -> bool:
         async with self._turn:
             try:
-                self._active = await self._replication.activate()
+                self._active = self._active or await self._replication.activate()
                 self._problem = ""
             except _FAILURES as error:
                 self._failed("this controller cannot become active", error)
@@ -145,10 +151,15 @@ class Failover:
 
     def _standby_text(self) -> str:
         head = self._replication.seen
+        if self._problem and self._replication.may_start_without_store:
+            advice = "If no other controller has taken over: `ringstead controller promote --keep-local`"
+            return f"stands by: {self._problem}. {advice}"
         if self._problem:
             return f"stands by: {self._problem}"
-        if head is not None and not self._replication.expired:
+        if head is not None and self._replication.holder_seen_alive:
             return f"stands by; {head.holder} is active"
+        if head is not None and not self._replication.expired:
+            return f"stands by; {head.holder} had the lease last, and has not renewed it since this one started"
         gone = f"{head.holder} has stopped or is cut off" if head else "none is active"
         return f"stands by; {gone}. To take over: `ringstead controller promote`"
 
@@ -161,6 +172,7 @@ class Failover:
         return {
             "active": self._active,
             "holder": self._replication.name if self._active else head and head.holder,
+            "holder_alive": self._active or self._replication.holder_seen_alive,
             "token": head and head.token,
             "failover": self._config.failover,
             "lag_s": lag_s if self._active else None,

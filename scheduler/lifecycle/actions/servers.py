@@ -379,10 +379,15 @@ async def snapshot_server(job: Job) -> Outcome:
 
 
 async def revert_server(job: Job) -> Outcome:
-    """Bring its disks back; it is stopped afterwards, or runs again if it ran."""
+    """Bring its disks back; it is stopped afterwards, or runs again if it ran.
+
+    The task records that the disks are back before the guest starts, so that no repetition undoes what the guest writes.
+    """
     server, _, _ = await read_server(job)
     hypervisor = job.tools.pools.hypervisor(server.pool_id)
-    await hypervisor.revert_server(server.id, job.task.data["snapshot"])
+    if not job.task.data.get("reverted"):
+        await hypervisor.revert_server(server.id, job.task.data["snapshot"])
+        return Outcome(Event.ARRIVED, data={"reverted": True})
     # The pool has brought back the snapshot's name and size, too.
     await hypervisor.set_name(server.id, server.name)
     await apply_size(job, server)

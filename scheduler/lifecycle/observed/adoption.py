@@ -105,7 +105,9 @@ def adoption_of(
     server: ServerRecord, vm: VmFacts, inventory: PoolInventory, volumes: Iterable[VolumeRecord]
 ) -> Adoption:
     """The VM that an operator has named as the server's: its first disk is the root disk, one that says to be a volume of
-    the server is that, and the others go with the server."""
+    the server is that, and the others go with the server. A VM that is the server's already keeps its disks as they are."""
+    if vm.server_id == server.id and any(each.disk_id == server.disk_id for each in vm.disks):
+        return Adoption(vm.uuid, server.id)
     claims = {disk.uuid: disk.copy_of or disk.disk_id for disk in inventory.disks}
     ids = {volume.id for volume in volumes if volume.server_id == server.id}
     ids -= {disk.disk_id for disk in inventory.disks if all(disk.uuid != each.disk for each in vm.disks)}

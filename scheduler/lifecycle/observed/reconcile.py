@@ -11,8 +11,8 @@ before `--fix` touches it.
 
 What is never touched: VMs and disks that are not proven to be this cluster's (`foreign` lists them; a copy has our
 marks, and is somebody's all the same), pools that do not answer (absence of evidence), and a running VM of a server
-that we know. Nor is a VM that is ours and that no record has ever known: the records may be a restored backup, older
-than the server.
+that we know. Nor is a VM, volume or snapshot that is ours and that no task has ever been about: the records may be a
+restored backup, or a standby's copy, that is older than it.
 
 Invariant: after `--fix` on pools that answer, with nothing at work, every server has a claim where its VM is, every
 claim an owner, and every VM and disk that is ours a record, unless an operator has to decide.
@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from enum import Enum
 
 from scheduler.capabilities import is_temporary
-from scheduler.disk_ids import Companion, cached_image
+from scheduler.disk_ids import Companion, cached_image, is_companion
 from scheduler.hypervisor import DiskFacts, PoolInventory, PowerState, VmFacts
 from scheduler.lifecycle.observed.adoption import Ambiguous
 from scheduler.lifecycle.observed.changes import STATES
@@ -104,7 +104,7 @@ class Picture:
     snapshots    ids of snapshots of servers and volumes, and of disks that a task made for a while
     pool_of_host, pool_of_sr   as last seen, silent pools included
     unclear      what several VMs or disks claim to be
-    worked_on    ids of all that tasks were about, for as long as ended tasks are kept
+    worked_on    ids of all that tasks were about, snapshots included, for as long as ended tasks are kept
     removed      uuids of VMs that were removed with their servers: one that is there again was restored
     deleted      ids of servers and volumes that were deleted, with all that the pools held of them
     """
@@ -194,6 +194,7 @@ def held_claims(claims: Iterable[Claim]) -> dict[str, Claim]:
 
 
 def _vms(picture: Picture) -> Iterable[Difference]:
+    whole = vms_of_servers(picture)
     for pool_id, inventory in picture.pools.items():
         for vm in inventory.vms:
             if not vm.server_id or vm.server_id in picture.busy or vm.snapshot_id:
@@ -201,8 +202,11 @@ def _vms(picture: Picture) -> Iterable[Difference]:
             server = picture.servers.get(vm.server_id)
             if server is None and vm.uuid in picture.removed:
                 continue  # restored under its old UUID: `foreign` has it
-            if server is None and not vm.unfinished and vm.server_id not in picture.worked_on:
-                text = f"VM {vm.name} ({vm.uuid}) is ours, and no record has ever known server {vm.server_id}"
+            if server is None and vm.server_id in whole and vm.server_id not in picture.worked_on:
+                text = (
+                    f"VM {vm.name} ({vm.uuid}) is ours, and no record has ever known server {vm.server_id}; "
+                    f"`ringstead server adopt NAME {vm.uuid}` records it again"
+                )
                 yield Difference(Kind.VM_WITHOUT_SERVER, vm.server_id, pool_id, text, Remedy.LOOK)
             elif server is None:
                 text = f"VM {vm.name} ({vm.uuid}) has our mark, and there is no server {vm.server_id}"
@@ -213,7 +217,7 @@ def _vms(picture: Picture) -> Iterable[Difference]:
             elif server.state is ServerState.ERROR:
                 text = f"server {server.name} failed, and its VM {vm.uuid} is there; delete the server, or look at it"
                 yield Difference(Kind.VM_WITHOUT_SERVER, vm.server_id, pool_id, text, Remedy.LOOK)
-    for server_id, places in vms_of_servers(picture).items():
+    for server_id, places in whole.items():
         if len(places) > 1 and server_id in picture.servers and server_id not in picture.busy:
             yield _twins(picture.servers[server_id], places)
 
@@ -376,12 +380,24 @@ def _disks(picture: Picture) -> Iterable[Difference]:
                     f"disk {disk.name} ({disk.uuid}) is there again after it was deleted; somebody may have restored it"
                 )
                 yield Difference(Kind.DISK_WITHOUT_VOLUME, disk.disk_id, pool_id, text, Remedy.LOOK, disk.uuid)
+            elif disk.disk_id not in known and not _is_leftover(picture, disk):
+                text = f"disk {disk.name} ({disk.uuid}) is ours, and no record has ever known {disk.disk_id}"
+                if not disk.server_id and not disk.snapshot_of:
+                    text += f"; `ringstead volume adopt NAME {disk.uuid}` records it again"
+                yield Difference(Kind.DISK_WITHOUT_VOLUME, disk.disk_id, pool_id, text, Remedy.LOOK, disk.uuid)
             elif disk.disk_id not in known:
                 text = f"disk {disk.name} ({disk.uuid}) has our mark, and nothing knows {disk.disk_id}"
                 yield Difference(Kind.DISK_WITHOUT_VOLUME, disk.disk_id, pool_id, text, Remedy.DELETE_DISK, disk.uuid)
             elif disk.unfinished:
                 text = f"the making of disk {disk.uuid} was broken off, and nobody works on it"
                 yield Difference(Kind.UNFINISHED, disk.disk_id, pool_id, text, Remedy.DELETE_DISK, disk.uuid)
+
+
+def _is_leftover(picture: Picture, disk: DiskFacts) -> bool:
+    """Whether a disk without a record is proven to hold nobody's data. The missing record alone proves nothing."""
+    if disk.unfinished or disk.disk_id in picture.worked_on:
+        return True
+    return disk.server_id in picture.worked_on and (is_companion(disk.disk_id) or disk.server_id not in picture.servers)
 
 
 def _is_busy(picture: Picture, disk: DiskFacts) -> bool:

@@ -86,6 +86,10 @@ def _history(connection: Connection) -> tuple[frozenset[str], frozenset[str], fr
     """What tasks were ever about; the VMs that were removed with their servers; what was deleted."""
     tasks = tables.TASKS.c
     worked_on = frozenset(connection.execute(select(tasks.subject).distinct()).scalars())
+    of_snapshots = select(tasks.data).where(
+        (tasks.kind == "capture") | ((tasks.kind == "snapshot-delete") & (tasks.state == TaskState.DONE.value))
+    )
+    worked_on |= {str(data.get("snapshot") or data.get("frozen")) for data in connection.scalars(of_snapshots)}
     query = select(tasks.subject, tasks.data).where(
         tasks.kind.in_(("delete", "volume-delete")), tasks.state == TaskState.DONE.value
     )

@@ -306,4 +306,5 @@ def inventory(picture: Picture, cluster: str, hosts: tuple[HostFacts, ...]) -> P
             if is_server(vm) or tags.snapshot_of_server(vm, cluster)
         ),
         templates=tuple(sorted(text(vm, "name_label") for vm in vms.values() if is_template(vm, cluster))),
+        task_marks=tags.task_marks(pool, cluster),
     )

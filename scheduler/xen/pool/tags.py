@@ -167,3 +167,15 @@ def only_ours(config: Mapping[str, str]) -> dict[str, str]:
 def without_ours(config: Mapping[str, str]) -> dict[str, str]:
     """An `other_config` without any tag of any Ringstead: what a copy should begin with."""
     return {key: value for key, value in config.items() if not key.startswith("ringstead-")}
+
+
+def task_key(cluster: str, mark: str) -> str:
+    """The key of the pool's `other_config` that holds a task's mark."""
+    return f"ringstead-task.{cluster}.{mark}"
+
+
+def task_marks(pool: Record, cluster: str) -> tuple[str, ...]:
+    """This cluster's marks in a pool's record."""
+    config, prefix = pool.get("other_config"), task_key(cluster, "")
+    keys = map(str, config) if isinstance(config, Mapping) else ()
+    return tuple(key.removeprefix(prefix) for key in keys if key.startswith(prefix))

@@ -173,8 +173,8 @@ class Backups:
         picture = await context.now()
         found = context.find_disk(picture, disk_id)
         place = json.loads(mapping(found[1] if found else None, "other_config").get(REPLACES, "{}"))
-        if place.get("vbds") and not place["owner"] and context.find_disk(picture, place["disk"]) is None:
-            await self.replace_disk(place["disk"], disk_id)  # its server was deleted in the middle of a restore
+        if place and not place["owner"] and context.find_disk(picture, place["disk"]) is None:
+            await self.replace_disk(place["disk"], disk_id)  # its task was cancelled, dropped or forgotten half-way
         else:
             await self._volumes.delete(disk_id)
 

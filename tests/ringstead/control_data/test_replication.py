@@ -17,6 +17,13 @@ from ringstead.control_data.replication import Replaced, Replication
 from ringstead.control_data.sqlite_file import SqliteFile
 from ringstead.control_data.stored_database import CONTAINER, Block, Head, StoredDatabase
 from ringstead.errors import RingsteadError
+from scheduler.database import open_engine
+from scheduler.lifecycle import tasks
+from scheduler.lifecycle.holds import is_held
+from scheduler.records import store
+from scheduler.records.schema import sqlite_url
+from scheduler.records.tables import TASKS
+from scheduler.records.types import TaskRecord
 from tests.support.small_cluster import CLUSTER_KEY, SmallCluster, small_cluster
 
 LEASE_S = 20.0
@@ -128,16 +135,52 @@ async def test_manual_failover_waits_for_the_operator(site: Site) -> None:
     assert rows(b.file.path) == [1]
 
 
-async def test_without_the_store_only_a_manual_holder_starts(site: Site) -> None:
-    """Standbys and controllers with automatic failover wait."""
+async def test_without_the_store_only_a_promoted_manual_holder_starts(site: Site) -> None:
+    """Standbys, new controllers and those with automatic failover wait, even for an operator."""
     await site.first(automatic=False)
     assert not await site.start("b", automatic=False).activate()
     for node in site.small.nodes.values():
         await node.stop()
-    assert await site.start("a", automatic=False).activate()
-    for one in (site.start("a"), site.start("b", automatic=False)):
+    with pytest.raises(StoreError):
+        await site.start("a", automatic=False).activate()
+    with pytest.raises(StoreError):
+        await site.start("a", automatic=False).activate(promoted=True)
+    assert await site.start("a", automatic=False).activate(promoted=True, keep_local=True)
+    for one in (site.start("a"), site.start("b", automatic=False), site.start("new", automatic=False)):
         with pytest.raises(StoreError):
-            await one.activate()
+            await one.activate(promoted=True, keep_local=True)
+
+
+async def test_a_holder_counts_as_alive_once_it_renews(site: Site) -> None:
+    """A new standby cannot tell a living holder from one that died long ago."""
+    a, b = await site.first(automatic=False), site.start("b")
+    alive = []
+    for renews in (False, False, True, False, False):
+        site.now_s += LEASE_S / 2
+        if renews:
+            await a.copy()
+        await b.activate()
+        alive.append(b.holder_seen_alive)
+    assert alive == [False, False, True, True, False]
+
+
+@pytest.mark.parametrize("orderly", [False, True])
+async def test_a_takeover_after_a_crash_holds_destructive_tasks(site: Site, orderly: bool) -> None:
+    """Other tasks go on, and so do all after an orderly stop."""
+    a, b = await site.first(), site.start("b")
+    engine = open_engine(sqlite_url(a.file.path))
+    with engine.begin() as connection:
+        TASKS.create(connection)
+        for kind in ("revert", "snapshot"):
+            tasks.submit(connection, kind, kind, "demo", {}, 0.0)
+    engine.dispose()
+    await a.copy(release=orderly)
+    assert await site.after_lease(b)
+    engine = open_engine(sqlite_url(b.file.path))
+    with engine.begin() as connection:
+        assert [is_held(task) for task in store.all_of(connection, TaskRecord)] == [not orderly, False]
+        assert tasks.take(connection, "b", 1e12, 20).kind == ("revert" if orderly else "snapshot")
+    engine.dispose()
 
 
 async def test_of_two_clones_one_is_active(site: Site) -> None:

@@ -7,8 +7,9 @@ function that is asked at every step of every call to a pool.
 from __future__ import annotations
 
 import itertools
+import sqlite3
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from dataclasses import dataclass, field
 from typing import TypeVar
 
@@ -159,6 +160,16 @@ class World:
         zones = frozenset((1, zone) for zone in range(1, self.zones + 1))
         with self.engine.begin() as connection:
             return work(TransactionContext(connection, self.now_s(), self.new_id, zones))
+
+    def save(self) -> bytes:
+        """The database as it is now."""
+        return self.engine.raw_connection().driver_connection.serialize()
+
+    def go_back(self, saved: bytes) -> None:
+        """Replace the database by an earlier one, as a restore does. The pools stay as they are."""
+        with closing(sqlite3.connect(":memory:")) as copy:
+            copy.deserialize(saved)
+            copy.backup(self.engine.raw_connection().driver_connection)
 
     def create(self, name: str, **wanted: object) -> tuple[ServerRecord, TaskRecord]:
         """A server of the small flavor from the image."""

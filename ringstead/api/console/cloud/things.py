@@ -14,6 +14,7 @@ from ringstead.api.console.frame.view import Badge, Block, Button, Cell, Field, 
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.figures import size_text
 from scheduler.lifecycle.display_names import displayed
+from scheduler.lifecycle.holds import is_held
 from scheduler.records.types import Firmware, ImageState, TaskRecord, TaskState, VolumeState
 from scheduler.service.hosts import ListZones
 from scheduler.service.images import ListFlavors, ListImages
@@ -116,6 +117,8 @@ def state_cell(state: Enum, task: TaskRecord | None) -> Cell:
     """The state, or the progress of the task that is changing it."""
     if task is None:
         return state_badge(state)
+    if is_held(task):
+        return Badge(f"{work_text(task.kind)}: held", "warn")
     return Meter(task.progress, f"{work_text(task.kind)}: {task.stage}", progress=True)
 
 

@@ -42,6 +42,7 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.figures import age_text, size_text
+from scheduler.lifecycle.holds import is_held
 from scheduler.records.types import ServerRecord
 from scheduler.service.backups import ShowProtection
 from scheduler.service.errors import ErrorKind, ServiceError
@@ -242,6 +243,7 @@ async def _backups(visit: Visit, parts: _Parts) -> None:
 
 async def _tasks(visit: Visit, parts: _Parts) -> None:
     tasks = await visit.ask(ListTasks(project=parts.project))
+    parts.concerns += [Link(f"Task {task.id} ({task.kind}) is {task.error}.", "/") for task in tasks if is_held(task)]
     parts.rest.append(
         Table(
             tasks,

@@ -1,0 +1,55 @@
+"""Holds the open destructive tasks in an image of the scheduler's database, before it replaces the database.
+
+A restored backup, or a standby's copy after a crash, may be older than the pools. The pools' marks show that too
+(`scheduler.lifecycle.holds`), but not for tasks that an earlier release ran, nor in pools that keep no marks.
+
+The image is changed, not the installed file, so that no crash leaves a database without its holds. Plain SQL is used
+because the image may have any earlier schema.
+"""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+from contextlib import closing
+from typing import Final
+
+from ringstead.errors import RingsteadError
+from scheduler.lifecycle.holds import DESTRUCTIVE, HELD, NEVER_S, hold_text
+
+RESTORED: Final = "the controller's database was restored from a backup"
+TAKEN_OVER: Final = "the controller continues with a copy of its database that may lack the last changes"
+_JOURNAL_MODE: Final = slice(18, 20)
+"""In SQLite's file header. A database in memory cannot be opened while these bytes say WAL."""
+
+
+def with_tasks_held(image: bytes, cause: str) -> bytes:
+    """The same image if no such task is open. Blocks. Raises RingsteadError."""
+    draft = bytearray(image)
+    draft[_JOURNAL_MODE] = b"\x01\x01"
+    try:
+        with closing(sqlite3.connect(":memory:", isolation_level=None)) as database:
+            database.deserialize(draft)
+            if not _hold(database, cause):
+                return image
+            draft = bytearray(database.serialize())
+    except (sqlite3.Error, ValueError) as error:
+        raise RingsteadError(f"the copy of the scheduler's database cannot be read: {error}") from error
+    draft[_JOURNAL_MODE] = image[_JOURNAL_MODE]
+    return bytes(draft)
+
+
+def _hold(database: sqlite3.Connection, cause: str) -> bool:
+    if not database.execute("SELECT 1 FROM pragma_table_info('tasks') WHERE name = 'kind'").fetchall():
+        return False
+    found = database.execute("SELECT id, kind, data FROM tasks WHERE state = 'open' AND NOT cancelled").fetchall()
+    changes = [
+        (json.dumps({**json.loads(data), HELD: cause}), NEVER_S, hold_text(number, cause), number)
+        for number, kind, data in found
+        if kind in DESTRUCTIVE
+    ]
+    statement = (
+        "UPDATE tasks SET data = ?, not_before_s = ?, error = ?, lease_owner = '', lease_until_s = 0 WHERE id = ?"
+    )
+    database.executemany(statement, changes)
+    return bool(changes)

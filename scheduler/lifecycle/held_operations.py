@@ -1,0 +1,56 @@
+"""The operator's decision on a held task (`scheduler.lifecycle.holds`): run it, or drop it.
+
+Dropping changes no pool and runs no rollback. The records may then differ from the pools, and `ringstead reconcile` says
+where.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+
+from sqlalchemy import Connection
+
+from scheduler.lifecycle import holds
+from scheduler.lifecycle.actions.table import note
+from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis
+from scheduler.records import store
+from scheduler.records.types import ServerRecord, ServerState, TaskRecord, TaskState, VolumeRecord, VolumeState
+
+
+def run_task(desk: TransactionContext, task_id: int, marks: Iterable[holds.Mark]) -> TaskRecord:
+    """Continue a held task at its stage, in spite of the pools' `marks`. NoSuchRecord, WrongStateForThis."""
+    task = holds.released(holds.with_cleared(_held_task(desk.connection, task_id), marks))
+    store.change(desk.connection, TaskRecord, task.id, data=task.data, not_before_s=task.not_before_s, error=task.error)
+    return task
+
+
+def drop_task(desk: TransactionContext, task_id: int) -> TaskRecord:
+    """End a held task as failed. NoSuchRecord, WrongStateForThis."""
+    connection, task = desk.connection, holds.released(_held_task(desk.connection, task_id))
+    error = f"task {task.id} was dropped by the operator; `ringstead reconcile` compares the records with the pools"
+    task = replace(task, state=TaskState.FAILED, error=error, finished_s=desk.now_s)
+    store.change(connection, TaskRecord, task.id, data=task.data, state=task.state, error=error, finished_s=desk.now_s)
+    # What stays of a dropped deletion is usable again. The next look at its pool finds a server's real power state.
+    if task.kind == "delete" and (server := store.find(connection, ServerRecord, task.subject)):
+        state = ServerState.STOPPED if server.pool_id else ServerState.ERROR
+        store.change(connection, ServerRecord, server.id, state=state)
+    if task.kind == "volume-delete" and (volume := store.find(connection, VolumeRecord, task.subject)):
+        usable = VolumeState.AVAILABLE if volume.pool_id else VolumeState.ERROR
+        store.change(connection, VolumeRecord, volume.id, state=usable)
+    note(connection, task)
+    return task
+
+
+def held_count(connection: Connection) -> int:
+    """How many tasks wait for the operator."""
+    return sum(map(holds.is_held, store.all_of(connection, TaskRecord, state=TaskState.OPEN)))
+
+
+def _held_task(connection: Connection, task_id: int) -> TaskRecord:
+    task = store.find(connection, TaskRecord, task_id, lock=True) if 0 < task_id < 1 << 31 else None
+    if task is None:
+        raise store.NoSuchRecord(f"there is no task {task_id}")
+    if not holds.is_held(task):
+        raise WrongStateForThis(f"task {task_id} is not held; it is {task.state.value}")
+    return task

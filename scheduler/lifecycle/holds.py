@@ -1,0 +1,123 @@
+"""Tasks that are held for the operator because they may have run already. Pure.
+
+Problem: after a restore or a failover the database can be older than the pools. A task that it shows as open may have
+ended long ago. A second revert, or the rollback of a second build, then destroys what guests have written since.
+
+Idea: the pools are the witnesses. Before each stage of a destructive task, the controller commits a random *mark* to the
+database and then writes it to the pool (`scheduler.lifecycle.task_guard`). A mark that the database does not know proves
+that the database has gone back. Each mark also says how new the tasks were that had run by then, so later requests are
+not held. See docs/decisions/pools-witness-tasks.md.
+
+A hold is a key in the task's data and a `not_before_s` that never comes. Earlier releases therefore respect it too.
+
+Invariant: a mark is removed from a pool only after a newer one is there that covers at least the same tasks.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from typing import Final
+
+from scheduler.records.types import TaskRecord, TaskState
+
+DESTRUCTIVE: Final = frozenset(
+    (
+        "revert", "rebuild", "restore", "volume-restore", "capture",  # overwrite a disk or an image
+        "delete", "volume-delete", "snapshot-delete",
+        "migrate", "evacuate", "volume-move",  # delete the source
+        "build", "volume-create", "restore-new",  # their rollback deletes what they made
+        "power", "resize", "rescue", "unrescue", "detach",  # take the power or a disk from a running guest
+    )
+)  # fmt: skip
+"""The kinds of task that must not run twice."""
+
+HELD: Final = "held"
+"""In a task's data: it waits for the operator."""
+NONCES: Final = "marks"
+"""In a task's data: the nonces of its marks."""
+CLEARED: Final = "cleared_marks"
+"""In a task's data: unknown marks that the operator has answered for."""
+NEVER_S: Final = 1e18
+
+_MARK: Final = re.compile(r"([0-9]{1,9})\.([0-9]{1,9})\.([0-9]{1,18})\.([A-Za-z0-9-]{1,64})")
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Mark:
+    """Proof that a stage of a task has begun in a pool.
+
+    id_max, created_ms_max   no task that has run in the pool had a higher number, or was created later. Both are kept
+                             because numbers are used again after a restore, and clocks can be wrong.
+    """
+
+    task_id: int
+    id_max: int
+    created_ms_max: int
+    nonce: str
+
+    def __str__(self) -> str:
+        return f"{self.task_id}.{self.id_max}.{self.created_ms_max}.{self.nonce}"
+
+    def covers(self, task: TaskRecord) -> bool:
+        """Whether the task is old enough to have run before this mark was written."""
+        return task.id <= self.id_max and _created_ms(task) <= self.created_ms_max
+
+
+def parse_marks(texts: Iterable[str]) -> set[Mark]:
+    """Text that is no mark is left out."""
+    found = (_MARK.fullmatch(text) for text in texts)
+    return {Mark(int(each[1]), int(each[2]), int(each[3]), each[4]) for each in found if each}
+
+
+def next_mark(task: TaskRecord, nonce: str, earlier: Iterable[Mark]) -> Mark:
+    """A mark that covers this task and all that the earlier marks cover."""
+    mark = Mark(task.id, task.id, _created_ms(task), nonce)
+    for each in earlier:
+        created_ms_max = max(mark.created_ms_max, each.created_ms_max)
+        mark = replace(mark, id_max=max(mark.id_max, each.id_max), created_ms_max=created_ms_max)
+    return mark
+
+
+def is_known(mark: Mark, writer: TaskRecord | None) -> bool:
+    """Whether the database has recorded the mark. `writer` is its task of the mark's number."""
+    return writer is not None and mark.nonce in writer.data.get(NONCES, ())
+
+
+def casts_doubt(unknown: Mark, task: TaskRecord) -> bool:
+    """Whether a mark that the database does not know means that this task must be held."""
+    return task.kind in DESTRUCTIVE and unknown.covers(task) and str(unknown) not in task.data.get(CLEARED, ())
+
+
+def is_held(task: TaskRecord) -> bool:
+    """Whether it waits for `ringstead task run` or `ringstead task drop`."""
+    return task.state is TaskState.OPEN and HELD in task.data and not task.cancelled
+
+
+def hold_text(task_id: int, cause: str) -> str:
+    """What the operator is told."""
+    return (
+        f"held: it may have run already, because {cause}. "
+        f"`ringstead task run {task_id}` continues it, `ringstead task drop {task_id}` ends it"
+    )
+
+
+def held(task: TaskRecord, cause: str) -> TaskRecord:
+    """The task, waiting for the operator."""
+    return replace(task, data={**task.data, HELD: cause}, not_before_s=NEVER_S, error=hold_text(task.id, cause))
+
+
+def with_cleared(task: TaskRecord, marks: Iterable[Mark]) -> TaskRecord:
+    """The task, which these marks will not hold again."""
+    return replace(task, data={**task.data, CLEARED: sorted({*task.data.get(CLEARED, ()), *map(str, marks)})})
+
+
+def released(task: TaskRecord) -> TaskRecord:
+    """The task, due at once."""
+    data = {key: value for key, value in task.data.items() if key != HELD}
+    return replace(task, data=data, not_before_s=0.0, error="")
+
+
+def _created_ms(task: TaskRecord) -> int:
+    return max(0, int(task.created_s * 1000))

@@ -1,0 +1,47 @@
+"""The marks of tasks (`scheduler.capabilities.MarkVerbs`), as keys of the pool's own `other_config`.
+
+They are not on the VM: `VM.revert` would bring back old ones, and a deletion would remove them. XenAPI cannot replace a
+key in one call, so each mark is a key of its own.
+
+Only the role `pool-operator` may write there. With a lesser role the pool keeps no marks, and tasks run all the same.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import structlog
+
+from scheduler.xen.api.errors import NotPermitted
+from scheduler.xen.pool import tags
+from scheduler.xen.pool.context import Context
+
+log = structlog.get_logger("scheduler.xen")
+
+
+class TaskMarks:
+    """The `MarkVerbs` of one pool."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._pool_ref = ""
+        self._permitted = True
+
+    async def read(self) -> Sequence[str]:
+        """See `MarkVerbs.read`."""
+        self._pool_ref, pool = next(iter((await self._context.follower.now()).table("pool").items()), ("", {}))
+        return tags.task_marks(pool, self._context.cluster)
+
+    async def write(self, mark: str, replaced: Sequence[str]) -> None:
+        """See `MarkVerbs.write`."""
+        context = self._context
+        if not self._permitted:
+            return
+        try:
+            await context.call("pool.add_to_other_config", self._pool_ref, tags.task_key(context.cluster, mark), "")
+        except NotPermitted as error:
+            self._permitted = False
+            log.warning("the pool keeps no marks of tasks; its user needs the role pool-operator", reason=str(error))
+            return
+        for each in replaced:
+            await context.call("pool.remove_from_other_config", self._pool_ref, tags.task_key(context.cluster, each))

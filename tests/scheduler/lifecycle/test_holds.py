@@ -1,0 +1,255 @@
+"""A database that goes back in time: nothing destructive runs twice, and nothing forgotten is destroyed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from scheduler.hypervisor import PowerAction, PowerState, Unreachable
+from scheduler.lifecycle import held_operations, holds, operations, tasks, volume_operations
+from scheduler.lifecycle.observed import repair
+from scheduler.lifecycle.observed.reconcile import Remedy
+from scheduler.lifecycle.operations import TransactionContext
+from scheduler.lifecycle.task_guard import NONCES_KEPT, seen_marks
+from scheduler.records.types import ServerState, TaskRecord, TaskState
+from scheduler.service import quotas, servers, volumes
+from scheduler.service.errors import ServiceError
+from scheduler.service.service import Caller
+from scheduler.service.tasks import DropTask, RunTask
+from tests.scheduler.lifecycle.invariants import check_settled
+from tests.scheduler.lifecycle.world import GIB, World
+
+ROOT = Caller("root", admin=True)
+REQUESTS: dict[str, Callable[[TransactionContext], tuple[object, TaskRecord]]] = {
+    "revert": lambda desk: operations.revert_server(desk, "db", "demo", "monday"),
+    "reset": lambda desk: operations.power(desk, "db", "demo", PowerAction.RESET),
+    "migrate": lambda desk: operations.migrate_server(desk, "db", "demo", [], ""),
+    "delete": lambda desk: operations.delete_server(desk, "db", "demo"),
+    "snapshot-delete": lambda desk: operations.delete_snapshot(desk, "db", "demo", "monday"),
+    "volume-create": lambda desk: volume_operations.create_volume(desk, "data", "demo", GIB),
+}
+
+
+async def work(world: World) -> None:
+    """A new controller does all that it can."""
+    await (await world.hands()).run_until_idle()
+
+
+async def a_world() -> World:
+    """The server `db`, with the snapshot `monday`."""
+    world = World()
+    world.create("db")
+    await work(world)
+    write(world, b"monday")
+    world.ask(lambda desk: operations.snapshot_server(desk, "db", "demo", "monday"))
+    await work(world)
+    return world
+
+
+def write(world: World, content: bytes) -> None:
+    server = world.server("db")
+    pool = world.pools[server.pool_id]
+    pool.contents[pool.disk_of(server.disk_id).uuid] = content
+
+
+def read(world: World) -> bytes:
+    server = world.server("db")
+    pool = world.pools[server.pool_id]
+    return pool.contents[pool.disk_of(server.disk_id).uuid]
+
+
+def pools_state(world: World) -> list[object]:
+    return [(dict(pool.vms), dict(pool.disks), dict(pool.contents)) for pool in world.pools.values()]
+
+
+async def held_revert() -> tuple[World, TaskRecord]:
+    """A revert that has run, after which the guest wrote `tuesday`; the database has forgotten that it ran."""
+    world = await a_world()
+    _, task = world.ask(REQUESTS["revert"])
+    older = world.save()
+    await work(world)
+    write(world, b"tuesday")
+    world.go_back(older)
+    await work(world)
+    return world, world.task(task.id)
+
+
+@pytest.mark.parametrize("name", REQUESTS)
+async def test_a_task_that_has_run_is_held(name: str, autojump_clock: MockClock) -> None:
+    """It changes no pool, also after a second restore, and says how to go on."""
+    world = await a_world()
+    _, task = world.ask(REQUESTS[name])
+    older = world.save()
+    await work(world)
+    before = pools_state(world)
+    for _ in range(2):
+        world.go_back(older)
+        await work(world)
+        world.ask(lambda desk: tasks.hurry(desk.connection, task.subject))
+        await work(world)
+        assert holds.is_held(world.task(task.id))
+        assert pools_state(world) == before
+    assert f"`ringstead task run {task.id}`" in world.task(task.id).error
+
+
+async def test_no_copy_of_the_database_repeats_a_revert(autojump_clock: MockClock) -> None:
+    """Whichever step of the task the copy is from, the guest's later writes stay."""
+    world, copies = await a_world(), []
+
+    async def copy(verb: str, step: str, subject: str) -> None:
+        copies.append(world.save())
+
+    world.ask(REQUESTS["revert"])
+    await (await world.hands(step=copy)).run_until_idle()
+    write(world, b"tuesday")
+    await trio.sleep(60)
+    for older in copies:
+        world.go_back(older)
+        await work(world)
+        assert read(world) == b"tuesday"
+
+
+async def test_a_lost_answer_does_not_repeat_a_revert(autojump_clock: MockClock) -> None:
+    """The server has started and its guest has written, though the controller has not heard so."""
+    world = await a_world()
+
+    async def lose(verb: str, step: str, subject: str) -> None:
+        if (verb, step) == ("power", "answer"):
+            write(world, b"tuesday")
+            raise Unreachable("no answer")
+
+    _, task = world.ask(REQUESTS["revert"])
+    await (await world.hands(step=lose)).run_until_idle()
+    await trio.sleep(60)
+    await work(world)
+    assert (world.task(task.id).state, read(world)) == (TaskState.DONE, b"tuesday")
+
+
+async def test_new_requests_are_not_held_and_clear_no_older_one(autojump_clock: MockClock) -> None:
+    """A task from after the restore runs, and the one that waited in the older database is still held."""
+    world = await a_world()
+    _, task = world.ask(REQUESTS["revert"])
+    world.ask(lambda desk: tasks.take(desk.connection, "dead", world.now_s(), 20))
+    older = world.save()
+    await trio.sleep(30)
+    await work(world)
+    world.go_back(older)
+    world.ask(lambda desk: tasks.take(desk.connection, "dead", world.now_s(), 20))
+    await trio.sleep(1)
+    _, build = world.create("new", zone=f"r1z{world.server('db').pool_id[1]}")
+    await work(world)
+    await trio.sleep(30)
+    await work(world)
+    assert (world.task(build.id).state, holds.is_held(world.task(task.id))) == (TaskState.DONE, True)
+
+
+async def test_the_operator_runs_a_held_task(autojump_clock: MockClock) -> None:
+    """Until then the server takes no other request, and the refusal says why."""
+    world, task = await held_revert()
+    with pytest.raises(operations.Busy, match="may have run already"):
+        world.ask(REQUESTS["reset"])
+    controller = world.controller()
+    async with trio.open_nursery() as nursery:
+        await nursery.start(controller.run)
+        cloud = world.service(controller)
+        assert (await cloud.ask(ROOT, quotas.ShowStatistics())).held_tasks == 1
+        await cloud.ask(ROOT, RunTask(task.id))
+        assert (await controller.await_task(task.id, 60)).state is TaskState.DONE
+        for request in (RunTask(task.id), DropTask(task.id), DropTask(1 << 70)):
+            with pytest.raises(ServiceError, match=r"is not held|no task"):
+                await cloud.ask(ROOT, request)
+        nursery.cancel_scope.cancel()
+    assert read(world) == b"monday"
+
+
+async def test_a_task_that_the_operator_has_run_is_held_again(autojump_clock: MockClock) -> None:
+    """The permission does not hold for a database that goes back to the moment after it was given."""
+    world, task = await held_revert()
+    tools, _ = world.tools()
+    await repair.compare(tools, pause_s=0)
+    world.ask(lambda desk: held_operations.run_task(desk, task.id, seen_marks(tools.pools)))
+    older = world.save()
+    await work(world)
+    write(world, b"wednesday")
+    world.go_back(older)
+    await work(world)
+    assert (holds.is_held(world.task(task.id)), read(world)) == (True, b"wednesday")
+
+
+async def test_the_operator_drops_a_held_task(autojump_clock: MockClock) -> None:
+    """No pool changes, and the server takes requests again."""
+    world, task = await held_revert()
+    assert world.ask(lambda desk: held_operations.drop_task(desk, task.id)).state is TaskState.FAILED
+    await trio.sleep(1)
+    _, stop = world.ask(lambda desk: operations.power(desk, "db", "demo", PowerAction.SHUT_DOWN))
+    await work(world)
+    assert (world.task(stop.id).state, read(world)) == (TaskState.DONE, b"tuesday")
+    check_settled(world)
+
+
+async def test_a_dropped_deletion_leaves_a_usable_server(autojump_clock: MockClock) -> None:
+    """It was held although it had not run, because a later task had."""
+    world = await a_world()
+    _, task = world.ask(REQUESTS["delete"])
+    world.ask(lambda desk: tasks.take(desk.connection, "dead", world.now_s(), 20))
+    older = world.save()
+    world.create("other")
+    await work(world)
+    world.go_back(older)
+    await trio.sleep(30)
+    await work(world)
+    world.ask(lambda desk: held_operations.drop_task(desk, task.id))
+    tools, _ = world.tools()
+    await repair.repair(tools, await repair.compare(tools))
+    assert (world.server("db").state, read(world)) == (ServerState.ACTIVE, b"monday")
+
+
+async def test_marks_do_not_pile_up(autojump_clock: MockClock) -> None:
+    """Neither in a pool nor in a task whose stage is tried again and again."""
+    world = await a_world()
+
+    async def fail(verb: str, step: str, subject: str) -> None:
+        if verb == "destroy_server":
+            raise Unreachable("no answer")
+
+    _, task = world.ask(REQUESTS["delete"])
+    hands = await world.hands(step=fail)
+    for _ in range(2 * NONCES_KEPT):
+        await hands.run_until_idle()
+        await trio.sleep(60)
+    assert len(world.task(task.id).data[holds.NONCES]) <= NONCES_KEPT + 1
+    assert sum(len(pool.task_marks) for pool in world.pools.values()) == 1
+
+
+async def test_what_was_forgotten_stays_and_can_be_adopted(autojump_clock: MockClock) -> None:
+    """`reconcile --fix` leaves a forgotten server, volume and snapshot; `adopt` records them under their old ids."""
+    world = World()
+    older = world.save()
+    world.create("db")
+    world.ask(REQUESTS["volume-create"])
+    await work(world)
+    world.ask(lambda desk: volume_operations.snapshot_volume(desk, "data", "demo", "monday"))
+    await work(world)
+    server, volume, before = world.server("db"), world.volume("data"), pools_state(world)
+    world.go_back(older)
+    tools, _ = world.tools()
+    found = await repair.compare(tools)
+    await repair.repair(tools, found)
+    assert [each.remedy for each in found].count(Remedy.LOOK) == 3
+    assert pools_state(world) == before
+    controller = world.controller()
+    async with trio.open_nursery() as nursery:
+        await nursery.start(controller.run)
+        await trio.sleep(1)
+        cloud = world.service(controller)
+        await cloud.ask(ROOT, servers.AdoptServer("db", "demo", server.vm_uuid))
+        await cloud.ask(ROOT, volumes.AdoptVolume("data", "demo", volume.disk_uuid))
+        await trio.sleep(60)
+        nursery.cancel_scope.cancel()
+    again = world.server("db")
+    assert (again.id, again.disk_id, world.volume("data").id) == (server.id, server.disk_id, volume.id)
+    assert world.pools[server.pool_id].vms[server.vm_uuid].power is PowerState.RUNNING
+    assert len(await repair.compare(tools)) == 1  # the snapshot
