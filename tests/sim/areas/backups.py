@@ -1,0 +1,300 @@
+"""Backups of a volume: the real planner, tasks and repository on the simulated store, with a pool in memory.
+
+The volume's blocks take few values, so the garbage collector deletes blocks that the next backup needs again. Each request
+to the store goes through any proxy, and is given up after a while though it may still take effect. The controller's clock
+runs fast, so that a run has many intervals, and it jumps in both directions.
+
+Invariants: a backup that is listed as available restores byte for byte, and retention never removes the last good one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from dataclasses import replace
+from random import Random
+from typing import Any
+from unittest.mock import patch
+
+import trio
+
+from proxy.store.store import ObjectStore
+from ringstead.services.controller import backup_store
+from ringstead.services.controller.backup_store import StoreBackups
+from scheduler.backups import policy, repository, vhd
+from scheduler.backups.manifest import Damaged
+from scheduler.backups.repository import Repository
+from scheduler.errors import SchedulerError
+from scheduler.hypervisor import DiskFacts, Gone, ImageFormat, TryAgain
+from scheduler.lifecycle import tasks, volume_operations
+from scheduler.lifecycle.backups import operations, planner, schedules
+from scheduler.lifecycle.executor import Executor, ExecutorSettings
+from scheduler.lifecycle.operations import TransactionContext
+from scheduler.lifecycle.tools import LostLease
+from scheduler.records.backups import BackupRecord, BackupState
+from scheduler.testing.hypervisor_memory import MemoryHypervisor
+from tests.scheduler.lifecycle.world import EPOCH_S, MIB
+from tests.scheduler.lifecycle.world import World as Cloud
+from tests.sim.area import Area, Canary, small
+from tests.sim.clients import Action, Clients
+from tests.sim.cluster import Lost, Proxy, SimCluster
+from tests.sim.world import Unsettled, Violation
+
+BLOCK_BYTES = 4096
+BLOCK_VALUES = 4
+SPEED = 600
+"""Seconds on the controller's clock in each second of the run."""
+INTERVAL_S = 2 * SPEED
+ROUND_S = 0.5
+PATIENCE_S = 4.0
+"""After this the controller gives a request up."""
+
+Content = dict[int, bytes]
+
+
+@contextmanager
+def small_blocks() -> Iterator[None]:
+    """Blocks that cost nothing to hash."""
+    sizes = {"BLOCK_BYTES": BLOCK_BYTES, "ZEROS": bytes(BLOCK_BYTES)}
+    with patch.multiple(repository, **sizes), patch.multiple(vhd, **sizes):
+        yield
+
+
+class Pool(MemoryHypervisor):
+    """A pool with one volume, which exports snapshots and tracks no changes."""
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self.backups = self
+        self.content: Content = {}
+        self.snapshots: dict[str, Content] = {}
+
+    async def track_changes(self, disk_id: str) -> str:
+        return "not simulated"
+
+    async def drop_data(self, snapshot_id: str) -> None:
+        await self.delete_disk(snapshot_id)
+
+    async def snapshot_disk(self, disk_id: str, snapshot_id: str, name: str) -> DiskFacts:
+        self.snapshots[snapshot_id] = dict(self.content)
+        return await super().snapshot_disk(disk_id, snapshot_id, name)
+
+    def export_disk(self, disk_id: str, image_format: ImageFormat) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
+        if disk_id not in self.snapshots:
+            raise Gone(disk_id)
+        content = self.snapshots[disk_id]
+
+        async def blocks() -> vhd.Blocks:
+            for block in sorted(content.items()):
+                yield block
+
+        return vhd.VhdImage(MIB, sorted(content), blocks).open()
+
+
+class Backups(Clients):
+    """A controller with a schedule, a guest that writes, and an operator who makes, deletes and restores backups."""
+
+    expected = (TryAgain, Lost, LostLease)
+
+    def __init__(self, cluster: SimCluster, random: Random) -> None:
+        super().__init__(cluster, clients=1, pause_s=1.0)
+        self._random = random
+        self._skew_s = 0.0
+        self._route = 0
+        self._stores: dict[Proxy, StoreBackups] = {}
+        self._good: list[str] = []
+        """Ids of the schedule's backups, in the order in which they became available."""
+
+    async def prepare(self) -> None:
+        while not all(machine.device and not machine.device.filling for machine in self._cluster.machines):
+            await trio.sleep(0.5)
+        await trio.sleep(self._cluster.shape.learn_s)
+        self._cloud = cloud = Cloud(hosts=1, zones=1)
+        cloud.now_s = lambda: EPOCH_S + SPEED * self._world.now_s + self._skew_s
+        cloud.ask(lambda desk: volume_operations.create_volume(desk, "data", "demo", MIB))
+        await (await cloud.hands()).run_until_idle()
+        self._volume = cloud.volume("data")
+        tools, _ = cloud.tools()
+        self._pool = tools.pools.links["p1"].hypervisor = Pool(cloud.pools["p1"])
+        self._tools = replace(tools, backups=Routed(self._request), lease_clock=lambda _: self._world.now_s)
+        keep_last = self._random.choice((1, 1, 2))
+        wanted = schedules.ScheduleSettings(volumes=("data",), every_s=INTERVAL_S, keep_last=keep_last, test_every_s=0)
+        cloud.ask(lambda desk: schedules.create_schedule(desk, "often", "demo", wanted))
+        await self._tools.backups.names("")
+
+    async def run(self) -> None:
+        executor = Executor(self._tools, "controller", ExecutorSettings(lease_s=60.0))
+        with small_blocks():
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(super().run)
+                while not self.stopping:
+                    self._write()
+                    self._cloud.ask(planner.plan)
+                    self._check_records()
+                    await executor.run_until_idle()
+                    self._check_records()
+                    await trio.sleep(ROUND_S)
+        if executor.statistics().defects:
+            raise Violation("an action failed unforeseen")
+
+    async def _request(self, what: str, function: Callable[[StoreBackups], Awaitable[Any]]) -> Any:
+        """One request of the controller to the store."""
+        proxies, random = self._cluster.proxies, self._random
+        if not proxies:
+            raise TryAgain("no proxy runs")
+        if self._route not in proxies or random.random() < 0.25:
+            self._route = random.choice(sorted(proxies))
+        proxy = proxies[self._route]
+        objects = self._stores.setdefault(proxy, StoreBackups(proxy.store))
+        chance = 0.15 if what.startswith("delete blocks") else 0.01
+        interruption = self.draw_interruption(random, chance, 16, (6.0, 12.0))
+
+        async def request(_: ObjectStore) -> Any:
+            return await function(objects)
+
+        outcome: Any = Lost()
+        with trio.move_on_after(PATIENCE_S):
+            outcome = await self.ask(what[:48], proxy, request, interruption)
+        if isinstance(outcome, Exception):
+            raise TryAgain("no answer") if isinstance(outcome, Lost) else outcome
+        return outcome
+
+    # --------------------------------------------------------------------------------------------------------- workload
+
+    def _actions(self) -> list[tuple[int, Action]]:
+        return [(2, self._jump), (1, self._by_hand), (2, self._delete), (2, self._restore)]
+
+    def _write(self) -> None:
+        self._pool.content[self._random.randrange(2)] = bytes([self._random.randint(1, BLOCK_VALUES)]) * BLOCK_BYTES
+
+    async def _jump(self, random: Random, _: Proxy) -> None:
+        self._skew_s = 0.0 if self._skew_s else random.choice((-1, 1, 1)) * random.choice((3, 5000)) * INTERVAL_S
+        self._world.note(f"     the controller's clock is off by {self._skew_s} s")
+        self._world.counts["fault: the controller's clock jumps"] += 1
+        self._cloud.ask(lambda desk: tasks.hurry(desk.connection, operations.queue_of(self._volume.id)))
+
+    async def _by_hand(self, random: Random, _: Proxy) -> None:
+        full = random.random() < 0.5
+        self._operate(lambda desk: operations.create_backup(desk, self._volume, full=full))
+
+    async def _delete(self, random: Random, _: Proxy) -> None:
+        for backup in [each for each in self._cloud.records(BackupRecord) if not each.schedule_id][:1]:
+            self._operate(lambda desk: operations.delete_backup(desk, backup.id, "demo"))  # noqa: B023
+
+    async def _restore(self, random: Random, _: Proxy) -> None:
+        if backups := policy.good(self._cloud.records(BackupRecord)):
+            with suppress(TryAgain):
+                await self._check_restore(random.choice(backups))
+
+    def _operate(self, request: Callable[[TransactionContext], object]) -> None:
+        with suppress(SchedulerError):
+            self._cloud.ask(request)
+
+    # ------------------------------------------------------------------------------------------------------- invariants
+
+    def _check_records(self) -> None:
+        backups = {each.id: each for each in self._cloud.records(BackupRecord) if each.schedule_id}
+        new = sorted({each.id for each in policy.good(backups.values())} - set(self._good))
+        self._good += new
+        self._world.counts["operation: scheduled backup"] += len(new)
+        if self._good and backups.get(self._good[-1]) not in policy.good(backups.values()):
+            raise Violation(f"retention has removed {self._good[-1]}, the last good backup")
+
+    async def _check_restore(self, backup: BackupRecord) -> None:
+        stored = Repository(self._tools.backups, backup.source_id)
+        try:
+            image = stored.image(await stored.read_manifest(backup.id), 0)
+            restored: object = {index: data async for index, data in image.blocks()}
+        except Damaged as error:
+            restored = str(error)
+        is_listed = any(each.id == backup.id for each in policy.good(self._cloud.records(BackupRecord)))
+        if is_listed and restored != self._pool.snapshots[operations.snapshot_id(backup.id, 0)]:
+            raise Violation(f"backup {backup.id} is listed as verified, and does not restore: {str(restored)[:80]}")
+
+    async def check_healed(self) -> None:
+        with small_blocks():
+            for backup in self._cloud.records(BackupRecord):
+                try:
+                    if backup.state is BackupState.AVAILABLE:
+                        await self._check_restore(backup)
+                except TryAgain as error:
+                    raise Unsettled(str(error)) from error
+
+
+class Routed:
+    """A `BackupStore` that hands each call to `request`."""
+
+    def __init__(self, request: Callable[[str, Callable[[StoreBackups], Awaitable[Any]]], Awaitable[Any]]) -> None:
+        self._request = request
+
+    def __getattr__(self, method: str) -> Callable[..., Awaitable[Any]]:
+        def call(name: str, *more: Any, **options: Any) -> Awaitable[Any]:
+            return self._request(f"{method} {name}", lambda objects: getattr(objects, method)(name, *more, **options))
+
+        return call
+
+
+# --------------------------------------------------------------------------------------------------------------- canaries
+
+
+class _Everything:
+    def __contains__(self, digest: object) -> bool:
+        return True
+
+
+@contextmanager
+def reuse_any_block() -> Iterator[None]:
+    """A backup skips every block that it can read, also one that no backup names."""
+    write_disk = Repository.write_disk
+
+    async def write(*arguments: Any, reusable: object = ()) -> repository.Written:
+        return await write_disk(*arguments, reusable=_Everything())
+
+    with patch.object(Repository, "write_disk", write):
+        yield
+
+
+@contextmanager
+def trust_a_minority() -> Iterator[None]:
+    """The same, and a degraded answer counts."""
+    with reuse_any_block(), patch.object(backup_store, "_certain", lambda info: info):
+        yield
+
+
+@contextmanager
+def delete_unconfirmed() -> Iterator[None]:
+    """The garbage collector goes on after it has lost its task."""
+    delete = StoreBackups.delete
+    with patch.object(StoreBackups, "delete", lambda self, name, confirm=None: delete(self, name)):
+        yield
+
+
+@contextmanager
+def dates_decide() -> Iterator[None]:
+    """Retention does not know in which order backups were made."""
+    expired = policy.expired
+    with patch.object(policy, "expired", lambda *arguments: expired(*arguments[:3])):
+        yield
+
+
+@contextmanager
+def future_is_newest() -> Iterator[None]:
+    """The same, and a date in the future counts."""
+    with dates_decide(), patch.multiple(policy, SKEW_S_MAX=1e18, is_due=lambda *_: True):
+        yield
+
+
+AREA = Area(
+    Backups,
+    busy_s=30.0,
+    kinds=("a machine is cut off", "the network is cut in two", "a link is cut one way", "a process is killed"),
+    fault_intervals_s=(6.0, 12.0),
+    shape=lambda shape, random: replace(small(shape, random), daemons=()),
+    canaries=(
+        Canary("a backup from the future is the newest", (1,), replaced=future_is_newest),
+        Canary("retention goes by dates alone", (1,), replaced=dates_decide),
+        Canary("a minority says that a block exists", (1,), replaced=trust_a_minority),
+        Canary("a half-deleted block is reused", (1,), replaced=reuse_any_block),
+        Canary("a stalled garbage collector goes on", (1,), replaced=delete_unconfirmed),
+    ),
+)

@@ -1,0 +1,396 @@
+"""Two controllers whose database goes back in time: by failover, by a restored backup, and by a copied file.
+
+Each has a SQLite file and runs in a proxy's process, with the real lease and replication on the simulated store. The
+active one runs the real scheduler on pools in memory. An operator makes requests, switches controllers off, promotes the
+standby, restores, runs `reconcile --fix`, and decides on held tasks.
+
+Invariants:
+- A revert destroys a guest's writes at most once for each request.
+- No acknowledged server, volume or snapshot is destroyed without a request.
+- At most one controller is active, and one that was replaced never acts.
+"""
+
+from __future__ import annotations
+
+import itertools
+import sqlite3
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Any
+from unittest.mock import patch
+
+import trio
+
+from proxy.store.model import StoreError
+from proxy.store.store import ObjectStore
+from ringstead.control_data import held_tasks
+from ringstead.control_data.replication import Replaced, Replication
+from ringstead.control_data.sqlite_file import SqliteFile
+from ringstead.control_data.stored_database import StoredDatabase
+from scheduler.claims.sql import SqlClaims
+from scheduler.database import open_engine
+from scheduler.errors import SchedulerError
+from scheduler.hypervisor import PowerState, Refused, Unreachable
+from scheduler.lifecycle import held_operations, holds, operations, tasks, volume_operations
+from scheduler.lifecycle.actions import servers
+from scheduler.lifecycle.actions.table import ACTIONS
+from scheduler.lifecycle.executor import Executor, ExecutorSettings
+from scheduler.lifecycle.observed import reconcile, repair
+from scheduler.lifecycle.observed.refresh import Refresher
+from scheduler.lifecycle.operations import TransactionContext
+from scheduler.lifecycle.task_guard import TaskGuard, seen_marks
+from scheduler.lifecycle.tools import Job, Outcome, Tools
+from scheduler.records import store
+from scheduler.records.schema import sqlite_url
+from scheduler.records.types import ServerRecord, ServerState, SnapshotRecord, TaskRecord, VolumeRecord, VolumeState
+from tests.scheduler.lifecycle.world import GIB
+from tests.scheduler.lifecycle.world import World as Cloud
+from tests.sim.area import Area, Canary, small
+from tests.sim.clients import Action, Clients
+from tests.sim.cluster import CLUSTER_KEY, Lost, Proxy, SimCluster
+from tests.sim.interruptions import Interruption
+from tests.sim.world import Violation
+
+LEASE_S = 5.0
+TICK_S = 1.0
+FAILURES = (StoreError, OSError)
+
+
+@dataclass
+class Node:
+    """A controller's machine."""
+
+    number: int
+    path: Path
+    is_on: bool = True
+    promoted: bool = False
+    life: trio.CancelScope = field(default_factory=trio.CancelScope)
+    ended: trio.Event | None = None
+    """Set when its process has closed the database."""
+
+
+class Controllers(Clients):
+    """The controllers, the operator, and what the guests would notice."""
+
+    def __init__(self, cluster: SimCluster, random: Random) -> None:
+        super().__init__(cluster, clients=1, pause_s=0.8)
+        self._random = random
+        self._automatic = random.random() < 0.4
+        self._keeps_marks = random.random() < 0.7
+        self._nodes = [Node(number, cluster.folder / f"controller{number}" / "controller.db") for number in (0, 1)]
+        self._holder = self._nodes[0]
+        """The last that became active."""
+        self._tools: Tools | None = None
+        """The active controller's, while there is one."""
+        self._backup = b""
+        self._reconciles = False
+        self._names = (f"n{number}" for number in itertools.count())
+        self._acknowledged: set[str] = set()
+        self._doomed: set[str] = set()
+        """Disk ids whose deletion was requested."""
+        self._reverts: Counter[str] = Counter()
+        """By server: requested and not carried out."""
+        self._written: set[str] = set()
+        """Servers that have run since their last revert."""
+
+    async def prepare(self) -> None:
+        while not all(machine.device and not machine.device.filling for machine in self._cluster.machines):
+            await trio.sleep(0.5)
+        await trio.sleep(self._cluster.shape.learn_s)
+        self._cloud = cloud = Cloud(hosts=1, memory_gib=16)
+        cloud.claims = SqlClaims(cloud.engine, cloud.now_s)
+        executor = await cloud.hands()
+        cloud.create("db")
+        await executor.run_until_idle()
+        cloud.ask(lambda desk: operations.snapshot_server(desk, "db", "demo", "monday"))
+        await executor.run_until_idle()
+        SqliteFile(self._holder.path).install(cloud.save())
+        self._engines = [open_engine(sqlite_url(node.path)) for node in self._nodes]
+
+    async def run(self) -> None:
+        async with trio.open_nursery() as nursery:
+            for node in self._nodes:
+                nursery.start_soon(self._supervise, node)
+                await trio.sleep(TICK_S)
+            await super().run()
+            for node in self._nodes:
+                await self._switch_off(node)
+            nursery.cancel_scope.cancel()
+
+    # ------------------------------------------------------------------------------------------------------ controllers
+
+    async def _supervise(self, node: Node) -> None:
+        while True:
+            if node.is_on and (proxy := self._cluster.proxies.get(node.number)):
+                with suppress(Lost):
+                    await proxy.call(partial(self._live, node, proxy))
+            await trio.sleep(TICK_S)
+
+    async def _live(self, node: Node, proxy: Proxy, objects: ObjectStore) -> None:
+        """One process of a controller."""
+        if not node.is_on:
+            return
+        node.life, node.ended = trio.CancelScope(), trio.Event()
+        try:
+            with node.life, closing(SqliteFile(node.path)) as file, suppress(Replaced):
+                if node is not self._holder and self._random.random() < 0.4:  # it boots before its network does
+                    await self._cluster.interrupt(proxy.process, Interruption("cut", 1, 15.0))
+                lease = Replication(
+                    file,
+                    StoredDatabase(objects, CLUSTER_KEY),
+                    name=str(node.number),
+                    lease_s=LEASE_S,
+                    automatic=self._automatic,
+                    random_bytes=proxy.process.random_bytes,
+                )
+                while not await _activate(lease, node):
+                    await trio.sleep(TICK_S)
+                await self._be_active(node, lease)
+        finally:
+            node.ended.set()
+
+    async def _be_active(self, node: Node, lease: Replication) -> None:
+        self._world.note(f"     controller {node.number} is active")
+        self._world.counts["operation: takeover"] += node is not self._holder
+        if self._tools is not None or not (node is self._holder or node.promoted or self._automatic):
+            raise Violation(f"controller {node.number} has become active, though {self._holder.number} has replaced it")
+        self._holder, node.promoted, cloud = node, False, self._cloud
+        cloud.engine = self._engines[node.number]
+        cloud.claims = SqlClaims(cloud.engine, cloud.now_s)
+        tools, chooser = cloud.tools(self._step)
+        for link in () if self._keeps_marks else tools.pools.links.values():
+            link.hypervisor.task_marks = None
+        self._tools = tools
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(_replicate, lease, nursery.cancel_scope)
+                nursery.start_soon(_watch, lease, nursery.cancel_scope)
+                cloud.ask(lambda desk: tasks.give_back_all(desk.connection, "controller"))
+                await Refresher(tools.database, tools.claims, tools.pools, chooser).look()
+                executor = Executor(tools, "controller", ExecutorSettings(lease_s=60.0))
+                while not executor.statistics().defects:
+                    await trio.sleep(TICK_S)
+                    await executor.run_until_idle()
+                    if self._reconciles:
+                        self._reconciles = False
+                        self._world.counts["operation: reconcile --fix"] += 1
+                        await repair.repair(tools, await repair.compare(tools, pause_s=0.1))
+                raise Violation("an action failed unforeseen")
+        finally:
+            self._tools = None
+            cloud.engine.dispose()
+
+    async def _step(self, verb: str, step: str, subject: str) -> None:
+        """Between any two changes of a pool."""
+        if verb == "database":
+            await trio.lowlevel.checkpoint()
+            return
+        self._check_pools(verb, step, subject)
+        await trio.sleep(0.02)
+        if self._cluster.faulty and verb != "inventory" and self._random.random() < (0.25 if verb == "power" else 0.01):
+            self._world.counts["fault: a pool fails"] += 1
+            raise Refused("made to fail") if (verb, step) == ("power", "begin") else Unreachable("no answer")
+
+    # --------------------------------------------------------------------------------------------------------- operator
+
+    def _actions(self) -> list[tuple[int, Action]]:
+        requests = ((5, self._revert), (2, self._create), (1, self._snapshot), (1, self._delete), (3, self._decide))
+        outages = ((1, self._fail_over), (2, self._restore), (2, self._reconcile))
+        return [*((weight, partial(self._request, draw)) for weight, draw in requests), *outages]
+
+    async def _request(self, draw: Callable[[Random, TransactionContext], object], random: Random, _: Proxy) -> None:
+        if self._tools is None:
+            return
+        self._acknowledge()
+        with suppress(SchedulerError):
+            self._cloud.ask(partial(draw, random))
+            self._world.note(f"     the operator asks for {draw.__name__}")
+            self._world.counts[f"operation: {draw.__name__[1:]}"] += 1
+            if not self._backup or random.random() < 0.5:
+                await trio.sleep(random.choice((0.0, 0.0, 0.5)))
+                self._back_up()
+
+    def _back_up(self) -> None:
+        if self._tools is not None:
+            with closing(sqlite3.connect(self._holder.path)) as database:
+                self._backup = database.serialize()
+
+    def _revert(self, random: Random, desk: TransactionContext) -> None:
+        self._reverts[operations.revert_server(desk, "db", "demo", "monday")[0].id] += 1
+
+    def _create(self, random: Random, desk: TransactionContext) -> None:
+        if random.random() < 0.4:
+            operations.create_server(desk, operations.NewServer(next(self._names), "demo", "small", "debian"))
+        else:
+            volume_operations.create_volume(desk, next(self._names), "demo", GIB)
+
+    def _snapshot(self, random: Random, desk: TransactionContext) -> None:
+        volume_operations.snapshot_volume(desk, _any(random, desk, VolumeRecord).id, "demo", next(self._names))
+
+    def _delete(self, random: Random, desk: TransactionContext) -> None:
+        volume, _ = volume_operations.delete_volume(desk, _any(random, desk, VolumeRecord).id, "demo")
+        disks = [disk for pool in self._cloud.pools.values() for disk in pool.disks.values()]
+        self._doomed |= {volume.id, *(disk.disk_id for disk in disks if disk.snapshot_of == volume.id)}
+
+    def _decide(self, random: Random, desk: TransactionContext) -> None:
+        """On a held task. To run a revert again is a new request for it."""
+        assert self._tools is not None
+        task = _any(random, desk, TaskRecord, holds.is_held)
+        if task.kind in ("revert", "volume-delete") and random.random() < 0.5:
+            held_operations.run_task(desk, task.id, seen_marks(self._tools.pools))
+            self._reverts[task.subject] = max(1, self._reverts[task.subject])
+        else:
+            held_operations.drop_task(desk, task.id)
+
+    async def _reconcile(self, random: Random, _: Proxy) -> None:
+        """The active controller does it between two tasks."""
+        self._reconciles = True
+
+    async def _fail_over(self, random: Random, _: Proxy) -> None:
+        """The active controller's machine loses power. Without automatic failover it stays off until it is replaced."""
+        old, new = self._holder, self._nodes[1 - self._holder.number]
+        self._world.note(f"     controller {old.number} is switched off")
+        await self._switch_off(old)
+        new.promoted = not self._automatic
+        while self._holder is old and not self.stopping:
+            await trio.sleep(TICK_S)
+        old.is_on = self._holder is not old
+
+    async def _restore(self, random: Random, _: Proxy) -> None:
+        """With `ringstead restore`; or by copying the file back, which only the pools' marks reveal."""
+        if not self._backup or self._tools is None:
+            return
+        node, image, by_hand = self._holder, self._backup, self._keeps_marks and random.random() < 0.7
+        self._world.note(f"     the database of {node.number} is restored{' by hand' * by_hand}")
+        self._world.counts["fault: the database is restored"] += 1
+        await self._switch_off(node)
+        SqliteFile(node.path).install(image if by_hand else held_tasks.with_tasks_held(image, held_tasks.RESTORED))
+        node.is_on = True
+
+    async def _switch_off(self, node: Node) -> None:
+        if self._tools is not None:
+            self._acknowledge()
+        node.is_on = False
+        node.life.cancel()
+        if node.ended is not None:
+            await node.ended.wait()
+
+    # ------------------------------------------------------------------------------------------------------- invariants
+
+    def _acknowledge(self) -> None:
+        """What the operator sees as ready gets data."""
+        records = self._cloud.records
+        self._acknowledged |= {each.disk_id for each in records(ServerRecord) if each.state is ServerState.ACTIVE}
+        self._acknowledged |= {each.id for each in records(VolumeRecord) if each.state is VolumeState.AVAILABLE}
+        self._acknowledged |= {each.id for each in records(SnapshotRecord) if each.volume_id}
+
+    def _check_pools(self, verb: str = "", step: str = "", subject: str = "") -> None:
+        pools = self._cloud.pools.values()
+        if (verb, step) == ("revert_server", "answer") and subject in self._written:
+            self._written.remove(subject)
+            self._reverts[subject] -= 1
+            if self._reverts[subject] < 0:
+                self._world.fail(Violation(f"server {subject} was reverted a second time for one request"))
+        self._written |= {vm.server_id for pool in pools for vm in pool.vms.values() if vm.power is PowerState.RUNNING}
+        present = {disk.disk_id for pool in pools for disk in pool.disks.values()}
+        if lost := sorted(self._acknowledged - self._doomed - present):
+            self._world.fail(Violation(f"disks {lost} were destroyed without a request"))
+
+    async def check_healed(self) -> None:
+        self._check_pools()
+
+
+def _any(random: Random, desk: TransactionContext, kind: type[Any], suits: Callable[[Any], bool] = bool) -> Any:
+    found = [each for each in store.all_of(desk.connection, kind) if suits(each)]
+    if not found:
+        raise SchedulerError("there is none")
+    return random.choice(found)
+
+
+async def _activate(lease: Replication, node: Node) -> bool:
+    with suppress(*FAILURES):
+        return await lease.activate(promoted=node.promoted)
+    return False
+
+
+async def _replicate(lease: Replication, controller: trio.CancelScope) -> None:
+    with suppress(Replaced):
+        while True:
+            with suppress(*FAILURES):
+                await lease.copy()
+            await trio.sleep(TICK_S)
+    controller.cancel()
+
+
+async def _watch(lease: Replication, controller: trio.CancelScope) -> None:
+    while lease.deadline_s > trio.current_time():
+        await trio.sleep(min(LEASE_S, lease.deadline_s - trio.current_time()))
+    controller.cancel()
+
+
+# --------------------------------------------------------------------------------------------------------------- canaries
+
+
+async def _no_guard(guard: TaskGuard) -> None:
+    """Tasks are neither checked nor marked."""
+
+
+@contextmanager
+def restores_hold_nothing() -> Iterator[None]:
+    """A restored or fetched database is installed as it is."""
+    with patch.object(held_tasks, "_hold", lambda database, cause: False):
+        yield
+
+
+@contextmanager
+def revert_in_one_stage() -> Iterator[None]:
+    """A revert starts the server before it records that the disks are back."""
+
+    async def revert(job: Job) -> Outcome:
+        await servers.revert_server(job)
+        return await servers.revert_server(replace(job, task=tasks.with_data(job.task, {"reverted": True})))
+
+    with patch.dict(ACTIONS, revert_server=revert):
+        yield
+
+
+@contextmanager
+def start_without_store() -> Iterator[None]:
+    """A controller that was active when it stopped starts although it can't read the head."""
+    activate = Replication.activate
+
+    async def start(lease: Replication, *, promoted: bool) -> bool:
+        try:
+            return await activate(lease, promoted=promoted)
+        except StoreError:
+            if lease.may_start_without_store:
+                return True
+            raise
+
+    with patch.object(Replication, "activate", start):
+        yield
+
+
+AREA = Area(
+    Controllers,
+    busy_s=40.0,
+    kinds=("a machine is cut off", "the network is cut in two", "a process is killed", "connections are reset"),
+    fault_intervals_s=(10.0, 20.0),
+    shape=lambda shape, random: replace(small(shape, random), daemons=()),
+    canaries=(
+        Canary(
+            "reconcile deletes what is forgotten",
+            (1,),
+            replaced=lambda: patch.object(reconcile, "_is_leftover", lambda picture, disk: True),
+        ),
+        Canary("pools witness nothing", (1,), replaced=lambda: patch.object(TaskGuard, "before_stage", _no_guard)),
+        Canary("a restore holds nothing", (1,), replaced=restores_hold_nothing),
+        Canary("a revert is one stage", (1,), replaced=revert_in_one_stage),
+        Canary("a replaced controller starts without the store", (1,), replaced=start_without_store),
+    ),
+)
