@@ -3,10 +3,14 @@
 One bucket has object lock and one has not. Both hold null versions from before versioning was enabled. Clients write (also
 several at once), add delete markers, delete by id, read, list in pages, and change metadata, retentions and legal holds.
 The first machine, which has a proxy and a device, starts with its clock as far ahead as the seed allows.
+
+A bucket's first version is special, since it creates the listing of versions. So there are also some new buckets with one
+null version each, whose first write races with a deletion. In some of them that deletion began before versioning was on.
 """
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 from random import Random
@@ -46,11 +50,13 @@ from tests.sim.bodies import Body, content, read_all
 from tests.sim.clients import Action, Clients
 from tests.sim.cluster import Proxy, SimCluster
 from tests.sim.last_look import Unsettled
+from tests.sim.interruptions import Interruption
 from tests.sim.version_model import HEALED, History, Version, counts_from
 from tests.sim.workload import ABSENT, ACCOUNT
-from tests.sim.world import BASE_US, Violation
+from tests.sim.world import BASE_US, Violation, grid
 
 UNLOCKED, LOCKED = b"versions", b"locked"
+NEW_BUCKETS = 3
 
 
 class VersionWorkload(Clients):
@@ -60,29 +66,46 @@ class VersionWorkload(Clients):
         super().__init__(cluster, clients=clients, pause_s=pause_s)
         names = [b"n%d" % number for number in range(random.choice((2, 4, 8)))]
         self._histories = [History(container, name) for container in (UNLOCKED, LOCKED) for name in names]
+        self._new = [History(b"new%d" % number, b"n") for number in range(NEW_BUCKETS)]
+        """Buckets that have not had a version yet."""
+        self._random = random
 
     async def prepare(self) -> None:
         """Make the buckets and their null versions, before anything breaks."""
 
         async def make(store: ObjectStore) -> None:
-            for container in (UNLOCKED, LOCKED):
+            for container in (UNLOCKED, LOCKED, *(history.container for history in self._new)):
                 await store.create_container(ACCOUNT, container, {})
-            for history in self._histories[::2]:
+            for history in (*self._histories[::2], *self._new):
                 value = content(str(history), 0, 100)
                 await store.put_object(*_name(history), Body(value, True), PutObjectRequest())
                 history.acknowledged(history.begin(value), NULL, 0.0, 0.0, degraded=False)
-            await store.update_container(ACCOUNT, UNLOCKED, {VERSIONING: ENABLED})
+
+        async def enable(store: ObjectStore) -> None:
+            for container in (UNLOCKED, *(history.container for history in self._new)):
+                await store.update_container(ACCOUNT, container, {VERSIONING: ENABLED})
             lock = pack_bucket_lock(BucketLock())
             await store.update_container(ACCOUNT, LOCKED, {VERSIONING: ENABLED, OBJECT_LOCK: lock})
 
-        await self._cluster.proxies[0].call(make)
-        await trio.sleep(CACHE_S)
+        random, proxy = self._random, self._cluster.proxies[0]
+        await proxy.call(make)
+        async with trio.open_nursery() as nursery:
+            early = self._new[-1] if random.random() < 0.5 else None
+            if early is not None:
+                stall = Interruption("stall", random.randint(1, 4), CACHE_S + 3.0)
+                nursery.start_soon(self._delete_unversioned, random, proxy, early, stall)
+            await proxy.call(enable)
+            await trio.sleep(CACHE_S)
+            if early is not None:
+                self._histories.append(self._new.pop())
+                await self._write(random, proxy, early)
         self._cluster.machines[0].set_skew(int(self._cluster.shape.skew_max_s * 1e6))
 
     def _actions(self) -> list[tuple[int, Action]]:
         return [
             (16, self._write),
             (6, self._race),
+            (12, self._first_version),
             (26, self._delete),
             (20, self._read),
             (10, self._lock),
@@ -91,9 +114,11 @@ class VersionWorkload(Clients):
             (8, self._list),
         ]
 
-    def _pick(self, random: Random, container: bytes = b"") -> tuple[History, Version | None]:
+    def _pick(
+        self, random: Random, container: bytes = b"", history: History | None = None
+    ) -> tuple[History, Version | None]:
         """A name and one of its acknowledged versions, often the last that is left."""
-        history = random.choice([history for history in self._histories if container in (b"", history.container)])
+        history = history or random.choice([one for one in self._histories if container in (b"", one.container)])
         known = [version for version in history.versions if version.id]
         left = [version for version in known if version.deleted_s > HEALED]
         choices = random.choice((known, left, left[-1:]))
@@ -115,6 +140,42 @@ class VersionWorkload(Clients):
         async with trio.open_nursery() as nursery:
             for other in (proxy, *self._cluster.proxies.values()):
                 nursery.start_soon(self._write, random, other, history)
+
+    async def _first_version(self, random: Random, proxy: Proxy) -> None:
+        """Write to a new bucket while its null version is deleted or changed, and look at the result."""
+        if not self._new:
+            return
+        history = self._new.pop()
+        self._histories.append(history)
+        rival = random.choice((self._delete, self._delete, self._update))
+        other = random.choice(list(self._cluster.proxies.values()))
+
+        async def soon(action: Callable[..., Awaitable[None]], through: Proxy) -> None:
+            await trio.sleep(grid(random.uniform(0.0, 0.05)))
+            await action(random, through, history)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(soon, rival, other)
+            nursery.start_soon(soon, self._write, proxy)
+        await trio.sleep(grid(0.01))
+        await self._list_versions(random, proxy, history)
+
+    async def _delete_unversioned(self, random: Random, proxy: Proxy, history: History, stall: Interruption) -> None:
+        """Delete without an id while versioning is turned on: it removes the null version, or adds a marker."""
+        null, marker = history.versions[0], history.begin(None)
+        null.deletions += 1
+        outcome = await self.ask(f"delete {history}", proxy, lambda store: store.delete_object(*_name(history)), stall)
+        if not isinstance(outcome, ObjectInfo):
+            return
+        degraded = outcome.consistency.degraded
+        if outcome.delete_marker:
+            null.deletions -= 1
+            history.acknowledged(marker, outcome.version, 0.0, self._world.now_s, degraded=degraded)
+        else:
+            null.deleted_s, marker.deleted_s = counts_from(self._world.now_s, degraded), 0.0
+        if history in self._histories:
+            await trio.sleep(grid(0.01))
+            await self._list_versions(random, proxy, history)
 
     async def _write(self, random: Random, proxy: Proxy, history: History | None = None) -> None:
         history = history or random.choice(self._histories)
@@ -140,8 +201,8 @@ class VersionWorkload(Clients):
         elif isinstance(outcome, PreconditionFailed):
             version.deleted_s = 0.0
 
-    async def _delete(self, random: Random, proxy: Proxy) -> None:
-        history, version = self._pick(random)
+    async def _delete(self, random: Random, proxy: Proxy, history: History | None = None) -> None:
+        history, version = self._pick(random, history=history)
         if version is None:
             return
         bypass = random.random() < 0.3
@@ -191,9 +252,9 @@ class VersionWorkload(Clients):
         elif not version.is_retained(new.until_us, bypass=False):
             version.retention = new
 
-    async def _update(self, random: Random, proxy: Proxy) -> None:
+    async def _update(self, random: Random, proxy: Proxy, history: History | None = None) -> None:
         """New metadata, which must change neither the order of versions nor their locks."""
-        history, version = self._pick(random)
+        history, version = self._pick(random, history=history)
         id_ = version.id if version else None
         await self.ask(
             f"update {history} {id_}",
@@ -228,8 +289,8 @@ class VersionWorkload(Clients):
             history.newest(outcome.version, began_s)
         return outcome
 
-    async def _list_versions(self, random: Random, proxy: Proxy) -> None:
-        history, began_s = random.choice(self._histories), self._world.now_s
+    async def _list_versions(self, random: Random, proxy: Proxy, history: History | None = None) -> None:
+        history, began_s = history or random.choice(self._histories), self._world.now_s
         lines: list[ListedVersion] = []
         limit, marker = random.choice((3, 1000)), (b"", "")
         while True:
@@ -243,7 +304,7 @@ class VersionWorkload(Clients):
         history.listed([(line.version, line.row.etag) for line in lines], began_s)
 
     async def _list(self, random: Random, proxy: Proxy) -> None:
-        container, began_s = random.choice((UNLOCKED, LOCKED)), self._world.now_s
+        container, began_s = random.choice(self._histories).container, self._world.now_s
         etags = await self.ask(f"list {container.decode()}", proxy, partial(_etags, container))
         for history in self._histories:
             if isinstance(etags, dict) and history.container == container:

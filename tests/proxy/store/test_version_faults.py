@@ -138,6 +138,21 @@ async def test_the_first_version_does_not_list_an_outdated_null_version(running:
     assert (null.version, null.row.content_type) == (NULL, "text/new")
 
 
+async def test_a_deletion_that_began_before_versioning_hides_no_version(running: SmallCluster) -> None:
+    """It removes the null version from both listings, and leaves the version that was written meanwhile."""
+    store = running.store
+    await store.update_container(ACCOUNT, b"c", {VERSIONING: ""})
+    written = []
+
+    async def enable_and_write() -> None:
+        await store.update_container(ACCOUNT, b"c", {VERSIONING: ENABLED})
+        written.append(await put(store, b"x", b"first"))
+
+    after_next(store.commits, "find_to_delete", enable_and_write)
+    await store.delete_object(*X)
+    assert (await lines(store), await names(store)) == ([(written[0], True)], [(b"x", 5)])
+
+
 async def test_new_metadata_leaves_the_null_version_in_its_place(running: SmallCluster) -> None:
     """It does not become the latest."""
     store = running.store

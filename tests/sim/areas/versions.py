@@ -2,11 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import replace
 from random import Random
+from unittest.mock import AsyncMock, patch
 
+from proxy.store.containers import Containers
+from proxy.store.current_rows import version_rows
+from proxy.store.model import NoSuchContainer
+from proxy.store.names import ObjectName, internal
+from proxy.store.version_names import versions_container
+from proxy.store.versions import Versions
 from tests.sim import canaries
-from tests.sim.area import Area, Canary
-from tests.sim.cluster import SimCluster
+from tests.sim.area import Area, Canary, small
+from tests.sim.cluster import Shape, SimCluster
 from tests.sim.version_workload import VersionWorkload
 
 _MILD = ("connections are reset",)
@@ -17,14 +27,42 @@ def _workload(cluster: SimCluster, random: Random) -> VersionWorkload:
     return VersionWorkload(cluster, random, clients=clients, pause_s=pause_s)
 
 
+def _shape(shape: Shape, random: Random) -> Shape:
+    """One seed in ten gets a large cluster, whose ring may change."""
+    return shape if random.random() < 0.1 else replace(small(shape, random), daemons=("auditor", "reclaimer"))
+
+
+@contextmanager
+def _skip_a_missing_listing() -> Iterator[None]:
+    """A change of the null version writes no row among the versions while the bucket has no such listing."""
+
+    async def rows(containers: Containers, target: ObjectName) -> tuple[ObjectName, ...]:
+        if not internal(target.container):
+            try:
+                await containers.ensure_container(target.account, versions_container(target.container))
+            except NoSuchContainer:
+                return ()
+        return await version_rows(containers, target)
+
+    with patch("proxy.store.versions.version_rows", rows), patch("proxy.store.late_rows.version_rows", rows):
+        yield
+
+
+def _forget_late_deletions() -> AbstractContextManager[object]:
+    """A deletion does not notice that versioning was turned on while it ran."""
+    return patch.object(Versions, "after_plain_deletion", AsyncMock(return_value=False))
+
+
 AREA = Area(
     _workload,
-    busy_s=100.0,
+    busy_s=30.0,
     kinds=(),
-    fault_intervals_s=(2.0, 6.0, 15.0),
-    shape=lambda shape, random: shape,
+    fault_intervals_s=(2.0, 6.0),
+    shape=_shape,
     canaries=(
-        Canary("keep the newest version only", (4,), canaries.keep_the_newest_version_only, kinds=_MILD),
-        Canary("one clock ends a lock", (4,), replaced=canaries.fastest_clock_decides, kinds=_MILD),
+        Canary("keep the newest version only", (1,), canaries.keep_the_newest_version_only, kinds=_MILD),
+        Canary("one clock ends a lock", (1,), replaced=canaries.fastest_clock_decides, kinds=_MILD),
+        Canary("the first version lists a deleted null version", (1,), replaced=_skip_a_missing_listing),
+        Canary("a deletion misses that versioning began", (1,), replaced=_forget_late_deletions),
     ),
 )
