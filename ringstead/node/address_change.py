@@ -82,7 +82,7 @@ async def _store(node: Node, changes: Mapping[str, str], follower: RingFollower,
     await follower.catch_up((cluster,), lambda: sources_of(cluster.replicas))
     if node.first_record_file.exists():  # the first node has never run
         await registry.create(Record.loads(node.first_record_file.read_bytes()))
-    record = await registry.read()
+    record = await registry.read_confirmed()
     put_in_force(record, ring_file)
     await follower.catch_up((cluster,), list)
     moved = moved_members(record, node.member, changes)
@@ -122,7 +122,7 @@ def _cluster(node: Node, follower: RingFollower, changes: Mapping[str, str]) -> 
 def _too_few_text(cluster: Cluster, changes: Mapping[str, str], error: StoreError) -> str:
     silent = sorted({one.device.node for one in cluster.replicas.values() if not one.reachable})
     if expected := [changes[address] for address in silent if address in changes]:
-        return f"no disk answers at {', '.join(expected)} yet; run the same command there"
+        return f"no disk answers at {', '.join(expected)} yet; run the same command there, or start that node"
     if silent:
         return (
             f"too few disks hold the list of nodes without {', '.join(silent)}; start what is down, and add OLD=NEW for "

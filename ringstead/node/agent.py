@@ -109,10 +109,12 @@ class Agent:
         while True:
             try:
                 record = await self._registry.read()
-                put_in_force(record, self._node.directory.ring_file)
                 await self._find_moved(record)
                 self._note_own_entry(record)
-                await self._next_step(record)
+                if record.rollout is not None:
+                    record = await self._registry.read_confirmed()  # the ring of a failed write must not count
+                    put_in_force(record, self._node.directory.ring_file)
+                    await self._next_step(record)
                 logged = ""
             except (StoreError, RingsteadError, TooManyMoves, OSError) as error:
                 if repr(error) != logged:
@@ -173,7 +175,7 @@ class Agent:
     async def _answer(self, request: Mapping[str, Any]) -> Mapping[str, Any]:
         try:
             if request["do"] == "settings":
-                (await self._registry.read()).invitation(request["secret"], time.time())
+                (await self._registry.read_confirmed()).invitation(request["secret"], time.time())
                 return inheritable(self._node.settings)
             if request["do"] == "join":
                 return await self._admit(request)
