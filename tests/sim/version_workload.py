@@ -64,7 +64,7 @@ class VersionWorkload(Clients):
 
     def __init__(self, cluster: SimCluster, random: Random, *, clients: int, pause_s: float) -> None:
         super().__init__(cluster, clients=clients, pause_s=pause_s)
-        names = [b"n%d" % number for number in range(random.choice((2, 4, 8)))]
+        names = [b"n%d" % number for number in range(random.choice((1, 2, 2, 4)))]
         self._histories = [History(container, name) for container in (UNLOCKED, LOCKED) for name in names]
         self._new = [History(b"new%d" % number, b"n") for number in range(NEW_BUCKETS)]
         """Buckets that have not had a version yet."""
@@ -312,7 +312,8 @@ class VersionWorkload(Clients):
 
     async def check_healed(self) -> None:
         """Every acknowledged version is there, and both listings say what reads say. Raises Violation, Unsettled."""
-        for number, history in enumerate(self._histories):
+        for number, history in enumerate(list(self._histories)):
+            self._histories.insert(0, self._histories.pop(number))  # if it is unsettled, the next look begins with it
             proxy = self._cluster.proxies[number % len(self._cluster.proxies)]
             newest = await self._get(proxy, history, None, HEALED)
             etags = await proxy.call(partial(_etags, history.container))

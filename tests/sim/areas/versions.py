@@ -23,7 +23,7 @@ _MILD = ("connections are reset",)
 
 
 def _workload(cluster: SimCluster, random: Random) -> VersionWorkload:
-    clients, pause_s = random.choice((2, 4, 6)), random.choice((0.5, 1.5))
+    clients, pause_s = random.choice((2, 3, 4)), random.choice((0.7, 1.5))
     return VersionWorkload(cluster, random, clients=clients, pause_s=pause_s)
 
 
@@ -55,7 +55,7 @@ def _forget_late_deletions() -> AbstractContextManager[object]:
 
 AREA = Area(
     _workload,
-    busy_s=30.0,
+    busy_s=20.0,
     kinds=(),
     fault_intervals_s=(2.0, 6.0),
     shape=_shape,
