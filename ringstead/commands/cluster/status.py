@@ -83,6 +83,8 @@ class ClusterStatus:
     """What else needs the operator, besides what the verdict says."""
     clocks: ClockReport = field(default_factory=lambda: ClockReport({}, 0))
     """How far each machine's clock is off."""
+    devices_failing: bool = False
+    """Requests fail for want of devices. Then daemons wait, and the room that is left means nothing."""
 
     @property
     def healthy(self) -> bool:
@@ -146,6 +148,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
     unsettled = daemons.get("replicator", {}).get("statistics", {}).get("backlog", 0)
     problem = _ring_problem(settings, ask_process) or behind
     verdict = with_clocks(judge(rings, states, unsettled=unsettled, problem=problem), clocks)
+    devices_failing = EXIT_CODES[verdict.level] == EXIT_FAILING
     silent = [*here, *elsewhere]
     findings = [of_silent(one, is_proxy=one.name == settings.title or one.name.startswith("proxy")) for one in silent]
     verdict, findings = with_findings(verdict, [*findings, *([of_pending(pending, verdict)] if pending else [])])
@@ -167,6 +170,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         pending,
         findings,
         clocks,
+        devices_failing,
     )
 
 
@@ -255,7 +259,7 @@ def _print(found: ClusterStatus) -> None:
         say(verdict.detail)
     for finding in found.findings:
         say(str(finding), _COLOURS[finding.level])
-    console.print(f"{found.endpoint}  ring epoch {found.epoch}, {found.replicas:g} replicas{_room_text(verdict)}")
+    console.print(f"{found.endpoint}  ring epoch {found.epoch}, {found.replicas:g} replicas{_room_text(found)}")
     if found.forecast is not None:
         say(_forecast_line(found.forecast), "yellow" if found.forecast.soon else "")
     console.print()
@@ -280,7 +284,7 @@ def _print(found: ClusterStatus) -> None:
     elif found.rebalance.under_way:
         console.print(f"rebalance  {progress_text(found.rebalance)} (`ringstead rebalance`)")
     if found.daemons:
-        console.print(daemon_table(found.daemons, impeded=_is_failing(verdict)))
+        console.print(daemon_table(found.daemons, impeded=found.devices_failing))
     else:
         console.print("daemons    [red]do not answer[/]")
     if found.controller:
@@ -299,13 +303,9 @@ def _clocks_line(clocks: ClockReport) -> str:
     return "clocks     " + ", ".join([*agreeing, *(f"{name} {offset_s:+.1f} s" for name, offset_s in shown.items())])
 
 
-def _is_failing(verdict: Verdict) -> bool:
-    return EXIT_CODES[verdict.level] == EXIT_FAILING
-
-
-def _room_text(verdict: Verdict) -> str:
-    room = verdict.room
-    if room is None or _is_failing(verdict):
+def _room_text(found: ClusterStatus) -> str:
+    room = found.verdict.room
+    if room is None or found.devices_failing:
         return ""
     return f", room for {'at least ' * room.at_least}{size_text(room.size_bytes)} more data"
 
