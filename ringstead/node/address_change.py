@@ -121,7 +121,7 @@ def _cluster(node: Node, follower: RingFollower, changes: Mapping[str, str]) -> 
 
 def _too_few_text(cluster: Cluster, changes: Mapping[str, str], error: StoreError) -> str:
     silent = sorted({one.device.node for one in cluster.replicas.values() if not one.reachable})
-    if expected := [changes[address] for address in silent if address in changes]:
+    if expected := [new for old, new in changes.items() if old in silent or new in silent]:
         return f"no disk answers at {', '.join(expected)} yet; run the same command there, or start that node"
     if silent:
         return (

@@ -64,7 +64,7 @@ def set_address(words: Sequence[str], wait_s: int, no_start: bool) -> None:
             with suppress(RingsteadError):
                 launch.start(node)
         raise
-    for member in members:
+    for member in sorted(members, key=lambda member: member.number):
         click.echo(f"{member.name} has the address {member.place.address}.")
     given_up = {before for before, after in changes.items() if before != after}
     if names := mentions(node.settings.file.read_text(), given_up):
