@@ -56,7 +56,7 @@ from tests.sim.workload import ABSENT, ACCOUNT
 from tests.sim.world import BASE_US, Violation, grid
 
 UNLOCKED, LOCKED = b"versions", b"locked"
-NEW_BUCKETS = 3
+NEW_BUCKETS = 4
 
 
 class VersionWorkload(Clients):
@@ -90,22 +90,28 @@ class VersionWorkload(Clients):
         random, proxy = self._random, self._cluster.proxies[0]
         await proxy.call(make)
         async with trio.open_nursery() as nursery:
-            early = self._new[-1] if random.random() < 0.5 else None
+            early = self._new[-1] if random.random() < 0.8 else None
             if early is not None:
-                stall = Interruption("stall", random.randint(1, 4), CACHE_S + 3.0)
+                stall = Interruption("stall", random.choice((1, 1, 1, 2, 3)), CACHE_S + 3.0)
                 nursery.start_soon(self._delete_unversioned, random, proxy, early, stall)
+                await trio.sleep(grid(random.uniform(0.0, 0.02)))
             await proxy.call(enable)
             await trio.sleep(CACHE_S)
             if early is not None:
                 self._histories.append(self._new.pop())
                 await self._write(random, proxy, early)
+        if early is not None:
+            try:
+                await self._compare_listings(proxy, early)
+            except Unsettled as error:  # nothing has failed yet, so there is nothing to wait for
+                raise Violation(str(error)) from None
         self._cluster.machines[0].set_skew(int(self._cluster.shape.skew_max_s * 1e6))
 
     def _actions(self) -> list[tuple[int, Action]]:
         return [
             (16, self._write),
             (6, self._race),
-            (12, self._first_version),
+            (25, self._first_version),
             (26, self._delete),
             (20, self._read),
             (10, self._lock),
@@ -147,11 +153,11 @@ class VersionWorkload(Clients):
             return
         history = self._new.pop()
         self._histories.append(history)
-        rival = random.choice((self._delete, self._delete, self._update))
+        rival = random.choice((self._delete, self._delete, self._delete, self._update))
         other = random.choice(list(self._cluster.proxies.values()))
 
         async def soon(action: Callable[..., Awaitable[None]], through: Proxy) -> None:
-            await trio.sleep(grid(random.uniform(0.0, 0.05)))
+            await trio.sleep(grid(random.uniform(0.0, 0.02)))
             await action(random, through, history)
 
         async with trio.open_nursery() as nursery:
@@ -173,9 +179,6 @@ class VersionWorkload(Clients):
             history.acknowledged(marker, outcome.version, 0.0, self._world.now_s, degraded=degraded)
         else:
             null.deleted_s, marker.deleted_s = counts_from(self._world.now_s, degraded), 0.0
-        if history in self._histories:
-            await trio.sleep(grid(0.01))
-            await self._list_versions(random, proxy, history)
 
     async def _write(self, random: Random, proxy: Proxy, history: History | None = None) -> None:
         history = history or random.choice(self._histories)
@@ -315,20 +318,24 @@ class VersionWorkload(Clients):
         for number, history in enumerate(list(self._histories)):
             self._histories.insert(0, self._histories.pop(number))  # if it is unsettled, the next look begins with it
             proxy = self._cluster.proxies[number % len(self._cluster.proxies)]
-            newest = await self._get(proxy, history, None, HEALED)
-            etags = await proxy.call(partial(_etags, history.container))
-            if etags is None or etags.get(history.name, "") != (newest.etag if newest else ""):
-                raise Unsettled(f"{history}: the bucket's listing does not show the newest version")
-            page = await proxy.call(partial(_page, history, (b"", ""), 1000))
-            lines = [item for item in page.items if isinstance(item, ListedVersion)]
-            if [line.version for line in lines if line.latest] != ([newest.version] if newest else []):
-                raise Unsettled(f"{history}: the newest version is not listed as the latest")
-            listed = {line.version for line in lines}
-            versions = {id_: Version(None, id_) for id_ in listed} | {v.id: v for v in history.versions if v.id}
-            there = {id_ for id_ in sorted(versions) if await self._get(proxy, history, versions[id_], HEALED)}
-            if listed != there:
-                raise Unsettled(f"{history}: either listed or there, not both: {sorted(listed ^ there)}")
-            history.listed([(line.version, line.row.etag) for line in lines], HEALED)
+            await self._compare_listings(proxy, history)
+
+    async def _compare_listings(self, proxy: Proxy, history: History) -> None:
+        """While nobody writes and all devices answer. Raises Violation, Unsettled."""
+        newest = await self._get(proxy, history, None, HEALED)
+        etags = await proxy.call(partial(_etags, history.container))
+        if etags is None or etags.get(history.name, "") != (newest.etag if newest else ""):
+            raise Unsettled(f"{history}: the bucket's listing does not show the newest version")
+        page = await proxy.call(partial(_page, history, (b"", ""), 1000))
+        lines = [item for item in page.items if isinstance(item, ListedVersion)]
+        if [line.version for line in lines if line.latest] != ([newest.version] if newest else []):
+            raise Unsettled(f"{history}: the newest version is not listed as the latest")
+        listed = {line.version for line in lines}
+        versions = {id_: Version(None, id_) for id_ in listed} | {v.id: v for v in history.versions if v.id}
+        there = {id_ for id_ in sorted(versions) if await self._get(proxy, history, versions[id_], HEALED)}
+        if listed != there:
+            raise Unsettled(f"{history}: either listed or there, not both: {sorted(listed ^ there)}")
+        history.listed([(line.version, line.row.etag) for line in lines], HEALED)
 
 
 def _name(history: History) -> ObjectName:

@@ -14,6 +14,7 @@ from proxy.store.model import NoSuchContainer
 from proxy.store.names import ObjectName, internal
 from proxy.store.version_names import versions_container
 from proxy.store.versions import Versions
+from storage_node.cluster_time import LocalTime, MajorityTime
 from tests.sim import canaries
 from tests.sim.area import Area, Canary, small
 from tests.sim.cluster import Shape, SimCluster
@@ -30,6 +31,18 @@ def _workload(cluster: SimCluster, random: Random) -> VersionWorkload:
 def _shape(shape: Shape, random: Random) -> Shape:
     """One seed in ten gets a large cluster, whose ring may change."""
     return shape if random.random() < 0.1 else replace(small(shape, random), daemons=("auditor", "reclaimer"))
+
+
+def _far_ahead(shape: Shape) -> Shape:
+    return replace(shape, skew_max_s=300.0, reclaim_age_s=1500.0)
+
+
+@contextmanager
+def _trust_the_fastest_clock() -> Iterator[None]:
+    """A lock is over when the proxy's own clock and that of any one device say so."""
+    own_clock = patch.multiple(MajorityTime, now_us=LocalTime.now_us, reached_us=LocalTime.reached_us)
+    with own_clock, canaries.fastest_clock_decides():
+        yield
 
 
 @contextmanager
@@ -61,7 +74,7 @@ AREA = Area(
     shape=_shape,
     canaries=(
         Canary("keep the newest version only", (1,), canaries.keep_the_newest_version_only, kinds=_MILD),
-        Canary("one clock ends a lock", (1,), replaced=canaries.fastest_clock_decides, kinds=_MILD),
+        Canary("one clock ends a lock", (4,), replaced=_trust_the_fastest_clock, kinds=_MILD, shape=_far_ahead),
         Canary("the first version lists a deleted null version", (1,), replaced=_skip_a_missing_listing),
         Canary("a deletion misses that versioning began", (1,), replaced=_forget_late_deletions),
     ),
