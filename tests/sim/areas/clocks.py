@@ -43,11 +43,15 @@ STAMP_ERROR_S = (TOLERANCE_US + PULL_US_MAX) / 1e6
 DATE_ERROR_S = TOLERANCE_US / 1e6 + 1
 """Of a time of expiry, which is in whole seconds."""
 BUCKETS = ("one", "two", "three")
-RULE_DAYS = 2
-RULE = (
-    "<LifecycleConfiguration><Rule><ID>old</ID><Filter><Prefix>ruled/</Prefix></Filter><Status>Enabled</Status>"
-    f"<Expiration><Days>{RULE_DAYS}</Days></Expiration></Rule></LifecycleConfiguration>"
-).encode()
+RULE_DAYS = (1, 10)
+RULES = "".join(
+    f"<Rule><ID>{days}</ID><Filter><Prefix>{days}-days/</Prefix></Filter><Status>Enabled</Status>"
+    f"<Expiration><Days>{days}</Days></Expiration></Rule>"
+    for days in RULE_DAYS
+)
+RULE = f"<LifecycleConfiguration>{RULES}</LifecycleConfiguration>".encode()
+AWAITED_S = 55.0
+"""A run waits for the deletions that are due by then."""
 DELETERS = ("expirer", "lifecycle", "aborter", "reclaimer")
 
 
@@ -65,8 +69,8 @@ class Workload(WebClients):
     """The clients, and the clock that goes wrong."""
 
     def __init__(self, cluster: SimCluster, random: Random) -> None:
-        super().__init__(cluster, clients=2, pause_s=1.5)
-        self._not_upgraded = random.random() < 0.3
+        super().__init__(cluster, clients=2, pause_s=1.0)
+        self._not_upgraded = random.random() < 0.35
         first = random.choice([cluster.ring.primaries(partition)[0].id for partition in range(cluster.ring.part_count)])
         self._wrong = cluster.machines[0 if self._not_upgraded or random.random() < 0.2 else first]
         """Mostly a machine with the first replica of a partition: its daemons do the deleting there."""
@@ -131,7 +135,7 @@ class Workload(WebClients):
         clock = proxy.cluster.clock
         if self._not_upgraded and proxy.process.machine is self._wrong and isinstance(clock, MajorityClock):
             proxy.cluster.clock = Clock(clock.writer + 50, self._wrong.wall_us)
-        target = ObjectName(ACCOUNT, BUCKETS[0].encode(), b"shared/%d" % random.randrange(3))
+        target = ObjectName(ACCOUNT, BUCKETS[0].encode(), b"shared/%d" % random.randrange(2))
         before = self._shared.get(target.key, 0)
         if info := await self._put(proxy, target):
             if info.timestamp <= before:
@@ -149,12 +153,16 @@ class Workload(WebClients):
         return target
 
     async def _put_ruled(self, random: Random, proxy: Proxy) -> None:
-        until_s = self._world.now_s + RULE_DAYS * self._cluster.shape.day_s - DATE_ERROR_S
-        if target := await self._put_new(random, proxy, "ruled"):
+        days = random.choice(RULE_DAYS)
+        until_s = self._world.now_s + days * self._cluster.shape.day_s - DATE_ERROR_S
+        if target := await self._put_new(random, proxy, f"{days}-days"):
             self._kept.append(Kept(target.key, until_s, "lifecycle"))
 
     async def _put_expiring(self, random: Random, proxy: Proxy) -> None:
-        target, after_s = self._new_name(random, "expiring"), random.choice((15, 30))
+        target, after_s = (
+            self._new_name(random, "expiring"),
+            random.choice((15, 100, random.choice(ERRORS_S) - 60, abs(self._wrong.skew_us) // 1_000_000 or 60)),
+        )
         until_s = self._world.now_s + after_s - DATE_ERROR_S
         if succeeded(await self.swift(proxy, "PUT", _path(target), b"data", {"x-delete-after": str(after_s)})):
             self._kept.append(Kept(target.key, until_s, "expirer"))
@@ -190,7 +198,8 @@ class Workload(WebClients):
             for kept in self._kept:
                 early_s = kept.until_s - self._world.now_s
                 if early_s > 0 and self._is_removed(kept):
-                    raise Violation(f"the {kept.remover} has removed {kept.key!r} at least {early_s:.0f} s early")
+                    self._world.fail(Violation(f"the {kept.remover} has removed {kept.key!r} {early_s:.0f} s early"))
+                    return
 
     def _is_removed(self, kept: Kept) -> bool:
         entries = self._entries(kept.key)
@@ -204,7 +213,7 @@ class Workload(WebClients):
             if isinstance(answer, Answer) and answer.status == 404:
                 raise Violation(f"the fresh upload of {path} was aborted")
         for kept in self._kept:
-            due = kept.remover in self._cluster.shape.daemons and kept.remover != "reclaimer"
+            due = kept.remover in self._cluster.shape.daemons and kept.until_s < AWAITED_S
             if due and any(not entry.deleted for entry in self._entries(kept.key)):
                 raise Unsettled(f"the {kept.remover} has not removed {kept.key!r}")
 
@@ -253,11 +262,11 @@ AREA = Area(
     fault_intervals_s=(4.0, 12.0),
     shape=_shape,
     canaries=(
-        _deletes_by_its_own_clock("expirer", 1),
-        _deletes_by_its_own_clock("lifecycle", 1),
+        _deletes_by_its_own_clock("expirer", 4),
+        _deletes_by_its_own_clock("lifecycle", 4),
         _deletes_by_its_own_clock("aborter", 1),
         _deletes_by_its_own_clock("reclaimer", 1),
-        Canary("stamp by the machine's own clock", (1,), replaced=_own_clock_stamps),
+        Canary("stamp by the machine's own clock", (4,), replaced=_own_clock_stamps),
         Canary("one name pulls all others into the future", (1,), replaced=_all_names_follow),
         Canary("repair waits for timestamps in the future", (1,), replaced=_the_future_is_young),
     ),
