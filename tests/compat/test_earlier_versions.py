@@ -9,6 +9,7 @@ import os
 import socket
 import subprocess
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -50,8 +51,9 @@ def _two_free_ports() -> int:
 
 
 @pytest.mark.cluster
-def test_interfaces_of_earlier_versions_remain(cluster: TestCluster) -> None:
+def test_interfaces_of_earlier_versions_remain(make_cluster: Callable[..., TestCluster]) -> None:
     """Every command, option, setting, metric, route, action and module that an earlier version offered is there."""
+    cluster = make_cluster("--zones", "3", "--devices-per-zone", "1", "--workers", "1", xen=True)
     environment = {**os.environ, "METRICS_URL": f"{cluster.endpoint}/metrics"}
     done = subprocess.run(
         [sys.executable, HERE / "check_interfaces.py"], env=environment, capture_output=True, text=True, check=False
