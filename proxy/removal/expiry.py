@@ -7,7 +7,7 @@ Idea, in two parts. The object is held on a majority of its primaries (proxy.sto
 the newest of what they have is the very version, metadata included, whose time is over; while it is held its metadata
 can't be changed. And the tombstone is stamped one step behind that version rather than with the present: an overwrite
 that this majority has not heard of (it lies on handoffs, or on devices that are away) is later, and wins wherever the
-two meet.
+two meet. A version with an id is never overwritten, so its tombstone has the present time.
 
 The order is: a note of the segments that go too (proxy.store.leftover_segments), the tombstone, the listing's
 row, the segments, the row of the queue. Whoever finds the queue's row again after a crash finds the object gone and does

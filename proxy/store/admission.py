@@ -156,6 +156,8 @@ class Admission:
     async def _check_settings(self, before: ContainerSettings, written: ObjectInfo, *, deletion: bool = False) -> None:
         """Raise Unavailable if a write that began under `before` does not obey the present settings."""
         now = await self._settings(before.account, before.container)
+        if self._containers.cached_settings(before.account, before.container) is None:
+            raise Unavailable("the container's settings could not be confirmed in time; retry")
         if missed := missed_setting(before, now, written, deletion=deletion):
             raise Unavailable(f"the container's {missed} was changed during this request; retry")
 

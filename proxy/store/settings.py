@@ -24,7 +24,7 @@ from proxy.store.grants import ACL, CREATOR, Grants, unpack_grants, without_grou
 from proxy.store.lifecycle import LIFECYCLE, unpack
 from proxy.store.lifecycle import Rules as LifecycleRules
 from proxy.store.model import ContainerInfo, Metadata, ObjectInfo
-from proxy.store.object_lock import OBJECT_LOCK, BucketLock, unpack_bucket_lock
+from proxy.store.object_lock import OBJECT_LOCK, RETENTION, BucketLock, unpack_bucket_lock
 from proxy.store.quota_limits import CONTAINER_QUOTA, Quota, quota_of
 from proxy.store.version_names import parse_id
 
@@ -145,13 +145,16 @@ def missed_setting(before: ContainerSettings, now: ContainerSettings, written: O
 
     A manifest has the encryption of its parts, which was decided when they were stored.
     """
-    if now.versioning != before.versioning and (now.versioning == ENABLED) != bool(parse_id(written.version)):
+    if now.changed == before.changed:
+        return ""
+    if (now.versioning == ENABLED) != bool(parse_id(written.version)):
         return "versioning"
     if deletion:
         return ""
     if now.encryption is not None and now.encryption != before.encryption and written.manifest is None:
         return "default encryption"
-    if now.object_lock is not None and now.object_lock.mode and now.object_lock != before.object_lock:
+    lock = now.object_lock
+    if lock is not None and lock.mode and (lock != before.object_lock or RETENTION not in written.metadata):
         return "default retention"
     return ""
 
