@@ -253,3 +253,22 @@ async def test_what_was_forgotten_stays_and_can_be_adopted(autojump_clock: MockC
     assert (again.id, again.disk_id, world.volume("data").id) == (server.id, server.disk_id, volume.id)
     assert world.pools[server.pool_id].vms[server.vm_uuid].power is PowerState.RUNNING
     assert len(await repair.compare(tools)) == 1  # the snapshot
+
+
+@pytest.mark.parametrize("detached", [False, True])
+async def test_only_an_attached_volume_goes_with_its_server(detached: bool, autojump_clock: MockClock) -> None:
+    """The database may have forgotten that it was detached."""
+    world = await a_world()
+    world.ask(lambda desk: volume_operations.create_volume(desk, "data", "demo", GIB, near="db"))
+    await work(world)
+    world.ask(lambda desk: volume_operations.attach_volume(desk, "data", "demo", "db", delete_with_server=True))
+    await work(world)
+    older = world.save()
+    if detached:
+        world.ask(lambda desk: volume_operations.detach_volume(desk, "data", "demo"))
+        await work(world)
+    world.go_back(older)
+    await trio.sleep(1)
+    world.ask(REQUESTS["delete"])
+    await work(world)
+    assert sum(len(pool.disks) for pool in world.pools.values()) == detached

@@ -41,7 +41,7 @@ from tests.sim.cluster import Lost, Proxy, SimCluster
 from tests.sim.world import Unsettled, Violation
 
 BLOCK_BYTES = 4096
-BLOCK_VALUES = 4
+BLOCK_VALUES = 3
 SPEED = 600
 """Seconds on the controller's clock in each second of the run."""
 INTERVAL_S = 2 * SPEED
@@ -101,6 +101,7 @@ class Backups(Clients):
         self._random = random
         self._skew_s = 0.0
         self._route = 0
+        self._block_count = random.choice((1, 1, 2))
         self._stores: dict[Proxy, StoreBackups] = {}
         self._good: list[str] = []
         """Ids of the schedule's backups, in the order in which they became available."""
@@ -165,7 +166,8 @@ class Backups(Clients):
         return [(2, self._jump), (1, self._by_hand), (2, self._delete), (2, self._restore)]
 
     def _write(self) -> None:
-        self._pool.content[self._random.randrange(2)] = bytes([self._random.randint(1, BLOCK_VALUES)]) * BLOCK_BYTES
+        data = bytes([self._random.randint(1, BLOCK_VALUES)]) * BLOCK_BYTES
+        self._pool.content[self._random.randrange(self._block_count)] = data
 
     async def _jump(self, random: Random, _: Proxy) -> None:
         self._skew_s = 0.0 if self._skew_s else random.choice((-1, 1, 1)) * random.choice((3, 5000)) * INTERVAL_S
@@ -288,7 +290,7 @@ AREA = Area(
     Backups,
     busy_s=30.0,
     kinds=("a machine is cut off", "the network is cut in two", "a link is cut one way", "a process is killed"),
-    fault_intervals_s=(6.0, 12.0),
+    fault_intervals_s=(3.0, 8.0),
     shape=lambda shape, random: replace(small(shape, random), daemons=()),
     canaries=(
         Canary("a backup from the future is the newest", (1,), replaced=future_is_newest),

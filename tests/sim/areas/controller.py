@@ -385,11 +385,11 @@ AREA = Area(
     canaries=(
         Canary(
             "reconcile deletes what is forgotten",
-            (1,),
+            (3,),
             replaced=lambda: patch.object(reconcile, "_is_leftover", lambda picture, disk: True),
         ),
-        Canary("pools witness nothing", (1,), replaced=lambda: patch.object(TaskGuard, "before_stage", _no_guard)),
-        Canary("a restore holds nothing", (1,), replaced=restores_hold_nothing),
+        Canary("pools witness nothing", (3,), replaced=lambda: patch.object(TaskGuard, "before_stage", _no_guard)),
+        Canary("a restore holds nothing", (4,), replaced=restores_hold_nothing),
         Canary("a revert is one stage", (1,), replaced=revert_in_one_stage),
         Canary("a replaced controller starts without the store", (1,), replaced=start_without_store),
     ),
