@@ -26,7 +26,7 @@ from typing import Final, TypeAlias
 import structlog
 import trio
 
-from proxy.store.cache import STALE_S, Cache
+from proxy.store.cache import Cache
 from proxy.store.containers import CACHE_S, Containers
 from proxy.store.encryption.data_keys import SALT_BYTES, DataKey, customer_data_key
 from proxy.store.encryption.keyring import (
@@ -107,7 +107,6 @@ class KeyService:
         random_bytes: Callable[[int], bytes] = os.urandom,
         *,
         records: StoredRecords | None = None,
-        stale_s: float = STALE_S,
     ) -> None:
         self._containers = containers
         self._records = records or StoredRecords(containers, LateRows(containers))
@@ -115,7 +114,7 @@ class KeyService:
         self._master_keys = master_keys
         self._now_us = now_us
         self._random_bytes = random_bytes
-        self._cache = Cache[StoredKeyring](containers.cluster.monotonic, CACHE_S, stale_s)
+        self._cache = Cache[StoredKeyring](containers.cluster.monotonic, CACHE_S)
         self._last = StoredKeyring()
         self._first_use = trio.Lock()
 
