@@ -25,6 +25,7 @@ from proxy.identity.identity import Identity
 from proxy.s3.app import S3App
 from proxy.s3.body.checksums import HashLane, HashPool
 from proxy.s3.settings import S3Settings
+from proxy.store.cache import STALE_S
 from proxy.store.replicas.cluster import CAUTIOUS_S, Cluster
 from proxy.store.store import ObjectStore
 from proxy.swift.app import SwiftApp
@@ -105,6 +106,8 @@ class Shape:
     """What lifecycle rules take for a day."""
     upload_age_s: float = 600.0
     """How long after its last part an unfinished upload is aborted."""
+    stale_s: float = STALE_S
+    """How long a proxy goes on with the users and keys that a majority last confirmed."""
     learn_s: float = 2.0
     """How long after a new cluster's devices are filled all proxies know it."""
 
@@ -217,8 +220,14 @@ class Proxy:
     @cached_property
     def identity(self) -> Identity:
         """Its users."""
-        random_bytes = self.process.random_bytes
-        return Identity(self.store, CLUSTER_KEY, self._wall_s, monotonic=trio.current_time, random_bytes=random_bytes)
+        return Identity(
+            self.store,
+            CLUSTER_KEY,
+            self._wall_s,
+            monotonic=trio.current_time,
+            random_bytes=self.process.random_bytes,
+            stale_s=self.process.machine.shape.stale_s,
+        )
 
     @cached_property
     def s3(self) -> S3App:
@@ -406,6 +415,7 @@ class SimCluster:
                     await follower.catch_up((cluster,), sources)
                     nursery.start_soon(follower.run, (cluster,), sources)
                 store = ObjectStore(cluster, master_keys=lambda: self.master_keys)
+                store.keys._cache._stale_s = self.shape.stale_s
                 self.proxies[number] = Proxy(process, cluster, store, nursery)
                 await trio.sleep_forever()
         finally:
