@@ -13,6 +13,8 @@ import trio.testing
 import trustme
 from starlette.responses import PlainTextResponse
 from starlette.routing import Router
+from wsproto import ConnectionType, WSConnection
+from wsproto.events import AcceptConnection, Request, TextMessage
 
 from proxy.http.limits import HttpLimits
 from proxy.http.listeners import open_listeners
@@ -164,3 +166,25 @@ async def test_the_rest_of_a_refused_body_is_not_awaited_for_ever(limits, monkey
     async with connection_to(PlainTextResponse("no", 404)) as stream:
         await stream.send_all(LARGE_PUT[:1000])
         assert b"".join([piece async for piece in stream]).startswith(b"HTTP/1.1 404")
+
+
+async def test_a_websocket_keeps_its_messages():
+    """Only what a handler has left unread is discarded."""
+
+    async def echo(scope, receive, send):
+        await receive()
+        await send({"type": "websocket.accept"})
+        await send({"type": "websocket.send", "text": (await receive())["text"]})
+
+    client = WSConnection(ConnectionType.CLIENT)
+    async with connection_to(echo) as stream:
+        await stream.send_all(client.send(Request("h", "/")))
+        async for piece in stream:
+            client.receive_data(piece)
+            for event in client.events():
+                if isinstance(event, AcceptConnection):
+                    await stream.send_all(client.send(TextMessage("hello")))
+                elif isinstance(event, TextMessage):
+                    assert event.data == "hello"
+                    return
+    pytest.fail("no echo")
