@@ -27,6 +27,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final, Literal, TypeAlias
 
+from proxy.store.current_rows import version_rows
 from proxy.store.entry import object_info
 from proxy.store.events.publisher import expiring
 from proxy.store.expiry_queue import (
@@ -116,12 +117,23 @@ class Expiry:
             (DeleteReleased, hold.timestamp) if is_version(stored) else (DeleteObject, entry.timestamp + 1)
         )
         await hold.commit(kind(hold.placement.hash, version.key, timestamp, hold.timestamp), _SUCCESS)
-        await self._unlist(version.key, timestamp, entry.timestamp)
+        if object_info(entry).delete_marker:
+            await self.unlist_version(stored, timestamp)
+        else:
+            await self._unlist(version.key, timestamp, entry.timestamp)
         named = is_version(stored) or store.containers.last_settings(stored).versioning
         with expiring():
             await store.events.removed(own_name(stored), hold.timestamp, version_id(stored) if named else "")
         if noted is not None:
             await store.leftover_segments.clear(noted.leftover, take, self._now_us())
+
+    async def unlist_version(self, stored: ObjectName, timestamp: int) -> None:
+        """Take a deleted version out of the listing of versions, and leave the container's own listing as it is.
+
+        That listing shows no delete marker. A new row there would have the present time, and hide a write on handoffs.
+        """
+        for row in await version_rows(self._store.containers, stored):
+            await self._store.late_rows.write(row, timestamp, 0, 0, b"", deleted=True)
 
     async def _unlist(self, key: bytes, timestamp: int, deleted_timestamp: int) -> None:
         target = ObjectName(*split_object_key(key))

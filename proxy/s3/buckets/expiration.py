@@ -255,7 +255,7 @@ class Expiration:
             raise Unavailable("too few devices that should have this object answer; retry")
         if entry is None:
             return None
-        if entry.deleted or object_info(entry).delete_marker:
+        if entry.deleted:
             await store.list_again(version.key)  # whoever deleted it died before its row went
             return None
         rules = await self._current_rules(target.account, target.container)
@@ -360,8 +360,10 @@ class Expiration:
         stored = stored_name(target, due.version)
         assert stored is not None
         version = await find_certainly(self._store.cluster, stored.key)
-        if version.entry is None or version.entry.deleted:
-            await self._store.list_again(stored.key)  # whoever deleted it died before its row went
+        if version.entry is None:
+            return None
+        if version.entry.deleted:
+            await self._expiry.unlist_version(stored, version.entry.timestamp)  # its deleter died before its row went
             return None
         info = object_info(version.entry)
         query = ListQuery(prefix=target.name, limit=lines_needed(rules))

@@ -126,6 +126,25 @@ async def test_a_noncurrent_null_version_does_not_take_its_successor_along():
         assert (await store.open_object(*target, newest=True)).small == b"new"
 
 
+async def test_removing_a_lone_marker_leaves_a_write_on_handoffs_listed():
+    """The marker is overwritten on handoffs while a rule deletes it."""
+    async with with_rules(Rule("markers", expired_delete_marker=True), devices=9) as (site, store):
+        target, majority, hidden = split_name(site)
+        await set_versioning(store, SUSPENDED)
+        await store.delete_object(*target)
+        site.elapsed_s += DAY_S
+        writer, daemon = (await site.front(without=majority)).store, (await site.front(without=hidden)).store
+        delete = daemon.leftover_segments.note_version
+
+        async def write_first(version):
+            await put(writer, target, b"new")
+            site.elapsed_s += 1
+            return await delete(version)
+
+        daemon.leftover_segments.note_version = write_first
+        assert (await walk(daemon), await names(store)) == (1, [target.name])
+
+
 @pytest.mark.parametrize("mode", [ENABLED, SUSPENDED])
 async def test_noncurrent_days_count_from_the_marker(mode):
     """The marker sorts right above the old version, but shows when it was made."""
