@@ -42,6 +42,8 @@ class Process(NamedTuple):
     deaths: int
     last_words: str = ""
     """Why it ended last."""
+    suspended: bool = False
+    """Stopped by a signal or a debugger."""
 
 
 class ClusterFailed(AssertionError):
