@@ -108,6 +108,8 @@ class Shape:
     """How long after its last part an unfinished upload is aborted."""
     stale_s: float = STALE_S
     """How long a proxy goes on with the users and keys that a majority last confirmed."""
+    claim_s: float = 60.0
+    """How long a request's claim on an upload keeps other requests away."""
     learn_s: float = 2.0
     """How long after a new cluster's devices are filled all proxies know it."""
 
@@ -233,7 +235,9 @@ class Proxy:
     def s3(self) -> S3App:
         """Its S3 application."""
         process = self.process
-        settings = S3Settings(lifecycle_day_s=process.machine.shape.day_s)
+        settings = S3Settings(
+            completion_s_max=process.machine.shape.claim_s, lifecycle_day_s=process.machine.shape.day_s
+        )
         return S3App(
             self.store,
             self.identity,
