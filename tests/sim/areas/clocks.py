@@ -264,8 +264,8 @@ AREA = Area(
     canaries=(
         _deletes_by_its_own_clock("expirer", 4),
         _deletes_by_its_own_clock("lifecycle", 4),
-        _deletes_by_its_own_clock("aborter", 1),
-        _deletes_by_its_own_clock("reclaimer", 1),
+        _deletes_by_its_own_clock("aborter", 4),
+        _deletes_by_its_own_clock("reclaimer", 10),
         Canary("stamp by the machine's own clock", (4,), replaced=_own_clock_stamps),
         Canary("one name pulls all others into the future", (1,), replaced=_all_names_follow),
         Canary("repair waits for timestamps in the future", (1,), replaced=_the_future_is_young),
