@@ -69,6 +69,7 @@ class Node:
     path: Path
     is_on: bool = True
     promoted: bool = False
+    boots_cut_off: bool = False
     life: trio.CancelScope = field(default_factory=trio.CancelScope)
     ended: trio.Event | None = None
     """Set when its process has closed the database."""
@@ -138,8 +139,11 @@ class Controllers(Clients):
         node.life, node.ended = trio.CancelScope(), trio.Event()
         try:
             with node.life, closing(SqliteFile(node.path)) as file, suppress(Replaced):
-                if node is not self._holder and self._random.random() < 0.4:  # it boots before its network does
-                    await self._cluster.interrupt(proxy.process, Interruption("cut", 1, 15.0))
+                if node.boots_cut_off:  # the process ends, and its successor finds no network
+                    node.boots_cut_off = False
+                    await self._cluster.interrupt(proxy.process, Interruption("cut", 1, 20.0))
+                    await self._cluster.interrupt(proxy.process, Interruption("die", 1))
+                    await trio.sleep_forever()
                 lease = Replication(
                     file,
                     StoredDatabase(objects, CLUSTER_KEY),
@@ -260,6 +264,7 @@ class Controllers(Clients):
         while self._holder is old and not self.stopping:
             await trio.sleep(TICK_S)
         old.is_on = self._holder is not old
+        old.boots_cut_off = self._cluster.faulty and random.random() < 0.5
 
     async def _restore(self, random: Random, _: Proxy) -> None:
         """With `ringstead restore`; or by copying the file back, which only the pools' marks reveal."""
@@ -391,6 +396,6 @@ AREA = Area(
         Canary("pools witness nothing", (3,), replaced=lambda: patch.object(TaskGuard, "before_stage", _no_guard)),
         Canary("a restore holds nothing", (4,), replaced=restores_hold_nothing),
         Canary("a revert is one stage", (1,), replaced=revert_in_one_stage),
-        Canary("a replaced controller starts without the store", (1,), replaced=start_without_store),
+        Canary("a replaced controller starts without the store", (4,), replaced=start_without_store),
     ),
 )
