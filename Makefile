@@ -99,10 +99,11 @@ long: $(DEV_STAMP) build/horizon/installed build/ansible/installed
 		RINGSTEAD_TREE_FILES=5000 RINGSTEAD_LARGE_OBJECT_MIB=5120 RINGSTEAD_FAULT_TESTS=all RINGSTEAD_CRASH_POINTS=all \
 		RINGSTEAD_ALL_CLIENTS=1 RINGSTEAD_BACKUP_TESTS=all RINGSTEAD_POLICY_CASES=20000 RINGSTEAD_NODE_TESTS=all \
 		RINGSTEAD_ALERTS=1 RINGSTEAD_CONSOLE_ACTIONS=1 RINGSTEAD_BENCH_RUN=1 RINGSTEAD_NEW_EXAMPLES=1 $(BIN)/python -m pytest $(ARGS)
-	$(MAKE) sim SEED=1 COUNT=100 ARGS=--versions
+	$(MAKE) sim SEED=1 COUNT=1000 PROCESSES=$(JOBS)
+	$(MAKE) sim SEED=1001 COUNT=100 PROCESSES=$(JOBS) ARGS="--seconds 200"
 	RINGSTEAD_OPERATOR_STEPS=10000 $(BIN)/python -m pytest --timeout=0 tests/scheduler/xen/test_operators.py $(ARGS)
 
-# Each seed is a few virtual minutes and about ten real seconds; PROCESSES=2 uses two processors.
+# Each seed is a few virtual minutes and a few CPU seconds; PROCESSES=2 uses two processors.
 sim: $(DEV_STAMP)
 	@PYTHONHASHSEED=0 $(BIN)/python -m tests.sim $(SEED) $(COUNT) $(if $(AREA),--area $(AREA)) $(if $(PROCESSES),--processes $(PROCESSES)) $(ARGS)
 
