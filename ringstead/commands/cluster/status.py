@@ -107,7 +107,8 @@ def show_status(data: Path, config: Path | None, *, as_json: bool, strict: bool 
     else:
         _print(found)
     require_one_up(found.devices, "node start" if _is_node(settings) else "up")
-    code = EXIT_CODES[found.verdict.level] or (EXIT_STRICT if found.silent or wrong_clocks(found.clocks) else 0)
+    needs_operator = found.silent or wrong_clocks(found.clocks) or found.controller.get("held")
+    code = EXIT_CODES[found.verdict.level] or (EXIT_STRICT if needs_operator else 0)
     click.get_current_context().exit(code if strict or code == EXIT_FAILING else 0)
 
 
@@ -122,7 +123,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
     from proxy.monitoring.health.room_history import RoomHistory
     from proxy.monitoring.health.verdict import judge
     from proxy.store.store import ObjectStore
-    from ringstead.commands.cluster.status_findings import of_pending, of_silent, with_findings
+    from ringstead.commands.cluster.status_findings import of_held_tasks, of_pending, of_silent, with_findings
     from ringstead.rings.change import progress
     from ringstead.rings.in_force import load_generations
 
@@ -151,7 +152,12 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
     devices_failing = EXIT_CODES[verdict.level] == EXIT_FAILING
     silent = [*here, *elsewhere]
     findings = [of_silent(one, is_proxy=one.name == settings.title or one.name.startswith("proxy")) for one in silent]
-    verdict, findings = with_findings(verdict, [*findings, *([of_pending(pending, verdict)] if pending else [])])
+    controller = _controller_figures(ask_process)
+    if pending is not None:
+        findings.append(of_pending(pending, verdict))
+    if controller.get("held"):
+        findings.append(of_held_tasks(controller["held"]))
+    verdict, findings = with_findings(verdict, findings)
     host = settings.node if on_node and settings.listen in ("0.0.0.0", "::") else settings.listen
     scheme = "https" if on_node and settings.tls_certificate_file else "http"
     return ClusterStatus(
@@ -162,7 +168,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         ask_process("supervisor", "status").get("services", []),
         progress(settings, load_generations(settings.ring_file), ask_replicator=bool(daemons)),
         daemons,
-        _controller_figures(ask_process),
+        controller,
         verdict,
         problem,
         forecast,
@@ -346,5 +352,6 @@ def _controller_line(figures: dict[str, Any]) -> str:
     uncopied = f", [red]its database is not replicated: {escape(role['problem'])}[/]" if role["problem"] else ""
     down = f", [red]{figures['pools_down']} do not answer[/]" if figures["pools_down"] else ""
     defects = f", [red]{figures['defects']} defects (see its log)[/]" if figures["defects"] else ""
+    held = f", [yellow]{figures['held']} held[/]" if figures.get("held") else ""
     servers, pools = count_text(figures["servers"], "server"), count_text(figures["pools"], "pool")
-    return f"controller {servers}, {pools}{down}, {count_text(figures['open'], 'task')}{defects}{uncopied}"
+    return f"controller {servers}, {pools}{down}, {count_text(figures['open'], 'task')}{held}{defects}{uncopied}"

@@ -58,6 +58,13 @@ def of_silent(service: SilentService, *, is_proxy: bool) -> Finding:
     return Finding(Level.ATTENTION, text, remedy)
 
 
+def of_held_tasks(count: int) -> Finding:
+    """The controller does not run these tasks until the operator decides."""
+    text = "1 task is held, because it" if count == 1 else f"{count} tasks are held, because they"
+    remedy = "see `ringstead task list`, then `ringstead task run` or `ringstead task drop`"
+    return Finding(Level.ATTENTION, f"{text} may have run already", remedy)
+
+
 def with_findings(verdict: Verdict, findings: Sequence[Finding]) -> tuple[Verdict, list[Finding]]:
     """The verdict on all of it, and the findings that its sentence leaves out, the worst first."""
     ordered = sorted(findings, key=lambda finding: -finding.level)

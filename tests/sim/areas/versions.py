@@ -76,6 +76,6 @@ AREA = Area(
         Canary("keep the newest version only", (1,), canaries.keep_the_newest_version_only, kinds=_MILD),
         Canary("one clock ends a lock", (4,), replaced=_trust_the_fastest_clock, kinds=_MILD, shape=_far_ahead),
         Canary("the first version lists a deleted null version", (1,), replaced=_skip_a_missing_listing),
-        Canary("a deletion misses that versioning began", (1,), replaced=_forget_late_deletions),
+        Canary("a deletion misses that versioning began", (3,), replaced=_forget_late_deletions),
     ),
 )

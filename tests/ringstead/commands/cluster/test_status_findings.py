@@ -5,7 +5,7 @@ from __future__ import annotations
 from proxy.monitoring.health.availability import DeviceState
 from proxy.monitoring.health.verdict import Level, Verdict, judge
 from ring.ring import Ring
-from ringstead.commands.cluster.status_findings import of_pending, of_silent, with_findings
+from ringstead.commands.cluster.status_findings import of_held_tasks, of_pending, of_silent, with_findings
 from ringstead.node.pending import pending_changes
 from ringstead.node.planning import first_ring, plan_change
 from ringstead.node.record import NewDisk, Place, Record
@@ -66,3 +66,12 @@ def test_a_silent_proxy_comes_first_and_hides_nothing() -> None:
     assert str(verdict).startswith("some requests hang: proxy-2 (process 8) on n2 (192.0.2.2) does not answer; run")
     assert verdict.detail == f"{before}; {before.detail}"
     assert with_findings(before, [daemons]) == (before, [daemons])
+
+
+def test_held_tasks_name_the_commands_that_end_them() -> None:
+    """They need the operator although all data is well."""
+    verdict, _ = with_findings(verdict_on(first_ring(nodes(3), 6, 1)), [of_held_tasks(2)])
+    assert verdict.level == Level.ATTENTION
+    assert str(verdict).startswith(
+        "all data has 3 copies, but 2 tasks are held, because they may have run already; see"
+    )
