@@ -176,6 +176,8 @@ class Accounts:
             return True
         if catalog.row_count or DELETED not in items_of(catalog):
             return False
+        # An item later than the deletion would outlive it.
+        self._cluster.observe(account_key(account), max(set_at for _, set_at in catalog.meta.values()))
         gone = bool(await self._catalogs.delete_catalog(ACCOUNT, account_key(account), items_of(catalog)))
         self._deleted_cache.pop(account, None)
         return gone

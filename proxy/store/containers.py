@@ -149,7 +149,9 @@ class Containers:
                 await self.delete_container(account, versions_container(container))
         self.forget_container(account, container)
         restored = {FIRST_CREATED: str(info.timestamp), **info.metadata}
-        timestamp = await self.catalogs.delete_catalog(CONTAINER, container_key(account, container), restored)
+        key = container_key(account, container)
+        self.cluster.observe(key, info.meta_timestamp)  # an item later than the deletion would outlive it
+        timestamp = await self.catalogs.delete_catalog(CONTAINER, key, restored)
         if not timestamp:
             raise ContainerNotEmpty("an object has just been stored in the container")
         if not internal(container):

@@ -244,3 +244,15 @@ async def test_a_repeated_change_waits_for_all_proxies(monkeypatch, method, quer
         for _ in range(2):
             assert (await world.main(method, "/bucket", document, query=query)).status in (200, 204)
     assert slept == [CACHE_S] * waits
+
+
+async def test_a_new_bucket_does_not_inherit_a_policy_that_was_stamped_in_the_future():
+    """Replica A misses the deletion, and still has the policy that a proxy with a fast clock set."""
+    async with with_bucket() as (site, _):
+        fast, owner = await site.front(ahead_s=600), await site.front(without=[A])
+        assert (await fast.s3("PUT", "/bucket", PUBLIC, query="policy")).status == 204
+        for method, path in (("DELETE", "/bucket/key"), ("DELETE", "/bucket"), ("PUT", "/bucket")):
+            assert (await owner.s3(method, path)).status in (200, 204)
+        assert (await owner.s3("PUT", "/bucket/key", b"private")).status == 200
+        reader = await site.front(without=[C])
+        assert (await reader.s3("GET", "/bucket/key", sign=False)).status == 403
