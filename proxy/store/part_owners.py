@@ -96,6 +96,10 @@ class PartOwners:
             named |= await self._named_by(await find_settled(cluster, key, everywhere=everywhere))
         return [segment for segment in segments if segment.name not in named]
 
+    def reaches_every_device(self) -> bool:
+        """Whether a proof with `everywhere` has a chance now."""
+        return all(_at_hand(replica) for replica in self._cluster.replicas.values())
+
     async def in_use(self, target: ObjectName) -> set[bytes]:
         """The parts that the object and its listed versions name now. It proves nothing about any other part."""
         named: set[bytes] = set()

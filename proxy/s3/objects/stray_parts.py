@@ -14,6 +14,7 @@ from __future__ import annotations
 from itertools import groupby
 from typing import Final, NamedTuple
 
+from proxy.concurrency import for_each
 from proxy.store.leftover_segments import Take
 from proxy.store.model import ListedObject, ListQuery, NoSuchContainer, Segment, Unavailable
 from proxy.store.names import ObjectName
@@ -33,8 +34,10 @@ class Swept(NamedTuple):
     """False: some parts could not be judged, because devices are away."""
 
 
-async def sweep_page(store: ObjectStore, account: str, bucket: bytes, marker: bytes, take: Take) -> Swept:
-    """Delete the stray parts among the next ones behind `marker`. Raises StoreError."""
+async def sweep_page(
+    store: ObjectStore, account: str, bucket: bytes, marker: bytes, take: Take, width: int = 1
+) -> Swept:
+    """Delete the stray parts among the next ones behind `marker`, `width` at once. Raises StoreError."""
     container = parts_container(bucket)
     try:
         page = await store.list_objects(account, container, ListQuery(marker=marker, limit=_PAGE))
@@ -46,13 +49,13 @@ async def sweep_page(store: ObjectStore, account: str, bucket: bytes, marker: by
         await take()
         segments = [Segment(account, container, row.name, row.size_bytes, row.etag) for row in of_key]
         try:
-            await _sweep_key(store, ObjectName(account, bucket, key), segments, take)
+            await _sweep_key(store, ObjectName(account, bucket, key), segments, take, width)
         except Unavailable:
             complete = False
     return Swept(page.next_marker if page.truncated else b"", complete)
 
 
-async def _sweep_key(store: ObjectStore, target: ObjectName, segments: list[Segment], take: Take) -> None:
+async def _sweep_key(store: ObjectStore, target: ObjectName, segments: list[Segment], take: Take, width: int) -> None:
     leftovers = store.leftover_segments
     named = await leftovers.owners.in_use(target)
     suspects: dict[bytes, list[Segment]] = {}
@@ -62,4 +65,4 @@ async def _sweep_key(store: ObjectStore, target: ObjectName, segments: list[Segm
     for upload_id, parts in suspects.items():
         if not (await find_version(store.cluster, marker_key(target, upload_id), data=False)).live:
             unused = await leftovers.owners.unused(target, parts, everywhere=True)
-            await leftovers.delete_segments(unused or (), take)
+            await for_each(unused or (), lambda segment: leftovers.delete_segments((segment,), take), width)

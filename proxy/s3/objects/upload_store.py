@@ -434,8 +434,10 @@ class UploadStore:
         if is_live(catalog):
             return
         marker = b""
-        while marker := (await sweep_page(self._store, account, bucket, marker, take)).next_marker:
-            pass
+        while self._store.leftover_segments.owners.reaches_every_device():
+            swept = await sweep_page(self._store, account, bucket, marker, take, self._settings.part_concurrency)
+            if not (marker := swept.next_marker):
+                break
         with suppress(ContainerNotEmpty):
             # The markers' container goes last: the aborter finds the bucket by it.
             for container in (parts_container(bucket), uploads_container(bucket)):

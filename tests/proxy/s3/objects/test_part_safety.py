@@ -346,6 +346,24 @@ async def test_an_upload_ends_with_a_container_that_swift_deletes(world: World) 
     assert await world.parts() == 0
 
 
+async def test_deleting_a_bucket_reads_no_parts_while_a_device_is_away(world: World) -> None:
+    """None of them can go yet, and a bucket may have millions. The aborter deletes them when the device is back."""
+    store, cut = world.main.store, await world.proxy(A, B)
+    await finish(cut, *await started(cut))
+    await cut("DELETE", "/bucket/key")
+    looks: list[None] = []
+
+    async def look() -> None:
+        looks.append(None)
+
+    once_before(cut.store.leftover_segments.owners, "in_use", look)
+    assert (await cut("DELETE", "/bucket")).status == 204
+    assert not looks
+    assert len(await certain_rows(store.containers, ACCOUNT, PARTS, b"")) == 1
+    await Unfinished(store, store.now_us).tend(ACCOUNT, b"bucket", WEEK_US, take)
+    assert not await certain_rows(store.containers, ACCOUNT, PARTS, b"")
+
+
 async def test_an_upload_survives_a_deletion_that_is_undone(world: World) -> None:
     """A row that one device has makes DeleteBucket fail, and moves the bucket's creation."""
     main, store = world.main, world.main.store
