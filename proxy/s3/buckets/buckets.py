@@ -145,6 +145,8 @@ class Buckets:
             )
             if differs or (OBJECT_LOCK in metadata and OBJECT_LOCK not in info.metadata):
                 raise S3Error("BucketAlreadyOwnedByYou", fields=(("BucketName", call.bucket_text),))
+            if VERSIONING in metadata:
+                await trio.sleep(self._settings.settle_s)  # the first attempt may have ended before its wait did
         headers: HeaderList = [(b"location", b"/" + call.bucket)]
         return Response(200, headers)
 

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import hmac
 from contextlib import asynccontextmanager
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
 
+import proxy.s3.buckets.buckets
 import proxy.s3.buckets.changes
 from proxy.s3.settings import S3Settings
 from proxy.store.catalogs import items_of
@@ -244,6 +246,17 @@ async def test_a_repeated_change_waits_for_all_proxies(monkeypatch, method, quer
         for _ in range(2):
             assert (await world.main(method, "/bucket", document, query=query)).status in (200, 204)
     assert slept == [CACHE_S] * waits
+
+
+async def test_a_repeated_creation_with_object_lock_waits_for_all_proxies(monkeypatch):
+    """Some proxy may still know the earlier bucket of that name, which had no lock."""
+    clock = AsyncMock()
+    monkeypatch.setattr(proxy.s3.buckets.buckets, "trio", clock)
+    async with s3_world(S3Settings()) as world:
+        assert (await world.main("DELETE", "/bucket")).status == 204
+        for _ in range(2):
+            assert (await world.main("PUT", "/bucket", b"", {"x-amz-bucket-object-lock-enabled": "true"})).status == 200
+    assert [call.args for call in clock.sleep.await_args_list] == [(CACHE_S,)] * 2
 
 
 async def test_a_new_bucket_does_not_inherit_a_policy_that_was_stamped_in_the_future():
