@@ -15,18 +15,17 @@ from proxy.store.containers import Containers
 from proxy.store.entry import object_info
 from proxy.store.late_rows import list_again
 from proxy.store.model import MODIFIED, ListedObject, ListQuery, NoSuchContainer, ObjectInfo, Unavailable
-from proxy.store.names import ObjectName, split_object_key
+from proxy.store.names import ObjectName, internal, split_object_key
 from proxy.store.replicas.newest import Version, find_version
 from proxy.store.replicas.newest_version import find_newest
-from proxy.store.version_names import is_version, null_row, own_name
+from proxy.store.version_names import null_row, own_name
 
 
 async def mend_version_rows(containers: Containers, key: bytes) -> bool:
-    """Mend the rows of the object that this is a version of; whether one was wrong. Raises Unavailable."""
-    stored = ObjectName(*split_object_key(key))
-    if not is_version(stored):
+    """Mend the rows of the object that this is a version or the null version of; whether one was wrong. Raises Unavailable."""
+    target = own_name(ObjectName(*split_object_key(key)))
+    if internal(target.container):
         return False
-    target = own_name(stored)
     try:
         null_line = await _line(containers, null_row(target))
         line = await _line(containers, target)

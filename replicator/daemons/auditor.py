@@ -20,7 +20,8 @@ the store's own code, which reads object and container by majority and knows wha
 counts as a row. A row that shows what a tombstone says is deleted is mended in the same way. Nothing is removed from a
 listing because there is no object, nor an object because a listing lacks it. The one exception is what a deleted container
 left: `relist` decides that (proxy.removal.orphans). Other rows depend on all versions of an object together:
-`relist_versions` checks those, once for each object in a page.
+`relist_versions` checks those, once for each object in a page. It also checks an object under a later deletion, which
+may be a null version that should be listed.
 
 Invariants: no entry or row is removed for want of anything; memory is bounded (UNMENDED_MAX).
 """
@@ -388,41 +389,46 @@ class Auditor:
 
     async def _mend_versions(self, entries: Iterable[tuple[bytes, bytes]]) -> None:
         """Check each object that has a version among these hashes and keys."""
-        if self._relist_versions is None:
-            return
         for key in {hash_[:SHARED_BYTES]: key for hash_, key in entries if VERSIONS_MARK in key}.values():
-            if await self._relist_versions(key):
-                self._relisted += 1
-                log.warning("a listing that showed the wrong version is mended", key=key.decode("utf-8", "replace"))
+            await self._mend_version(key)
+
+    async def _mend_version(self, key: bytes) -> None:
+        if self._relist_versions is not None and await self._relist_versions(key):
+            self._relisted += 1
+            log.warning("a listing that showed the wrong version is mended", key=key.decode("utf-8", "replace"))
 
     async def _mend_row(self, key: bytes, entry: Entry) -> None:
-        if self._relist is None or await self._is_listed_right(key, entry):
+        parts = split_object_key(key)
+        if self._relist is None or parts is None or (rows := await self._rows_of(*parts)) is None:
             return
-        if await self._relist(key):
+        if self._is_listed_right(parts[0], rows, entry):
+            is_hidden = any(row.deleted and row.timestamp > entry.timestamp for row in rows.values())
+            if is_hidden and not entry.deleted and VERSIONS_MARK not in key:
+                await self._mend_version(key)
+        elif await self._relist(key):
             self._relisted += 1
             what = "a deleted object that a listing showed" if entry.deleted else "an object that no listing showed"
             log.warning(f"{what} is mended", key=key.decode("utf-8", "replace"))
 
-    async def _is_listed_right(self, key: bytes, entry: Entry) -> bool:
-        """Whether a majority has a row as late as the object, or none shows one that is deleted; also if too few answer."""
-        parts = split_object_key(key)
-        if parts is None:
-            return True
-        container, name = parts
+    async def _rows_of(self, container: bytes, name: bytes) -> dict[int, Row] | None:
+        """An object's row at each device that has one, tombstones too; None if too few answer."""
         container_hash, peers = self._peers.primaries(container)
         question = ListRows(Space.CONTAINER, container_hash, container, name, name + b"\x00", limit=1, deleted=True)
         answers = await gather(self._peers, [peer.device.id for peer in peers], question)
         if not self._peers.is_majority(container_hash, answers):
-            return True
-        rows = {
-            device: answer.items[0]
+            return None
+        return {
+            device: row
             for device, answer in answers.items()
-            if isinstance(answer, FoundRows) and answer.items and isinstance(answer.items[0], Row)
+            if isinstance(answer, FoundRows) and answer.items and isinstance(row := answer.items[0], Row)
         }
+
+    def _is_listed_right(self, container: bytes, rows: dict[int, Row], entry: Entry) -> bool:
+        """Whether a majority has a row as late as the object, or none shows one that is deleted."""
         if entry.deleted:
-            return all(row.deleted or row.timestamp > entry.timestamp for row in rows.values() if isinstance(row, Row))
-        listing = [device for device, row in rows.items() if isinstance(row, Row) and lists(row, entry)]
-        return self._peers.is_majority(container_hash, listing)
+            return all(row.deleted or row.timestamp > entry.timestamp for row in rows.values())
+        listing = [device for device, row in rows.items() if lists(row, entry)]
+        return self._peers.is_majority(self._peers.primaries(container)[0], listing)
 
 
 def lists(row: Row, entry: Entry) -> bool:

@@ -6,12 +6,15 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from proxy.removal.expiry import Expiry
 from proxy.s3.buckets.expiration import Expiration
 from proxy.store.lifecycle import DAY_US, LIFECYCLE, Rule, pack
 from proxy.store.model import ListQuery, PutObjectRequest
 from proxy.store.names import ObjectName, container_key
+from proxy.store.replicas.newest import find_certainly
 from proxy.store.settings import ENABLED, SUSPENDED, VERSIONING
 from proxy.store.streams import BytesBody
+from proxy.store.version_audit import mend_version_rows
 from proxy.store.version_listing import list_versions
 from proxy.store.version_names import versions_container
 from tests.proxy.s3.client import s3_world
@@ -143,6 +146,24 @@ async def test_removing_a_lone_marker_leaves_a_write_on_handoffs_listed():
 
         daemon.leftover_segments.note_version = write_first
         assert (await walk(daemon), await names(store)) == (1, [target.name])
+
+
+async def test_a_null_version_that_a_later_row_hides_is_listed_again():
+    """The null version expires while it is overwritten on handoffs. The name has no other version to audit."""
+    async with with_rules(MONTH, devices=9) as (site, store):
+        target, majority, hidden = split_name(site)
+        await set_versioning(store, SUSPENDED)
+        await put(store, target, b"old")
+        site.elapsed_s += 1
+        writer, daemon = (await site.front(without=majority)).store, (await site.front(without=hidden)).store
+        old = await find_certainly(daemon.cluster, target.key)
+        await put(writer, target, b"new")
+        site.elapsed_s += 1
+        await Expiry(daemon, daemon.now_us).delete_version(old, old.entry, unpaced)
+        assert await names(store) == []
+        repaired = (await site.front(without=majority[:1])).store  # every majority that it reads has the new write
+        assert await mend_version_rows(repaired.containers, target.key)
+        assert await names(store) == [target.name]
 
 
 @pytest.mark.parametrize("mode", [ENABLED, SUSPENDED])

@@ -337,6 +337,21 @@ async def test_an_object_with_versions_is_checked_once():
         assert auditor.statistics().relisted == 1
 
 
+@pytest.mark.parametrize("deleted", [False, True])
+async def test_an_object_under_a_later_deletion_is_checked_as_a_version(deleted: bool):
+    """It may be a null version that the deleter of an earlier version could not see."""
+    async with fleet_of() as fleet:
+        put_everywhere(fleet)
+        hash_ = fleet.hash(CATALOG)
+        for number in fleet.primaries(CATALOG):
+            fleet.apply(number, PutCatalog(CONTAINER, hash_, CATALOG, at(0), {}))
+            fleet.apply(number, PutRow(CONTAINER, hash_, b"o", at(9), 0, deleted, 1, 1, b""))
+        check = AsyncMock(return_value=True)
+        auditor = Auditor(fleet.peers, relist=AsyncMock(return_value=False), relist_versions=check)
+        await auditor.scrub(peer_of(fleet, fleet.primaries(KEY)[0]))
+        assert [call.args for call in check.await_args_list] == [(KEY,)] * deleted
+
+
 async def test_an_object_from_the_future_without_a_row_is_listed():
     """It would not grow old for years."""
     async with fleet_of() as fleet:
