@@ -44,7 +44,7 @@ class Event(Enum):
     IMPOSSIBLE = "impossible"
     """Refused, in the wrong state, or gone: trying again changes nothing."""
     ARRIVED = "arrived"
-    """The rollback of a move found the server at its target, or a revert has brought the disks back."""
+    """The rollback of a move found the server at its target, or a stage that runs twice has done its first half."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,7 +160,9 @@ MACHINES: Final[Mapping[str, Machine]] = {
     "delete": Machine(
         "destroy",
         {
-            "destroy": _undoing("destroy_server", Go("release")),
+            "destroy": Stage(
+                "destroy_server", {Event.OK: Go("release"), Event.ARRIVED: Go("destroy")}, Go("itself"), None
+            ),
             "release": _undoing("release_server", Go("forget")),
             "forget": _undoing("forget_server", Go(DONE)),
         },

@@ -226,8 +226,9 @@ async def destroy_server(job: Job) -> Outcome:
     elif server is not None and job.task.kind == "delete" and not job.task.data.get("vm"):
         for hypervisor in hypervisors:
             await _take_named(job, hypervisor, server)
-    if server is not None and job.task.kind == "delete" and job.task.fence == 1:  # nothing is taken out of it yet
-        await _spare_detached_volumes(job, hypervisors)
+    is_first_pass = server is not None and job.task.kind == "delete" and not job.task.data.get("spared")
+    if is_first_pass and (spared := await _spare_detached_volumes(job, hypervisors)):
+        return spared
     new_volumes = await _new_volume_ids(job)
     for hypervisor in hypervisors:
         await hypervisor.destroy_server(job.task.subject)
@@ -236,19 +237,23 @@ async def destroy_server(job: Job) -> Outcome:
     return Outcome()
 
 
-async def _spare_detached_volumes(job: Job, hypervisors: list[Hypervisor]) -> None:
-    """A volume that is no longer in the VM does not go with it. The records may be older than its detachment."""
+async def _spare_detached_volumes(job: Job, hypervisors: list[Hypervisor]) -> Outcome | None:
+    """Only a volume that is seen in the VM goes with it, because the records may be older than its detachment.
+
+    The task records this before the VM is taken apart. None if no volume is to go with the server.
+    """
     where, transact = {"server_id": job.task.subject, "delete_with_server": True}, job.tools.database.transact
     doomed = await transact(lambda c: store.all_of(c, VolumeRecord, state=VolumeState.IN_USE, **where))
-    vms = [vm for each in hypervisors if doomed and (vm := await each.find_server(job.task.subject))]
+    if not doomed:
+        return None
+    vms = [vm for each in hypervisors if (vm := await each.find_server(job.task.subject))]
     inside = {disk.disk_id for vm in vms for disk in vm.disks}
 
     def spare(connection: Connection) -> None:
         for volume in (each for each in doomed if each.id not in inside):
             store.change(connection, VolumeRecord, volume.id, delete_with_server=False)
 
-    if vms:
-        await transact(spare)
+    return Outcome(Event.ARRIVED, data={"spared": True}, changes=[spare])
 
 
 async def _new_volume_ids(job: Job) -> list[str]:

@@ -272,3 +272,32 @@ async def test_only_an_attached_volume_goes_with_its_server(detached: bool, auto
     world.ask(REQUESTS["delete"])
     await work(world)
     assert sum(len(pool.disks) for pool in world.pools.values()) == detached
+
+
+@pytest.mark.parametrize("trouble", ["pool is away", "VM is gone"])
+async def test_a_detached_volume_outlives_a_troubled_deletion(trouble: str, autojump_clock: MockClock) -> None:
+    """It stays also if the first attempt fails, or if the database has forgotten the server's deletion too."""
+    world = await a_world()
+    world.ask(lambda desk: volume_operations.create_volume(desk, "data", "demo", GIB, near="db"))
+    await work(world)
+    world.ask(lambda desk: volume_operations.attach_volume(desk, "data", "demo", "db", delete_with_server=True))
+    await work(world)
+    older = world.save()
+    world.ask(lambda desk: volume_operations.detach_volume(desk, "data", "demo"))
+    await work(world)
+    if trouble == "VM is gone":
+        world.ask(REQUESTS["delete"])
+        await work(world)
+    world.go_back(older)
+    await trio.sleep(1)
+
+    async def away(verb: str, step: str, subject: str) -> None:
+        if trouble == "pool is away" and verb == "read_marks":
+            raise Unreachable("no answer")
+
+    _, task = world.ask(REQUESTS["delete"])
+    await (await world.hands(step=away)).run_until_idle()
+    await trio.sleep(60)
+    await work(world)
+    assert world.task(task.id).state is TaskState.DONE
+    assert sum(len(pool.disks) for pool in world.pools.values()) == 1
