@@ -162,10 +162,11 @@ class Replication:
                     await self._install(head)
                 try:
                     await self._write(head)
-                except PreconditionFailed:
-                    raise
-                except StoreError:  # a full store, for one, must not keep anybody from deleting images and backups
+                except StoreError as error:  # a full store must not keep anybody from deleting images and backups
                     if self.automatic or marker.standby or not self.file.exists:
+                        raise
+                    # If the head is unchanged, only a failed write stands in the way, and no other controller.
+                    if isinstance(error, PreconditionFailed) and (error.racing or await self._read() != head):
                         raise
             self._copied_s = self._now_s()
             return True

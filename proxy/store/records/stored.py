@@ -6,6 +6,7 @@ back a revoked right, or undoes an acknowledged change.
 Idea: a record is an ordinary object, so every release reads and replicates it, with two rules on top.
 - A write is one round of Paxos whose ballot is the write's timestamp (see `ballots`).
 - A read needs a majority. If the newest version is not on a majority yet, the reader writes it again before using it.
+  If full devices refuse that, the reader uses the older version that a majority has.
 
 docs/decisions/records-never-go-back.md has the argument and the rejected options.
 
@@ -33,7 +34,7 @@ from proxy.store.model import InsufficientStorage, ListedObject, ListQuery, NoSu
 from proxy.store.names import ObjectName
 from proxy.store.records.ballots import Ballots, RecordChanged
 from proxy.store.replicas.locking import Hold, try_hold
-from proxy.store.replicas.newest import Version, find_version
+from proxy.store.replicas.newest import Version, choose, find_version
 from proxy.store.replicas.quorum import read, shortage
 from proxy.store.replicas.upload import Upload
 from proxy.store.streams import EMPTY_BODY, VersionStream, looked_up_again, read_all
@@ -93,8 +94,12 @@ class StoredRecords:
                 record = await self._confirm(name, version, known_etag, final)
             except (RecordChanged, Overwritten):
                 continue
-            except (Unavailable, InsufficientStorage):
+            except Unavailable:
                 break
+            except InsufficientStorage:
+                if final or (older := await self._version_on_majority(version)) is None:
+                    break
+                record = await self._fetch(older)
             remember(self._seen, name, record.timestamp)
             return record
         assert version is not None
@@ -155,6 +160,19 @@ class StoredRecords:
         if holders and all(replica.old_copy for replica in holders):
             raise Unavailable("only a restored device has this record, which may have been deleted since")
         return False
+
+    async def _version_on_majority(self, newest: Version) -> Version | None:
+        """What a majority of the primaries agrees on, if anything. A read that asked only those would return it."""
+        placement = newest.placement
+        trusted = {replica for replica in placement.primaries if replica.filled and not replica.old_copy}
+        question = GetObject(placement.hash, newest.key, False)
+        answers, _ = await read(self._cluster, placement, lambda _: question, everyone=True)
+        found = [(replica, one) for replica, one in answers if replica in trusted and isinstance(one, Found)]
+        for _, candidate in found:
+            same = [(replica, one) for replica, one in found if _etag(one.entry) == _etag(candidate.entry)]
+            if placement.suffices(replica for replica, _ in same):
+                return choose(placement, newest.key, [pair for pair in same if pair[1].entry is not None], False)
+        return None
 
     async def _has_open_write(self, name: ObjectName, entry: Entry | None) -> bool:
         return await self._ballots.highest(name) > _timestamp(entry)

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from proxy.store.model import ListQuery, StoreError, Unavailable
-from proxy.store.names import RESERVED_ACCOUNT
+from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from ringstead.control_data.replication import Replaced, Replication
 from ringstead.control_data.sqlite_file import SqliteFile
 from ringstead.control_data.stored_database import CONTAINER, Block, Head, StoredDatabase
@@ -24,6 +24,7 @@ from scheduler.records import store
 from scheduler.records.schema import sqlite_url
 from scheduler.records.tables import TASKS
 from scheduler.records.types import TaskRecord
+from tests.proxy.store.records.site import full
 from tests.support.small_cluster import CLUSTER_KEY, SmallCluster, small_cluster
 
 LEASE_S = 20.0
@@ -249,3 +250,13 @@ async def test_a_crash_at_any_write_loses_nothing_that_was_copied(site: Site, se
         assert found == written[: len(found)]
         assert len(found) >= len(written if following.name == active.name else safe)
         active = following
+
+
+async def test_a_manual_holder_starts_when_most_devices_are_full(site: Site) -> None:
+    """Its last renewal reached only the device that had room. It must start, so that images can be deleted."""
+    one = await site.first(automatic=False)
+    with full(*site.small.primaries(ObjectName(RESERVED_ACCOUNT, CONTAINER, b"head").key)[1:]):
+        site.now_s += LEASE_S
+        with pytest.raises(StoreError):
+            await one.copy()
+        assert await site.start("a", automatic=False).activate()

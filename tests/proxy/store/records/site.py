@@ -13,8 +13,9 @@ from proxy.store.model import Unavailable
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.replicas.locking import Hold
 from proxy.store.store import ObjectStore
+from storage_node.device.writes.batch import ROOM_FOR_DELETES
 from storage_node.timestamp import Clock
-from tests.support.small_cluster import CLUSTER_KEY, MASTER_KEY, SmallCluster, small_cluster
+from tests.support.small_cluster import CLUSTER_KEY, MASTER_KEY, Node, SmallCluster, small_cluster
 
 NOW_US = 1_800_000_000 * 10**6
 A, B, C = 0, 1, 2
@@ -82,4 +83,13 @@ def fails_on(device: int, *, after: int = 0) -> Iterator[None]:
 
     with pytest.MonkeyPatch.context() as patch, pytest.raises(Unavailable, match="cut off"):  # noqa: PT012
         patch.setattr(Hold, "commit", partial_commit)
+        yield
+
+
+@contextmanager
+def full(*nodes: Node) -> Iterator[None]:
+    """In the block, these devices take only deletions."""
+    with pytest.MonkeyPatch.context() as patch:
+        for node in nodes:
+            patch.setattr(node.device, "_room", lambda: ROOM_FOR_DELETES)
         yield

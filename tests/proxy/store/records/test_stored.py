@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import trio
 
-from proxy.store.model import Conditions, ListQuery, PutObjectRequest, Unavailable
+from proxy.store.model import Conditions, InsufficientStorage, ListQuery, PutObjectRequest, Unavailable
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.records.ballots import Ballots, RecordChanged
 from proxy.store.records.stored import Unconfirmed
@@ -15,7 +15,7 @@ from proxy.store.replicas.locking import release
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
 from storage_node.timestamp import microseconds
-from tests.proxy.store.records.site import NOW_US, A, B, C, Site, fails_on
+from tests.proxy.store.records.site import NOW_US, A, B, C, Site, fails_on, full
 
 NAME = ObjectName(RESERVED_ACCOUNT, b"\x00things", b"one")
 YEAR_S = 365 * 86400
@@ -126,3 +126,18 @@ async def test_a_minority_confirms_and_changes_nothing(site: Site) -> None:
     await site.stop(A, B)
     with pytest.raises(Unconfirmed):
         await store.records.read_degraded(NAME)
+
+
+@pytest.mark.parametrize("first", [b"1", None])
+async def test_a_write_that_full_devices_refused_does_not_block_reads(site: Site, first: bytes | None) -> None:
+    """Readers get what the full majority has, since they cannot spread the write that one device took."""
+    store, nodes = await site.proxy(), site.small.nodes
+    await put(store, first)
+    _, *others = (nodes[replica.device.id] for replica in store.cluster.place(NAME.key).primaries)
+    with full(*others):
+        with pytest.raises(InsufficientStorage):
+            await put(store, b"2")
+        assert await get(store) == first
+        with pytest.raises(Unavailable):
+            await store.records.read(NAME, final=True)
+    assert await get(store) == b"2"
