@@ -22,7 +22,7 @@ from proxy.store.version_names import null_row, own_name
 
 
 async def mend_version_rows(containers: Containers, key: bytes) -> bool:
-    """Mend the rows of the object that this is a version or the null version of; whether one was wrong. Raises Unavailable."""
+    """Mend the rows of the object that this version or null version is of; whether one was wrong. Raises Unavailable."""
     target = own_name(ObjectName(*split_object_key(key)))
     if internal(target.container):
         return False
