@@ -154,7 +154,10 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
             ("project", found["project"]),
             ("state", found["state"]),
             ("fault", found["fault"]),
-            ("at work", f"task {task['id']}: {task['verb']}, {task['stage']}" if task else ""),
+            (
+                "held" if task and task.get("held") else "at work",
+                f"task {task['id']}: {task['verb']}, {task['stage']}" if task else "",
+            ),
             ("zone", found["zone"]),
             ("host", _host_text(found)),
             ("pool", found["pool"]),

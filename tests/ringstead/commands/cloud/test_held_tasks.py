@@ -5,12 +5,14 @@ from __future__ import annotations
 from functools import partial
 from pathlib import Path
 
+import click
 import pytest
 import trio
 from click.testing import CliRunner
 
 from ringstead.commands.cloud.client import Controller
 from ringstead.commands.cloud.pools import task
+from ringstead.commands.cloud.servers import server
 from ringstead.control_data.held_tasks import RESTORED, with_tasks_held
 from ringstead.processes.control import serve_control
 from ringstead.services.controller.control_api import control_operations
@@ -27,8 +29,8 @@ async def test_held_tasks_are_listed_run_and_dropped(memory_path: Path, monkeypa
     monkeypatch.setattr(Controller, "_find", lambda _: socket)
     monkeypatch.setattr("ringstead.commands.cloud.client.WAIT_STEP_S", 0.01)
 
-    async def run(*words: str) -> str:
-        result = await trio.to_thread.run_sync(partial(CliRunner().invoke, task, words))
+    async def run(*words: str, command: click.Command = task) -> str:
+        result = await trio.to_thread.run_sync(partial(CliRunner().invoke, command, words))
         return result.output + str(result.exception or "")
 
     controller = world.controller()
@@ -36,6 +38,9 @@ async def test_held_tasks_are_listed_run_and_dropped(memory_path: Path, monkeypa
         await nursery.start(controller.run)
         await nursery.start(serve_control, socket, control_operations(world.service(controller)))
         assert [line.split()[4] for line in (await run("list")).splitlines() if "build server" in line] == ["held"] * 2
+        assert "held task 1: build server" in " ".join(
+            (await run("show", "one", "--project", "demo", command=server)).split()
+        )
         assert "restored from a backup. `ringstead task run 1` continues it" in await run("wait", "1")
         assert "task 1, build server: done" in await run("run", "1", "--wait")
         assert "task 2, build server: dropped" in await run("drop", "2")
