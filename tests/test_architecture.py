@@ -56,6 +56,7 @@ INSIDE: dict[str, frozenset[str]] = {
             "node",
             "control_data",
             "services",
+            "services/storage",
             "commands",
             "commands/cluster",
         }
@@ -226,7 +227,9 @@ def cycle_in(imports: frozenset[tuple[str, str]]) -> list[str]:
 
 def test_no_import_cycles() -> None:
     """Neither between modules nor between packages that stand side by side, at any level."""
-    assert cycle_in(imports_between_modules()) == []
+    # The old members stand above all packages: only an old import path loads them.
+    imports = frozenset(pair for pair in imports_between_modules() if not pair[0].startswith("old_imports.members."))
+    assert cycle_in(imports) == []
 
 
 @pytest.mark.parametrize("place", sorted(PURE))

@@ -7,6 +7,7 @@ that once made such work explode (name spaces, a regular expression) have tests 
 from __future__ import annotations
 
 import base64
+import gc
 import sys
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
@@ -79,12 +80,14 @@ class Case(NamedTuple):
             return trace
 
         before = sys.gettrace()
+        gc.disable()  # a collection would count the lines of other tests' finalizers
         sys.settrace(trace)
         try:
             with suppress(*REFUSALS):
                 self.parse(given)
         finally:
             sys.settrace(before)
+            gc.enable()
         return line_count
 
 

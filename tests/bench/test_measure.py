@@ -76,6 +76,7 @@ def store(tmp_path: Path) -> Iterator[SmallStore]:
         yield system
 
 
+@pytest.mark.slow
 def test_names_of_a_listing_are_put_one_by_one_where_there_is_no_other_way(store: SmallStore) -> None:
     """All of them, once, though the system has no way to make them in bulk."""
     Subject(store).prepare(Workload("page", "LIST", 1, listed=2_500, dialect="s3"))
@@ -83,6 +84,7 @@ def test_names_of_a_listing_are_put_one_by_one_where_there_is_no_other_way(store
     assert sorted(names) == [f"n{number:08d}" for number in range(2_500)]
 
 
+@pytest.mark.slow
 def test_names_that_would_take_too_long_are_not_put(store: SmallStore, monkeypatch: pytest.MonkeyPatch) -> None:
     """The workload is left out, with how long it would have taken, when the first of them are there."""
     monkeypatch.setattr(measure, "LISTED_BY_REQUESTS_S_MAX", 0.0)
@@ -101,6 +103,7 @@ class SlowSubject(Subject):
         return Run(Result(1, seconds, 1, 0, 5e3, 5e3, 5e3, 5e3, 0.0), 1.0, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seconds", "problem"), [(10.0, ""), (3.0, "nothing yet")])
 def test_a_warm_up_too_short_for_an_answer_leaves_nobody_out(store: SmallStore, seconds: float, problem: str) -> None:
     """What counts is whether the counted run sees one."""
@@ -110,6 +113,7 @@ def test_a_warm_up_too_short_for_an_answer_leaves_nobody_out(store: SmallStore, 
     assert len(series.runs) == (not problem)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(shutil.which("wrk") is None, reason="wrk is not installed (Debian: wrk)")
 def test_who_speaks_s3_alone_is_measured_in_s3(store: SmallStore) -> None:
     """And the row in Swift's dialect says where to look."""

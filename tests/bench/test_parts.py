@@ -22,6 +22,7 @@ def run(*command: str) -> str:
     return done.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("device", [False, True])
 def test_the_wire(tmp_path: Path, device: bool) -> None:
     """Every kind of call and both kinds of transfer, with a device behind it and with none."""
@@ -33,6 +34,7 @@ def test_the_wire(tmp_path: Path, device: bool) -> None:
         assert re.search(rf"^{name} +64 MiB +[0-9.]+ GB/s$", text, re.MULTILINE)
 
 
+@pytest.mark.slow
 def test_replication(tmp_path: Path) -> None:
     """Agreement, mending, auditing and filling of a small cluster."""
     text = run("bench.replication", "--objects", "300", "--fill", "100", "--folder", str(tmp_path))
@@ -42,6 +44,7 @@ def test_replication(tmp_path: Path) -> None:
     assert "an empty device is given 100 objects" in text
 
 
+@pytest.mark.slow
 def test_the_command_is_the_module() -> None:
     """`ringstead bench` hands its arguments to the harness."""
     assert run("ringstead", "bench", "--list") == run("bench", "--list")

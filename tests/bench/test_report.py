@@ -5,6 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from bench.plots import draw
 from bench.report import against_limits, machine, markdown, ratios
 
@@ -109,6 +111,7 @@ def test_s3_is_held_against_the_token_path():
     assert "| 4 x minio: reached; 75% of the token path, aim 60%: reached |" in markdown(report)
 
 
+@pytest.mark.slow
 def test_plots_are_drawn(tmp_path: Path):
     """Two SVG files with the systems' names in them."""
     for path in draw(a_report(), tmp_path):

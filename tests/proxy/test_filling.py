@@ -106,6 +106,7 @@ async def test_what_it_lacks_is_not_said_to_be_missing(local: bool) -> None:
         assert replaced.path.exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("local", [True, False], ids=["local", "wire"])
 async def test_it_takes_writes_and_counts_once_it_is_filled(local: bool) -> None:
     """A write that it takes is on a majority; told that it is filled, it makes a majority of readers too."""

@@ -77,6 +77,7 @@ async def holders(cluster: SmallCluster, name: bytes) -> set[int]:
     return found
 
 
+@pytest.mark.slow
 async def test_all_is_readable_and_writable_while_all_primaries_change(cluster: SmallCluster) -> None:
     """The new primaries hold nothing yet: reads find, lists list, deletions delete, writes reach both."""
     old, new = cluster.cluster.ring, other_ring(6, 7, 8)
@@ -102,6 +103,7 @@ async def test_all_is_readable_and_writable_while_all_primaries_change(cluster: 
     assert await listed(cluster) == sorted(set(NAMES) - set(NAMES[8:12]))
 
 
+@pytest.mark.slow
 async def test_a_proxy_that_has_let_go_of_the_old_ring_reads_what_was_written_under_both(cluster: SmallCluster) -> None:
     """Writes of the move are on a majority of the new primaries, rows included, so the old ring is not needed for them."""
     old, new = cluster.cluster.ring, other_ring(6, 7, 8)
@@ -116,6 +118,7 @@ async def test_a_proxy_that_has_let_go_of_the_old_ring_reads_what_was_written_un
     assert await listed(cluster) == sorted(NAMES)
 
 
+@pytest.mark.slow
 async def test_one_device_of_each_ring_may_be_away(cluster: SmallCluster) -> None:
     """A majority in each ring is left: nothing is degraded, conditional writes included."""
     old, new = cluster.cluster.ring, other_ring(3, 4, 5, 6, 7, 8)
@@ -133,6 +136,7 @@ async def test_one_device_of_each_ring_may_be_away(cluster: SmallCluster) -> Non
         assert await get(cluster, name) == b"new " + name
 
 
+@pytest.mark.slow
 async def test_handoffs_stand_in_for_primaries_of_both_rings(cluster: SmallCluster) -> None:
     """With a majority of an object's new primaries away a write lands on handoffs, says so, and is read back."""
     old, new = cluster.cluster.ring, other_ring(0, 1, 2, 6, 7, 8)
@@ -166,6 +170,7 @@ async def test_partitions_that_do_not_move_are_placed_as_ever(cluster: SmallClus
     assert {type(cluster.cluster.place(key_of(name))) for name in NAMES} == {Placement}
 
 
+@pytest.mark.slow
 async def test_the_part_power_may_differ(cluster: SmallCluster) -> None:
     """A ring of finer partitions: names are found under both."""
     old = cluster.cluster.ring

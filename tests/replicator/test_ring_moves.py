@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from pathlib import Path
 
+import pytest
 import trio
 
 from replicator.daemons.replicator import follow_rings
@@ -57,6 +58,7 @@ async def test_data_moves_to_new_devices_and_leaves_the_old():
         assert entry.deleted
 
 
+@pytest.mark.slow
 async def test_a_move_is_not_done_while_a_new_primary_is_away():
     """The old ring stays in force, and the data on its devices."""
     async with fleet_of(6) as fleet:

@@ -73,6 +73,7 @@ def test_shown_settings_pass_the_check(tmp_path: Path) -> None:
     assert done.stdout.count("good settings") == 3
 
 
+@pytest.mark.slow
 def test_a_reader_that_has_seen_enough(tmp_path: Path) -> None:
     """`ringstead ring … | head` ends without a word about the closed pipe."""
     file = str(tmp_path / "ring.toml")

@@ -60,6 +60,7 @@ def run(
     return machine.reached
 
 
+@pytest.mark.slow
 def test_histories_in_memory():
     """Claims in memory keep every promise over random histories."""
     run(type("InMemory", (Histories,), {}), EXAMPLES, STEPS, shrinks=True)

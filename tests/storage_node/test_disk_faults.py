@@ -308,6 +308,7 @@ def test_a_blob_that_cannot_be_made_durable_fences(memory_path: Path, kind: str,
     device.close()
 
 
+@pytest.mark.slow
 def test_an_index_that_is_full_ends_in_a_fence_not_in_a_loss(memory_path: Path) -> None:
     """When neither index nor `recent` can take more, nothing is acknowledged that readers would not see."""
     settings = replace(SMALL, index_map_bytes=512 * KIB, recent_map_bytes=256 * KIB)

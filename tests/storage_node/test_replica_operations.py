@@ -336,6 +336,7 @@ def random_below(random: Random, limit: int) -> int:
     return random.randint(1, limit)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_a_walk_with_replicators_agrees_with_the_model(seed: int):
     """Whatever proxies and replicators do in whatever order, with restarts, compaction and lost indexes between."""

@@ -14,6 +14,8 @@ from collections import Counter
 from dataclasses import dataclass
 from types import SimpleNamespace
 
+import pytest
+
 from proxy.access.authorization import Action, RequestFacts, Resource, Who, may, owned
 from proxy.identity.directory import Directory, Group, IamUser, ManagedPolicy, PolicyVersion, Role
 from proxy.identity.principals import record_of, role_session
@@ -218,6 +220,7 @@ def caller(case: Case) -> User | None:
     return role_session(directory.with_(Role(attached=attached, **fields)), session)
 
 
+@pytest.mark.slow
 def test_decisions_are_those_of_aws() -> None:
     """`may` agrees with the model, the shortcut `owned` lets in nobody else, and every step of the model was met."""
     steps = Counter()

@@ -14,6 +14,7 @@ import trustme
 from proxy.iam.issuers import DOCUMENT_BYTES_MAX, fetch_document
 
 
+@pytest.mark.slow
 async def test_what_is_fetched(tmp_path: Path) -> None:
     """A short document from a server with a trusted certificate, and no redirect."""
     authority, context, ca_file = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), tmp_path / "ca.pem"

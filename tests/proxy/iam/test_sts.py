@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 
 import jwt
+import pytest
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from proxy.iam.issuers import FRESH_S, RETRY_S, STALE_S
@@ -18,6 +19,7 @@ DISCOVERY = f"{ISSUER}/.well-known/openid-configuration"
 KEYS = {name: ec.derive_private_key(number, ec.SECP256R1()) for name, number in (("old", 1234), ("new", 5678))}
 
 
+@pytest.mark.slow
 async def test_who_may_assume_a_role(owner: Caller) -> None:
     """Being named is enough in the role's project; otherwise the caller needs sts:AssumeRole too."""
     other = await owner.proxy.owner("other")

@@ -49,6 +49,7 @@ def record_of(keys: list[AccessKey]) -> UserRecord:
     return record
 
 
+@pytest.mark.slow
 @given(KEYS)
 def test_all_that_is_known_of_a_key_is_stored(keys: list[AccessKey]) -> None:
     """Each comes back as it was, with its secret."""
@@ -57,6 +58,7 @@ def test_all_that_is_known_of_a_key_is_stored(keys: list[AccessKey]) -> None:
     assert dict(back.secret_keys) == {key.access_key: b"sealed" for key in keys}
 
 
+@pytest.mark.slow
 @given(KEYS)
 def test_the_previous_version_finds_only_keys_that_may_do_everything(keys: list[AccessKey]) -> None:
     """It looks into `keys`, and believes that each one there works and is not restricted."""

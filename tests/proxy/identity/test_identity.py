@@ -109,6 +109,7 @@ async def test_names_and_keys_are_unique(town: Town) -> None:
     assert [user.name for user in await town.here.list_users()] == ["u"]
 
 
+@pytest.mark.slow
 async def test_racing_commands(town: Town) -> None:
     """Of many who add the same user at once exactly one succeeds, and the keys of the others are free again."""
     done: list[str] = []
@@ -130,6 +131,7 @@ async def test_racing_commands(town: Town) -> None:
             await town.here.add_access_key("p:u", f"AKIA{number}", "t" * 20)
 
 
+@pytest.mark.slow
 async def test_a_removed_user_is_gone_within_seconds(town: Town) -> None:
     """Other processes notice when what they know is too old; keys and name can be used again, tokens can't."""
     new = await town.here.add_user("p", "u", access_key="AKIAX", secret_key="s" * 20, password="pw")
@@ -156,6 +158,7 @@ async def test_a_removed_user_is_gone_within_seconds(town: Town) -> None:
     assert (await town.there.by_access_key("AKIAX"))[1] == "t" * 20
 
 
+@pytest.mark.slow
 async def test_a_new_password_ends_tokens(town: Town) -> None:
     """The old password and the tokens got with it are worth nothing any more; access keys are as before."""
     new = await town.here.add_user("p", "u", password="old")

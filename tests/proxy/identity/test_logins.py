@@ -25,6 +25,7 @@ async def proxy() -> AsyncIterator[Proxy]:
         yield proxy
 
 
+@pytest.mark.slow
 async def test_namesakes_are_told_apart(proxy: Proxy) -> None:
     """A name is enough while it is unique; then the project or the ID decides."""
     logins = Logins(proxy.identity)
@@ -58,6 +59,7 @@ async def test_revocation_reaches_other_proxies(proxy: Proxy) -> None:
     assert [await works(login) for login in (one, other)] == [False, False]
 
 
+@pytest.mark.slow
 async def test_an_application_credential_keeps_its_bounds(proxy: Proxy) -> None:
     """Its tokens keep its role, project and expiry, also when exchanged."""
     identity = proxy.identity
@@ -78,6 +80,7 @@ async def test_an_application_credential_keeps_its_bounds(proxy: Proxy) -> None:
         await logins.by_credential(made.id, secret, client=None)
 
 
+@pytest.mark.slow
 async def test_swift_limits_wrong_passwords(proxy: Proxy) -> None:
     """After ten failures even the right password gets 429, until the time in Retry-After has passed."""
 

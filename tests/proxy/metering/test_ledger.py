@@ -29,6 +29,7 @@ async def traffic(store, folder, hours=ALWAYS):
     return {account: used.traffic for account, used in (await Ledger(store, Counters(folder)).usage(hours)).items()}
 
 
+@pytest.mark.slow
 async def test_counts_survive_kill_9_and_are_published_once(store, tmp_path):
     """The next process publishes them; a file that comes back, whole or older, adds and takes nothing."""
     script = (

@@ -58,6 +58,7 @@ def test_requests_continue_the_clients_trace(make_cluster: Callable[..., TestClu
     assert requests.get(f"{account}/c/o", headers=headers).content == data
 
 
+@pytest.mark.slow
 def test_nothing_is_loaded_while_it_is_off() -> None:
     """A proxy without an endpoint imports nothing of OpenTelemetry."""
     code = (

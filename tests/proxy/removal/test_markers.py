@@ -85,6 +85,7 @@ def once(action):
     return take
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "mode"), [("", ""), ("", ENABLED), ("", SUSPENDED), (ENABLED, ENABLED), (ENABLED, SUSPENDED)]
 )
@@ -107,6 +108,7 @@ async def test_expiry_does_not_bury_a_write_on_handoffs(before, mode):
         assert await names(store) == [target.name]
 
 
+@pytest.mark.slow
 async def test_a_noncurrent_null_version_does_not_take_its_successor_along():
     """The null version is overwritten on handoffs while a rule deletes the old one."""
     async with with_rules(NONCURRENT, devices=9) as (site, store):

@@ -89,6 +89,7 @@ async def test_a_minority_does_not_bring_back_public_access():
         assert await statuses() == {503}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["key", "deletion"])
 async def test_a_minority_does_not_bring_back_an_accounts_settings(change):
     """A removed key for signed URLs and a deleted account stay revoked where only the account's majority is away."""
@@ -125,6 +126,7 @@ async def test_a_minority_does_not_bring_back_an_objects_acl():
         assert (await first.s3("GET", "/bucket/key", sign=False)).status == 503
 
 
+@pytest.mark.slow
 async def test_nothing_is_written_or_denied_by_the_settings_of_a_minority():
     """Handoffs would take the write, but the bucket may keep versions by now; and a 404 could hide such a version."""
     async with with_bucket(6) as (site, _):

@@ -203,6 +203,7 @@ def batches() -> Iterator[Any]:
         yield pytest.param(names, id=method)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("names", list(batches()))
 async def test_every_operation_works_or_is_refused_without_effect(world: S3World, names: list[str]) -> None:
     """What this store does not implement is NotImplemented, and bucket and object stay as they are."""

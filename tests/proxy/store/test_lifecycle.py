@@ -94,6 +94,7 @@ def test_the_same_as_a_naive_model(
     assert found is None or (unseen is not None and unseen.at_us <= found.at_us)
 
 
+@pytest.mark.slow
 @given(RULES, st.sets(TEXT.filter(bool)).map(lambda names: sorted(name.encode() for name in names)), st.integers(1, 3))
 def test_a_walk_by_prefixes_misses_nothing(rules: tuple[Rule, ...], names: list[bytes], page: int) -> None:
     """Page after page it meets each name that a rule is about once, in order, and no other."""

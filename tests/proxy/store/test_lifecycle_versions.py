@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from unittest.mock import patch
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -68,6 +69,7 @@ def ended(rules: list[Rule], lines: list[ListedVersion], until_us: int) -> set[t
     return found
 
 
+@pytest.mark.slow
 @given(NAMES, RULES, st.integers(3, 6), st.integers(0, 14))
 def test_pages_of_any_length_find_what_a_look_at_all_finds(
     names: list[tuple[bytes, list[tuple[int, bool]]]], rules: list[Rule], limit: int, today: int

@@ -74,6 +74,7 @@ def naive(held: dict[bytes, Row], query: ListQuery) -> tuple[list[bytes], bool]:
     return shown[: query.limit], len(shown) > query.limit
 
 
+@pytest.mark.slow
 @given(st.lists(ROWS, min_size=1, max_size=3), QUERIES, st.integers(1, 7))
 async def test_merged_listing_is_the_listing_of_the_newest_rows(
     replicas: list[list[tuple[bytes, int, bool]]], query: ListQuery, chunk: int

@@ -63,6 +63,7 @@ def page_of(rows: dict[bytes, tuple[int, int, int, bytes]]) -> ObjectPage:
     )
 
 
+@pytest.mark.slow
 @given(pages(TEXTS.map(str.encode) | st.binary(min_size=1, max_size=6)))
 def test_swift_writes_the_same(page: ObjectPage) -> None:
     """Text, JSON (byte for byte what an encoder makes of dictionaries) and XML, whatever is in names, types and ETags."""
@@ -74,6 +75,7 @@ def test_swift_writes_the_same(page: ObjectPage) -> None:
     assert len(json.loads(document)) == len(page)
 
 
+@pytest.mark.slow
 @given(pages(TEXTS.map(str.encode)), st.booleans(), OWNERS)
 def test_s3_writes_the_same(page: ObjectPage, url: bool, owner: str) -> None:
     """All three documents, with names as they are and percent-encoded."""
@@ -93,6 +95,7 @@ def test_s3_writes_the_same(page: ObjectPage, url: bool, owner: str) -> None:
         assert documents[0] == documents[1]
 
 
+@pytest.mark.slow
 @given(pages(st.binary(min_size=1, max_size=6)))
 def test_it_is_a_sequence_of_listed_objects(page: ObjectPage) -> None:
     """Length, order, places, slices and equality are those of the tuple."""

@@ -100,6 +100,7 @@ async def names(store: ObjectStore, **query: object) -> list[bytes]:
     return [item.prefix if isinstance(item, ListedPrefix) else item.name for item in listing.items]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [0, 1, 4096, 131072, 131073, 700_000, 3_000_000])
 async def test_what_is_put_is_got_and_listed(cluster: SmallCluster, size: int) -> None:
     """Objects of every size class come back byte for byte, whole and in part, with their MD5, and stand in the listing."""
@@ -234,6 +235,7 @@ async def test_what_is_overwritten_before_its_first_byte_is_looked_up_again(
     await begun.aclose()
 
 
+@pytest.mark.slow
 async def test_what_is_overwritten_all_the_time_is_unavailable(
     cluster: SmallCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -162,6 +162,7 @@ class _Kept:
         self.versions.insert(0, (version, data))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_whatever_is_done_is_listed_and_read_right(seed: int) -> None:
     """Random writes, deletions and changes of versioning: both listings, in pages of any length, and reads agree."""
@@ -232,6 +233,7 @@ async def test_a_deleted_account_takes_its_versions_along(store: ObjectStore) ->
         await store.head_container(ACCOUNT, versions_container(b"c"))
 
 
+@pytest.mark.slow
 async def test_a_row_that_could_not_be_written_comes_later(store: ObjectStore) -> None:
     """Where the listing takes no row, the client is told, and both listings say what is so once it does."""
     containers = store.containers

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from urllib.parse import quote
 
+import pytest
 import trio
 
 from proxy.removal.deleted_accounts import DeletedAccounts
@@ -46,6 +47,7 @@ BODIES = (
 )  # fmt: skip
 
 
+@pytest.mark.slow
 async def test_any_request_is_answered(cloud: Cloud) -> None:
     """Methods, paths, parameters, headers and bodies thrown together at random; accounts that are deleted are made again."""
     source = random.Random(SEED)

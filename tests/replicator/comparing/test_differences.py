@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import pairwise
 
 import numpy as np
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -46,6 +47,7 @@ def test_an_empty_cluster_agrees():
     assert Membership([ring]).differences({}) == []
 
 
+@pytest.mark.slow
 @given(st.integers(0, 31), st.integers(0, 2), st.sampled_from([(0, 0), (9, 9)]))
 def test_a_primary_that_differs_is_found(cell, replica, value):
     """One digest that is missing or wrong makes its cell differ, and no other."""
@@ -57,6 +59,7 @@ def test_a_primary_that_differs_is_found(cell, replica, value):
     assert found.concerned == (tuple(device.id for device in ring.primaries(cell)), ())
 
 
+@pytest.mark.slow
 @given(st.integers(0, 31), st.data())
 def test_what_a_handoff_holds_is_a_difference(cell, data):
     """A device that is no primary of a cell and holds something there is named."""

@@ -78,6 +78,7 @@ def held(fleet: Fleet) -> tuple[set[bytes], set[bytes], bool]:
     return objects, rows, any(fleet.catalog(number, GONE_BOX) is not None for number in fleet.served)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("numbers", [(0,), (0, 1), (0, 1, 3, 4)])
 async def test_what_was_deleted_stays_deleted(numbers: tuple[int, ...]) -> None:
     """With one device put back, with two, and with all devices of two of the three zones."""
@@ -100,6 +101,7 @@ async def test_what_was_deleted_stays_deleted(numbers: tuple[int, ...]) -> None:
         fleet.check()
 
 
+@pytest.mark.slow
 async def test_a_whole_cluster_put_back_has_what_its_backup_has() -> None:
     """Nobody is left who could say that it was deleted: everything is there, and every device counts again."""
     async with fleet_of(3) as fleet:

@@ -143,6 +143,7 @@ async def test_only_what_got_no_part_for_seven_days_is_aborted() -> None:
         assert (await it.used())[1:] == (0, 0)
 
 
+@pytest.mark.slow
 async def test_what_a_deleted_bucket_leaves_is_removed() -> None:
     """Whoever deletes a bucket may die at any write: uploads and parts go all the same, once the bucket is gone."""
     async with world() as it:
@@ -163,6 +164,7 @@ async def test_what_a_deleted_bucket_leaves_is_removed() -> None:
         assert step > 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ends", ["complete", "abort"])
 async def test_who_dies_ending_an_upload_leaves_nothing(ends: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """At whichever write: in the end there is no upload, and no part but those that objects consist of."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 
+import pytest
 import trio
 
 from storage_node.device.device import Device
@@ -70,6 +71,7 @@ async def test_a_new_cluster_is_filled_in_one_round() -> None:
         assert not any(machines.device(number).filling for number in range(4))
 
 
+@pytest.mark.slow
 async def test_one_that_is_emptied_again_begins_again() -> None:
     """What was proven of the device before says nothing of this one."""
     async with fleet_of(4) as machines:

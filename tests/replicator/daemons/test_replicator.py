@@ -334,6 +334,7 @@ async def test_rows_are_joined_from_all_replicas():
             assert (catalog.row_count, catalog.size_bytes) == (3, 15)
 
 
+@pytest.mark.slow
 async def test_many_rows_are_joined_page_by_page():
     """More rows than a page holds, every other one missing somewhere."""
     async with fleet_of() as fleet:
@@ -404,6 +405,7 @@ async def test_a_deletion_that_failed_half_way_is_undone():
             assert catalog.meta[b"color"][0] == b"red"
 
 
+@pytest.mark.slow
 async def test_a_deletion_in_doubt_waits():
     """While a primary is away that may know better, nothing is decided."""
     async with fleet_of() as fleet:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 
+import pytest
 import trio
 
 from proxy.store.model import AccountInfo, ListQuery, NoSuchAccount, PutObjectRequest
@@ -144,6 +145,7 @@ async def test_a_container_that_no_account_lists_is_listed() -> None:
         assert [item.name for item in listing.items] == [b"orphan"]  # type: ignore[union-attr]
 
 
+@pytest.mark.slow
 async def test_a_backlog_is_counted_and_worked_off() -> None:
     """What cannot be done now is shown, with its age, and done once it can be."""
     async with small_cluster(devices=3) as small:

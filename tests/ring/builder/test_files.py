@@ -92,6 +92,7 @@ def _change_hours(folder: str, hours: int, done: multiprocessing.Queue[str]) -> 
         done.put("told")
 
 
+@pytest.mark.slow
 def test_many_operators_at_once_lose_nothing(files: BuilderFiles):
     """Of processes that change the ring at the same time each either did it or was told."""
     context = multiprocessing.get_context("spawn")

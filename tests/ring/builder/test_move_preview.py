@@ -28,6 +28,7 @@ def ring_of(ids: set[int], *, epoch: int, part_power: int = POWER, weights: dict
 device_sets = st.sets(st.integers(0, 9), min_size=3, max_size=8)
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(device_sets, device_sets)
 def test_every_replica_that_moves_is_counted_once(one: set[int], other: set[int]) -> None:

@@ -63,6 +63,7 @@ def oracle(design: Design, old: Table, new: Table) -> int | None:
     )
 
 
+@pytest.mark.slow
 @given(designs(power_max=6), st.integers(0, 2**32))
 @settings(max_examples=60, deadline=None)
 def test_every_first_placement_is_right(design: Design, seed: int):
@@ -70,6 +71,7 @@ def test_every_first_placement_is_right(design: Design, seed: int):
     assert np.array_equal(place(design, None, seed), place(design, None, seed))
 
 
+@pytest.mark.slow
 @given(designs(power_max=6), st.randoms(use_true_random=False), st.integers(2, 6))
 @settings(max_examples=60, deadline=None)
 def test_every_history_is_right(design: Design, rng: random.Random, length: int):
@@ -81,6 +83,7 @@ def test_every_history_is_right(design: Design, rng: random.Random, length: int)
         assert moves(table, place(design, table, seed=99)) == 0
 
 
+@pytest.mark.slow
 @given(designs(power_max=3), st.randoms(use_true_random=False))
 @settings(max_examples=60, deadline=None)
 def test_no_flow_moves_less(design: Design, rng: random.Random):

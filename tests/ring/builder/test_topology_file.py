@@ -25,6 +25,7 @@ NODE = '[region.1.zone.2.node."10.0.0.1"]\n'
 texts = st.text(st.characters(codec="utf-8", exclude_categories=["Cs"]), max_size=20)
 
 
+@pytest.mark.slow
 @given(designs(), st.dictionaries(texts, texts, max_size=3), st.integers(0, 2**64 - 1))
 @settings(max_examples=80, deadline=None)
 def test_what_is_written_is_read_back(design: Design, meta: dict[str, str], seed: int):

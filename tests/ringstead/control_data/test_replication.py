@@ -218,6 +218,7 @@ async def test_damage_is_not_copied(site: Site) -> None:
     assert rows(a.file.path) == [1]
 
 
+@pytest.mark.slow
 async def test_only_changes_are_written(site: Site) -> None:
     """A small change costs a few blocks, and the store holds two copies at most."""
     a = await site.first()
@@ -231,6 +232,7 @@ async def test_only_changes_are_written(site: Site) -> None:
     assert len((await site.small.store.list_objects(RESERVED_ACCOUNT, CONTAINER, ListQuery())).items) < 30
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 async def test_a_crash_at_any_write_loses_nothing_that_was_copied(site: Site, seed: int) -> None:
     """Whoever continues has a whole database, with all of the last completed copy; a restart loses nothing."""

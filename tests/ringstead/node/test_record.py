@@ -68,6 +68,7 @@ def test_only_a_replacement_may_take_an_address() -> None:
     assert not record.has_removed(new)
 
 
+@pytest.mark.slow
 @seed(1)
 @settings(max_examples=20)
 @given(st.lists(st.integers(1, NODES_MAX + 5), max_size=20))

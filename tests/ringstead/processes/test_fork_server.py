@@ -64,16 +64,19 @@ def test_a_service_has_what_was_loaded_for_it(tmp_path: Path) -> None:
     assert run("facts", tmp_path)[1]["loaded"] == "yes"
 
 
+@pytest.mark.slow
 def test_the_signal_that_ended_a_service_is_known(tmp_path: Path) -> None:
     """It is None while the service runs, and then the negative number, as with subprocess."""
     assert run("killed", tmp_path)[1] == {"before": None, "code": -9}
 
 
+@pytest.mark.slow
 def test_services_outlive_the_fork_server(tmp_path: Path) -> None:
     """Its death ends none of them; the next start says that it has gone, and nothing was started."""
     assert run("server_dies", tmp_path)[1] == {"refused": True, "alive": True, "output": ""}
 
 
+@pytest.mark.slow
 def test_after_an_upgrade_services_are_programs_of_their_own(tmp_path: Path) -> None:
     """What the server has imported and what is on disk by now would not fit together: it forks nothing any more."""
     assert run("upgraded", tmp_path)[1] == {"refused": True, "there": True}

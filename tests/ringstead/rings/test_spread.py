@@ -81,6 +81,7 @@ async def test_a_newer_ring_is_fetched_with_all_that_belongs_to_it(tmp_path: Pat
         assert not await take_from(mine, RingFiles(mine), client)
 
 
+@pytest.mark.slow
 async def test_a_ring_of_many_pieces_comes_whole(tmp_path: Path) -> None:
     """Larger than one answer may be."""
     large = ring_of(2, count=5, part_power=20)

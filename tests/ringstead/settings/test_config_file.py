@@ -80,6 +80,7 @@ def test_what_is_wrong_is_said_in_one_line(text: str, complaint: str) -> None:
     assert "\n" not in message
 
 
+@pytest.mark.slow
 @given(st.text(max_size=200))
 def test_any_text_is_settings_or_a_config_error(text: str) -> None:
     """No text makes the reader fail in another way."""

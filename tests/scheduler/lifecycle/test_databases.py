@@ -62,6 +62,7 @@ async def leave_a_host(world: World, controller: Controller) -> None:
     assert world.server("plain").host_id != host
 
 
+@pytest.mark.slow
 def test_two_controllers_share_a_database(engine: Engine) -> None:
     """What is asked is done once, by whichever of the two, and everything is in its place afterwards."""
     world = World(hosts=3, engine=engine, claims=SqlClaims(engine, lambda: EPOCH_S))

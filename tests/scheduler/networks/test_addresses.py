@@ -45,6 +45,7 @@ def join(engine: Engine, name: str, *fixed: str) -> list[str]:
         return [each.address for each in read_layout(connection).ports[name][-1].fixed]
 
 
+@pytest.mark.slow
 def test_racing_requests_get_different_addresses(engine: Engine) -> None:
     """Of 20 requests for 13 addresses, 13 get one each, and the others leave no port."""
     with_network(engine, NewSubnet("10.0.0.0/28"))

@@ -103,6 +103,7 @@ BROKEN = {
 """What is broken in the fast path, in whose name, and by what."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("what", BROKEN)
 def test_a_broken_fast_path_is_found_out(what, monkeypatch):
     """Without a filter or a weigher, or in another order of the ring, the comparison fails within 80 examples."""

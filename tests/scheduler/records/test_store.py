@@ -174,6 +174,7 @@ def test_a_dead_controllers_leases_are_given_back(engine: Engine) -> None:
     assert take(engine, "two", 100.0) is not None
 
 
+@pytest.mark.slow
 def test_of_many_who_reach_for_a_task_one_gets_it(engine: Engine) -> None:
     """Threads with connections of their own take forty tasks at once: each task is taken exactly once."""
     for number in range(40):

@@ -29,6 +29,7 @@ async def status_of(url: str) -> int:
     return caught.value.status_code
 
 
+@pytest.mark.slow
 async def test_a_token_opens_one_console_once(site: Site, nursery: trio.Nursery) -> None:
     """Used, expired and invented tokens are refused, garbage does no harm, and the connection ends with the server."""
     await site.server("web")

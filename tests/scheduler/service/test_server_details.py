@@ -2,12 +2,15 @@
 
 from dataclasses import replace
 
+import pytest
+
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.service.servers import CreateGroup, ListServers
 from scheduler.service.volumes import AttachVolume, CreateVolume
 from tests.scheduler.served import served_cloud
 
 
+@pytest.mark.slow
 async def test_a_list_agrees_with_each_server(tmp_path):
     """Place, image, group, host name and volumes are those of the right server."""
     async with served_cloud(tmp_path) as cloud:

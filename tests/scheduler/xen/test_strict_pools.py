@@ -40,6 +40,7 @@ async def started(pool: XenPool) -> Migration:
     return Migration(inventory.hosts[1].uuid)
 
 
+@pytest.mark.slow
 async def test_what_needs_the_guest_tools_waits_for_them(
     sim: Simulation, pool: XenPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -61,6 +62,7 @@ async def test_what_needs_the_guest_tools_waits_for_them(
     assert (await pool.power("s1", PowerAction.SUSPEND)).power is PowerState.SUSPENDED
 
 
+@pytest.mark.slow
 async def test_a_guest_without_tools_is_waited_for_in_vain(
     sim: Simulation, pool: XenPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -90,6 +92,7 @@ async def tracked(sim: Simulation, pool: XenPool) -> Migration:
     return Migration(there.uuid, {"s1-root": local_sr(inventory, there).uuid}, ticket=ticket)
 
 
+@pytest.mark.slow
 async def test_changed_block_tracking_ends_with_a_move(sim: Simulation, pool: XenPool) -> None:
     """The caller is told which disk needs a full backup; when the move fails it is tracked as before."""
     move = await tracked(sim, pool)
@@ -102,6 +105,7 @@ async def test_changed_block_tracking_ends_with_a_move(sim: Simulation, pool: Xe
     assert [vdi["cbt_enabled"] for vdi in sim.disks()] == [False]
 
 
+@pytest.mark.slow
 async def test_a_tracked_snapshot_keeps_a_server_where_it_is(sim: Simulation, pool: XenPool) -> None:
     """It is another tool's: the error names it, and nothing is changed."""
     move = await tracked(sim, pool)
@@ -112,6 +116,7 @@ async def test_a_tracked_snapshot_keeps_a_server_where_it_is(sim: Simulation, po
     assert [vdi["cbt_enabled"] for vdi in sim.disks()] == [True, True]
 
 
+@pytest.mark.slow
 async def test_snapshots_go_along_to_another_pool(two: tuple[Simulation, XenPool, XenPool]) -> None:
     """Ours is known by its id over there, and the server goes back to it."""
     sim, first, second = two
@@ -127,6 +132,7 @@ async def test_snapshots_go_along_to_another_pool(two: tuple[Simulation, XenPool
     assert sim.disks(0) == sim.disks(1) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("vcpus", "cores"), [(1, "1"), (2, "2"), (3, "3"), (4, "2")])
 async def test_vcpus_fit_the_sockets_of_a_template(sim: Simulation, pool: XenPool, vcpus: int, cores: str) -> None:
     """A template with two cores a socket makes servers of any size, and they start; each has a seed of its own."""

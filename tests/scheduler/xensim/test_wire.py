@@ -48,6 +48,7 @@ def as_strings(value: Any) -> Any:
     return {as_strings(key): as_strings(item) for key, item in value.items()}
 
 
+@pytest.mark.slow
 @given(values)
 def test_the_standard_library_reads_our_xml(value: Any) -> None:
     """Python's own XML-RPC client reads back what was written, ints as strings."""
@@ -55,6 +56,7 @@ def test_the_standard_library_reads_our_xml(value: Any) -> None:
     assert answer == {"Status": "Success", "Value": as_strings(value)}
 
 
+@pytest.mark.slow
 @given(
     st.recursive(
         st.booleans() | st.integers(0, 9), lambda inner: st.lists(inner) | st.dictionaries(st.just("k"), inner)
@@ -93,6 +95,7 @@ def test_failures_keep_code_and_parameters() -> None:
     assert error["error"] == {"code": 1, "message": "HANDLE_INVALID", "data": ["VM", "OpaqueRef:x"]}
 
 
+@pytest.mark.slow
 @given(values)
 def test_json_keeps_numbers(value: Any) -> None:
     """JSON carries ints as numbers."""

@@ -179,6 +179,7 @@ async def test_a_reader_that_takes_nothing_slows_nobody(address: str, device: De
         await until(lambda: server.statistics().control_connections == 1)
 
 
+@pytest.mark.slow
 async def test_a_flood_of_listings_slows_nobody(monkeypatch: pytest.MonkeyPatch, address: str, device: Device) -> None:
     """A client that asks for hundreds of pages at once gets them in turn with the others' requests, not before them."""
     monkeypatch.setattr(control_session, "SLICE_S", 0.0)  # a page a turn, however fast a page is

@@ -544,6 +544,7 @@ async def test_a_killed_process_is_noticed_at_once_and_used_again(kind: str, tmp
                 assert found.data == b"data"
 
 
+@pytest.mark.slow
 async def test_a_stopped_process_is_suspected_and_trusted_again(tmp_path: Path) -> None:
     """SIGSTOP keeps the connection open: a time-out shows it, and SIGCONT brings the device back by itself."""
     async with a_process_and_client(tmp_path / "sda", f"unix:{tmp_path / 's'}") as (process, client):

@@ -256,6 +256,7 @@ def agree(verdict: Verdict, found: Experience) -> bool:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, 40, 10))
 async def test_the_verdict_is_what_clients_experience(first: int) -> None:
     """In forty situations, ten a test."""
@@ -269,6 +270,7 @@ async def test_the_verdict_is_what_clients_experience(first: int) -> None:
     assert wrong == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ill", [{0: DOWN}, {1: FILLING}, {2: DOWN, 5: DOWN}, {0: DOWN, 3: FENCED}], ids=str)
 async def test_only_what_must_not_be_stopped_is_named(ill: Mapping[int, str]) -> None:
     """A zone that the verdict names ends something for clients when it stops as well; any other does not."""

@@ -268,6 +268,7 @@ async def test_a_dead_completion_is_taken_over(world: S3World) -> None:
     assert (await main("GET", "/bucket/key")).body == LAST
 
 
+@pytest.mark.slow
 async def test_composite_checksums(world: S3World) -> None:
     """The checksum of the parts' checksums and how many they are; parts without one are given one."""
     main = world.main

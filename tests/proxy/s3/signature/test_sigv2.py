@@ -62,6 +62,7 @@ def test_what_botocore_signs_is_verified(method: str, key: str, marker: str, upl
     assert "StringToSign" in dict(caught.value.fields)
 
 
+@pytest.mark.slow
 @given(key=keys, disposition=st.text(string.ascii_letters + ' ;="', min_size=1, max_size=20))
 def test_what_botocore_presigns_is_verified(key: str, disposition: str) -> None:
     """Any key and response override: the presigned URL is right until it expires."""

@@ -91,6 +91,7 @@ def test_what_botocore_signs_is_verified(
     assert error_of(method, *request, secret="another").code == "SignatureDoesNotMatch"
 
 
+@pytest.mark.slow
 @given(
     method=st.sampled_from(["GET", "PUT"]),
     key=keys,

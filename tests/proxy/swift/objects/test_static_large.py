@@ -94,6 +94,7 @@ def test_manifests_that_make_no_sense() -> None:
     assert refusal(json.dumps([{"path": "/c/o"}] * 6).encode()).status == 413
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(st.recursive(st.none() | st.booleans() | st.floats() | st.text(), st.lists))
 def test_any_json_is_parsed_or_refused(document: Any) -> None:

@@ -40,6 +40,7 @@ async def alices_client(api):
     return s3
 
 
+@pytest.mark.slow
 async def test_strangers_and_readers_get_what_s3_gives_them(tmp_path):
     """Every route refuses another project until it is granted access, and readers see no way to change anything."""
     async with served_api(tmp_path, with_cloud=False) as api:
@@ -75,6 +76,7 @@ async def test_a_share_link_needs_no_key_and_ends_with_the_password(tmp_path):
             await identity.by_access_key(*credentials)
 
 
+@pytest.mark.slow
 async def test_a_large_object_is_copied_in_parts(tmp_path):
     """Beyond the limit of CopyObject, bytes, metadata and tags arrive all the same."""
     async with served_api(tmp_path, with_cloud=False) as api:

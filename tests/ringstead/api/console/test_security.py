@@ -52,6 +52,7 @@ async def attempt(api: ServedApi, password: str = PASSWORD, **more: str) -> int:
     return (await Visitor(await api.client()).post("/session", user="alice", password=password, **more)).status_code
 
 
+@pytest.mark.slow
 async def test_every_route_enforces_its_rule(tmp_path):
     """Strangers get nowhere, readers neither to what changes a project nor to administration, and none is offered."""
     assert len({route.path for route in ROUTES}) == len(ROUTES)
@@ -119,6 +120,7 @@ async def test_a_copied_cookie_ends(api, path):
     assert await alice.is_signed_in() == (path != "/sign-out")
 
 
+@pytest.mark.slow
 async def test_sessions_expire(api):
     """Live updates don't keep a session open; activity does, up to its lifetime."""
     idle, active = await new_visitor(api), await new_visitor(api, name="bob")
@@ -130,6 +132,7 @@ async def test_sessions_expire(api):
         assert await active.is_signed_in() == (elapsed_s < LIFE_S)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("guess", [{"password": "a wrong guess"}, {"code": "a wrong guess"}])
 async def test_guessing_is_limited_and_recorded(api, guess):
     """After a few failures even the right answer is refused, and the audit log has the failures without the guess."""

@@ -31,6 +31,7 @@ async def log_in(api: ServedApi, method: str, scope: object = None, **proof) -> 
     return await (await api.client()).post(TOKENS, json=body)
 
 
+@pytest.mark.slow
 async def test_an_unscoped_token_only_finds_projects(api: ServedApi) -> None:
     """Even an administrator's has no role, and other users can neither validate nor revoke it."""
     admin, other = await api.user(admin=True), await api.user("lab", "bob")
@@ -48,6 +49,7 @@ async def test_an_unscoped_token_only_finds_projects(api: ServedApi) -> None:
     assert (await admin.head(TOKENS, headers=subject)).status_code == 404
 
 
+@pytest.mark.slow
 async def test_secrets_stay_with_their_user(api: ServedApi) -> None:
     """Administrators and narrowed application credentials see no secret key, and the latter create none."""
     alice, keys = await api.user(), f"{ALICE}/credentials/OS-EC2"
@@ -92,6 +94,7 @@ async def test_what_is_not_supported_is_refused_by_name(api: ServedApi) -> None:
     assert [one["id"] for one in first["projects"] + second["projects"]] == ["default", "demo"]
 
 
+@pytest.mark.slow
 async def test_wrong_passwords_end_in_429(api: ServedApi) -> None:
     """The answer says when to try again."""
     for _ in range(100):

@@ -86,6 +86,7 @@ def test_a_ring_that_the_builder_has_made_already_is_what_starts(data: Path) -> 
     assert "nothing moves" in run("rebalance", "start", *option, code=1)
 
 
+@pytest.mark.slow
 def test_a_change_that_copies_nothing_says_so(data: Path) -> None:
     """Empty devices that are removed: only the ring changes, and that is said before and while it does."""
     option = ("--data", str(data))

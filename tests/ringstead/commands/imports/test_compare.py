@@ -58,6 +58,7 @@ def test_what_to_do_with_an_object(
 SIDES = st.dictionaries(st.text(max_size=2), st.integers(0, 3))
 
 
+@pytest.mark.slow
 @given(SIDES, SIDES, SIDES)
 def test_streams_are_joined_by_key(source: dict[str, int], here: dict[str, int], copied: dict[str, int]) -> None:
     """Each key comes once, in order, with what each side has of it."""

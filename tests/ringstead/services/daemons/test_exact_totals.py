@@ -83,6 +83,7 @@ async def is_exact(cluster: SmallCluster, clients: Clients) -> bool:
     return set(await catalogs(cluster, Space.ACCOUNT, account_key(ACCOUNT))) == {total}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 2])
 async def test_totals_are_exact_after_devices_went_and_came(seed: int) -> None:
     """A random walk of clients and devices, up to three of six away at a time, rows on handoffs among what they leave."""

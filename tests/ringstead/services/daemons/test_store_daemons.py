@@ -46,6 +46,7 @@ async def contents(store: ObjectStore) -> dict[bytes, int]:
     return found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cluster", [6], indirect=True)
 @pytest.mark.parametrize("seed", [1, 2, 3])
 async def test_a_random_walk_beside_a_dictionary(cluster: SmallCluster, seed: int) -> None:
@@ -102,6 +103,7 @@ async def test_a_random_walk_beside_a_dictionary(cluster: SmallCluster, seed: in
     assert again.statistics().backlog == 0
 
 
+@pytest.mark.slow
 async def test_expirers_do_not_hinder_each_other(cluster: SmallCluster) -> None:
     """Four expirers at once on the same rows: all is deleted, nothing else, and none fails for good."""
     store, time = cluster.store, Time()
@@ -260,6 +262,7 @@ async def test_rows_without_objects_go_too(cluster: SmallCluster) -> None:
         await store.head_account("AUTH_gone")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cluster", [6], indirect=True)
 async def test_an_account_that_nobody_can_be_asked_about_is_left(cluster: SmallCluster) -> None:
     """With all devices of a deleted account away the reaper forgets nothing; when they are back it goes on."""

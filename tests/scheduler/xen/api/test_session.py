@@ -261,6 +261,7 @@ async def test_nonsense(body: bytes) -> None:
     assert "hunter2" not in str(caught.value)
 
 
+@pytest.mark.slow
 async def test_an_endless_answer() -> None:
     """Neither memory nor time without end: not by much at once, and not by a byte now and then."""
 
@@ -303,6 +304,7 @@ async def test_a_bad_pool_does_not_hold_up_others(sim: Simulation) -> None:
             nursery.cancel_scope.cancel()
 
 
+@pytest.mark.slow
 async def test_certificates(tmp_path: Path) -> None:
     """Trusted by its authority or by its fingerprint; otherwise nothing is sent, and the error says what to do."""
     authority, stranger = trustme.CA(), trustme.CA()

@@ -69,6 +69,7 @@ async def test_memory_follows_starts(sim: Simulation, pool: XenPool) -> None:
     assert GIB <= host.memory_free_bytes - after.memory_free_bytes < GIB + 64 * MIB
 
 
+@pytest.mark.slow
 async def test_lost_events(sim: Simulation, pool: XenPool) -> None:
     """EVENTS_LOST: everything is read again, and what was missed is there."""
     await pool.inventory()
@@ -100,6 +101,7 @@ async def test_errors_and_cuts_of_events_pass(sim: Simulation, pool: XenPool) ->
             await trio.sleep(0.05)
 
 
+@pytest.mark.slow
 async def test_own_probes_are_ahead_of_the_pool(sim: Simulation, monkeypatch: pytest.MonkeyPatch) -> None:
     """A host that died or hangs is not live within seconds, while the pool says "live" for ten minutes; it comes
     back as fast."""
@@ -118,6 +120,7 @@ async def test_own_probes_are_ahead_of_the_pool(sim: Simulation, monkeypatch: py
         await until(pool, "live", [True, False])
 
 
+@pytest.mark.slow
 async def test_a_master_that_hangs_is_a_pool_that_is_away(sim: Simulation, monkeypatch: pytest.MonkeyPatch) -> None:
     """It takes connections and never answers: within two probes every inventory is Unreachable and names it, although no
     call has run into its deadline; when it answers again the pool is back."""
@@ -170,6 +173,7 @@ async def test_a_pool_that_is_away_at_the_start(sim: Simulation) -> None:
             await pool.inventory()
 
 
+@pytest.mark.slow
 async def test_hosts_are_disabled_and_declared_dead(
     sim: Simulation, pool: XenPool, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -49,6 +49,7 @@ async def running(
     await pool.power(server_id, PowerAction.START, inventory.hosts[host].uuid)
 
 
+@pytest.mark.slow
 async def test_by_memory(sim: Simulation, pool: XenPool) -> None:
     """Between hosts that reach the disks; again is content; the VM runs all the time."""
     inventory = await pool.inventory()
@@ -63,6 +64,7 @@ async def test_by_memory(sim: Simulation, pool: XenPool) -> None:
     assert seen[-1] == 1.0
 
 
+@pytest.mark.slow
 async def test_with_disks_in_the_pool(sim: Simulation, pool: XenPool) -> None:
     """Between hosts that share nothing: the disk comes along, its bytes and its id too; the old one is gone."""
     inventory = await pool.inventory()
@@ -127,6 +129,7 @@ async def crossing(first: XenPool, second: XenPool) -> Migration:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keeps_tags", [True, False])
 async def test_to_another_pool(two: tuple[Simulation, XenPool, XenPool], keeps_tags: bool) -> None:
     """Running, with its disk: known by the same ids over there, and no longer here; also where a pool drops disks'
@@ -154,6 +157,7 @@ async def test_to_another_pool(two: tuple[Simulation, XenPool, XenPool], keeps_t
     assert sim.disks(1) == []
 
 
+@pytest.mark.slow
 async def test_a_move_that_lacks_something(two: tuple[Simulation, XenPool, XenPool]) -> None:
     """No network named, an SR that is not there, no ticket: refused before anything moves."""
     _, first, second = two
@@ -217,6 +221,7 @@ async def test_a_move_that_fails(sim: Simulation, pool: XenPool, code: str, erro
     assert (found.host, found.power) == (inventory.hosts[0].uuid, PowerState.RUNNING)
 
 
+@pytest.mark.slow
 async def test_a_move_is_cancelled(sim: Simulation, pool: XenPool) -> None:
     """The caller's cancelling reaches the pool: the copy stops and is removed, the server runs on where it was."""
     inventory = await pool.inventory()
@@ -242,6 +247,7 @@ async def test_a_move_is_cancelled(sim: Simulation, pool: XenPool) -> None:
     assert sim.servers()[0]["current_operations"] == {}
 
 
+@pytest.mark.slow
 async def test_what_a_move_is_making_is_not_taken_for_left_over(sim: Simulation, pool: XenPool) -> None:
     """The copy of a disk is in no VM and has no tags yet; removing it would break the move."""
     inventory = await pool.inventory()
@@ -350,6 +356,7 @@ async def test_a_crossing_that_fails_leaves_the_server_as_it_was(two: tuple[Simu
     assert sim.disks(1) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "index", "count"),
     [("host.migrate_receive", 1, 3), ("VM.assert_can_migrate", 0, 3), ("VM.migrate_send", 0, 1)],
@@ -372,6 +379,7 @@ async def test_a_receiver_that_refuses_the_session(
     assert await second.find_server("s1") is not None
 
 
+@pytest.mark.slow
 async def test_another_master_during_a_move(sim: Simulation, pool: XenPool) -> None:
     """The sessions are gone, the move is not: it is followed at the new master to its end."""
     inventory = await pool.inventory()
@@ -390,6 +398,7 @@ async def test_another_master_during_a_move(sim: Simulation, pool: XenPool) -> N
     assert (found.host, found.power) == (there, PowerState.RUNNING)
 
 
+@pytest.mark.slow
 async def test_the_task_of_a_move_is_lost(sim: Simulation, pool: XenPool) -> None:
     """A pool that forgets its tasks, as one whose toolstack was restarted: the VM itself says how it went."""
     inventory = await pool.inventory()

@@ -74,6 +74,7 @@ async def test_from_a_template_without_disks(sim: Simulation, pool: XenPool, tem
     assert (await pool.inventory(fresh=True)).templates == inventory.templates
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("same_sr", [True, False])
 async def test_from_a_template_with_a_disk(sim: Simulation, pool: XenPool, same_sr: bool) -> None:
     """Its disk is cloned where it is or copied where it is wanted, grown, tagged; the template's own stays as it
@@ -103,6 +104,7 @@ async def test_from_a_template_with_a_disk(sim: Simulation, pool: XenPool, same_
     assert [vdi.ref for vdi in sim.disks()] == [gold.ref]
 
 
+@pytest.mark.slow
 async def test_from_an_image(sim: Simulation, pool: XenPool) -> None:
     """The disk holds the image's bytes, on an SR that the master does not reach: the pool redirects, the driver
     follows."""
@@ -131,6 +133,7 @@ STEPS = [
 CLONING = ["VM.clone", "VM.set_other_config", "VM.provision", "VM.set_memory_limits", "VM.set_VCPUs_max"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("method", "template"), [(m, "") for m in STEPS] + [(m, "Alpine Linux 3") for m in CLONING])
 async def test_a_build_that_fails_leaves_nothing(sim: Simulation, pool: XenPool, method: str, template: str) -> None:
     """Whichever step the pool refuses, the VM and its disks are gone afterwards, and the next attempt works."""
@@ -240,6 +243,7 @@ async def test_an_image_that_is_none_is_refused_before_anything_is_made(sim: Sim
     assert sim.disks() == []
 
 
+@pytest.mark.slow
 async def test_power(pool: XenPool) -> None:
     """Each action leads to its state, and is content when that is there already."""
     inventory = await pool.inventory()
@@ -388,6 +392,7 @@ async def test_consoles_and_names(sim: Simulation, pool: XenPool) -> None:
     assert found.name == 'näme <with> & "marks"'
 
 
+@pytest.mark.slow
 async def test_a_host_that_dies_while_a_server_starts(sim: Simulation) -> None:
     """Another host: the pool says that it lost this one."""
     sim.pool().latencies = Latencies(factor=1.0)

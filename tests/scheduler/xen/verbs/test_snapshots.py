@@ -37,6 +37,7 @@ async def server_with_volume(sim: Simulation, pool: XenPool) -> None:
     write(sim, "v1", b"volume before")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cut", ["", "before", "during", "after"])
 @pytest.mark.parametrize("method", ["VM.snapshot", "VM.revert"])
 async def test_back_to_a_snapshot(sim: Simulation, pool: XenPool, method: str, cut: str) -> None:

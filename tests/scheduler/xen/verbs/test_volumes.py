@@ -315,6 +315,7 @@ async def test_a_redirect_out_of_the_pool_is_not_followed(sim: Simulation, pool:
     assert sim.disks() == []
 
 
+@pytest.mark.slow
 async def test_over_tls(tmp_path: Path) -> None:
     """The same with certificates: import through a redirect, export, the early answer of an upload."""
     authority = trustme.CA()

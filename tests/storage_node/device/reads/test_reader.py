@@ -232,6 +232,7 @@ def read_all(opened: ObjectReader) -> bytes:
     return bytes(opened.read(0, opened.entry.size_bytes))
 
 
+@pytest.mark.slow
 def test_a_map_that_grew_is_followed(memory_path: Path) -> None:
     """In another process, where LMDB finds out by itself: `recent` is grown under a reader that has it open."""
     settings = replace(SMALL, recent_map_bytes=128 * KIB, index_map_bytes=192 * KIB)
