@@ -27,7 +27,7 @@ def test_the_ring_examples_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.chdir(tmp_path)
     script: dict[str, Any] = {}
     exec("\n".join(EXAMPLE.findall(RING_PART)), script)
-    assert script["ring"].part_count == 256
+    assert script["example"].part_count == 256
 
 
 async def test_the_cloud_examples_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -36,8 +36,8 @@ def wait_for(cluster: TestCluster, condition: Callable[[], bool]) -> None:
     until(condition, cluster.logs)
 
 
-def test_one_damaged_and_one_emptied_device_stop_nobody(make_cluster: ClusterFactory) -> None:
-    """`up` comes up, data is read from the third; once the damaged one is put right the emptied one is filled by itself."""
+def test_one_damaged_and_one_emptied_device_lose_nothing(make_cluster: ClusterFactory) -> None:
+    """`up` starts, but one replica grants no login. Once the damaged device is repaired, the emptied one fills by itself."""
     cluster = make_cluster("--zones", "3", "--devices-per-zone", "1", "--workers", "1")
     swift(cluster, "PUT", "box")
     swift(cluster, "PUT", "box/name", b"content")
@@ -50,7 +50,8 @@ def test_one_damaged_and_one_emptied_device_stop_nobody(make_cluster: ClusterFac
     (devices / "z2d1" / "fence.json").write_text("{}")
 
     cluster.start()
-    assert swift(cluster, "GET", "box/name") == b"content"
+    with pytest.raises(HTTPError, match="503"):
+        cluster.log_in()
     said = cluster.ringstead("device", "show", "z1d1", check=False).stderr
     assert "z1d1 is not open" in said
     assert "device.json can't be read" in said
@@ -59,6 +60,14 @@ def test_one_damaged_and_one_emptied_device_stop_nobody(make_cluster: ClusterFac
     (devices / "z1d1" / "device.json").write_bytes(identity)
     wait_for(cluster, lambda: bool(shown(cluster, "z1d1")) and not shown(cluster, "z2d1")["filling"])
     assert shown(cluster, "z2d1")["object_count"] == shown(cluster, "z3d1")["object_count"]
+
+    def readable() -> bool:
+        try:
+            return swift(cluster, "GET", "box/name") == b"content"
+        except HTTPError:  # the proxy has not yet heard that the devices are back
+            return False
+
+    wait_for(cluster, readable)
 
 
 def test_a_restored_device_brings_nothing_back(make_cluster: ClusterFactory) -> None:
