@@ -14,7 +14,7 @@ from multiprocessing import Pool
 from typing import NamedTuple
 
 from tests.sim.areas import all_areas, area_named
-from tests.sim.run import Plan, control_plan, find_canary, run_seed
+from tests.sim.run import Plan, control_plan, find_canary, run_seed, try_canary
 
 
 class Report(NamedTuple):
@@ -40,6 +40,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, help="virtual seconds of faults, instead of the area's own")
     parser.add_argument("--echo", action="store_true", help="print the trace as it grows")
     parser.add_argument("--canaries", action="store_true", help="print the seed that finds each bug on purpose")
+    parser.add_argument("--hit-rates", action="store_true", help="print how many of the seeds find each bug on purpose")
     options = parser.parse_args()
     areas = options.area.split(",") if options.area else list(all_areas())
     try:
@@ -49,8 +50,11 @@ def main() -> int:
         parser.error(f"there is no area {area!r}; choose from {', '.join(all_areas())}")
     if options.canaries:
         return _find_canaries(areas)
-    print(f"seed {options.seed}, {options.count} of them", flush=True)
     seeds = range(options.seed, options.seed + options.count)
+    if options.hit_rates:
+        _print_hit_rates(areas, seeds)
+        return 0
+    print(f"seed {options.seed}, {options.count} of them", flush=True)
     runs = [(seed, Plan(areas[seed % len(areas)], options.seconds)) for seed in seeds]
     reports = []
     began_s = time.perf_counter()
@@ -111,6 +115,15 @@ def _find_canaries(areas: Sequence[str]) -> int:
                 said = f"seed {found.seed}: {str(found.cause)[:200]}"
             print(f"{area}: {canary.name}: {said}", flush=True)
     return missed
+
+
+def _print_hit_rates(areas: Sequence[str], seeds: range) -> None:
+    for area in areas:
+        for canary in area_named(area).canaries:
+            began_s = time.process_time()
+            hits = [seed for seed in seeds if try_canary(area, canary, seed)]
+            cost_s = (time.process_time() - began_s) / len(seeds)
+            print(f"{area}: {canary.name}: {len(hits)} of {len(seeds)} {hits}, {cost_s:.1f} CPU s each", flush=True)
 
 
 def _command(plan: Plan, seed: int) -> str:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from tests.sim.clients import Clients
 from tests.sim.cluster import Shape, SimCluster
-from tests.sim.world import World
+from tests.sim.world import NO_FOCUS, Focus, World
 
 SPLITS = (
     "a process is killed",
@@ -24,15 +24,12 @@ SPLITS = (
     "a clock jumps",
 )
 """The faults that make replicas differ and requests fail half-way. They destroy nothing on disk."""
+MILD = ("connections are reset",)
+"""For a canary that needs only the workload's own faults. Outages would take most of its short run."""
 
 
 def no_change(cluster: SimCluster) -> None:
     """Leave the cluster as it is."""
-
-
-def same_shape(shape: Shape) -> Shape:
-    """Leave the shape as it is."""
-    return shape
 
 
 class Canary(NamedTuple):
@@ -47,8 +44,10 @@ class Canary(NamedTuple):
     """Lets the bug in for the duration of a run, such as a `patch.object`."""
     kinds: tuple[str, ...] = ()
     """Only these faults; none: those of the area."""
-    shape: Callable[[Shape], Shape] = same_shape
-    """Adjusts the area's cluster, for a bug that only some clusters have."""
+    focus: Focus = NO_FOCUS
+    """Fixes some of what a seed draws, so that few seeds are spent on runs that can't show the bug."""
+    heal_s: float = 450.0
+    """How long healing may take. A bug that prevents it costs that much of each run."""
 
 
 def small(shape: Shape, random: Random) -> Shape:

@@ -106,6 +106,8 @@ class Shape:
     """What lifecycle rules take for a day."""
     upload_age_s: float = 600.0
     """How long after its last part an unfinished upload is aborted."""
+    expirer_s: float = 30.0
+    """Between two looks of the expirer."""
     stale_s: float = STALE_S
     """How long a proxy goes on with the users and keys that a majority last confirmed."""
     claim_s: float = 60.0
@@ -571,7 +573,7 @@ class Keeper:
             ReplicatorSettings(interval_s=shape.round_s, settle_s=shape.settle_s, move_s_min=20.0),
             AuditorSettings(interval_s=120.0, unlisted_s=60.0),
             UpdaterSettings(interval_s=10.0, again_s=300.0),
-            ExpirerSettings(interval_s=30.0),
+            ExpirerSettings(interval_s=shape.expirer_s),
             LifecycleSettings(day_s=shape.day_s),
             AborterSettings(age_s=shape.upload_age_s),
             ReaperSettings(interval_s=60.0),

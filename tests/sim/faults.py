@@ -70,7 +70,8 @@ class Faults:
         chosen = [kind for kind in kinds if random.random() < 0.5] or kinds
         self._kinds = chosen = kinds if only else chosen
         self._weights = [weight for _, _, weight in chosen]
-        self._mean_s = random.choice(intervals_s)
+        self._mean_s = self._world.choice("fault_interval_s", random.choice(intervals_s))
+        self._survivals = self._world.choice("survivals", SURVIVALS)
         self._skew_max_s = cluster.shape.skew_max_s
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -127,7 +128,7 @@ class Faults:
 
     async def _power_off(self, machines: list[Machine]) -> None:
         machines = [machine for machine in machines if machine.up]
-        survival = self._random.choice(SURVIVALS)
+        survival = self._random.choice(self._survivals)
         self._world.note(f"     {machines} lose power; of what was not synced survives: {survival}")
         for machine in machines:
             machine.up = False

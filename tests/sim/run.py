@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import NamedTuple
 
@@ -33,15 +33,14 @@ from storage_node.wire.operations import (
     Space,
     Status,
 )
-from tests.sim.area import Area, Canary, no_change, same_shape
+from tests.sim.area import Area, Canary, no_change
 from tests.sim.areas import area_named
 from tests.sim.cluster import FINISH_S, Shape, SimCluster
 from tests.sim.faults import Faults
-from tests.sim.world import Unsettled, Violation, World
+from tests.sim.world import Focus, Unsettled, Violation, World
 
 LastLook = Callable[[], Awaitable[None]]
 HEAL_S = 1800.0
-CANARY_HEAL_S = 450.0
 CANARY_SEEDS = 60
 OPERATOR_S = 400.0
 LOOK_S = 5.0
@@ -83,18 +82,19 @@ class Plan:
     heal_s: float = HEAL_S
     change: Callable[[SimCluster], None] = no_change
     """Is given the cluster before it starts: canaries are let in there."""
-    shape: Callable[[Shape], Shape] = same_shape
+    focus: Focus = field(default_factory=dict)
 
 
 def run_seed(seed: int, plan: Plan = Plan(), *, echo: bool = False) -> Result:
     """One run. Never raises for what the run finds: that is in `failure`."""
     area = area_named(plan.area)
-    world = World(seed, echo)
+    world = World(seed, echo, plan.focus)
     with world.deterministic(), ExitStack() as stack:
         main = area.main
         if main is None:
             random = world.stream("shape")
-            cluster = SimCluster(world, plan.shape(area.shape(Shape.draw(random), random)))
+            drawn = vars(area.shape(Shape.draw(random), random))
+            cluster = SimCluster(world, Shape(**{name: world.choice(name, value) for name, value in drawn.items()}))
             stack.callback(cluster.remove)
             main = partial(_run_cluster, cluster, area, plan)
         try:
@@ -103,12 +103,21 @@ def run_seed(seed: int, plan: Plan = Plan(), *, echo: bool = False) -> Result:
             raise
         except BaseException as error:
             world.failure = world.failure or error
+    if world.unused_focus and world.failure is None:
+        raise ValueError(f"a run of {plan.area} makes no such choice: {sorted(world.unused_focus)}")
     return Result(seed, world.trace_hash, world.now_s, world.counts, world.failure, world.trace)
 
 
 def control_plan(area: str, canary: Canary) -> Plan:
     """The runs that look for a canary, without its bug."""
-    return Plan(area, kinds=canary.kinds, heal_s=CANARY_HEAL_S, shape=canary.shape)
+    return Plan(area, kinds=canary.kinds, heal_s=canary.heal_s, focus=canary.focus)
+
+
+def try_canary(area: str, canary: Canary, seed: int) -> Result | None:
+    """One run with the canary's bug; None unless it breaks a promise."""
+    with canary.replaced():
+        result = run_seed(seed, replace(control_plan(area, canary), change=canary.change))
+    return result if isinstance(result.cause, Violation) else None
 
 
 def find_canary(area: str, canary: Canary) -> Result | None:
@@ -116,12 +125,9 @@ def find_canary(area: str, canary: Canary) -> Result | None:
 
     Any change of the product gives each seed another run, so the canary's own seeds are only tried first.
     """
-    plan = replace(control_plan(area, canary), change=canary.change)
     for seed in dict.fromkeys((*canary.seeds, *range(1, CANARY_SEEDS + 1))):
-        with canary.replaced():
-            result = run_seed(seed, plan)
-        if isinstance(result.cause, Violation):
-            return result
+        if found := try_canary(area, canary, seed):
+            return found
     return None
 
 

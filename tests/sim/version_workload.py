@@ -49,8 +49,8 @@ from proxy.store.version_names import NULL
 from tests.sim.bodies import Body, content, read_all
 from tests.sim.clients import Action, Clients
 from tests.sim.cluster import Proxy, SimCluster
-from tests.sim.last_look import Unsettled
 from tests.sim.interruptions import Interruption
+from tests.sim.last_look import Unsettled
 from tests.sim.version_model import HEALED, History, Version, counts_from
 from tests.sim.workload import ABSENT, ACCOUNT
 from tests.sim.world import BASE_US, Violation, grid

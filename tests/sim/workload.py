@@ -32,9 +32,12 @@ from proxy.store.model import (
 )
 from proxy.store.names import ObjectName
 from proxy.store.store import ObjectStore
+from storage_node.wire.operations import PutObject
+from tests.sim.areas.cuts import primaries_of
 from tests.sim.bodies import Body, content, read_all, seen
 from tests.sim.clients import Action, Clients
 from tests.sim.cluster import ACCOUNT, Proxy, SimCluster
+from tests.sim.guests import Guest
 from tests.sim.last_look import check_healed
 from tests.sim.model import NEVER, SOME, Name, Passing, Seen, Write
 from tests.sim.world import BASE_US, Violation
@@ -57,21 +60,25 @@ class Workload(Clients):
     def __init__(self, cluster: SimCluster, random: Random, *, clients: int, pause_s: float) -> None:
         super().__init__(cluster, clients=clients, pause_s=pause_s)
         self.containers = [b"c%d" % number for number in range(random.choice((1, 2, 3)))]
-        names_count = random.choice((4, 12, 30))
+        names_count = self._world.choice("names", random.choice((4, 12, 30)))
         kinds = random.choice(
             (PLAIN, PLAIN + COPY, PLAIN + ENDING, PLAIN + PARTED, PLAIN + PLAIN + COPY + ENDING + PARTED)
         )
+        kinds = self._world.choice("kinds of names", kinds)
         self.names: dict[str, Name] = {}
         for container in self.containers:
             for number in range(names_count):
                 key = f"{container.decode()}/{kinds[number % len(kinds)]}{number:02}"
                 self.names[key] = Name(key, cluster.shape.skew_max_s)
         self._kinds = {kind_of(key) for key in self.names}
-        self.passing = {b"x%d" % number: Passing() for number in range(random.choice((0, 1, 2)))}
+        passing_count = self._world.choice("passing containers", random.choice((0, 1, 2)))
+        self.passing = {b"x%d" % number: Passing() for number in range(passing_count)}
         for container in self.passing:
             for number in range(4):
                 key = f"{container.decode()}/{PLAIN}{number:02}"
                 self.names[key] = Name(key, cluster.shape.skew_max_s)
+        has_handoffs = cluster.shape.machines >= 5 and not cluster.shape.moves
+        self._on_handoffs = self._world.choice("puts on handoffs", has_handoffs and random.random() < 0.3)
 
     # ----------------------------------------------------------------------------------------------------------- running
 
@@ -110,6 +117,8 @@ class Workload(Clients):
 
     async def _put(self, random: Random, proxy: Proxy, conditions: Conditions | None = None) -> None:
         register, container, name = self._pick(random)
+        if self._on_handoffs and self._cluster.faulty and container in self.containers and random.random() < 0.3:
+            proxy = self._without_primaries(proxy, ObjectName(ACCOUNT, container, name).key)
         size_bytes = int(random.choice((30, 300, 4_000, 4_000, 20_000, 20_000, 60_000, 600_000)) * random.random())
         value = content(register.key, len(register.writes), size_bytes)
         write = register.begin(value, self._world.now_s)
@@ -136,6 +145,15 @@ class Workload(Clients):
                 # What was written before that was found out is deleted again, with what it replaced.
                 self._not_there(container, write.began_s)
                 register.unknown(register.begin(None, self._world.now_s), proxy.newest_stamp)
+
+    def _without_primaries(self, proxy: Proxy, key: bytes) -> Proxy:
+        """The proxy, but only handoffs get its writes of this key. A cut would also take the container's majority."""
+        guest, primaries = Guest(self._cluster, proxy, writer=0), primaries_of(proxy, key)
+        guest.cluster.clock = proxy.cluster.clock
+        guest.misses = lambda operation, device: (
+            isinstance(operation, PutObject) and operation.key == key and device in primaries
+        )
+        return guest
 
     async def _put_and_die(self, random: Random, proxy: Proxy) -> None:
         """A put into a container that comes and goes; its proxy dies between the object and its row.

@@ -22,13 +22,13 @@ import gc
 import os
 import random
 from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
 from hashlib import sha256
 from random import Random
-from types import SimpleNamespace
-from typing import Any, TypeVar
+from types import MappingProxyType, SimpleNamespace
+from typing import Any, TypeAlias, TypeVar
 
 import numpy
 import structlog
@@ -43,6 +43,7 @@ import proxy.store.object_writes
 import replicator.copying.repair
 import replicator.copying.transfer
 import ringstead.rings.spread
+import ringstead.services.daemons.store_daemons
 import storage_node.device.device
 import storage_node.device.files.digest
 import storage_node.device.reads.reader
@@ -66,6 +67,9 @@ BASE_S = 1_000.0
 TRACE_LINES = 400
 THREAD_S = GRID_S
 """How long handing something to a thread takes."""
+Focus: TypeAlias = Mapping[str, Any]
+"""Values that replace what a seed draws, by name: fields of the cluster's `Shape`, and choices of the workload."""
+NO_FOCUS: Focus = MappingProxyType({})
 
 
 class Killed(BaseException):
@@ -114,8 +118,10 @@ current: ContextVar[Process | None] = ContextVar("process", default=None)
 class World:
     """One run."""
 
-    def __init__(self, seed: int, echo: bool = False) -> None:
+    def __init__(self, seed: int, echo: bool = False, focus: Focus = NO_FOCUS) -> None:
         self.seed = seed
+        self._focus = focus
+        self.unused_focus = set(focus)
         self.timeline = Timeline(self.fail)
         self.counts: Counter[str] = Counter()
         """Operations and faults, by kind."""
@@ -130,6 +136,11 @@ class World:
     def stream(self, purpose: str) -> Random:
         """A generator of its own for each purpose."""
         return Random(f"{self.seed} {purpose}")
+
+    def choice(self, name: str, drawn: T) -> T:
+        """What the seed has drawn, unless the run's focus fixes this choice."""
+        self.unused_focus.discard(name)
+        return self._focus.get(name, drawn)
 
     def next_number(self) -> int:
         """Counts what was begun."""
@@ -288,6 +299,8 @@ REPLACED_NUMBERS = (
     (storage_node.wire.client, "PROGRESS_LOOK_S", 30.0),
     (proxy.store.expiry_queue, "SHARD_COUNT", 2),
     (StoreQueue, "shard_count", 2),
+    # How long the expirer leaves unused parts to the request that noted them.
+    (ringstead.services.daemons.store_daemons, "NOTES_WAIT_US", 1_000_000),
     # What is large, and so goes by bulk transfers and into blobs.
     (proxy.store.object_commits, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),
     (proxy.store.object_writes, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),

@@ -2,19 +2,18 @@
 
 The volume's blocks take few values, so the garbage collector deletes blocks that the next backup needs again. Each request
 to the store goes through any proxy, and is given up after a while though it may still take effect. The controller's clock
-runs fast, so that a run has many intervals, and it jumps in both directions.
+runs fast, so that a run has many intervals, and it jumps in both directions. In some runs the blocks' replicas are split
+(splits.py): one misses most deletions, and is at times the only one that the controller can read.
 
 Invariants: a backup that is listed as available restores byte for byte, and retention never removes the last good one.
-
-The reuse of a deleted block needs too many coincidences for a canary.
-tests/ringstead/services/controller/test_backup_store.py covers it.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, contextmanager, suppress
+from contextlib import AbstractAsyncContextManager, contextmanager, nullcontext, suppress
 from dataclasses import replace
+from hashlib import sha256
 from random import Random
 from typing import Any
 from unittest.mock import patch
@@ -22,6 +21,7 @@ from unittest.mock import patch
 import trio
 
 from proxy.store.store import ObjectStore
+from ringstead.services.controller import backup_store
 from ringstead.services.controller.backup_store import StoreBackups
 from scheduler.backups import policy, repository, vhd
 from scheduler.backups.manifest import Damaged
@@ -37,9 +37,10 @@ from scheduler.records.backups import BackupRecord, BackupState
 from scheduler.testing.hypervisor_memory import MemoryHypervisor
 from tests.scheduler.lifecycle.world import EPOCH_S, MIB
 from tests.scheduler.lifecycle.world import World as Cloud
-from tests.sim.area import Area, Canary, small
+from tests.sim.area import MILD, Area, Canary, small
 from tests.sim.clients import Action, Clients
 from tests.sim.cluster import Lost, Proxy, SimCluster
+from tests.sim.splits import Side, Split
 from tests.sim.world import Unsettled, Violation
 
 BLOCK_BYTES = 4096
@@ -104,7 +105,11 @@ class Backups(Clients):
         self._skew_s = 0.0
         self._route = 0
         self._block_count = random.choice((1, 1, 2))
+        is_split = self._world.choice("split blocks", random.random() < 0.4)
+        self._split = Split(cluster, random, _is_block) if is_split else None
+        self._reads_from: Side = "both"
         self._stores: dict[Proxy, StoreBackups] = {}
+        self._restored = ""
         self._good: list[str] = []
         """Ids of the schedule's backups, in the order in which they became available."""
 
@@ -127,15 +132,19 @@ class Backups(Clients):
 
     async def run(self) -> None:
         executor = Executor(self._tools, "controller", ExecutorSettings(lease_s=60.0))
-        with small_blocks():
+        with small_blocks(), self._split.lasting() if self._split else nullcontext():
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(super().run)
                 while not self.stopping:
                     self._write()
                     self._cloud.ask(planner.plan)
                     self._check_records()
+                    self._reads_from = self._random.choice(("minority", "both"))
                     await executor.run_until_idle()
+                    self._reads_from = "both"
                     self._check_records()
+                    if self._split:  # a later backup may store a missing block again
+                        await self._restore_newest()
                     await trio.sleep(ROUND_S)
         if executor.statistics().defects:
             raise Violation("an action failed unforeseen")
@@ -148,6 +157,10 @@ class Backups(Clients):
         if self._route not in proxies or random.random() < 0.25:
             self._route = random.choice(sorted(proxies))
         proxy = proxies[self._route]
+        if self._split and what.startswith("get blocks"):
+            proxy = self._split.on(self._reads_from, proxy)
+        elif self._split and what.startswith("delete blocks") and random.random() < 0.8:
+            proxy = self._split.on("majority", proxy)
         objects = self._stores.setdefault(proxy, StoreBackups(proxy.store))
         chance = 0.15 if what.startswith("delete blocks") else 0.01
         interruption = self.draw_interruption(random, chance, 16, (6.0, 12.0))
@@ -190,6 +203,13 @@ class Backups(Clients):
             with suppress(TryAgain):
                 await self._check_restore(random.choice(backups))
 
+    async def _restore_newest(self) -> None:
+        for backup in policy.good(self._cloud.records(BackupRecord)):
+            if backup.id in self._good[-1:] and backup.id != self._restored:
+                with suppress(TryAgain):
+                    await self._check_restore(backup)
+                    self._restored = backup.id
+
     def _operate(self, request: Callable[[TransactionContext], object]) -> None:
         with suppress(SchedulerError):
             self._cloud.ask(request)
@@ -225,6 +245,10 @@ class Backups(Clients):
                     raise Unsettled(str(error)) from error
 
 
+def _is_block(_: Side, operation: Any) -> bool:
+    return b"/blocks/" in getattr(operation, "key", b"")
+
+
 class Routed:
     """A `BackupStore` that hands each call to `request`."""
 
@@ -256,6 +280,19 @@ def future_is_newest() -> Iterator[None]:
         yield
 
 
+@contextmanager
+def any_replica_vouches_for_a_block() -> Iterator[None]:
+    """A block that can be read is not stored again, and a minority's answer counts."""
+    write_disk = Repository.write_disk
+    digests = {sha256(bytes([value + 1]) * BLOCK_BYTES).digest() for value in range(BLOCK_VALUES)}
+
+    async def write(self: Repository, *arguments: Any, reusable: object = ()) -> repository.Written:
+        return await write_disk(self, *arguments, reusable=digests)
+
+    with patch.object(Repository, "write_disk", write), patch.object(backup_store, "_certain", lambda info: info):
+        yield
+
+
 AREA = Area(
     Backups,
     busy_s=30.0,
@@ -263,7 +300,20 @@ AREA = Area(
     fault_intervals_s=(3.0, 8.0),
     shape=lambda shape, random: replace(small(shape, random), daemons=()),
     canaries=(
-        Canary("a backup from the future is the newest", (1,), replaced=future_is_newest),
-        Canary("retention goes by dates alone", (1,), replaced=dates_decide),
+        Canary(
+            "a backup from the future is the newest",
+            (1,),
+            replaced=future_is_newest,
+            kinds=MILD,
+            focus={"split blocks": False},
+        ),
+        Canary("retention goes by dates alone", (1,), replaced=dates_decide, kinds=MILD, focus={"split blocks": False}),
+        Canary(
+            "a degraded read skips a block",
+            (1,),
+            replaced=any_replica_vouches_for_a_block,
+            kinds=MILD,
+            focus={"split blocks": True},
+        ),
     ),
 )

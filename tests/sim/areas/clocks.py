@@ -31,7 +31,7 @@ from storage_node.cluster_time import TOLERANCE_US, LocalTime, MajorityClock, Ma
 from storage_node.timestamp import PULL_US_MAX, Clock, microseconds
 from storage_node.wire.operations import Entry, Found, GetObject
 from tests.proxy.s3.client import Answer
-from tests.sim.area import SPLITS, Area, Canary, small
+from tests.sim.area import MILD, SPLITS, Area, Canary, small
 from tests.sim.clients import Action
 from tests.sim.cluster import ACCOUNT, Machine, Proxy, Shape, SimCluster
 from tests.sim.web_clients import WebClients, must, succeeded
@@ -70,9 +70,10 @@ class Workload(WebClients):
 
     def __init__(self, cluster: SimCluster, random: Random) -> None:
         super().__init__(cluster, clients=2, pause_s=1.0)
-        self._not_upgraded = random.random() < 0.35
+        self._not_upgraded = self._world.choice("not upgraded", random.random() < 0.35)
         first = random.choice([cluster.ring.primaries(partition)[0].id for partition in range(cluster.ring.part_count)])
-        self._wrong = cluster.machines[0 if self._not_upgraded or random.random() < 0.2 else first]
+        has_proxy = self._world.choice("at a proxy", self._not_upgraded or random.random() < 0.2)
+        self._wrong = cluster.machines[0 if has_proxy else first]
         """Mostly a machine with the first replica of a partition: its daemons do the deleting there."""
         self._informed: list[Proxy] = []
         self._kept: list[Kept] = []
@@ -100,6 +101,7 @@ class Workload(WebClients):
             await trio.sleep(grid(random.uniform(0.5, 6)))
             sign = 1 if self._not_upgraded else random.choice((1, 1, 1, -1))
             error_s = 0 if self._wrong.skew_us and random.random() < 0.3 else sign * random.choice(ERRORS_S)
+            error_s = self._world.choice("error_s", error_s)
             self._wrong.set_skew(error_s * 1_000_000)
             self._world.note(f"     {self._wrong}'s clock is {error_s} s ahead")
             self._world.counts["fault: a clock is far off"] += 1
@@ -252,7 +254,8 @@ def _the_future_is_young() -> AbstractContextManager[object]:
 
 def _deletes_by_its_own_clock(daemon: str, seed: int) -> Canary:
     name = f"the {daemon} trusts its own clock"
-    return Canary(name, (seed,), replaced=_own_clock_deletes, shape=lambda shape: replace(shape, daemons=(daemon,)))
+    focus = {"daemons": (daemon,), "error_s": 400 * DAY_S, "not upgraded": False, "machines": 3}
+    return Canary(name, (seed,), replaced=_own_clock_deletes, kinds=MILD, focus=focus)
 
 
 AREA = Area(
@@ -266,8 +269,27 @@ AREA = Area(
         _deletes_by_its_own_clock("lifecycle", 4),
         _deletes_by_its_own_clock("aborter", 4),
         _deletes_by_its_own_clock("reclaimer", 10),
-        Canary("stamp by the machine's own clock", (4,), replaced=_own_clock_stamps),
-        Canary("one name pulls all others into the future", (1,), replaced=_all_names_follow),
-        Canary("repair waits for timestamps in the future", (1,), replaced=_the_future_is_young),
+        Canary(
+            "stamp by the machine's own clock",
+            (4,),
+            replaced=_own_clock_stamps,
+            kinds=MILD,
+            focus={"not upgraded": False, "at a proxy": True},
+        ),
+        Canary(
+            "one name pulls all others into the future",
+            (1,),
+            replaced=_all_names_follow,
+            kinds=MILD,
+            focus={"not upgraded": True},
+        ),
+        Canary(
+            "repair waits for timestamps in the future",
+            (1,),
+            replaced=_the_future_is_young,
+            heal_s=90.0,
+            kinds=MILD,
+            focus={"not upgraded": True, "error_s": DAY_S, "daemons": ()},
+        ),
     ),
 )

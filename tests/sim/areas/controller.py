@@ -50,7 +50,7 @@ from scheduler.records.schema import sqlite_url
 from scheduler.records.types import ServerRecord, ServerState, SnapshotRecord, TaskRecord, VolumeRecord, VolumeState
 from tests.scheduler.lifecycle.world import GIB
 from tests.scheduler.lifecycle.world import World as Cloud
-from tests.sim.area import Area, Canary, small
+from tests.sim.area import MILD, Area, Canary, small
 from tests.sim.clients import Action, Clients
 from tests.sim.cluster import CLUSTER_KEY, Lost, Proxy, SimCluster
 from tests.sim.interruptions import Interruption
@@ -59,6 +59,23 @@ from tests.sim.world import Violation
 LEASE_S = 5.0
 TICK_S = 1.0
 FAILURES = (StoreError, OSError)
+HABITS = {
+    "all": {
+        "revert": 5,
+        "create": 2,
+        "snapshot": 1,
+        "delete": 1,
+        "decide": 3,
+        "fail over": 1,
+        "restore": 2,
+        "reconcile": 2,
+    },
+    "reverts": {"revert": 5, "decide": 1},
+    "restores": {"revert": 4, "decide": 2, "restore": 3},
+    "repairs": {"create": 5, "snapshot": 1, "delete": 1, "decide": 1, "restore": 3, "reconcile": 4},
+    "failovers": {"revert": 2, "decide": 2, "fail over": 2},
+}
+"""What the operator does, with weights. Half of the seeds draw "all"."""
 
 
 @dataclass
@@ -81,8 +98,9 @@ class Controllers(Clients):
     def __init__(self, cluster: SimCluster, random: Random) -> None:
         super().__init__(cluster, clients=1, pause_s=0.8)
         self._random = random
-        self._automatic = random.random() < 0.4
-        self._keeps_marks = random.random() < 0.7
+        self._automatic = self._world.choice("automatic failover", random.random() < 0.4)
+        self._keeps_marks = self._world.choice("pools keep marks", random.random() < 0.7)
+        self._habit = self._world.choice("habit", random.choice((*HABITS, *3 * ["all"])))
         self._nodes = [Node(number, cluster.folder / f"controller{number}" / "controller.db") for number in (0, 1)]
         self._holder = self._nodes[0]
         """The last that became active."""
@@ -203,9 +221,16 @@ class Controllers(Clients):
     # --------------------------------------------------------------------------------------------------------- operator
 
     def _actions(self) -> list[tuple[int, Action]]:
-        requests = ((5, self._revert), (2, self._create), (1, self._snapshot), (1, self._delete), (3, self._decide))
-        outages = ((1, self._fail_over), (2, self._restore), (2, self._reconcile))
-        return [*((weight, partial(self._request, draw)) for weight, draw in requests), *outages]
+        requests = {
+            "revert": self._revert,
+            "create": self._create,
+            "snapshot": self._snapshot,
+            "delete": self._delete,
+            "decide": self._decide,
+        }
+        actions: dict[str, Action] = {name: partial(self._request, draw) for name, draw in requests.items()}
+        actions |= {"fail over": self._fail_over, "restore": self._restore, "reconcile": self._reconcile}
+        return [(weight, actions[name]) for name, weight in HABITS[self._habit].items()]
 
     async def _request(self, draw: Callable[[Random, TransactionContext], object], random: Random, _: Proxy) -> None:
         if self._tools is None:
@@ -392,10 +417,36 @@ AREA = Area(
             "reconcile deletes what is forgotten",
             (3,),
             replaced=lambda: patch.object(reconcile, "_is_leftover", lambda picture, disk: True),
+            kinds=MILD,
+            focus={"habit": "repairs"},
         ),
-        Canary("pools witness nothing", (3,), replaced=lambda: patch.object(TaskGuard, "before_stage", _no_guard)),
-        Canary("a restore holds nothing", (4,), replaced=restores_hold_nothing),
-        Canary("a revert is one stage", (1,), replaced=revert_in_one_stage),
-        Canary("a replaced controller starts without the store", (4,), replaced=start_without_store),
+        Canary(
+            "pools witness nothing",
+            (3,),
+            replaced=lambda: patch.object(TaskGuard, "before_stage", _no_guard),
+            kinds=MILD,
+            focus={"habit": "restores", "pools keep marks": True},
+        ),
+        Canary(
+            "a restore holds nothing",
+            (4,),
+            replaced=restores_hold_nothing,
+            kinds=MILD,
+            focus={"habit": "restores", "pools keep marks": False},
+        ),
+        Canary(
+            "a revert is one stage",
+            (1,),
+            replaced=revert_in_one_stage,
+            kinds=MILD,
+            focus={"habit": "reverts", "pools keep marks": False},
+        ),
+        Canary(
+            "a replaced controller starts without the store",
+            (4,),
+            replaced=start_without_store,
+            kinds=MILD,
+            focus={"habit": "failovers", "automatic failover": False},
+        ),
     ),
 )

@@ -5,7 +5,7 @@ Invariants: no revoked right works after its stated delay, no acknowledged chang
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import replace
 from random import Random
@@ -20,7 +20,7 @@ from proxy.store.model import NoSuchObject, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.records.ballots import Ballots
 from proxy.store.records.stored import Record, StoredRecords
-from tests.sim.area import Area, Canary, small
+from tests.sim.area import MILD, Area, Canary, small
 from tests.sim.areas import keys_workload
 from tests.sim.cluster import Shape
 
@@ -91,32 +91,46 @@ def _grace_without_end() -> AbstractContextManager[object]:
     return patch.object(Cache, "_fall_back", fall_back)
 
 
-def _among(subjects: tuple[str, ...], bug: Callable[[], AbstractContextManager[object]]) -> Callable[[], Any]:
-    """The bug, in runs of the subjects that can show it. That spares the search the other seeds."""
-
-    @contextmanager
-    def replaced() -> Iterator[None]:
-        with patch.object(keys_workload, "SUBJECTS", subjects), bug():
-            yield
-
-    return replaced
-
-
 AREA = Area(
     keys_workload.KeysWorkload,
     busy_s=15.0,
     fault_intervals_s=(5.0, 30.0),
     shape=_shape,
     canaries=(
-        Canary("a failed write from a fast clock wins", (14,), replaced=_without_ballots),
-        Canary("a secret is only in the keyring", (1,), replaced=_among(("keyring_of_two_releases",), _without_copies)),
-        Canary("a minority grants a right", (14,), replaced=_reads_from_a_minority),
+        Canary(
+            "a failed write from a fast clock wins",
+            (1,),
+            replaced=_without_ballots,
+            kinds=MILD,
+            focus={"subject": "access_key", "machines": 3},
+        ),
+        Canary(
+            "a secret is only in the keyring",
+            (1,),
+            replaced=_without_copies,
+            kinds=MILD,
+            focus={"subject": "keyring_of_two_releases"},
+        ),
+        Canary(
+            "a minority grants a right",
+            (1,),
+            replaced=_reads_from_a_minority,
+            kinds=MILD,
+            focus={"subject": "access_key"},
+        ),
         Canary(
             "a user is removed without a majority",
-            (3,),
-            replaced=_among(("leaver",), _removes_without_a_majority),
-            shape=lambda shape: replace(shape, machines=4),
+            (1,),
+            replaced=_removes_without_a_majority,
+            kinds=MILD,
+            focus={"subject": "leaver", "machines": 4},
         ),
-        Canary("a cut-off proxy never forgets", (9,), replaced=_grace_without_end),
+        Canary(
+            "a cut-off proxy never forgets",
+            (1,),
+            replaced=_grace_without_end,
+            kinds=MILD,
+            focus={"subject": "password"},
+        ),
     ),
 )

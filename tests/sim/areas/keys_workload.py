@@ -29,9 +29,9 @@ from proxy.store.model import Conditions, NoSuchObject, PutObjectRequest, StoreE
 from proxy.store.streams import BytesBody
 from tests.proxy.s3.client import Answer
 from tests.sim.areas.keys_model import Change, Right
-from tests.sim.areas.keys_processes import Guest
 from tests.sim.clients import Action
 from tests.sim.cluster import ACCOUNT, PROJECT, Proxy, SimCluster
+from tests.sim.guests import Guest
 from tests.sim.web import Credentials, make_request, send, sign
 from tests.sim.web_clients import WebClients, must, succeeded
 from tests.sim.world import Violation, grid
@@ -95,7 +95,8 @@ class KeysWorkload(WebClients):
         directory_store._parsed.clear()  # it would outlive the run
         await super().prepare()
         must(await self.s3(self.first_proxy, "PUT", f"/{BUCKET}"))
-        self._subject = await getattr(self, "_" + self._world.stream("subject").choice(SUBJECTS))()
+        subject = self._world.choice("subject", self._world.stream("subject").choice(SUBJECTS))
+        self._subject = await getattr(self, "_" + subject)()
 
     def _actions(self) -> list[tuple[int, Action]]:
         return [(3, self._operate), (1, self._use), (3, self._use_remote)]

@@ -8,7 +8,8 @@ Invariants:
 - After healing every short-lived write is gone, and so is every delete marker that covers nothing.
 
 Besides the usual faults, the network is cut around single keys: a writer loses the key's majority, and the daemon loses the
-devices that then take the writes.
+devices that then take the writes. Such a cut takes most of a run. So in other runs only single writes miss their primaries,
+and the daemons miss the keys' handoffs throughout.
 """
 
 from __future__ import annotations
@@ -32,12 +33,14 @@ from proxy.store.names import ObjectName, account_key, container_key
 from proxy.store.replicas.locking import LEASE_MS
 from proxy.store.replicas.newest import Version
 from proxy.store.store import ObjectStore
+from storage_node.wire.operations import PutObject
 from tests.proxy.s3.client import NAMESPACE, Answer
-from tests.sim.area import Area, Canary, small
+from tests.sim.area import MILD, Area, Canary, small
 from tests.sim.areas.cuts import cut_pairs, primaries_of
 from tests.sim.areas.setting_history import History
 from tests.sim.clients import Action
 from tests.sim.cluster import ACCOUNT, Proxy, Shape, SimCluster
+from tests.sim.guests import Guest, LossyLink
 from tests.sim.web_clients import WebClients, must, succeeded
 from tests.sim.world import BASE_US, Unsettled, Violation
 
@@ -91,10 +94,12 @@ class Expiring(WebClients):
 
     def __init__(self, cluster: SimCluster, random: Random) -> None:
         super().__init__(cluster, clients=3, pause_s=1.0)
-        self._modes = random.choice(((), ("Enabled",), ("Enabled",), ("Suspended",), ("Enabled", "Suspended")))
+        modes = random.choice(((), ("Enabled",), ("Enabled",), ("Suspended",), ("Enabled", "Suspended")))
+        self._modes = self._world.choice("versioning", modes)
         self._keys = [Key(f"key{number}") for number in random.sample(range(100), 6)]
         self._days = History(NEVER_DAYS, RULES_S + LEASE_MS / 1000)
-        self._changes_rules = random.random() < 0.4
+        self._changes_rules = self._world.choice("rules change", random.random() < 0.4)
+        self._cuts = self._world.choice("cuts", random.random() < 0.5)
         self._cut_until_s = 0.0
         self._walking = trio.Event()
 
@@ -119,7 +124,7 @@ class Expiring(WebClients):
         return [
             (6, self._write),
             (8, self._read),
-            (10, self._cut_around_a_key),
+            (10, self._cut_around_a_key if self._cuts else self._write_on_handoffs),
             *([(2, self._change_rules)] if self._changes_rules else []),
         ]
 
@@ -194,6 +199,26 @@ class Expiring(WebClients):
         await trio.sleep(max(0.0, free_s - self._world.now_s))
         await self._send(proxy, key, self._body(lasting=True))
 
+    async def _write_on_handoffs(self, random: Random, proxy: Proxy) -> None:
+        """While a daemon is at work, write a key through a process that can't store on the key's primaries."""
+        with trio.move_on_after(5.0) as waiting:
+            await self._walking.wait()
+        key = random.choice(self._keys)
+        if waiting.cancelled_caught or key.free_s > self._world.now_s or key.candidates()[0].lasting:
+            return
+        guest = Guest(self._cluster, proxy, writer=200 + self._keys.index(key))
+        guest.misses = lambda operation, device: (
+            isinstance(operation, PutObject) and self._is_cut(device, operation, primary=True)
+        )
+        await self._send(guest, key, self._body(lasting=True))
+
+    def _is_cut(self, device: int, operation: Any, *, primary: bool) -> bool:
+        """Whether faults last, the operation is about a key, and the device is a primary of it (or else a handoff)."""
+        if not self._cluster.faulty or f"{BUCKET}/key".encode() not in getattr(operation, "key", b""):
+            return False
+        ring = self._cluster.ring
+        return primary == any(one.id == device for one in ring.primaries(ring.partition(operation.hash)))
+
     async def _stall_daemons(self) -> None:
         """Make the daemons wait between a listing and its deletions, and tell the clients who aim at that gap."""
         random = self._world.stream("stalls")
@@ -206,6 +231,9 @@ class Expiring(WebClients):
         while not self.stopping:
             for keeper in self._cluster.keepers.values():
                 keeper.lifecycle.pace.take = take
+                for device, replica in keeper.cluster.replicas.items():
+                    if not self._cuts and not isinstance(replica.client, LossyLink):
+                        replica.client = LossyLink(replica.client, partial(self._is_cut, device, primary=False))
             await trio.sleep(5.0)
 
     async def _read(self, random: Random, proxy: Proxy) -> None:
@@ -304,6 +332,8 @@ def _shape(shape: Shape, random: Random) -> Shape:
     )
 
 
+_ON_HANDOFFS = {"cuts": False, "rules change": False, "machines": 5}
+
 AREA = Area(
     Expiring,
     busy_s=28.0,
@@ -314,11 +344,15 @@ AREA = Area(
             "a rule's marker has the present time",
             (20,),
             replaced=partial(patch, "proxy.s3.buckets.expiration.cover_version", _marker_of_the_present),
+            kinds=MILD,
+            focus=_ON_HANDOFFS | {"versioning": ("Enabled",)},
         ),
         Canary(
             "removing a marker rewrites the listing",
             (6,),
             replaced=partial(patch.object, Expiry, "unlist_version", _unlist_everywhere),
+            kinds=MILD,
+            focus=_ON_HANDOFFS | {"versioning": ("Suspended",)},
         ),
     ),
 )

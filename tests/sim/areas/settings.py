@@ -35,7 +35,7 @@ from proxy.store.names import ACCOUNT as ACCOUNTS
 from proxy.store.names import account_key, container_key
 from proxy.store.settings import VERSIONING
 from tests.proxy.s3.client import Answer
-from tests.sim.area import Area, Canary, small
+from tests.sim.area import MILD, Area, Canary, small
 from tests.sim.areas.cuts import cut_pairs, primaries_of
 from tests.sim.areas.setting_history import History
 from tests.sim.clients import Action
@@ -62,16 +62,18 @@ class Settings(WebClients):
     def __init__(self, cluster: SimCluster, random: Random) -> None:
         super().__init__(cluster, clients=4, pause_s=1.0)
         self._rights = {kind: History("", delay_s) for kind, delay_s in (RIGHTS | ACLS).items()}
-        self._kinds = random.sample(sorted(self._rights), random.choice((1, 1, 2)))
+        self._kinds = self._world.choice("rights", random.sample(sorted(self._rights), random.choice((1, 1, 2))))
         self._buckets = {
             f"bucket{number}": {query: History("") for query in ("versioning", "encryption", "object-lock")}
-            for number in range(random.choice((1, 2)))
+            for number in range(self._world.choice("buckets", random.choice((1, 2, 5))))
         }
+        self._slow_writes = self._world.choice("slow writes", random.random() < 0.3)
+        """Writes stall often, and the workload cuts no links."""
         self._secrets = 0
         self._cut_proxy = -1
         self._changing: set[str] = set()
         self._cut_until_s = 0.0
-        self._of_writes = random.random() < 0.4
+        self._of_writes = self._world.choice("writes", random.random() < 0.4)
 
     async def prepare(self) -> None:
         """Make the buckets, give every right, and let each proxy know the owner."""
@@ -90,7 +92,11 @@ class Settings(WebClients):
 
     def _actions(self) -> list[tuple[int, Action]]:
         if self._of_writes:
-            return [(1, self._cut_around_a_name), (2, self._change_bucket), (3, self._write)]
+            return [
+                (0 if self._slow_writes else 1, self._cut_around_a_name),
+                (2, self._change_bucket),
+                (3, self._write),
+            ]
         return [(10, self._cut_around_a_name), (3, self._change_right), (2, self._try_right)]
 
     async def _cut_around_a_name(self, random: Random, proxy: Proxy) -> None:
@@ -239,9 +245,10 @@ class Settings(WebClients):
         path = f"/{bucket}/key{self._count}"
         through_s3 = random.random() < 0.7
         send = self.s3 if through_s3 else self.swift
-        outcome = await send(
-            proxy, "PUT", path, b"data", interruption=self.draw_interruption(random, interrupted, 3, (12.0,))
-        )
+        interruption = self.draw_interruption(random, interrupted, 3, (12.0,))
+        if interruption and self._slow_writes:
+            interruption = replace(interruption, kind="stall")
+        outcome = await send(proxy, "PUT", path, b"data", interruption=interruption)
         if not succeeded(outcome):
             return outcome
         settings = {query: history.possible(self._world.now_s) for query, history in self._buckets[bucket].items()}
@@ -307,6 +314,8 @@ def _shape(shape: Shape, random: Random) -> Shape:
     return replace(small(shape, random), machines=5, part_power=3, direct=direct, daemons=(), round_s=20.0)
 
 
+_SLOW_WRITES = {"writes": True, "slow writes": True, "buckets": 5}
+
 AREA = Area(
     Settings,
     busy_s=20.0,
@@ -322,13 +331,33 @@ AREA = Area(
     fault_intervals_s=(8.0, 30.0, 30.0),
     shape=_shape,
     canaries=(
-        Canary("a minority confirms a bucket's settings", (1,), replaced=_minority_confirms_buckets),
-        Canary("a minority confirms an account's settings", (24,), replaced=_minority_confirms_accounts),
-        Canary("a repeated PutBucketVersioning returns at once", (9,), replaced=_repetition_returns_at_once),
+        Canary(
+            "a minority confirms a bucket's settings",
+            (1,),
+            replaced=_minority_confirms_buckets,
+            kinds=MILD,
+            focus={"writes": False, "rights": ["policy"]},
+        ),
+        Canary(
+            "a minority confirms an account's settings",
+            (24,),
+            replaced=_minority_confirms_accounts,
+            kinds=MILD,
+            focus={"writes": False, "rights": ["account-key"]},
+        ),
+        Canary(
+            "a repeated PutBucketVersioning returns at once",
+            (9,),
+            replaced=_repetition_returns_at_once,
+            kinds=MILD,
+            focus=_SLOW_WRITES,
+        ),
         Canary(
             "a slow write is not checked again",
             (6,),
             replaced=partial(patch.object, Admission, "_check_settings", _nothing),
+            kinds=MILD,
+            focus=_SLOW_WRITES,
         ),
     ),
 )

@@ -6,13 +6,28 @@ from dataclasses import replace
 from random import Random
 
 from tests.sim import canaries
-from tests.sim.area import Area, Canary
+from tests.sim.area import MILD, Area, Canary
 from tests.sim.cluster import Shape, SimCluster
-from tests.sim.workload import Workload
+from tests.sim.workload import PLAIN, Workload
 
 _BLACKOUTS = ("all machines lose power",)
-_CUTS = ("the network is cut in two",)
-_MILD = ("connections are reset",)
+_CUTS = ("a machine is cut off",)
+_PLAIN = {
+    "machines": 4,
+    "zones": 3,
+    "part_power": 2,
+    "together": False,
+    "moves": False,
+    "skew_max_s": 0.5,
+    "round_s": 10.0,
+    "fault_interval_s": 10.0,
+    "names": 12,
+    "kinds of names": PLAIN,
+    "passing containers": 0,
+    "puts on handoffs": False,
+}
+"""A small cluster that mostly has a majority, and nothing that takes long to heal."""
+_HEAL_S = 200.0
 
 
 def _workload(cluster: SimCluster, random: Random) -> Workload:
@@ -25,10 +40,6 @@ def _shape(shape: Shape, random: Random) -> Shape:
     return shape if random.random() < 0.25 else replace(shape, machines=4, zones=3, part_power=2)
 
 
-def _moving(shape: Shape) -> Shape:
-    return replace(shape, moves=True, together=False)
-
-
 AREA = Area(
     _workload,
     busy_s=60.0,
@@ -36,11 +47,46 @@ AREA = Area(
     fault_intervals_s=(2.0, 4.0, 10.0),
     shape=_shape,
     canaries=(
-        Canary("acknowledge before fdatasync", (1,), canaries.acknowledge_before_sync, kinds=_BLACKOUTS),
-        Canary("drop a tombstone early", (1,), canaries.drop_tombstones_early, kinds=_CUTS),
-        Canary("forget a handoff early", (1,), canaries.forget_handoffs_early, kinds=_CUTS),
-        Canary("ignore the newer ring", (1,), canaries.ignore_newer_rings, shape=_moving),
-        Canary("an earlier container's object", (1,), replaced=canaries.any_container_is_home, kinds=_MILD),
-        Canary("one replica is enough", (1,), replaced=canaries.one_is_enough, kinds=_CUTS),
+        Canary(
+            "acknowledge before fdatasync",
+            (1,),
+            canaries.acknowledge_before_sync,
+            kinds=_BLACKOUTS,
+            focus=_PLAIN | {"survivals": ("none",)},
+            heal_s=_HEAL_S,
+        ),
+        Canary(
+            "drop a tombstone early", (1,), canaries.drop_tombstones_early, kinds=_CUTS, focus=_PLAIN, heal_s=_HEAL_S
+        ),
+        Canary(
+            "forget a handoff early",
+            (1,),
+            canaries.forget_handoffs_early,
+            kinds=MILD,
+            focus=_PLAIN | {"machines": 5, "puts on handoffs": True},
+            heal_s=_HEAL_S,
+        ),
+        Canary(
+            "ignore the newer ring",
+            (1,),
+            canaries.ignore_newer_rings,
+            kinds=MILD,
+            focus=_PLAIN | {"moves": True},
+            heal_s=_HEAL_S,
+        ),
+        Canary(
+            "an earlier container's object",
+            (1,),
+            replaced=canaries.any_container_is_home,
+            kinds=MILD,
+            focus=_PLAIN | {"passing containers": 2, "names": 4},
+        ),
+        Canary(
+            "one replica is enough",
+            (1,),
+            replaced=canaries.one_is_enough,
+            kinds=_CUTS,
+            focus=_PLAIN | {"names": 4, "direct": (True, True, True)},
+        ),
     ),
 )

@@ -2,28 +2,34 @@
 
 Clients do not wait for a request that is interrupted: they give up on it and go on through another proxy. So the retry or
 the abort arrives while the first request still stalls. Each seed interrupts mostly one kind of request, its focus. A run has
-a bucket that stays, with or without versions and object lock, and may have one that comes and goes. The invariants are in
-uploads_model.py.
+a bucket that stays, with or without versions and object lock, and may have one that comes and goes. In some runs the
+replicas of the objects, or of the listing of versions, are split (splits.py). The invariants are in uploads_model.py.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
+from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from functools import partial
 from random import Random
+from typing import Any
 
 import trio
 
+from proxy.store.names import container_key
+from proxy.store.version_names import versions_container
+from storage_node.wire.operations import PutObject, Space
 from tests.proxy.s3.client import Answer
-from tests.sim.area import Area, Canary, small
+from tests.sim.area import MILD, Area, Canary, small
 from tests.sim.areas import uploads_canaries as canaries
 from tests.sim.areas.uploads_model import Devices, History, Write
 from tests.sim.areas.uploads_strikes import Strike, planned, strikes
 from tests.sim.clients import Action
-from tests.sim.cluster import Proxy, Shape, SimCluster
+from tests.sim.cluster import ACCOUNT, Proxy, Shape, SimCluster
 from tests.sim.interruptions import Interruption
+from tests.sim.splits import Side, Split
 from tests.sim.web_clients import WebClients, must, succeeded
 from tests.sim.world import Violation
 
@@ -33,6 +39,11 @@ RETAINED = {"x-amz-object-lock-mode": "COMPLIANCE", "x-amz-object-lock-retain-un
 VERSIONING = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
 WRITES = {"complete": 3, "part": 1, "create bucket": 2, "delete bucket": 1, "overwrite": 2, "abort": 4}
 """About how many objects each kind of request writes until it has taken effect."""
+TROUBLES = {
+    "complete": ("stalls", "stalls", "cuts", "cuts", "split objects", "split listing"),
+    "overwrite": ("cuts", "split objects"),
+}
+"""What a seed may do to the requests of its focus. The other kinds stall."""
 WAITS_PER_WRITE = 6
 PATIENCE_S = 1.2
 """How long a client waits for an interrupted request: a little longer than a claim lasts."""
@@ -56,14 +67,25 @@ class Uploads(WebClients):
 
     def __init__(self, cluster: SimCluster, random: Random) -> None:
         super().__init__(cluster, clients=2, pause_s=0.6)
-        self._focus = random.choice(("complete", "complete", "part", "bucket", "overwrite"))
-        self._mode = random.choice(
-            ("versions", "lock") if self._focus == "part" else ("plain", "plain", "versions", "lock")
+        choice = self._world.choice
+        self._focus = choice(
+            "request", random.choice(("complete", "complete", "complete", "part", "bucket", "overwrite"))
         )
-        self._cycles = self._focus == "bucket" or (self._focus == "complete" and random.random() < 0.2)
-        self._cuts = self._focus == "overwrite" or (self._focus == "complete" and random.random() < 0.5)
+        self._trouble = choice("trouble", random.choice(TROUBLES.get(self._focus, ("stalls",))))
+        needs_versions = self._focus == "part" or self._trouble == "split listing"
+        self._mode = choice(
+            "mode", random.choice(("versions", "lock", *(() if needs_versions else ("plain", "plain"))))
+        )
+        self._cycles = self._focus == "bucket" or choice("cycles", self._focus == "complete" and random.random() < 0.2)
+        self._deletions = choice("share of deletions", random.choice((0.1, 0.4, 0.9)))
+        """Of the requests for the passing bucket that may be interrupted."""
+        self._cuts = self._trouble == "cuts"
+        self._split = Split(cluster, random, self._is_split) if self._trouble.startswith("split") else None
+        self._listing = cluster.ring.hash_key(container_key(ACCOUNT, versions_container(STAYING[1:].encode())))
         self._cycling = False
         self._paths = [f"{STAYING}/a", f"{PASSING if self._cycles else STAYING}/b"]
+        if self._trouble == "split objects":  # so that the expirer often comes before the next write
+            self._paths += [f"{STAYING}/{name}" for name in "cdef"]
         self._histories: dict[str, History] = defaultdict(History)
         self._retained: set[str] = set()
         self._uploads: list[Upload] = []
@@ -81,7 +103,7 @@ class Uploads(WebClients):
     async def run(self) -> None:
         """Run the clients, and inspect the devices meanwhile."""
         self._world.nursery.start_soon(self._inspect)
-        with strikes():
+        with strikes(), self._split.lasting() if self._split else nullcontext():
             async with trio.open_nursery() as self._behind:
                 await super().run()
 
@@ -108,7 +130,7 @@ class Uploads(WebClients):
 
     async def _send(self, random: Random, proxy: Proxy, kind: str, request: Request) -> Proxy:
         """Send a request, perhaps interrupted. Returns the proxy to go on with: another one if the client gave up."""
-        chance = 0.8 if kind.endswith(self._focus) else 0.05
+        chance = 0.8 if kind.endswith(self._focus) and self._trouble != "split objects" else 0.05
         if not self._cluster.faulty or (self._cuts and self._cluster.net.cut) or random.random() >= chance:
             await request(None)
             return proxy
@@ -117,7 +139,13 @@ class Uploads(WebClients):
         interruption = Interruption(how, random.randint(1, WAITS_PER_WRITE * WRITES[kind]), seconds)
         strike = partial(self._cluster.interrupt, proxy.process, interruption)
         after_row = how != "cut" and random.random() < 0.75
-        at_write = Strike(after_row, random.randint(1, WRITES[kind]) + (kind == "complete" and not after_row), strike)
+        count = random.randint(1, WRITES[kind]) + (kind == "complete" and not after_row)
+        if after_row and kind == "create bucket":
+            at_write = Strike(after_row, 1, strike, Space.ACCOUNT)
+        elif kind == "complete" and self._trouble == "split listing":
+            at_write = Strike(after_row, max(count, 3), strike)  # mostly once the version is stored
+        else:
+            at_write = Strike(after_row, count, strike)
 
         async def struck() -> None:
             planned.set(at_write)
@@ -127,6 +155,16 @@ class Uploads(WebClients):
         await trio.sleep(PATIENCE_S)
         others = [other for _, other in sorted(self._cluster.proxies.items()) if other is not proxy]
         return random.choice(others or [proxy])
+
+    def _is_split(self, side: Side, operation: Any) -> bool:
+        """The minority's side of an object is lost only at the write: most requests end early if they can't read."""
+        if self._trouble == "split listing":
+            return getattr(operation, "hash", b"") == self._listing
+        is_object = getattr(operation, "key", b"").startswith(f"/{ACCOUNT}{STAYING}/".encode())
+        return is_object and (side == "majority" or isinstance(operation, PutObject))
+
+    def _on(self, side: Side, proxy: Proxy) -> Proxy:
+        return self._split.on(side, proxy) if self._split else proxy
 
     def _value(self) -> bytes:
         self._values += 1
@@ -169,11 +207,13 @@ class Uploads(WebClients):
         document = f"<CompleteMultipartUpload>{rows}</CompleteMultipartUpload>".encode()
         value = b"".join(upload.bodies[number - 1] for number, _ in named)
         headers = {"if-none-match": "*"} if random.random() < 0.1 else {}
+        at_minority = random.random() < (0.7 if (self._focus, self._trouble) == ("complete", "split objects") else 0.1)
+        side: Side = "minority" if at_minority else "majority" if self._trouble == "split listing" else "both"
 
         async def request(interruption: Interruption | None) -> None:
             write = self._begin_write(upload.path, value)
             answer = await self.s3(
-                proxy,
+                self._on(side, proxy),
                 "POST",
                 upload.path,
                 document,
@@ -187,17 +227,25 @@ class Uploads(WebClients):
                 self._uploads.remove(upload)
 
         other = await self._send(random, proxy, "complete", request)
-        if other is not proxy:
+        if other is not proxy or (at_minority and self._split):
+            if random.random() < (0.8 if self._trouble == "split listing" else 0.1):
+                await self._overwrite(random, other, upload.path)
             await random.choice((self._abort, self._abort, self._complete))(random, other, upload)
 
     async def _abort(self, random: Random, proxy: Proxy, upload: Upload | None = None) -> None:
         upload = upload or (self._uploads[0] if self._uploads else None)
         if upload is None:
             return
+        side: Side = "minority" if random.random() < (0.8 if self._trouble == "split listing" else 0.2) else "majority"
 
         async def request(interruption: Interruption | None) -> None:
             ended = await self.s3(
-                proxy, "DELETE", upload.path, query=upload.query, interruption=interruption, what="abort"
+                self._on(side, proxy),
+                "DELETE",
+                upload.path,
+                query=upload.query,
+                interruption=interruption,
+                what="abort",
             )
             if isinstance(ended, Answer) and ended.status < 500 and upload in self._uploads:
                 self._uploads.remove(upload)
@@ -223,10 +271,13 @@ class Uploads(WebClients):
 
     async def _overwrite(self, random: Random, proxy: Proxy, path: str = "") -> None:
         path, value, send = path or random.choice(self._paths), self._value(), random.choice((self.s3, self.swift))
+        side: Side = "minority" if self._focus == "overwrite" and random.random() < 0.7 else "both"
 
         async def request(interruption: Interruption | None) -> None:
             write = self._begin_write(path, value)
-            self._end_write(path, write, await send(proxy, "PUT", path, value, interruption=interruption))
+            self._end_write(
+                path, write, await send(self._on(side, proxy), "PUT", path, value, interruption=interruption)
+            )
 
         await self._send(random, proxy, "overwrite", request)
 
@@ -255,14 +306,14 @@ class Uploads(WebClients):
             return
         self._cycling = True
         await self._delete(random, proxy, self._paths[1])
-        if random.random() < 0.4:
+        if random.random() < self._deletions:
             proxy = await self._send(random, proxy, "delete bucket", partial(request, "DELETE", proxy))
         else:
             await request("DELETE", proxy, None)
             proxy = await self._send(random, proxy, "create bucket", partial(request, "PUT", proxy))
         await request("PUT", proxy, None)
         await self._upload(random, proxy, self._paths[1])
-        await trio.sleep(random.choice((0.0, 1.5, 1.5)))
+        await trio.sleep(random.choice((0.0, 2.0, 2.0)))
         self._cycling = False
 
     async def _read(self, random: Random, proxy: Proxy) -> None:
@@ -300,9 +351,16 @@ class Uploads(WebClients):
 def _shape(shape: Shape, random: Random) -> Shape:
     daemons = ("auditor", "expirer", "aborter")
     return replace(
-        small(shape, random), daemons=daemons, upload_age_s=20.0, claim_s=1.0, skew_max_s=random.choice((0.5, 20.0))
+        small(shape, random),
+        daemons=daemons,
+        expirer_s=random.choice((2.0, 10.0, 30.0)),
+        upload_age_s=20.0,
+        claim_s=1.0,
+        skew_max_s=random.choice((0.5, 20.0)),
     )
 
+
+_COMPLETIONS = {"request": "complete", "cycles": False}
 
 AREA = Area(
     Uploads,
@@ -310,10 +368,54 @@ AREA = Area(
     fault_intervals_s=(8.0, 30.0),
     shape=_shape,
     canaries=(
-        Canary("CreateBucket deletes parts", (46,), replaced=canaries.creation_drops_parts),
-        Canary("DeleteBucket deletes parts", (18,), replaced=canaries.deletion_drops_parts),
-        Canary("an abort asks a majority", (14,), replaced=canaries.abort_asks_a_majority),
-        Canary("a completion is not fenced", (19,), replaced=canaries.completion_is_not_fenced),
-        Canary("a late part asks the newest version", (9,), replaced=canaries.late_part_asks_the_newest_version),
+        Canary(
+            "CreateBucket deletes parts",
+            (1,),
+            replaced=canaries.creation_drops_parts,
+            kinds=MILD,
+            focus={"request": "bucket", "share of deletions": 0.1},
+        ),
+        Canary(
+            "DeleteBucket deletes parts",
+            (1,),
+            replaced=canaries.deletion_drops_parts,
+            kinds=MILD,
+            focus={"request": "bucket", "share of deletions": 0.9},
+        ),
+        Canary(
+            "an abort asks a majority",
+            (1,),
+            replaced=canaries.abort_asks_a_majority,
+            kinds=MILD,
+            focus=_COMPLETIONS | {"trouble": "split objects", "mode": "plain"},
+        ),
+        Canary(
+            "a completion is not fenced",
+            (1,),
+            replaced=canaries.completion_is_not_fenced,
+            kinds=MILD,
+            focus=_COMPLETIONS | {"trouble": "stalls"},
+        ),
+        Canary(
+            "a late part asks the newest version",
+            (1,),
+            replaced=canaries.late_part_asks_the_newest_version,
+            kinds=MILD,
+            focus={"request": "part"},
+        ),
+        Canary(
+            "a failed overwrite frees the parts",
+            (1,),
+            replaced=canaries.one_replica_replaces_an_object,
+            kinds=MILD,
+            focus={"request": "overwrite", "trouble": "split objects", "mode": "plain", "expirer_s": 2.0},
+        ),
+        Canary(
+            "a degraded listing of versions is trusted",
+            (1,),
+            replaced=canaries.degraded_listing_is_trusted,
+            kinds=MILD,
+            focus=_COMPLETIONS | {"trouble": "split listing"},
+        ),
     ),
 )

@@ -7,12 +7,20 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from typing import Any
 from unittest.mock import patch
 
+import trio
+
 from proxy.s3.buckets.buckets import Buckets
 from proxy.s3.objects.upload_store import Upload, UploadStore
+from proxy.store import leftover_segments, part_owners
 from proxy.store.containers import Containers
-from proxy.store.model import ListQuery, NoSuchContainer, NoSuchObject
+from proxy.store.model import ListQuery, NoSuchContainer, NoSuchObject, Unavailable
+from proxy.store.names import ObjectName
 from proxy.store.object_commits import Commits
+from proxy.store.part_owners import PartOwners, certain_rows
+from proxy.store.replicas.newest import Version, find_certainly
 from proxy.store.upload_names import parts_container
+from proxy.store.version_names import versions_container
+from storage_node.timestamp import TIMESTAMP_MAX
 
 
 async def _drop_parts(uploads: UploadStore, account: str, bucket: bytes) -> None:
@@ -27,13 +35,12 @@ def creation_drops_parts() -> Iterator[None]:
     create_bucket, create_container, created = Buckets.create_bucket, Containers.create_container, set()
 
     async def note(self: Containers, account: str, container: bytes, metadata: Any) -> bool:
-        created.add((self, container))
+        created.add((trio.lowlevel.current_task(), container))
         return await create_container(self, account, container, metadata)
 
     async def create(self: Buckets, call: Any) -> Any:
-        created.discard((self._store.containers, call.bucket))
         response = await create_bucket(self, call)
-        if (self._store.containers, call.bucket) in created:
+        if (trio.lowlevel.current_task(), call.bucket) in created:
             await _drop_parts(self._uploads, call.account, call.bucket)
         return response
 
@@ -91,3 +98,37 @@ def late_part_asks_the_newest_version() -> AbstractContextManager[object]:
         return False
 
     return patch.object(UploadStore, "settle_part", settle_part)
+
+
+@contextmanager
+def one_replica_replaces_an_object() -> Iterator[None]:
+    """An object counts as replaced once any replica has a newer write."""
+
+    async def find(cluster: Any, key: bytes, *, everywhere: bool = False) -> Version:
+        return await find_certainly(cluster, key)
+
+    with patch.object(leftover_segments, "find_settled", find), patch.object(part_owners, "find_settled", find):
+        yield
+
+
+@contextmanager
+def degraded_listing_is_trusted() -> Iterator[None]:
+    """Where no majority lists the versions, those that a minority lists and the newest are taken for all."""
+    stored_versions = PartOwners._stored_versions
+
+    async def rows(containers: Containers, account: str, container: bytes, prefix: bytes) -> Any:
+        with suppress(Unavailable):
+            return await certain_rows(containers, account, container, prefix)
+        with suppress(NoSuchContainer):
+            return (await containers.list_objects(account, container, ListQuery(prefix))).items
+        return []
+
+    async def versions(self: PartOwners, target: ObjectName, *more: Any) -> dict[bytes, bool]:
+        try:
+            await certain_rows(self._containers, target.account, versions_container(target.container), target.name)
+        except Unavailable:
+            return dict.fromkeys(await self._walk(target, TIMESTAMP_MAX, TIMESTAMP_MAX), True)
+        return await stored_versions(self, target, *more)
+
+    with patch.object(part_owners, "certain_rows", rows), patch.object(PartOwners, "_stored_versions", versions):
+        yield

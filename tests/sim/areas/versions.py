@@ -16,11 +16,11 @@ from proxy.store.version_names import versions_container
 from proxy.store.versions import Versions
 from storage_node.cluster_time import LocalTime, MajorityTime
 from tests.sim import canaries
-from tests.sim.area import Area, Canary, small
+from tests.sim.area import MILD, Area, Canary, small
 from tests.sim.cluster import Shape, SimCluster
 from tests.sim.version_workload import VersionWorkload
 
-_MILD = ("connections are reset",)
+_FAR_AHEAD = {"skew_max_s": 300.0, "reclaim_age_s": 1500.0}
 
 
 def _workload(cluster: SimCluster, random: Random) -> VersionWorkload:
@@ -31,10 +31,6 @@ def _workload(cluster: SimCluster, random: Random) -> VersionWorkload:
 def _shape(shape: Shape, random: Random) -> Shape:
     """One seed in ten gets a large cluster, whose ring may change."""
     return shape if random.random() < 0.1 else replace(small(shape, random), daemons=("auditor", "reclaimer"))
-
-
-def _far_ahead(shape: Shape) -> Shape:
-    return replace(shape, skew_max_s=300.0, reclaim_age_s=1500.0)
 
 
 @contextmanager
@@ -73,8 +69,8 @@ AREA = Area(
     fault_intervals_s=(2.0, 6.0),
     shape=_shape,
     canaries=(
-        Canary("keep the newest version only", (1,), canaries.keep_the_newest_version_only, kinds=_MILD),
-        Canary("one clock ends a lock", (4,), replaced=_trust_the_fastest_clock, kinds=_MILD, shape=_far_ahead),
+        Canary("keep the newest version only", (1,), canaries.keep_the_newest_version_only, kinds=MILD),
+        Canary("one clock ends a lock", (4,), replaced=_trust_the_fastest_clock, kinds=MILD, focus=_FAR_AHEAD),
         Canary("the first version lists a deleted null version", (1,), replaced=_skip_a_missing_listing),
         Canary("a deletion misses that versioning began", (3,), replaced=_forget_late_deletions),
     ),

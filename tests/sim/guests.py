@@ -24,6 +24,8 @@ class Guest(Proxy):
     def __init__(self, site: SimCluster, host: Proxy, writer: int, error_s: int = 0) -> None:
         self.lost: Collection[int] = ()
         """The devices that it does not reach."""
+        self.misses: Callable[[Any, int], bool] = lambda operation, device: False
+        """Whether an operation does not reach a device that others do."""
         self._strike: Callable[[Any], bool] = lambda _: False
         self._lost_then = self.lost
         cluster = copy.copy(host.cluster)
@@ -47,22 +49,34 @@ class Guest(Proxy):
             self.lost, self._lost_then = {*self.lost, *self._lost_then}, ()
 
 
-class _Link:
-    """A guest's way to one device. Releases of locks get through: else every failure would hold up others for a lease."""
+class LossyLink:
+    """A way to one device that some operations don't get through."""
 
-    def __init__(self, guest: Guest, device: int, client: DeviceClient) -> None:
-        self._guest, self._device, self._client = guest, device, client
+    def __init__(self, client: DeviceClient, loses: Callable[[Any], bool]) -> None:
+        self._client, self._loses = client, loses
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._client, name)
+
+    def submit(self, operation: Any, on_answer: Callable[[Any], None], *rest: Any) -> None:
+        """Releases of locks get through: else every failure would hold up others for a lease."""
+        if self._loses(operation) and not isinstance(operation, UnlockObject):
+            on_answer(ROUTES[type(operation)].answer(Status.UNREACHABLE))
+        else:
+            self._client.submit(operation, on_answer, *rest)
+
+
+class _Link(LossyLink):
+    """A guest's way to one device."""
+
+    def __init__(self, guest: Guest, device: int, client: DeviceClient) -> None:
+        super().__init__(client, self._is_lost)
+        self._guest, self._device = guest, device
 
     @property
     def connected(self) -> bool:
         return self._device not in self._guest.lost and self._client.connected
 
-    def submit(self, operation: Any, on_answer: Callable[[Any], None], *rest: Any) -> None:
+    def _is_lost(self, operation: Any) -> bool:
         self._guest.before(operation)
-        if self._device in self._guest.lost and not isinstance(operation, UnlockObject):
-            on_answer(ROUTES[type(operation)].answer(Status.UNREACHABLE))
-        else:
-            self._client.submit(operation, on_answer, *rest)
+        return self._device in self._guest.lost or self._guest.misses(operation, self._device)
