@@ -100,6 +100,8 @@ class Expiring(WebClients):
         self._days = History(NEVER_DAYS, RULES_S + LEASE_MS / 1000)
         self._changes_rules = self._world.choice("rules change", random.random() < 0.4)
         self._cuts = self._world.choice("cuts", random.random() < 0.5)
+        self._late_s = self._world.choice("late_s", random.choice((0.0, 9.0)))
+        """How long a write on handoffs stalls before it is listed."""
         self._cut_until_s = 0.0
         self._walking = trio.Event()
 
@@ -110,9 +112,13 @@ class Expiring(WebClients):
         must(await self.s3(proxy, "PUT", f"/{BUCKET}"))
         for key in self._keys:
             must(await self._send(proxy, key, self._body(lasting=False)))
+        marked = self._world.choice("lone markers", random.choice((0, 0, 2, 5)))
         for mode in self._modes:
             must(await self.s3(proxy, "PUT", f"/{BUCKET}", VERSIONS.format(mode).encode(), query="versioning"))
-            for key in random.sample(self._keys, 3):
+            for key in self._keys[:marked] if mode == "Enabled" else ():
+                must(await self._send(proxy, key, None))
+                must(await self.s3(proxy, "DELETE", f"/{BUCKET}/{key.name}", query="versionId=null"))
+            for key in random.sample(self._keys[marked:], min(3, len(self._keys) - marked)):
                 must(await self._send(proxy, key, self._body(lasting=False)))
         await trio.sleep(3 * DAY_S)  # the rules meet objects that are older than they are
         for _, other in sorted(self._cluster.proxies.items()):
@@ -210,6 +216,13 @@ class Expiring(WebClients):
         guest.misses = lambda operation, device: (
             isinstance(operation, PutObject) and self._is_cut(device, operation, primary=True)
         )
+        list_written = guest.store.versions.list_written
+
+        async def list_late(*arguments: Any, **keywords: Any) -> bool:
+            await trio.sleep(self._late_s)
+            return await list_written(*arguments, **keywords)
+
+        guest.store.versions.list_written = list_late
         await self._send(guest, key, self._body(lasting=True))
 
     def _is_cut(self, device: int, operation: Any, *, primary: bool) -> bool:
@@ -345,14 +358,15 @@ AREA = Area(
             (20,),
             replaced=partial(patch, "proxy.s3.buckets.expiration.cover_version", _marker_of_the_present),
             kinds=MILD,
-            focus=_ON_HANDOFFS | {"versioning": ("Enabled",)},
+            focus=_ON_HANDOFFS | {"versioning": ("Enabled",), "lone markers": 0},
         ),
         Canary(
             "removing a marker rewrites the listing",
             (6,),
             replaced=partial(patch.object, Expiry, "unlist_version", _unlist_everywhere),
             kinds=MILD,
-            focus=_ON_HANDOFFS | {"versioning": ("Suspended",)},
+            focus=_ON_HANDOFFS | {"versioning": ("Enabled", "Suspended"), "lone markers": 5, "late_s": 9.0},
+            heal_s=150.0,
         ),
     ),
 )

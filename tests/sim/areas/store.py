@@ -27,11 +27,13 @@ _PLAIN = {
     "puts on handoffs": False,
 }
 """A small cluster that mostly has a majority, and nothing that takes long to heal."""
+_BUSY = _PLAIN | {"clients": 4, "pause_s": 0.5, "names": 4}
 _HEAL_S = 200.0
 
 
 def _workload(cluster: SimCluster, random: Random) -> Workload:
-    clients, pause_s = random.choice((2, 4, 6)), random.choice((0.5, 1.5))
+    clients = cluster.world.choice("clients", random.choice((2, 4, 6)))
+    pause_s = cluster.world.choice("pause_s", random.choice((0.5, 1.5)))
     return Workload(cluster, random, clients=clients, pause_s=pause_s)
 
 
@@ -56,7 +58,7 @@ AREA = Area(
             heal_s=_HEAL_S,
         ),
         Canary(
-            "drop a tombstone early", (1,), canaries.drop_tombstones_early, kinds=_CUTS, focus=_PLAIN, heal_s=_HEAL_S
+            "drop a tombstone early", (1,), canaries.drop_tombstones_early, kinds=_CUTS, focus=_BUSY, heal_s=_HEAL_S
         ),
         Canary(
             "forget a handoff early",
@@ -79,14 +81,14 @@ AREA = Area(
             (1,),
             replaced=canaries.any_container_is_home,
             kinds=MILD,
-            focus=_PLAIN | {"passing containers": 2, "names": 4},
+            focus=_PLAIN | {"passing containers": 2, "names": 30},
         ),
         Canary(
             "one replica is enough",
             (1,),
             replaced=canaries.one_is_enough,
             kinds=_CUTS,
-            focus=_PLAIN | {"names": 4, "direct": (True, True, True)},
+            focus=_BUSY | {"direct": (True, True, True)},
         ),
     ),
 )

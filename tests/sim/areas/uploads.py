@@ -84,7 +84,7 @@ class Uploads(WebClients):
         self._listing = cluster.ring.hash_key(container_key(ACCOUNT, versions_container(STAYING[1:].encode())))
         self._cycling = False
         self._paths = [f"{STAYING}/a", f"{PASSING if self._cycles else STAYING}/b"]
-        if self._trouble == "split objects":  # so that the expirer often comes before the next write
+        if self._split:  # so that a key is often left alone until its parts are looked at
             self._paths += [f"{STAYING}/{name}" for name in "cdef"]
         self._histories: dict[str, History] = defaultdict(History)
         self._retained: set[str] = set()
@@ -99,6 +99,8 @@ class Uploads(WebClients):
         must(await self.s3(self.first_proxy, "PUT", STAYING, headers=WITH_LOCK if self._mode == "lock" else {}))
         if self._mode == "versions":
             must(await self.s3(self.first_proxy, "PUT", STAYING, VERSIONING, query="versioning"))
+        if self._trouble == "split listing":  # all its replicas exist before the split
+            must(await self.s3(self.first_proxy, "PUT", f"{STAYING}/first"))
 
     async def run(self) -> None:
         """Run the clients, and inspect the devices meanwhile."""
@@ -141,9 +143,9 @@ class Uploads(WebClients):
         after_row = how != "cut" and random.random() < 0.75
         count = random.randint(1, WRITES[kind]) + (kind == "complete" and not after_row)
         if after_row and kind == "create bucket":
-            at_write = Strike(after_row, 1, strike, Space.ACCOUNT)
-        elif kind == "complete" and self._trouble == "split listing":
-            at_write = Strike(after_row, max(count, 3), strike)  # mostly once the version is stored
+            at_write = Strike(after_row, 1, strike, lambda row: row.space == Space.ACCOUNT)
+        elif after_row and kind == "complete" and self._trouble == "split listing":
+            at_write = Strike(after_row, 1, strike, lambda row: row.hash == self._listing)
         else:
             at_write = Strike(after_row, count, strike)
 
@@ -230,7 +232,8 @@ class Uploads(WebClients):
         if other is not proxy or (at_minority and self._split):
             if random.random() < (0.8 if self._trouble == "split listing" else 0.1):
                 await self._overwrite(random, other, upload.path)
-            await random.choice((self._abort, self._abort, self._complete))(random, other, upload)
+            retries = random.random() < (0.15 if self._split else 0.33)
+            await (self._complete if retries else self._abort)(random, other, upload)
 
     async def _abort(self, random: Random, proxy: Proxy, upload: Upload | None = None) -> None:
         upload = upload or (self._uploads[0] if self._uploads else None)

@@ -14,7 +14,7 @@ from typing import Any
 from unittest.mock import patch
 
 from proxy.store.replicas.quorum import WriteResult, write
-from storage_node.wire.operations import PutRow, Space
+from storage_node.wire.operations import PutRow
 
 _WRITERS = ("replicas.quorum", "replicas.locking", "object_commits", "containers")
 
@@ -27,8 +27,8 @@ class Strike:
     """It strikes after a row is written; otherwise before an object or a container is."""
     countdown: int
     strike: Callable[[], Awaitable[None]]
-    space: Space | None = None
-    """Only rows of this space count."""
+    counts: Callable[[PutRow], bool] = bool
+    """Which rows count; by default all."""
 
     async def reach(self, *, after_row: bool) -> None:
         """Count one such moment."""
@@ -46,7 +46,7 @@ async def _write(cluster: Any, placement: Any, operation: Any, *arguments: Any, 
     if strike is not None and not is_row:
         await strike.reach(after_row=False)
     result = await write(cluster, placement, operation, *arguments, **keywords)
-    if strike is not None and is_row and strike.space in (None, operation.space):
+    if strike is not None and is_row and strike.counts(operation):
         await strike.reach(after_row=True)
     return result
 

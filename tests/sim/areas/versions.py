@@ -20,11 +20,13 @@ from tests.sim.area import MILD, Area, Canary, small
 from tests.sim.cluster import Shape, SimCluster
 from tests.sim.version_workload import VersionWorkload
 
-_FAR_AHEAD = {"skew_max_s": 300.0, "reclaim_age_s": 1500.0}
+_BUSY = {"clients": 4, "pause_s": 0.7}
+_FAR_AHEAD = _BUSY | {"machines": 3, "moves": False, "zones": 3, "skew_max_s": 300.0, "reclaim_age_s": 1500.0}
 
 
 def _workload(cluster: SimCluster, random: Random) -> VersionWorkload:
-    clients, pause_s = random.choice((2, 3, 4)), random.choice((0.7, 1.5))
+    clients = cluster.world.choice("clients", random.choice((2, 3, 4)))
+    pause_s = cluster.world.choice("pause_s", random.choice((0.7, 1.5)))
     return VersionWorkload(cluster, random, clients=clients, pause_s=pause_s)
 
 
@@ -71,7 +73,13 @@ AREA = Area(
     canaries=(
         Canary("keep the newest version only", (1,), canaries.keep_the_newest_version_only, kinds=MILD),
         Canary("one clock ends a lock", (4,), replaced=_trust_the_fastest_clock, kinds=MILD, focus=_FAR_AHEAD),
-        Canary("the first version lists a deleted null version", (1,), replaced=_skip_a_missing_listing),
-        Canary("a deletion misses that versioning began", (3,), replaced=_forget_late_deletions),
+        Canary(
+            "the first version lists a deleted null version",
+            (1,),
+            replaced=_skip_a_missing_listing,
+            kinds=MILD,
+            focus=_BUSY,
+        ),
+        Canary("a deletion misses that versioning began", (3,), replaced=_forget_late_deletions, kinds=MILD),
     ),
 )
