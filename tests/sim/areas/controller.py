@@ -415,14 +415,14 @@ AREA = Area(
     canaries=(
         Canary(
             "reconcile deletes what is forgotten",
-            (3,),
+            (2,),
             replaced=lambda: patch.object(reconcile, "_is_leftover", lambda picture, disk: True),
             kinds=MILD,
             focus={"habit": "repairs"},
         ),
         Canary(
             "pools witness nothing",
-            (3,),
+            (1,),
             replaced=lambda: patch.object(TaskGuard, "before_stage", _no_guard),
             kinds=MILD,
             focus={"habit": "restores", "pools keep marks": True},
@@ -443,7 +443,7 @@ AREA = Area(
         ),
         Canary(
             "a replaced controller starts without the store",
-            (4,),
+            (1,),
             replaced=start_without_store,
             kinds=MILD,
             focus={"habit": "failovers", "automatic failover": False},

@@ -120,14 +120,14 @@ AREA = Area(
         ),
         Canary(
             "a user is removed without a majority",
-            (1,),
+            (3,),
             replaced=_removes_without_a_majority,
             kinds=MILD,
             focus={"subject": "leaver", "machines": 4},
         ),
         Canary(
             "a cut-off proxy never forgets",
-            (1,),
+            (3,),
             replaced=_grace_without_end,
             kinds=MILD,
             focus={"subject": "password"},

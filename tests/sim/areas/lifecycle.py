@@ -14,25 +14,28 @@ and the daemons miss the keys' handoffs throughout.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import islice
 from math import inf
 from random import Random
 from typing import Any
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import trio
 
 from proxy.removal.expiry import Expiry
 from proxy.s3.buckets.expiration import RULES_S
+from proxy.store.late_rows import LateRows
 from proxy.store.lifecycle import end_of_age
 from proxy.store.model import Conditions
 from proxy.store.names import ObjectName, account_key, container_key
 from proxy.store.replicas.locking import LEASE_MS
 from proxy.store.replicas.newest import Version
 from proxy.store.store import ObjectStore
+from replicator.daemons.auditor import Auditor
 from storage_node.wire.operations import PutObject
 from tests.proxy.s3.client import NAMESPACE, Answer
 from tests.sim.area import MILD, Area, Canary, small
@@ -100,8 +103,8 @@ class Expiring(WebClients):
         self._days = History(NEVER_DAYS, RULES_S + LEASE_MS / 1000)
         self._changes_rules = self._world.choice("rules change", random.random() < 0.4)
         self._cuts = self._world.choice("cuts", random.random() < 0.5)
-        self._late_s = self._world.choice("late_s", random.choice((0.0, 9.0)))
-        """How long a write on handoffs stalls before it is listed."""
+        self._stalls_rows = self._world.choice("stalls before rows", random.random() < 0.3)
+        """Daemons stall between a deletion and its rows, instead of between a listing and its deletions."""
         self._cut_until_s = 0.0
         self._walking = trio.Event()
 
@@ -216,13 +219,6 @@ class Expiring(WebClients):
         guest.misses = lambda operation, device: (
             isinstance(operation, PutObject) and self._is_cut(device, operation, primary=True)
         )
-        list_written = guest.store.versions.list_written
-
-        async def list_late(*arguments: Any, **keywords: Any) -> bool:
-            await trio.sleep(self._late_s)
-            return await list_written(*arguments, **keywords)
-
-        guest.store.versions.list_written = list_late
         await self._send(guest, key, self._body(lasting=True))
 
     def _is_cut(self, device: int, operation: Any, *, primary: bool) -> bool:
@@ -241,9 +237,16 @@ class Expiring(WebClients):
             self._walking = trio.Event()
             await trio.sleep(random.choice((0.0, 7.0, 7.0, 7.0)) if self._cluster.faulty else 0.0)
 
+        async def write_late(late_rows: LateRows, *arguments: Any, **keywords: Any) -> bool:
+            await take()
+            return await LateRows.write(late_rows, *arguments, **keywords)
+
         while not self.stopping:
             for keeper in self._cluster.keepers.values():
-                keeper.lifecycle.pace.take = take
+                if self._stalls_rows:
+                    keeper.store.late_rows.write = partial(write_late, keeper.store.late_rows)
+                else:
+                    keeper.lifecycle.pace.take = take
                 for device, replica in keeper.cluster.replicas.items():
                     if not self._cuts and not isinstance(replica.client, LossyLink):
                         replica.client = LossyLink(replica.client, partial(self._is_cut, device, primary=False))
@@ -332,6 +335,16 @@ async def _unlist_everywhere(self: Expiry, stored: ObjectName, timestamp: int) -
     await self._store.versions.unlist(stored, timestamp, timestamp - 1)
 
 
+@contextmanager
+def _removal_rewrites_the_listing() -> Iterator[None]:
+    """The removal of a marker lists what is current by the present time, and no auditor finds what that hides."""
+    with (
+        patch.object(Expiry, "unlist_version", _unlist_everywhere),
+        patch.object(Auditor, "_mend_version", AsyncMock()),
+    ):
+        yield
+
+
 def _shape(shape: Shape, random: Random) -> Shape:
     """Seven machines: a daemon that is cut from the three copies of a write still needs the time of a majority."""
     return replace(
@@ -355,18 +368,19 @@ AREA = Area(
     canaries=(
         Canary(
             "a rule's marker has the present time",
-            (20,),
+            (1,),
             replaced=partial(patch, "proxy.s3.buckets.expiration.cover_version", _marker_of_the_present),
             kinds=MILD,
             focus=_ON_HANDOFFS | {"versioning": ("Enabled",), "lone markers": 0},
         ),
         Canary(
             "removing a marker rewrites the listing",
-            (6,),
-            replaced=partial(patch.object, Expiry, "unlist_version", _unlist_everywhere),
+            (1,),
+            replaced=_removal_rewrites_the_listing,
             kinds=MILD,
-            focus=_ON_HANDOFFS | {"versioning": ("Enabled", "Suspended"), "lone markers": 5, "late_s": 9.0},
-            heal_s=150.0,
+            focus=_ON_HANDOFFS
+            | {"versioning": ("Enabled", "Suspended"), "lone markers": 5, "stalls before rows": True},
+            heal_s=120.0,
         ),
     ),
 )

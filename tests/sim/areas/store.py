@@ -58,7 +58,7 @@ AREA = Area(
             heal_s=_HEAL_S,
         ),
         Canary(
-            "drop a tombstone early", (1,), canaries.drop_tombstones_early, kinds=_CUTS, focus=_BUSY, heal_s=_HEAL_S
+            "drop a tombstone early", (2,), canaries.drop_tombstones_early, kinds=_CUTS, focus=_BUSY, heal_s=_HEAL_S
         ),
         Canary(
             "forget a handoff early",
@@ -85,7 +85,7 @@ AREA = Area(
         ),
         Canary(
             "one replica is enough",
-            (1,),
+            (3,),
             replaced=canaries.one_is_enough,
             kinds=_CUTS,
             focus=_BUSY | {"direct": (True, True, True)},

@@ -373,14 +373,14 @@ AREA = Area(
     canaries=(
         Canary(
             "CreateBucket deletes parts",
-            (1,),
+            (2,),
             replaced=canaries.creation_drops_parts,
             kinds=MILD,
             focus={"request": "bucket", "share of deletions": 0.1},
         ),
         Canary(
             "DeleteBucket deletes parts",
-            (1,),
+            (2,),
             replaced=canaries.deletion_drops_parts,
             kinds=MILD,
             focus={"request": "bucket", "share of deletions": 0.9},
@@ -394,7 +394,7 @@ AREA = Area(
         ),
         Canary(
             "a completion is not fenced",
-            (1,),
+            (2,),
             replaced=canaries.completion_is_not_fenced,
             kinds=MILD,
             focus=_COMPLETIONS | {"trouble": "stalls"},
@@ -415,7 +415,7 @@ AREA = Area(
         ),
         Canary(
             "a degraded listing of versions is trusted",
-            (1,),
+            (2,),
             replaced=canaries.degraded_listing_is_trusted,
             kinds=MILD,
             focus=_COMPLETIONS | {"trouble": "split listing"},

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Any
 from unittest.mock import patch
 
-from proxy.store.replicas.quorum import WriteResult, write
+from proxy.store.replicas.quorum import WriteResult, write, write_together
 from storage_node.wire.operations import PutRow
 
 _WRITERS = ("replicas.quorum", "replicas.locking", "object_commits", "containers")
@@ -51,6 +51,13 @@ async def _write(cluster: Any, placement: Any, operation: Any, *arguments: Any, 
     return result
 
 
+async def _write_together(cluster: Any, rows: Any, *arguments: Any) -> Any:
+    results, strike = await write_together(cluster, rows, *arguments), planned.get()
+    if strike is not None and any(strike.counts(row) for _, row in rows):
+        await strike.reach(after_row=True)
+    return results
+
+
 async def _in_the_requests_task(_: object, work: Callable[[], Awaitable[Any]], *__: object, **___: object) -> Any:
     return await work()
 
@@ -61,5 +68,6 @@ def strikes() -> Iterator[None]:
     with ExitStack() as stack:
         for module in _WRITERS:
             stack.enter_context(patch(f"proxy.store.{module}.write", _write))
+        stack.enter_context(patch("proxy.store.containers.write_together", _write_together))
         stack.enter_context(patch("proxy.s3.slow.answer_slowly", _in_the_requests_task))
         yield

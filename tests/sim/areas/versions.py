@@ -72,10 +72,10 @@ AREA = Area(
     shape=_shape,
     canaries=(
         Canary("keep the newest version only", (1,), canaries.keep_the_newest_version_only, kinds=MILD),
-        Canary("one clock ends a lock", (4,), replaced=_trust_the_fastest_clock, kinds=MILD, focus=_FAR_AHEAD),
+        Canary("one clock ends a lock", (1,), replaced=_trust_the_fastest_clock, kinds=MILD, focus=_FAR_AHEAD),
         Canary(
             "the first version lists a deleted null version",
-            (1,),
+            (3,),
             replaced=_skip_a_missing_listing,
             kinds=MILD,
             focus=_BUSY,
