@@ -108,6 +108,8 @@ class Shape:
     """How long after its last part an unfinished upload is aborted."""
     expirer_s: float = 30.0
     """Between two looks of the expirer."""
+    reclaimer_s: float = 60.0
+    """Between two passes of the reclaimer."""
     stale_s: float = STALE_S
     """How long a proxy goes on with the users and keys that a majority last confirmed."""
     claim_s: float = 60.0
@@ -577,7 +579,7 @@ class Keeper:
             LifecycleSettings(day_s=shape.day_s),
             AborterSettings(age_s=shape.upload_age_s),
             ReaperSettings(interval_s=60.0),
-            ReclaimSettings(age_s=shape.reclaim_age_s, interval_s=60.0),
+            ReclaimSettings(age_s=shape.reclaim_age_s, interval_s=shape.reclaimer_s),
             orphan_age_s=2 * shape.skew_max_s + 120.0,
         )
         self.daemons = make_store_daemons(

@@ -254,7 +254,7 @@ def _the_future_is_young() -> AbstractContextManager[object]:
 
 def _deletes_by_its_own_clock(daemon: str, seed: int) -> Canary:
     name = f"the {daemon} trusts its own clock"
-    focus = {"daemons": (daemon,), "error_s": 400 * DAY_S, "not upgraded": False, "machines": 3}
+    focus = {"daemons": (daemon,), "error_s": 400 * DAY_S, "not upgraded": False, "machines": 3, "reclaimer_s": 10.0}
     return Canary(name, (seed,), replaced=_own_clock_deletes, kinds=MILD, focus=focus)
 
 
@@ -265,10 +265,10 @@ AREA = Area(
     fault_intervals_s=(4.0, 12.0),
     shape=_shape,
     canaries=(
-        _deletes_by_its_own_clock("expirer", 4),
+        _deletes_by_its_own_clock("expirer", 2),
         _deletes_by_its_own_clock("lifecycle", 4),
         _deletes_by_its_own_clock("aborter", 4),
-        _deletes_by_its_own_clock("reclaimer", 10),
+        _deletes_by_its_own_clock("reclaimer", 1),
         Canary(
             "stamp by the machine's own clock",
             (4,),
@@ -285,7 +285,7 @@ AREA = Area(
         ),
         Canary(
             "repair waits for timestamps in the future",
-            (1,),
+            (2,),
             replaced=_the_future_is_young,
             heal_s=90.0,
             kinds=MILD,

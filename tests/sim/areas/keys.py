@@ -127,7 +127,7 @@ AREA = Area(
         ),
         Canary(
             "a cut-off proxy never forgets",
-            (3,),
+            (2,),
             replaced=_grace_without_end,
             kinds=MILD,
             focus={"subject": "password"},

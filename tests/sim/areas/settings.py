@@ -347,7 +347,7 @@ AREA = Area(
         ),
         Canary(
             "a repeated PutBucketVersioning returns at once",
-            (1,),
+            (7,),
             replaced=_repetition_returns_at_once,
             kinds=MILD,
             focus=_SLOW_WRITES,
