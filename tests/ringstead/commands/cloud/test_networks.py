@@ -10,7 +10,7 @@ import pytest
 
 from ringstead.cli import cli
 from tests.ringstead.commands.cloud.test_servers import Cloud
-from tests.ringstead.commands.cloud.test_servers import cloud as cloud
+from tests.ringstead.commands.cloud.test_servers import own_cloud as own_cloud
 from tests.support.command_line import call
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -18,11 +18,11 @@ pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 SMALL = "--flavor small --image debian --wait"
 
 
-def test_from_networks_to_a_floating_address_and_back(cloud: Cloud) -> None:
+def test_from_networks_to_a_floating_address_and_back(own_cloud: Cloud) -> None:
     """Every command works, bad input is refused with its cause, and nothing is left."""
 
     def run(line: str) -> str:
-        answer = call(cli, [*shlex.split(line), "--data", str(cloud.cluster.data)])
+        answer = call(cli, [*shlex.split(line), "--data", str(own_cloud.cluster.data)])
         assert answer.code == 0, answer
         return answer.out
 
@@ -67,7 +67,7 @@ def test_from_networks_to_a_floating_address_and_back(cloud: Cloud) -> None:
         "server nic remove edge lan": "is a router",
         "floating-ip create lan": "not external",
     }.items():
-        assert says in cloud.refusal(*shlex.split(line))
+        assert says in own_cloud.refusal(*shlex.split(line))
     for line in (
         "floating-ip detach 203.0.113.11",
         "floating-ip delete 203.0.113.11",
