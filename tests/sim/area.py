@@ -9,7 +9,8 @@ from random import Random
 from typing import NamedTuple
 
 from tests.sim.clients import Clients
-from tests.sim.cluster import Shape, SimCluster
+from tests.sim.cluster import SimCluster
+from tests.sim.shape import Shape
 from tests.sim.world import NO_FOCUS, Focus, World
 
 SPLITS = (

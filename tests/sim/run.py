@@ -35,8 +35,9 @@ from storage_node.wire.operations import (
 )
 from tests.sim.area import Area, Canary, no_change
 from tests.sim.areas import area_named
-from tests.sim.cluster import FINISH_S, Shape, SimCluster
+from tests.sim.cluster import FINISH_S, SimCluster
 from tests.sim.faults import Faults
+from tests.sim.shape import Shape
 from tests.sim.world import Focus, Unsettled, Violation, World
 
 LastLook = Callable[[], Awaitable[None]]

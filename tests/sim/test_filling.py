@@ -13,9 +13,10 @@ import trio
 from proxy.store.model import ListedObject, ListQuery, ObjectListing, PutObjectRequest
 from proxy.store.names import container_key
 from proxy.store.streams import BytesStream, StreamBody
-from tests.sim.cluster import Shape, SimCluster
+from tests.sim.cluster import SimCluster
 from tests.sim.faults import Faults
 from tests.sim.run import disagreement
+from tests.sim.shape import Shape
 from tests.sim.world import World
 
 ACCOUNT = "a"

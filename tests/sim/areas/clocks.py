@@ -33,7 +33,8 @@ from storage_node.wire.operations import Entry, Found, GetObject
 from tests.proxy.s3.client import Answer
 from tests.sim.area import MILD, SPLITS, Area, Canary, small
 from tests.sim.clients import Action
-from tests.sim.cluster import ACCOUNT, Machine, Proxy, Shape, SimCluster
+from tests.sim.cluster import ACCOUNT, Machine, Proxy, SimCluster
+from tests.sim.shape import Shape
 from tests.sim.web_clients import WebClients, must, succeeded
 from tests.sim.world import BASE_US, Unsettled, Violation, grid
 

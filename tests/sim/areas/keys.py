@@ -22,7 +22,7 @@ from proxy.store.records.ballots import Ballots
 from proxy.store.records.stored import Record, StoredRecords
 from tests.sim.area import MILD, Area, Canary, small
 from tests.sim.areas import keys_workload
-from tests.sim.cluster import Shape
+from tests.sim.shape import Shape
 
 STALE_S = 6.0
 """The product's grace is a minute. A short one needs only short outages to be tested."""

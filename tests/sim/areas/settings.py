@@ -39,7 +39,8 @@ from tests.sim.area import MILD, Area, Canary, small
 from tests.sim.areas.cuts import cut_pairs, primaries_of
 from tests.sim.areas.setting_history import History
 from tests.sim.clients import Action
-from tests.sim.cluster import ACCOUNT, Proxy, Shape, SimCluster
+from tests.sim.cluster import ACCOUNT, Proxy, SimCluster
+from tests.sim.shape import Shape
 from tests.sim.web_clients import WebClients, must, succeeded
 from tests.sim.world import Violation
 

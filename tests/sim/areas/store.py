@@ -7,7 +7,8 @@ from random import Random
 
 from tests.sim import canaries
 from tests.sim.area import MILD, Area, Canary
-from tests.sim.cluster import Shape, SimCluster
+from tests.sim.cluster import SimCluster
+from tests.sim.shape import Shape
 from tests.sim.workload import PLAIN, Workload
 
 _BLACKOUTS = ("all machines lose power",)

@@ -27,8 +27,9 @@ from tests.sim.areas import uploads_canaries as canaries
 from tests.sim.areas.uploads_model import Devices, History, Write
 from tests.sim.areas.uploads_strikes import Strike, planned, strikes
 from tests.sim.clients import Action
-from tests.sim.cluster import ACCOUNT, Proxy, Shape, SimCluster
+from tests.sim.cluster import ACCOUNT, Proxy, SimCluster
 from tests.sim.interruptions import Interruption
+from tests.sim.shape import Shape
 from tests.sim.splits import Side, Split
 from tests.sim.web_clients import WebClients, must, succeeded
 from tests.sim.world import Violation

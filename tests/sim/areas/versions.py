@@ -17,7 +17,8 @@ from proxy.store.versions import Versions
 from storage_node.cluster_time import LocalTime, MajorityTime
 from tests.sim import canaries
 from tests.sim.area import MILD, Area, Canary, small
-from tests.sim.cluster import Shape, SimCluster
+from tests.sim.cluster import SimCluster
+from tests.sim.shape import Shape
 from tests.sim.version_workload import VersionWorkload
 
 _BUSY = {"clients": 4, "pause_s": 0.7}
