@@ -165,6 +165,8 @@ class Replication:
                 except StoreError as error:  # a full store must not keep anybody from deleting images and backups
                     if self.automatic or marker.standby or not self.file.exists:
                         raise
+                    if head is None and not promoted:
+                        raise  # without a head in the store, a second controller would start too
                     # If the head is unchanged, only a failed write stands in the way, and no other controller.
                     if isinstance(error, PreconditionFailed) and (error.racing or await self._read() != head):
                         raise

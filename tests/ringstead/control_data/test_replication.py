@@ -262,3 +262,20 @@ async def test_a_manual_holder_starts_when_most_devices_are_full(site: Site) -> 
         with pytest.raises(StoreError):
             await one.copy()
         assert await site.start("a", automatic=False).activate()
+
+
+async def test_a_first_start_needs_its_head_stored(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A controller that is cut off before its first write stands by: a second one would find no head, and start too."""
+
+    async def cut_off(head: Head) -> Head:
+        raise Unavailable("too few devices answer")
+
+    one = site.start("a", automatic=False)
+    one.file.path.parent.mkdir()
+    add(one, 1)
+    with monkeypatch.context() as patch:
+        patch.setattr(site.stored, "write_head", cut_off)
+        with pytest.raises(Unavailable):
+            await one.activate()
+    assert await one.activate()
+    assert not await site.start("b", automatic=False).activate()

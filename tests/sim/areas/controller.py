@@ -106,6 +106,7 @@ class Controllers(Clients):
         """The last that became active."""
         self._tools: Tools | None = None
         """The active controller's, while there is one."""
+        self._has_started = False
         self._backup = b""
         self._reconciles = False
         self._names = (f"n{number}" for number in itertools.count())
@@ -136,6 +137,8 @@ class Controllers(Clients):
             for node in self._nodes:
                 nursery.start_soon(self._supervise, node)
                 await trio.sleep(TICK_S)
+                while not self._has_started and not self.stopping:  # a standby is added to a cloud that has run
+                    await trio.sleep(TICK_S)
             await super().run()
             for node in self._nodes:
                 await self._switch_off(node)
@@ -187,7 +190,7 @@ class Controllers(Clients):
         tools, chooser = cloud.tools(self._step)
         for link in () if self._keeps_marks else tools.pools.links.values():
             link.hypervisor.task_marks = None
-        self._tools = tools
+        self._tools, self._has_started = tools, True
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_replicate, lease, nursery.cancel_scope)
