@@ -134,11 +134,14 @@ class Controllers(Clients):
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
-            for node in self._nodes:
-                nursery.start_soon(self._supervise, node)
+            first, standby = self._nodes
+            nursery.start_soon(self._supervise, first)
+            await trio.sleep(TICK_S)
+            while not self._has_started and not self.stopping:
                 await trio.sleep(TICK_S)
-                while not self._has_started and not self.stopping:  # a standby is added to a cloud that has run
-                    await trio.sleep(TICK_S)
+            if self._has_started:  # a standby is added to a cloud that has run
+                nursery.start_soon(self._supervise, standby)
+                await trio.sleep(TICK_S)
             await super().run()
             for node in self._nodes:
                 await self._switch_off(node)
@@ -346,8 +349,10 @@ def _any(random: Random, desk: TransactionContext, kind: type[Any], suits: Calla
 
 
 async def _activate(lease: Replication, node: Node) -> bool:
+    # The operator promotes no standby that would start with an empty database.
+    has_no_copy = lease.seen is not None and not lease.seen.blocks and not lease.file.exists
     with suppress(*FAILURES):
-        return await lease.activate(promoted=node.promoted)
+        return await lease.activate(promoted=node.promoted and not has_no_copy)
     return False
 
 
