@@ -268,7 +268,7 @@ class Uploads(WebClients):
             return
         write.acknowledged_s = self._world.now_s
         version = answer.headers.get("x-amz-version-id", "null")
-        if version != "null" and write.value is not None:
+        if version != "null" and write.value is not None and version not in self._histories[path].deleted:
             self._histories[path].versions[version] = write.value
             if retained:
                 self._retained.add(version)
@@ -293,6 +293,7 @@ class Uploads(WebClients):
             version = random.choice(sorted(versions))
             if version not in self._retained:
                 del versions[version]
+                self._histories[path].deleted.add(version)
             send = partial(self.s3, query=f"versionId={version}")
         write = self._begin_write(path, None)
         answer = await send(proxy, "DELETE", path)

@@ -35,6 +35,8 @@ class History:
     writes: list[Write] = field(default_factory=list)
     versions: dict[str, bytes] = field(default_factory=dict)
     """Acknowledged versions that no request may have deleted."""
+    deleted: set[str] = field(default_factory=set)
+    """Versions whose deletion was requested. A stalled completion may acknowledge one again afterwards."""
 
     def may_show(self, value: bytes | None, began_s: float) -> bool:
         """Whether a read that began then may return this: no acknowledged write has come after every write of it."""
