@@ -13,7 +13,17 @@ from proxy.s3.grants import GROUPS, ShownGrant, grants, owner_of
 from proxy.s3.listing import owner_element
 from proxy.s3.settings import XML_BODY_BYTES_MAX
 from proxy.s3.xml import CONTENT_TYPE, document
-from proxy.store.grants import ACL, EVERYBODY, OBJECT_OWNER, USERS, WITHOUT_OWNER, Grants, pack_grants, unpack_grants
+from proxy.store.grants import (
+    ACL,
+    EVERYBODY,
+    OBJECT_OWNER,
+    USERS,
+    WITHOUT_OWNER,
+    Grant,
+    Grants,
+    pack_grants,
+    unpack_grants,
+)
 from proxy.store.model import Metadata
 from proxy.store.settings import READ_ACL, WRITE_ACL
 from proxy.store.store import ObjectStore
@@ -50,8 +60,9 @@ class AclOperations:
     async def put_bucket_acl(self, call: Call) -> Response:
         """Replaces the list. Swift's ACL stays if the new list has all that it grants."""
         info = await self._store.containers.confirmed_container(call.account, call.bucket)
-        wanted, kept = _apart(await self._requested(call), grants(info.metadata))
-        changes = {ACL: pack_grants(wanted)}
+        wanted, swift = await self._requested(call), _as_grants(grants(info.metadata))
+        kept = swift <= set(wanted)
+        changes = {ACL: pack_grants(_to_store(call, wanted, swift, info.metadata) if kept else wanted)}
         if not kept:
             changes |= {READ_ACL: "", WRITE_ACL: ""}
         await change_settings(self._store, call, changes)
@@ -61,7 +72,9 @@ class AclOperations:
         """Replaces the list. What the container's Swift ACL grants, it grants beside that."""
         info = await self._store.head_object(call.account, call.bucket, call.key, version=call.version)
         owner = info.metadata.get(OBJECT_OWNER, "").partition(" ")[0]
-        wanted, _ = _apart(await self._requested(call, owner), await self._readers(call))
+        wanted, swift = await self._requested(call, owner), _as_grants(await self._readers(call))
+        if swift <= set(wanted):
+            wanted = _to_store(call, wanted, swift, info.metadata)
         metadata = {name: value for name, value in info.metadata.items() if name != ACL}
         if wanted:
             metadata[ACL] = pack_grants(wanted)
@@ -98,9 +111,17 @@ class AclOperations:
         return Response(200, [CONTENT_TYPE], document("AccessControlPolicy", content))
 
 
-def _apart(wanted: Grants, swift: list[ShownGrant]) -> tuple[Grants, bool]:
-    """The grants that the Swift ACL does not make, and whether all of its own are wanted."""
-    made = {(_GROUPS.get(grant.grantee, grant.grantee), grant.permission) for grant in swift}
-    if not made <= set(wanted):
-        return wanted, False
-    return tuple(grant for grant in wanted if grant not in made), True
+def _as_grants(shown: list[ShownGrant]) -> set[Grant]:
+    return {Grant(_GROUPS.get(grant.grantee, grant.grantee), grant.permission) for grant in shown}
+
+
+def _to_store(call: Call, wanted: Grants, swift: set[Grant], metadata: Metadata) -> Grants:
+    """The wanted grants, without those that only repeat how the Swift ACL is shown.
+
+    Clients read a list, change it and send it back as the body. Storing what it shows of the Swift ACL would turn
+    `.r:example.com` into a grant to everybody. Headers are never such a copy, so all that they name is stored.
+    """
+    if not ACL_HEADERS.isdisjoint(call.headers):
+        return wanted
+    only_shown = swift.difference(unpack_grants(metadata.get(ACL, "")))
+    return tuple(grant for grant in wanted if grant not in only_shown)

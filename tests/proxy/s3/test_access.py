@@ -167,6 +167,25 @@ async def test_the_acl_is_reported_and_can_be_made_private(world: S3World) -> No
     assert (await main("GET", "/bucket/key", sign=False)).code == "AccessDenied"
 
 
+@pytest.mark.parametrize("path", ["/bucket", "/bucket/key"])
+async def test_public_read_grants_more_than_a_referrer_rule(world: S3World, path: str) -> None:
+    """A list that is sent back as it was read grants nothing new and removes nothing; `public-read` always grants."""
+    main = world.main
+    await main("PUT", "/bucket/key", b"data")
+    await share(world, read=".r:example.org")
+
+    async def send_back() -> None:
+        shown = await main("GET", path, query="acl")
+        assert (await main("PUT", path, shown.body, query="acl")).status == 200
+
+    await send_back()
+    assert (await main("GET", path, sign=False)).status == 403
+    assert (await main("PUT", path, headers={"x-amz-acl": "public-read"}, query="acl")).status == 200
+    assert (await main("GET", path, sign=False)).status == 200
+    await send_back()
+    assert (await main("GET", path, sign=False)).status == 200
+
+
 async def test_blocked_public_access_is_no_access(world: S3World) -> None:
     """The block overrides a public ACL, and takes nothing from those whom the ACL names."""
     main, other = world.main, world.other
