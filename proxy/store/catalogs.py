@@ -29,7 +29,7 @@ from proxy.store.entry import decode_text, encode_text
 from proxy.store.listing import FRUITLESS_ROUNDS_MAX, Fruitless, merged_page, page_request
 from proxy.store.model import CERTAIN, DEGRADED, LIST_LIMIT_MAX, Consistency, ListQuery, Metadata, Unavailable
 from proxy.store.replicas.cluster import Cluster, Placement, Replica
-from proxy.store.replicas.quorum import Gather, good_ones, read, without_old_copies, write, write_newest
+from proxy.store.replicas.quorum import Gather, good_ones, read, shortage, without_old_copies, write, write_newest
 from storage_node.wire.operations import (
     Answer,
     Catalog,
@@ -70,7 +70,29 @@ class Catalogs:
         change and the others would not, until the replicator came. A failed write-back does not fail the read: full
         devices must not stop reads, and the result still has every acknowledged change.
         """
+        return await self._settings_of(space, key, *await self._replicas_of(space, key))
+
+    async def find_created(self, space: int, key: bytes) -> tuple[Catalog | None, Consistency]:
+        """`find_settings` for a caller that acknowledges the catalog's creation. Raises Unavailable.
+
+        A failed creation may be on one replica, and be lost with it. It is written to a majority first, under its own
+        timestamp, so that it can't undo a later deletion.
+        """
         found, degraded = await self._replicas_of(space, key)
+        merged = merge_catalogs(found)
+        placement = self.cluster.place(key)
+        if merged is not None and is_live(merged):
+            holders = sum(one.created_timestamp > merged.deleted_timestamp for one in found)
+            if holders < placement.need:
+                creation = PutCatalog(space, placement.hash, key, merged.created_timestamp, merged.meta, True)
+                result = await write(self.cluster, placement, creation)
+                if result.applied < placement.need:
+                    raise shortage(result.statuses, result.detail, result.applied, placement.need)
+        return await self._settings_of(space, key, found, degraded)
+
+    async def _settings_of(
+        self, space: int, key: bytes, found: Sequence[Catalog], degraded: bool
+    ) -> tuple[Catalog | None, Consistency]:
         merged = merge_catalogs(found)
         if degraded:
             return merged, DEGRADED

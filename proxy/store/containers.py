@@ -100,7 +100,8 @@ class Containers:
         """Create a container, or merge metadata into it; True if it is new."""
         key = container_key(account, container)
         began_s = self.cluster.monotonic()
-        catalog, consistency = await self.catalogs.find_settings(CONTAINER, key)
+        find = self.catalogs.find_settings if internal(container) else self.catalogs.find_created
+        catalog, consistency = await find(CONTAINER, key)
         new = catalog is None or not is_live(catalog)
         if new or metadata:
             put = self.catalogs.put_settings if metadata and not internal(container) else self.catalogs.put_catalog

@@ -20,6 +20,7 @@ change, and its report would be taken for an old one).
 
 Invariants:
 - A row is written only on the word of a majority of the container's replicas.
+- A container is listed only once a majority has it. A failed creation can be lost with its one replica; its row would stay.
 - What failed is tried again, less and less often, until it succeeds or is overtaken; memory for it is bounded.
 """
 
@@ -254,9 +255,11 @@ class Updater:
         rows = await self._rows(account_key, name)
         if rows is None:
             return False
-        update = decide_update(catalogs, rows)
+        update = decide_update(list(catalogs.values()), rows)
         if update is None:
             return True
+        if not update.deleted and not self._may_list(key, catalogs, rows):
+            return False
         for row_held in rows:
             if row_held is not None:
                 # A report of an updater whose clock is ahead must not outlive what it reported.
@@ -280,13 +283,25 @@ class Updater:
             self._updated += 1
         return bool(written)
 
-    async def _catalogs(self, key: bytes) -> list[Catalog] | None:
-        """What a majority of the container's replicas say, or None."""
+    def _may_list(self, key: bytes, catalogs: dict[int, Catalog], rows: list[Row | None]) -> bool:
+        """Whether the container's present creation is listed already, or is on a majority of its replicas."""
+        deleted = max(catalog.deleted_timestamp for catalog in catalogs.values())
+        if any(row is not None and not row.deleted and row.timestamp > deleted for row in rows):
+            return True
+        holders = (device for device, catalog in catalogs.items() if catalog.created_timestamp > deleted)
+        return self.peers.is_majority(self.peers.primaries(key)[0], holders)
+
+    async def _catalogs(self, key: bytes) -> dict[int, Catalog] | None:
+        """What a majority of the container's replicas say, by device, or None."""
         name_hash, peers = self.peers.primaries(key)
         answers = await ask_all(peers, GetCatalog(Space.CONTAINER, name_hash, key))
         if not self._is_majority(name_hash, peers, answers, _ANSWERED):
             return None
-        return [a.catalog for a in answers if isinstance(a, FoundCatalog) and a.catalog is not None]
+        return {
+            peer.device.id: answer.catalog
+            for peer, answer in zip(peers, answers, strict=True)
+            if isinstance(answer, FoundCatalog) and answer.catalog is not None
+        }
 
     async def _rows(self, account_key: bytes, name: bytes) -> list[Row | None] | None:
         """What a majority of the account's replicas have as the container's row, or None."""

@@ -145,6 +145,23 @@ async def test_a_container_that_no_account_lists_is_listed() -> None:
         assert [item.name for item in listing.items] == [b"orphan"]  # type: ignore[union-attr]
 
 
+async def test_a_creation_on_one_replica_is_not_listed() -> None:
+    """It may be lost with that replica, and nothing would remove its row. Once a majority has it, it is listed."""
+    async with small_cluster(3) as small:
+        await small.store.create_account("AUTH_a", {})
+        key = container_key("AUTH_a", b"half")
+        placement = small.cluster.place(key)
+        made = PutCatalog(Space.CONTAINER, placement.hash, key, small.cluster.clock.stamp(), {}, True)
+        await placement.primaries[0].client.call(made)
+        async with updater_of(small) as updater:
+            with trio.fail_after(TIMEOUT_S):
+                while not updater.statistics().failed and not updater.statistics().updated:
+                    await trio.sleep(0.02)
+            assert (await small.store.head_account("AUTH_a")).container_count == 0
+            await placement.primaries[1].client.call(made)
+            await until(small, lambda info: info.container_count == 1)
+
+
 @pytest.mark.slow
 async def test_a_backlog_is_counted_and_worked_off() -> None:
     """What cannot be done now is shown, with its age, and done once it can be."""
