@@ -14,6 +14,7 @@ Invariants:
 - With automatic failover `deadline_s` passes before any standby takes over.
 - A controller starts only after a majority has shown it the head, or on an operator's word.
 - A database that was never replicated is replaced only on an operator's word.
+- Where the store has no copy, a standby continues with its own database, or with none, only on an operator's word.
 """
 
 from __future__ import annotations
@@ -48,6 +49,10 @@ LOCK_RETRY_S: Final = 0.05
 
 class Replaced(RingsteadError):
     """Another controller is active now. This one must stop."""
+
+
+class NoCopy(RingsteadError):
+    """The store has no database for a standby to continue with. The operator must choose."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,8 +138,24 @@ class Replication:
         """Whether it can be promoted while the store is down: the store's nodes may be servers that it has to start."""
         return not self.automatic and not read_marker(self.file.path).standby and self.file.exists
 
+    @property
+    def no_copy_text(self) -> str:
+        """Why a standby cannot simply take over, and what to do; empty if the store was last seen with a copy."""
+        if self.seen is not None and self.seen.blocks:
+            return ""
+        holder = self.seen.holder if self.seen else "the controller that was active"
+        local = "this machine's database, which may be older" if self.file.exists else "an empty database"
+        return (
+            f"the store has no copy of the database. Start {holder} again; if it is gone for good, restore a backup "
+            f"here, or run `ringstead controller promote --keep-local` to go on with {local}"
+        )
+
     async def activate(self, *, promoted: bool = False, keep_local: bool = False) -> bool:
-        """Become the active controller if this one may. `promoted`: an operator says that a silent holder is gone."""
+        """Become the active controller if this one may. Raises NoCopy too.
+
+        `promoted`: an operator says that a silent holder is gone. `keep_local`: and that this machine's database counts;
+        if neither this machine nor the store has one, the controller starts empty.
+        """
         async with self._locked():
             marker = read_marker(self.file.path)
             try:
@@ -145,6 +166,8 @@ class Replication:
                     raise
                 log.warning("this controller starts without the store, on the operator's word")
                 return True
+            if keep_local and head is not None and head.blocks and not self.file.exists:
+                raise RingsteadError(f"there is no database at {self.file.path} to keep")
             if head is not None and not marker.owns(head):
                 await self._note(replace(marker, standby=True))
                 unreplicated = self.file.exists and not marker.tokens
@@ -152,10 +175,13 @@ class Replication:
                 if not (self.expired and (promoted or unasked)):
                     return False
                 if not keep_local:
+                    self._require_copy()
                     await self._install(head)
                 await self._write(replace(head, term=self._random_bytes(8).hex()))
                 log.warning("this controller takes over", previous=head.holder)
-            elif head is None and marker.standby and not promoted:
+            elif head is None and marker.standby and not (promoted and keep_local):
+                if promoted:
+                    self._require_copy()
                 return False  # the store has lost the copy, and another machine has newer records
             else:
                 if head is not None and not self.file.exists:
@@ -202,6 +228,10 @@ class Replication:
         head = await self._write(replace(head, blocks=new))
         await self._stored.discard([block for block in old.difference(new) if block.term != head.term])
         return head
+
+    def _require_copy(self) -> None:
+        if text := self.no_copy_text:
+            raise NoCopy(text)
 
     async def _install(self, head: Head) -> None:
         if head.blocks:

@@ -28,7 +28,11 @@ def status(data: Path, config: Path | None, as_json: bool) -> None:
 
 
 @controller.command()
-@click.option("--keep-local", is_flag=True, help="Continue with this machine's database, and overwrite the stored one.")
+@click.option(
+    "--keep-local",
+    is_flag=True,
+    help="Continue with this machine's database, and overwrite the stored one. If neither exists, start empty.",
+)
 @cloud_command
 def promote(keep_local: bool, data: Path, config: Path | None, as_json: bool) -> None:
     """Make this machine's standby the active controller. Stop the old one first, or switch its machine off."""

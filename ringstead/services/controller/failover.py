@@ -161,6 +161,8 @@ class Failover:
         if head is not None and not self._replication.expired:
             return f"stands by; {head.holder} had the lease last, and has not renewed it since this one started"
         gone = f"{head.holder} has stopped or is cut off" if head else "none is active"
+        if no_copy := self._replication.no_copy_text:
+            return f"stands by; {gone}, and {no_copy}"
         return f"stands by; {gone}. To take over: `ringstead controller promote`"
 
     async def _refuse(self, _: Mapping[str, Any]) -> Answer:
@@ -183,8 +185,6 @@ class Failover:
     async def _promote(self, message: Mapping[str, Any]) -> Answer:
         """One attempt. The command repeats it until the lease has run out, or its holder shows that it lives."""
         keep_local = bool(message.get("keep_local"))
-        if keep_local and not self._replication.file.exists:
-            raise Refused(f"there is no database at {self._replication.file.path} to keep")
         async with self._turn:
             try:
                 self._active = self._active or await self._replication.activate(promoted=True, keep_local=keep_local)

@@ -13,7 +13,7 @@ import pytest
 
 from proxy.store.model import ListQuery, StoreError, Unavailable
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
-from ringstead.control_data.replication import Replaced, Replication
+from ringstead.control_data.replication import NoCopy, Replaced, Replication
 from ringstead.control_data.sqlite_file import SqliteFile
 from ringstead.control_data.stored_database import CONTAINER, Block, Head, StoredDatabase
 from ringstead.errors import RingsteadError
@@ -279,3 +279,40 @@ async def test_a_first_start_needs_its_head_stored(site: Site, monkeypatch: pyte
             await one.activate()
     assert await one.activate()
     assert not await site.start("b", automatic=False).activate()
+
+
+@pytest.mark.parametrize("has_own", [False, True])
+@pytest.mark.parametrize("copy", ["never made", "lost"])
+async def test_a_standby_without_a_copy_needs_keep_local(site: Site, copy: str, has_own: bool) -> None:
+    """Promotion alone is refused with advice, whether it would start empty or with an older database of its own."""
+    a, b = site.start("a", automatic=False), site.start("b", automatic=False)
+    assert await a.activate()
+    add(a, 1)
+    if has_own:
+        add(b, 7)
+    assert not await site.after_lease(b)
+    async with small_cluster(1, local=False) as emptied:
+        if copy == "lost":
+            site.stored = Breaking(emptied.store, CLUSTER_KEY)
+            b = site.start("b", automatic=False)
+        with pytest.raises(NoCopy, match=f"--keep-local` to go on with {'this' if has_own else 'an empty'}"):
+            await b.activate(promoted=True)
+        assert not await b.activate()
+        assert await b.activate(promoted=True, keep_local=True)
+    assert b.file.exists == has_own
+
+
+async def test_after_a_refused_promotion_the_first_controller_goes_on(site: Site) -> None:
+    """It still has the lease. Once its database is copied, the standby cannot overwrite that with none."""
+    a, b = site.start("a", automatic=False), site.start("b", automatic=False)
+    assert await a.activate()
+    add(a, 1)
+    with pytest.raises(NoCopy, match="Start a again"):
+        await site.after_lease(b, promoted=True)
+    a = site.start("a", automatic=False)
+    assert await a.activate()
+    await a.copy(release=True)
+    with pytest.raises(RingsteadError, match="no database at"):
+        await b.activate(promoted=True, keep_local=True)
+    assert await b.activate(promoted=True)
+    assert rows(b.file.path) == [1]

@@ -8,6 +8,7 @@ Invariants:
 - A revert destroys a guest's writes at most once for each request.
 - No acknowledged server, volume or snapshot is destroyed without a request.
 - At most one controller is active, and one that was replaced never acts.
+- No controller starts without a database.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ import trio
 from proxy.store.model import StoreError
 from proxy.store.store import ObjectStore
 from ringstead.control_data import held_tasks
-from ringstead.control_data.replication import Replaced, Replication
+from ringstead.control_data.replication import NoCopy, Replaced, Replication
 from ringstead.control_data.sqlite_file import SqliteFile
 from ringstead.control_data.stored_database import StoredDatabase
 from scheduler.claims.sql import SqlClaims
@@ -58,6 +59,8 @@ from tests.sim.world import Violation
 
 LEASE_S = 5.0
 TICK_S = 1.0
+LATE_COPY_S = 12.0
+"""How long the first copy of the database takes where it is late."""
 FAILURES = (StoreError, OSError)
 HABITS = {
     "all": {
@@ -101,6 +104,7 @@ class Controllers(Clients):
         self._automatic = self._world.choice("automatic failover", random.random() < 0.4)
         self._keeps_marks = self._world.choice("pools keep marks", random.random() < 0.7)
         self._habit = self._world.choice("habit", random.choice((*HABITS, *3 * ["all"])))
+        self._copy_is_late = self._world.choice("first copy is late", random.random() < 0.3) and not self._automatic
         self._nodes = [Node(number, cluster.folder / f"controller{number}" / "controller.db") for number in (0, 1)]
         self._holder = self._nodes[0]
         """The last that became active."""
@@ -176,17 +180,30 @@ class Controllers(Clients):
                     automatic=self._automatic,
                     random_bytes=proxy.process.random_bytes,
                 )
-                while not await _activate(lease, node):
+                while not await self._activate(node, lease):
                     await trio.sleep(TICK_S)
                 await self._be_active(node, lease)
         finally:
             node.ended.set()
+
+    async def _activate(self, node: Node, lease: Replication) -> bool:
+        try:
+            with suppress(*FAILURES):
+                return await lease.activate(promoted=node.promoted)
+        except NoCopy:
+            self._world.note(f"     controller {node.number} finds no copy to take over with")
+            self._world.counts["operation: refused promotion"] += 1
+            node.promoted = False
+        return False
 
     async def _be_active(self, node: Node, lease: Replication) -> None:
         self._world.note(f"     controller {node.number} is active")
         self._world.counts["operation: takeover"] += node is not self._holder
         if self._tools is not None or not (node is self._holder or node.promoted or self._automatic):
             raise Violation(f"controller {node.number} has become active, though {self._holder.number} has replaced it")
+        if not lease.file.exists:
+            raise Violation(f"controller {node.number} has become active with an empty database")
+        delay_s = LATE_COPY_S if self._copy_is_late and not self._has_started else 0.0
         self._holder, node.promoted, cloud = node, False, self._cloud
         cloud.engine = self._engines[node.number]
         cloud.claims = SqlClaims(cloud.engine, cloud.now_s)
@@ -196,7 +213,7 @@ class Controllers(Clients):
         self._tools, self._has_started = tools, True
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_replicate, lease, nursery.cancel_scope)
+                nursery.start_soon(_replicate, lease, nursery.cancel_scope, delay_s)
                 nursery.start_soon(_watch, lease, nursery.cancel_scope)
                 cloud.ask(lambda desk: tasks.give_back_all(desk.connection, "controller"))
                 await Refresher(tools.database, tools.claims, tools.pools, chooser).look()
@@ -287,14 +304,14 @@ class Controllers(Clients):
         self._reconciles = True
 
     async def _fail_over(self, random: Random, _: Proxy) -> None:
-        """The active controller's machine loses power. Without automatic failover it stays off until it is replaced."""
+        """The active controller's machine loses power. It stays off until it is replaced, or the promotion is refused."""
         old, new = self._holder, self._nodes[1 - self._holder.number]
         self._world.note(f"     controller {old.number} is switched off")
         await self._switch_off(old)
         new.promoted = not self._automatic
-        while self._holder is old and not self.stopping:
+        while self._holder is old and (self._automatic or new.promoted) and not self.stopping:
             await trio.sleep(TICK_S)
-        old.is_on = self._holder is not old
+        old.is_on = self._holder is not old or not self.stopping
         old.boots_cut_off = self._cluster.faulty and random.random() < 0.5
 
     async def _restore(self, random: Random, _: Proxy) -> None:
@@ -348,15 +365,8 @@ def _any(random: Random, desk: TransactionContext, kind: type[Any], suits: Calla
     return random.choice(found)
 
 
-async def _activate(lease: Replication, node: Node) -> bool:
-    # The operator promotes no standby that would start with an empty database.
-    has_no_copy = lease.seen is not None and not lease.seen.blocks and not lease.file.exists
-    with suppress(*FAILURES):
-        return await lease.activate(promoted=node.promoted and not has_no_copy)
-    return False
-
-
-async def _replicate(lease: Replication, controller: trio.CancelScope) -> None:
+async def _replicate(lease: Replication, controller: trio.CancelScope, delay_s: float) -> None:
+    await trio.sleep(delay_s)
     with suppress(Replaced):
         while True:
             with suppress(*FAILURES):
@@ -454,7 +464,14 @@ AREA = Area(
             (1,),
             replaced=start_without_store,
             kinds=MILD,
-            focus={"habit": "failovers", "automatic failover": False},
+            focus={"habit": "failovers", "automatic failover": False, "first copy is late": False},
+        ),
+        Canary(
+            "a standby is promoted without a copy",
+            (1,),
+            replaced=lambda: patch.object(Replication, "_require_copy", lambda lease: None),
+            kinds=MILD,
+            focus={"habit": "failovers", "automatic failover": False, "first copy is late": True},
         ),
     ),
 )

@@ -17,7 +17,9 @@ import requests
 import trio
 
 from ringstead.cli import cli
+from ringstead.control_data.stored_database import Head, StoredDatabase
 from ringstead.errors import RingsteadError
+from ringstead.processes.control import Refused
 from ringstead.processes.life import Stop
 from ringstead.services.controller.failover import Failover
 from ringstead.settings.config import ControllerConfig
@@ -97,3 +99,20 @@ async def test_automatic_failover_stops_a_controller_without_the_store(memory_pa
         with trio.fail_after(120), pytest.raises(ExceptionGroup) as ended:
             await failover.replicate()
     assert ended.group_contains(RingsteadError, match="lease was not renewed in time")
+
+
+async def test_promote_says_what_to_do_without_a_copy(memory_path: Path) -> None:
+    """The refusal and the standby's status give the same advice in one line, and following it works."""
+    config = ControllerConfig(socket_dir=memory_path)
+    async with small_cluster(1, local=False) as small:
+        await StoredDatabase(small.store, CLUSTER_KEY).write_head(Head("term", "token", "a on n1"))
+        operations = Failover(config, memory_path / "controller.db", small.store, CLUSTER_KEY).operations()
+        with pytest.raises(Refused) as refused:
+            await operations["controller.promote"]({})
+        advice = (
+            "the store has no copy of the database. Start a on n1 again; if it is gone for good, restore a backup here, "
+            "or run `ringstead controller promote --keep-local` to go on with an empty database"
+        )
+        assert str(refused.value) == f"this controller cannot take over: {advice}"
+        assert (await operations["controller.role"]({}))["text"].endswith(advice)
+        assert (await operations["controller.promote"]({"keep_local": True}))["active"]
