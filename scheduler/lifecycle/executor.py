@@ -28,7 +28,7 @@ from sqlalchemy.exc import DBAPIError
 from scheduler.lifecycle import holds, tasks
 from scheduler.lifecycle.actions.table import ACTIONS, note
 from scheduler.lifecycle.machine import MACHINES, Event, advance, cancel
-from scheduler.lifecycle.task_guard import MayHaveRun, TaskGuard
+from scheduler.lifecycle.task_guard import MayHaveRun, TaskGuard, write_end_marks
 from scheduler.lifecycle.tools import Job, LostLease, Outcome, Tools, outcome_of
 from scheduler.records.types import TaskRecord, TaskState
 
@@ -36,6 +36,8 @@ log = structlog.get_logger("scheduler.lifecycle")
 
 MARGIN: Final = 0.25
 """An action is cancelled when this share of its lease is left."""
+END_MARKS_S: Final = 5.0
+"""How often missing end marks are looked for."""
 
 
 @dataclass(frozen=True)
@@ -97,6 +99,7 @@ class Executor:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Work until cancelled."""
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._keep_writing_end_marks)
             task_status.started()
             while True:
                 self._wake = trio.Event()
@@ -108,9 +111,20 @@ class Executor:
 
     async def run_until_idle(self) -> None:
         """Work until there is nothing that can be done now; for tests."""
+        await write_end_marks(self._tools)
         while (task := await self._take()) is not None:
             self._working += 1
             await self._work(task)
+
+    async def _keep_writing_end_marks(self) -> None:
+        while True:
+            try:
+                await write_end_marks(self._tools)
+            except DBAPIError as error:
+                log.warning("the database cannot be used now", reason=str(error.orig))
+            except Exception:  # a defect that one pool's answer brings out must not end the work on all tasks
+                log.exception("writing end marks failed unforeseen")
+            await trio.sleep(END_MARKS_S)
 
     async def _take(self) -> TaskRecord | None:
         def take(connection: Connection) -> TaskRecord | None:
@@ -173,7 +187,7 @@ class Executor:
             )
         if after.state is TaskState.OPEN:
             return await self._store(task, after, outcome)
-        await self._store(task, tasks.with_data(after, guard.closing_data()), outcome)
+        await self._store(task, after, outcome)
         await guard.after_task()
         return None
 

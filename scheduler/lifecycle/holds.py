@@ -8,6 +8,9 @@ database and then writes it to the pool (`scheduler.lifecycle.task_guard`). A ma
 that the database has gone back. Each mark also says how new the tasks were that had run by then, so later requests are
 not held. See docs/decisions/pools-witness-tasks.md.
 
+A database from the middle of a task's last stage knows all of that task's marks. So the last one is replaced by its *end
+mark*, which a database knows only if it shows the task as closed.
+
 A hold is a key in the task's data and a `not_before_s` that never comes. Earlier releases therefore respect it too.
 
 Invariant: a mark is removed from a pool only after a newer one is there that covers at least the same tasks.
@@ -20,6 +23,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
+from scheduler.hypervisor import PowerAction
 from scheduler.records.types import TaskRecord, TaskState
 
 DESTRUCTIVE: Final = frozenset(
@@ -39,7 +43,10 @@ NONCES: Final = "marks"
 """In a task's data: the nonces of its marks."""
 CLEARED: Final = "cleared_marks"
 """In a task's data: unknown marks that the operator has answered for."""
+BEGUN: Final = "begun"
+"""In a task's data: a stage that is not `repeatable` has begun, and its result is not stored yet."""
 NEVER_S: Final = 1e18
+_END: Final = "-end"
 
 _MARK: Final = re.compile(r"([0-9]{1,9})\.([0-9]{1,9})\.([0-9]{1,18})\.([A-Za-z0-9-]{1,64})")
 
@@ -59,6 +66,15 @@ class Mark:
 
     def __str__(self) -> str:
         return f"{self.task_id}.{self.id_max}.{self.created_ms_max}.{self.nonce}"
+
+    @property
+    def is_end(self) -> bool:
+        """Whether it says that its task has ended."""
+        return self.nonce.endswith(_END)
+
+    def end(self) -> Mark:
+        """What replaces this mark when its task has ended."""
+        return replace(self, nonce=self.nonce + _END)
 
     def covers(self, task: TaskRecord) -> bool:
         """Whether the task is old enough to have run before this mark was written."""
@@ -82,7 +98,14 @@ def next_mark(task: TaskRecord, nonce: str, earlier: Iterable[Mark]) -> Mark:
 
 def is_known(mark: Mark, writer: TaskRecord | None) -> bool:
     """Whether the database has recorded the mark. `writer` is its task of the mark's number."""
-    return writer is not None and mark.nonce in writer.data.get(NONCES, ())
+    if writer is None or (mark.is_end and writer.state is TaskState.OPEN):
+        return False
+    return mark.nonce.removesuffix(_END) in writer.data.get(NONCES, ())
+
+
+def repeatable(task: TaskRecord) -> bool:
+    """Whether its stages may run again after a crash. Others look at the pool first, but a reset leaves no trace there."""
+    return not (task.kind == "power" and task.data.get("action") == PowerAction.RESET.name)
 
 
 def casts_doubt(unknown: Mark, task: TaskRecord) -> bool:
@@ -115,7 +138,7 @@ def with_cleared(task: TaskRecord, marks: Iterable[Mark]) -> TaskRecord:
 
 def released(task: TaskRecord) -> TaskRecord:
     """The task, due at once."""
-    data = {key: value for key, value in task.data.items() if key != HELD}
+    data = {key: value for key, value in task.data.items() if key not in (HELD, BEGUN)}
     return replace(task, data=data, not_before_s=0.0, error="")
 
 

@@ -3,17 +3,23 @@
 `scheduler.lifecycle.holds` has the argument. The order here is: read the marks, commit a new one unless the task must be
 held, write it to the task's pools, remove the marks that it replaces, and only then act.
 
-Invariant: a mark is in the database before it is in a pool, so a crash holds nothing.
+A task's end mark is written after its last commit. A crash or a silent pool can prevent that, so `write_end_marks` makes up
+for it. It needs no record of its own: the pool still shows the mark of a task that the database shows as closed.
+
+Invariants:
+- A mark is in the database before it is in a pool, so a crash holds nothing but a stage that is not `holds.repeatable`.
+- No task removes the known mark of another open task: that one's end mark will be made from it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 import trio
-from sqlalchemy import Connection
+from sqlalchemy import Connection, select
 
 from scheduler.capabilities import MarkVerbs, mark_verbs
 from scheduler.hypervisor import HypervisorError
@@ -21,8 +27,9 @@ from scheduler.lifecycle import holds, tasks
 from scheduler.lifecycle.holds import Mark
 from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.pools import Pools
-from scheduler.lifecycle.tools import Job
+from scheduler.lifecycle.tools import Job, Tools
 from scheduler.records import store
+from scheduler.records.tables import TASKS
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState, VolumeRecord
 
 NONCES_KEPT: Final = 16
@@ -52,6 +59,35 @@ def seen_marks(pools: Pools) -> set[Mark]:
     return holds.parse_marks(text for inventory in inventories for text in inventory.task_marks)
 
 
+async def write_end_marks(tools: Tools) -> None:
+    """Write the end marks that pools lack. What a pool does not take now is left to the next call. Raises DBAPIError."""
+    for link in list(tools.pools.links.values()):
+        pool = mark_verbs(link.hypervisor)
+        if pool is None or link.inventory is None or link.problem:
+            continue
+        if not (seen := _without_end(holds.parse_marks(link.inventory.task_marks))):
+            continue
+        if ended := await tools.database.transact(partial(_of_closed_tasks, seen)):
+            with trio.move_on_after(LAST_MARK_S_MAX), suppress(HypervisorError):
+                for mark in sorted(ended & _without_end(holds.parse_marks(await pool.read()))):
+                    await pool.write(str(mark.end()), [str(mark)])
+
+
+def _without_end(marks: set[Mark]) -> set[Mark]:
+    return {mark for mark in marks if not mark.is_end and mark.end() not in marks}
+
+
+def _of_closed_tasks(marks: Collection[Mark], connection: Connection) -> set[Mark]:
+    writers = _writers(connection, marks)
+    return {mark for mark in marks if holds.is_known(mark.end(), writers.get(mark.task_id))}
+
+
+def _writers(connection: Connection, marks: Collection[Mark]) -> dict[int, TaskRecord]:
+    """The database's tasks of the marks' numbers."""
+    rows = connection.execute(select(TASKS).where(TASKS.c.id.in_(sorted({mark.task_id for mark in marks}))))
+    return {row.id: store.from_row(TaskRecord, row) for row in rows}
+
+
 class TaskGuard:
     """Guards one stage. The executor stores `data` with the task, however the stage ends."""
 
@@ -60,7 +96,6 @@ class TaskGuard:
         self._job = job
         self._pools: list[MarkVerbs] = []
         self._mark: Mark | None = None
-        self._last_mark: Mark | None = None
 
     async def before_stage(self) -> None:
         """Raises MayHaveRun, LostLease and HypervisorError."""
@@ -84,19 +119,12 @@ class TaskGuard:
             await pool.write(str(mark), [str(each) for each in sorted(earlier - needed)])
         self._pools, self._mark = list(present), mark
 
-    def closing_data(self) -> Mapping[str, Any]:
-        """For the transaction that ends the task: the nonce that `after_task` writes."""
-        if self._mark is None or not self._pools:
-            return {}
-        self._last_mark = holds.next_mark(self._job.task, self._job.tools.new_id(), [self._mark])
-        return {holds.NONCES: [*self.data[holds.NONCES], self._last_mark.nonce]}
-
     async def after_task(self) -> None:
-        """Leave a last mark, which a database from the middle of the last stage does not know."""
-        if self._last_mark is not None:
+        """Leave the end mark, which a database from the middle of the last stage does not know."""
+        if self._mark is not None:
             for pool in self._pools:
                 with trio.move_on_after(LAST_MARK_S_MAX), suppress(HypervisorError):
-                    await pool.write(str(self._last_mark), [str(self._mark)])
+                    await pool.write(str(self._mark.end()), [str(self._mark)])
 
     async def _own_pools(self) -> list[MarkVerbs]:
         """The pools that the stage may change."""
@@ -113,13 +141,21 @@ class TaskGuard:
         return "" if record is None else record.pool_id
 
     def _commit(self, connection: Connection, marks: Collection[Mark]) -> set[Mark]:
-        """Record the new mark. Returns the unknown marks that other tasks have yet to be checked against."""
+        """Record the new mark. Returns those that must stay: of other open tasks, and unknown ones yet to be checked."""
         task = self._job.task
         self._job.fenced(connection)
-        unknown = {each for each in marks if not holds.is_known(each, store.find(connection, TaskRecord, each.task_id))}
+        writers = _writers(connection, marks)
+        unknown = {each for each in marks if not holds.is_known(each, writers.get(each.task_id))}
         if doubts := [each for each in unknown if holds.casts_doubt(each, task)]:
             raise MayHaveRun("a pool has seen work that the controller's database does not know", doubts)
+        if holds.BEGUN in task.data:
+            raise MayHaveRun("its result was never recorded")
         if self.data:
-            store.change(connection, TaskRecord, task.id, data=tasks.with_data(task, self.data).data)
+            begun = {} if holds.repeatable(task) else {holds.BEGUN: True}  # not in `data`, so any result removes it
+            store.change(connection, TaskRecord, task.id, data=tasks.with_data(task, self.data | begun).data)
         others = store.all_of(connection, TaskRecord, state=TaskState.OPEN) if unknown else []
-        return {each for each in unknown if any(holds.casts_doubt(each, t) and not holds.is_held(t) for t in others)}
+        unchecked = {
+            each for each in unknown if any(holds.casts_doubt(each, t) and not holds.is_held(t) for t in others)
+        }
+        at_work = {number for number, writer in writers.items() if writer.state is TaskState.OPEN} - {task.id}
+        return unchecked | {each for each in marks if each.task_id in at_work and each not in unknown}

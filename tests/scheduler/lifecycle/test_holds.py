@@ -8,19 +8,20 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from scheduler.hypervisor import PowerAction, PowerState, Unreachable
+from scheduler.hypervisor import PowerAction, PowerState, TryAgain, Unreachable
 from scheduler.lifecycle import held_operations, holds, operations, tasks, volume_operations
+from scheduler.lifecycle.executor import END_MARKS_S
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.observed.reconcile import Remedy
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.task_guard import NONCES_KEPT, seen_marks
-from scheduler.records.types import ServerState, TaskRecord, TaskState
+from scheduler.records.types import ServerState, TaskRecord, TaskState, VolumeRecord
 from scheduler.service import quotas, servers, volumes
 from scheduler.service.errors import ServiceError
 from scheduler.service.service import Caller
 from scheduler.service.tasks import DropTask, RunTask
 from tests.scheduler.lifecycle.invariants import check_settled
-from tests.scheduler.lifecycle.world import GIB, World
+from tests.scheduler.lifecycle.world import GIB, Step, World
 
 ROOT = Caller("root", admin=True)
 REQUESTS: dict[str, Callable[[TransactionContext], tuple[object, TaskRecord]]] = {
@@ -110,6 +111,105 @@ async def test_no_copy_of_the_database_repeats_a_revert(autojump_clock: MockCloc
         world.go_back(older)
         await work(world)
         assert read(world) == b"tuesday"
+
+
+async def crash_before_end_mark(world: World, task: TaskRecord, meanwhile: Step | None = None) -> bytes:
+    """The controller dies right after the task's last commit. Returns the database from the middle of the last stage."""
+    copies = []
+
+    async def step(verb: str, step: str, subject: str) -> None:
+        if world.task(task.id).state is not TaskState.OPEN:
+            life.cancel()
+            await trio.lowlevel.checkpoint()
+        if meanwhile is not None:
+            await meanwhile(verb, step, subject)
+        copies.append(world.save())
+
+    with trio.CancelScope() as life:
+        await (await world.hands(step=step)).run_until_idle()
+    assert life.cancelled_caught
+    return copies[-1]
+
+
+@pytest.mark.parametrize("beside", ["nothing", "another task"])
+async def test_a_restart_writes_the_end_mark(beside: str, autojump_clock: MockClock) -> None:
+    """So a copy from the last stage of a detachment does not take the volume from the guest that has it again."""
+    world = await a_world()
+    world.ask(lambda desk: volume_operations.create_volume(desk, "data", "demo", GIB, near="db"))
+    await work(world)
+    world.ask(lambda desk: volume_operations.attach_volume(desk, "data", "demo", "db"))
+    await work(world)
+
+    async def meanwhile(verb: str, step: str, subject: str) -> None:
+        if beside == "another task" and (verb, step) == ("detach_disk", "answer"):
+            world.ask(lambda desk: volume_operations.create_volume(desk, "other", "demo", GIB, near="db"))
+            await work(world)
+
+    _, task = world.ask(lambda desk: volume_operations.detach_volume(desk, "data", "demo"))
+    older = await crash_before_end_mark(world, task, meanwhile)
+    assert len(world.records(VolumeRecord)) == 1 + (beside == "another task")
+    world.ask(lambda desk: volume_operations.attach_volume(desk, "data", "demo", "db"))
+    await work(world)
+    before = pools_state(world)
+    world.go_back(older)
+    await trio.sleep(60)
+    await work(world)
+    assert pools_state(world) == before
+    assert holds.is_held(world.task(task.id))
+
+
+@pytest.mark.parametrize("name", ["snapshot-delete", "migrate"])
+async def test_a_running_controller_makes_up_for_an_end_mark(name: str, autojump_clock: MockClock) -> None:
+    """The pool did not take it at first, or the task's last stage did not touch the pool."""
+    world, copies = await a_world(), []
+    _, task = world.ask(REQUESTS[name])
+    failures = [Unreachable("no answer")]
+
+    async def step(verb: str, step: str, subject: str) -> None:
+        if world.task(task.id).state is TaskState.OPEN:
+            copies.extend([world.save()] * (step == "answer"))
+        elif verb == "write_mark" and failures:
+            raise failures.pop()
+
+    with trio.move_on_after(4 * END_MARKS_S):
+        await world.controller(step=step).run()
+    assert (world.task(task.id).state, failures) == (TaskState.DONE, [])
+    world.go_back(copies[-1])
+    await trio.sleep(60)
+    await work(world)
+    assert holds.is_held(world.task(task.id))
+
+
+async def test_a_reset_without_a_result_is_held(autojump_clock: MockClock) -> None:
+    """Also if the database is put back before any controller could write the end mark. The operator can still run it."""
+    world, resets = await a_world(), []
+
+    async def count(verb: str, step: str, subject: str) -> None:
+        resets.extend([subject] * ((verb, step) == ("power", "answer")))
+
+    _, task = world.ask(REQUESTS["reset"])
+    world.go_back(await crash_before_end_mark(world, task, count))
+    await trio.sleep(60)
+    await (await world.hands(step=count)).run_until_idle()
+    assert (len(resets), holds.is_held(world.task(task.id))) == (1, True)
+    world.ask(lambda desk: held_operations.run_task(desk, task.id, []))
+    await (await world.hands(step=count)).run_until_idle()
+    assert (len(resets), world.task(task.id).state) == (2, TaskState.DONE)
+
+
+async def test_a_reset_that_the_pool_put_off_is_tried_again(autojump_clock: MockClock) -> None:
+    """That attempt has a result, so nothing is held."""
+    world = await a_world()
+
+    async def busy(verb: str, step: str, subject: str) -> None:
+        if verb == "power":
+            raise TryAgain("busy")
+
+    _, task = world.ask(REQUESTS["reset"])
+    await (await world.hands(step=busy)).run_until_idle()
+    await trio.sleep(60)
+    await work(world)
+    assert world.task(task.id).state is TaskState.DONE
 
 
 async def test_a_lost_answer_does_not_repeat_a_revert(autojump_clock: MockClock) -> None:
