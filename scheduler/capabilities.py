@@ -83,6 +83,9 @@ class DisownVerbs(Protocol):
 class MarkVerbs(Protocol):
     """A few short texts that the pool keeps for this cluster: see `scheduler.lifecycle.holds`."""
 
+    refusal: str
+    """Why the pool did not permit the last write; empty if it did. Such a write raises nothing."""
+
     async def read(self) -> Sequence[str]:
         """The marks that the pool has now."""
         ...

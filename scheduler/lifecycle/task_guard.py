@@ -59,6 +59,12 @@ def seen_marks(pools: Pools) -> set[Mark]:
     return holds.parse_marks(text for inventory in inventories for text in inventory.task_marks)
 
 
+def mark_refusals(pools: Pools) -> dict[str, str]:
+    """By name, the pools that did not permit the last mark, with the reason."""
+    verbs = {link.record.name: mark_verbs(link.hypervisor) for link in pools.links.values()}
+    return {name: each.refusal for name, each in verbs.items() if each is not None and each.refusal}
+
+
 async def write_end_marks(tools: Tools) -> None:
     """Write the end marks that pools lack. What a pool does not take now is left to the next call. Raises DBAPIError."""
     for link in list(tools.pools.links.values()):

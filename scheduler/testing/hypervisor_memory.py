@@ -87,6 +87,7 @@ class MemoryMarks:
     """The `MarkVerbs` of a MemoryPool. `begin` is the connection's first step of a verb."""
 
     def __init__(self, pool: MemoryPool, begin: Callable[[str, str], Awaitable[None]], step: Step) -> None:
+        self.refusal = ""
         self._pool = pool
         self._begin = begin
         self._step = step

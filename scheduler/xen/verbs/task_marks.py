@@ -4,6 +4,7 @@ They are not on the VM: `VM.revert` would bring back old ones, and a deletion wo
 key in one call, so each mark is a key of its own.
 
 Only the role `pool-operator` may write there. With a lesser role the pool keeps no marks, and tasks run all the same.
+Every write is tried, since a role can be granted at any time and a refusal may be passing. `refusal` is for `ringstead status`.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ class TaskMarks:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._pool_ref = ""
-        self._permitted = True
+        self.refusal = ""
 
     async def read(self) -> Sequence[str]:
         """See `MarkVerbs.read`."""
@@ -35,13 +36,18 @@ class TaskMarks:
     async def write(self, mark: str, replaced: Sequence[str]) -> None:
         """See `MarkVerbs.write`."""
         context = self._context
-        if not self._permitted:
-            return
         try:
             await context.call("pool.add_to_other_config", self._pool_ref, tags.task_key(context.cluster, mark), "")
+            for each in replaced:
+                await context.call(
+                    "pool.remove_from_other_config", self._pool_ref, tags.task_key(context.cluster, each)
+                )
         except NotPermitted as error:
-            self._permitted = False
-            log.warning("the pool keeps no marks of tasks; its user needs the role pool-operator", reason=str(error))
-            return
-        for each in replaced:
-            await context.call("pool.remove_from_other_config", self._pool_ref, tags.task_key(context.cluster, each))
+            if str(error) != self.refusal:
+                event = "the pool keeps no marks of tasks; its user needs the role pool-operator"
+                log.warning(event, pool=context.name, reason=str(error))
+            self.refusal = str(error)
+        else:
+            if self.refusal:
+                log.info("the pool keeps marks of tasks again", pool=context.name)
+            self.refusal = ""
