@@ -195,7 +195,11 @@ def up(data: Path, api: bool | None, api_port: int | None, **options: Any) -> No
 @data_option
 @config_option
 @json_option
-@click.option("--strict", is_flag=True, help="Exit with 3 for missing copies, hung services, wrong clocks, held tasks.")
+@click.option(
+    "--strict",
+    is_flag=True,
+    help="Exit with 3 for missing copies, hung services, wrong clocks, held tasks, pools that are down.",
+)
 def status(data: Path, config: Path | None, as_json: bool, strict: bool) -> None:
     """Show whether all is well, and the devices, processes and backlogs of a running cluster.
 

@@ -2,15 +2,21 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields, replace
-from typing import ClassVar
+from collections.abc import Mapping
+from dataclasses import dataclass, field, fields, replace
+from typing import ClassVar, Final
 
 from scheduler.errors import RequestError
 from scheduler.lifecycle.executor import ExecutorStatistics
 from scheduler.lifecycle.held_operations import held_count
 from scheduler.lifecycle.operations import check_name, open_task_count
+from scheduler.lifecycle.task_guard import mark_refusals
 from scheduler.placement.claim import ProjectUsage, Quota, Role
+from scheduler.records import store
+from scheduler.records.types import PoolRecord
 from scheduler.service.service import Context, Request
+
+_NOT_CONNECTED: Final = "not connected; the controller's log says why"
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +53,7 @@ class SetQuota(Request[QuotaDetails]):
 
     async def perform(self, context: Context) -> QuotaDetails:
         quota = (await _quota(context, self.project)).quota
-        for name in [field.name for field in fields(Quota)]:
+        for name in [each.name for each in fields(Quota)]:
             value = getattr(self, name)
             if value is not None and value < -1:
                 raise RequestError(f"{name} {value}: a quota is a number, or -1 for none")
@@ -75,6 +81,10 @@ class Statistics:
     open_tasks: int
     held_tasks: int = 0
     """Open tasks that wait for the operator."""
+    pool_problems: Mapping[str, str] = field(default_factory=dict)
+    """By name, why each pool that is down cannot be used."""
+    mark_refusals: Mapping[str, str] = field(default_factory=dict)
+    """By name, why a pool did not permit the last mark of a task."""
 
 
 @dataclass(frozen=True)
@@ -85,13 +95,18 @@ class ShowStatistics(Request[Statistics]):
 
     async def perform(self, context: Context) -> Statistics:
         controller = context.controller
-        pools = controller.tools.pools.links.values()
+        pools = await controller.read(lambda connection: store.all_of(connection, PoolRecord))
+        links = controller.tools.pools.links
+        problems = {pool.name: links[pool.id].problem if pool.id in links else _NOT_CONNECTED for pool in pools}
+        problems = {name: problem for name, problem in problems.items() if problem}
         claims = await controller.tools.database.block(lambda: list(controller.tools.claims.all()))
         return Statistics(
             controller.executor.statistics(),
             servers=sum(1 for claim in claims if claim.host is not None and claim.role is Role.HELD),
             pools=len(pools),
-            pools_down=sum(1 for link in pools if link.problem),
+            pools_down=len(problems),
             open_tasks=await controller.read(open_task_count),
             held_tasks=await controller.read(held_count),
+            pool_problems=problems,
+            mark_refusals=mark_refusals(controller.tools.pools),
         )

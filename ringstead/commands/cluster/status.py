@@ -107,7 +107,8 @@ def show_status(data: Path, config: Path | None, *, as_json: bool, strict: bool 
     else:
         _print(found)
     require_one_up(found.devices, "node start" if _is_node(settings) else "up")
-    needs_operator = found.silent or wrong_clocks(found.clocks) or found.controller.get("held")
+    cloud_waits = found.controller.get("held") or found.controller.get("pools_down")
+    needs_operator = found.silent or wrong_clocks(found.clocks) or cloud_waits
     code = EXIT_CODES[found.verdict.level] or (EXIT_STRICT if needs_operator else 0)
     click.get_current_context().exit(code if strict or code == EXIT_FAILING else 0)
 
@@ -123,7 +124,13 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
     from proxy.monitoring.health.room_history import RoomHistory
     from proxy.monitoring.health.verdict import judge
     from proxy.store.store import ObjectStore
-    from ringstead.commands.cluster.status_findings import of_held_tasks, of_pending, of_silent, with_findings
+    from ringstead.commands.cluster.status_findings import (
+        of_held_tasks,
+        of_pending,
+        of_pools_down,
+        of_silent,
+        with_findings,
+    )
     from ringstead.rings.change import progress
     from ringstead.rings.in_force import load_generations
 
@@ -155,6 +162,8 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
     controller = _controller_figures(ask_process)
     if pending is not None:
         findings.append(of_pending(pending, verdict))
+    if controller.get("pools_down"):
+        findings.append(of_pools_down(controller["pools_down"], controller.get("pool_problems", {})))
     if controller.get("held"):
         findings.append(of_held_tasks(controller["held"]))
     verdict, findings = with_findings(verdict, findings)
@@ -295,6 +304,16 @@ def _print(found: ClusterStatus) -> None:
         console.print("daemons    [red]do not answer[/]")
     if found.controller:
         console.print(_controller_line(found.controller))
+    for pool, reason in found.controller.get("mark_refusals", {}).items():
+        say(_marks_line(pool, reason), "yellow")
+
+
+def _marks_line(pool: str, reason: str) -> str:
+    """No finding: a pool's user may have a lesser role on purpose."""
+    return (
+        f"pool {pool} keeps no marks of tasks ({reason.removeprefix(f'pool {pool}: ')}), so a database that is put back "
+        "by hand can repeat them; give its user the role pool-operator"
+    )
 
 
 def _clocks_line(clocks: ClockReport) -> str:

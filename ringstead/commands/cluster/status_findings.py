@@ -11,11 +11,12 @@ Invariant: no finding lowers the verdict's level.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from proxy.monitoring.health.names import listed
 from proxy.monitoring.health.verdict import Level, Verdict
+from ringstead.commands.output import count_text
 from ringstead.node.pending import Pending
 from ringstead.processes.liveness import SUPERVISOR, SilentService
 
@@ -63,6 +64,18 @@ def of_held_tasks(count: int) -> Finding:
     text = "1 task is held, because it" if count == 1 else f"{count} tasks are held, because they"
     remedy = "see `ringstead task list`, then `ringstead task run` or `ringstead task drop`"
     return Finding(Level.ATTENTION, f"{text} may have run already", remedy)
+
+
+def of_pools_down(count: int, problems: Mapping[str, str]) -> Finding:
+    """Their servers and volumes cannot be managed. `problems` is by name; controllers of 0.2.0 give only the count."""
+    if len(problems) == 1:
+        ((name, problem),) = problems.items()
+        text = f"pool {name} does not answer ({problem.removeprefix(f'pool {name}: ')})"
+    else:
+        which = f"pools {listed(sorted(problems), 'and')}" if problems else count_text(count, "pool")
+        text = f"{which} {'does' if count == 1 else 'do'} not answer"
+    whose = "its" if count == 1 else "each one's"
+    return Finding(Level.ATTENTION, text, f"check {whose} master and the network to it, and see `ringstead pool list`")
 
 
 def with_findings(verdict: Verdict, findings: Sequence[Finding]) -> tuple[Verdict, list[Finding]]:

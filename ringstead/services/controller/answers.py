@@ -260,4 +260,6 @@ def statistics(found: Statistics) -> Answer:
         "pools_down": found.pools_down,
         "open": found.open_tasks,
         "held": found.held_tasks,
+        "pool_problems": dict(found.pool_problems),
+        "mark_refusals": dict(found.mark_refusals),
     }

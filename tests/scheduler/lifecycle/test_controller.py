@@ -7,6 +7,8 @@ from trio.testing import MockClock
 
 from scheduler.hypervisor import Unreachable
 from scheduler.records.types import TaskState
+from scheduler.service.quotas import ShowStatistics
+from scheduler.service.service import Caller
 from tests.scheduler.lifecycle.invariants import check_settled
 from tests.scheduler.lifecycle.world import World
 
@@ -61,3 +63,22 @@ def test_a_silent_pool_holds_up_no_other() -> None:
             nursery.cancel_scope.cancel()
 
     trio.run(history, clock=MockClock(autojump_threshold=0))
+
+
+async def test_statistics_name_the_pools_that_cannot_be_used(autojump_clock: MockClock) -> None:
+    """One that the controller has no connection to counts too."""
+
+    async def away(verb: str, name: str, subject: str) -> None:
+        if verb == "inventory":
+            raise Unreachable("nobody there")
+
+    world = World(step=away)
+    controller = world.controller()
+    async with trio.open_nursery() as nursery:
+        await nursery.start(controller.run)
+        await trio.sleep(1)
+        await controller.unlink("p2")
+        found = await world.service(controller).ask(Caller("root", admin=True), ShowStatistics())
+        nursery.cancel_scope.cancel()
+    assert (found.pools, found.pools_down) == (2, 2)
+    assert found.pool_problems == {"p1": "nobody there", "p2": "not connected; the controller's log says why"}
