@@ -55,7 +55,10 @@ def public_keys(text: str) -> tuple[PublicKey, ...]:
     if text.lstrip().startswith(_RFC4716_BEGIN):
         return (_from_rfc4716(text),)
     lines = [(number, line.strip()) for number, line in enumerate(text.splitlines(), 1)]
-    keys = [_from_line(line, f"line {number}") for number, line in lines if line and not line.startswith("#")]
+    lines = [(number, line) for number, line in lines if line and not line.startswith("#")]
+    if len({words[1] for _, line in lines if len(words := line.split()) > 1 and words[0] in KEY_TYPES}) > KEYS_MAX:
+        raise RequestError(f"there are more than {KEYS_MAX} SSH keys; a server takes at most {KEYS_MAX}")
+    keys = [_from_line(line, f"line {number}") for number, line in lines]
     if not keys:
         raise RequestError("the SSH public key is empty")
     return tuple(keys)

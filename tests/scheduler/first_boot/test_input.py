@@ -11,7 +11,7 @@ from hypothesis import given, seed, strategies
 from scheduler.errors import RequestError
 from scheduler.first_boot.guest import check_hostname, hostname_for
 from scheduler.first_boot.keys import generate, public_keys
-from scheduler.first_boot.user_data import check_user_data
+from scheduler.first_boot.user_data import DEPTH_MAX, VALUES_MAX, check_user_data
 from tests.scheduler.first_boot.test_drive import run
 
 PUBLIC, PRIVATE = generate("ann")
@@ -35,6 +35,7 @@ BAD_KEYS = {
     "empty": "# nothing\n",
     "control characters": f"{PUBLIC.line}\x1b[2J",
     "64 KiB": "x" * 70_000,
+    "more than 64 SSH keys": "".join(f"ssh-rsa AAAA{n}\n" for n in range(65)),
 }
 
 
@@ -44,6 +45,11 @@ def test_a_malformed_key_is_refused_with_its_cause(cause: str) -> None:
     with pytest.raises(RequestError, match=cause) as refused:
         public_keys(BAD_KEYS[cause])
     assert "AAAA" not in str(refused.value)
+
+
+def test_a_repeated_key_counts_once() -> None:
+    """Whatever its comments are."""
+    assert len(public_keys("".join(f"{PUBLIC.line} {n}\n" for n in range(65)))) == 65
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
@@ -66,6 +72,15 @@ BAD_USER_DATA = {
     "not UTF-8": b"#cloud-config\na: \xfc\n",
     "nested": b"#cloud-config\na: " + b"[" * 5000,
     "64 KiB": bytes(65537),
+    "32 levels": b"#cloud-config\na:\n" + b"- " * DEPTH_MAX + b"x",
+    "nested more": b"#cloud-config\na: [" + (b"[" * 62 + b"]" * 62 + b",") * 500 + b"]",
+    "expand to more than 100,000": b"#cloud-config\n0: &a0 x\n"
+    + b"".join(b"%d: &a%d [%b]\n" % (n + 1, n + 1, b"*a%d," % n * 10) for n in range(5)),
+    "not valid YAML": b'#cloud-config\na: "\\UFFFFFFFF"\n',
+    "check indentation": b'#cloud-config\na: "\\U00110000"\n',
+    "aliases": b"#cloud-config\na: &a [*a]\n",
+    "line 2, column 4": b"#cloud-config\na: *unknown\n",
+    "line 3, column 1": b"#cloud-config\na: 1\n---\nb: 2\n",
 }
 
 
@@ -74,6 +89,35 @@ def test_user_data_that_would_be_ignored_is_refused(cause: str) -> None:
     """With its cause."""
     with pytest.raises(RequestError, match=cause):
         check_user_data(BAD_USER_DATA[cause])
+
+
+ANCHORS = b"""#cloud-config
+users:
+  - &admin {name: ann, groups: [sudo, adm], shell: /bin/bash}
+  - <<: *admin
+    name: bob
+network: {ethernets: {eth0: {routes: [{to: default, via: 192.0.2.1}], nameservers: &dns {addresses: [192.0.2.2]}}}}
+resolv_conf: *dns
+write_files:
+  - path: /etc/deep.json
+    content: |
+      %b
+runcmd:
+  - [sh, -c, "echo '%b'"]
+""" % (b"[" * 100, b"{" * 100)
+
+
+def test_cloud_config_within_the_limits_is_unchanged() -> None:
+    """Anchors, merges and the deepest nesting pass, and brackets in a text do not count."""
+    deepest = b"#cloud-config\n" + b"{a: " * DEPTH_MAX + b"}" * DEPTH_MAX
+    for data in (ANCHORS, deepest, b"#cloud-config\na:\n" + b"- " * (DEPTH_MAX - 1) + b"x"):
+        assert check_user_data(data) == data
+
+
+def test_too_many_values_are_refused() -> None:
+    """The mapping, its key and the list count too."""
+    with pytest.raises(RequestError, match="more than 10,000 YAML keys and values"):
+        check_user_data(b"#cloud-config\na: [" + b"x," * (VALUES_MAX - 2) + b"]")
 
 
 @seed(1)
