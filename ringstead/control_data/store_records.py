@@ -14,6 +14,7 @@ from typing import Final
 
 from proxy.identity.profiles import DEFAULT_PROJECT
 from proxy.identity.registry import RegistryStore
+from proxy.store.events.targets import Target
 from proxy.store.model import (
     Consistency,
     ListedObject,
@@ -24,7 +25,6 @@ from proxy.store.model import (
 )
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.quota_limits import ACCOUNT_QUOTA
-from proxy.store.row_table import RowTable
 from proxy.store.store import ObjectStore
 from ringstead.control_data.archive import SavedRecord
 from ringstead.control_data.bucket_records import BUCKETS, read_buckets, write_bucket
@@ -33,8 +33,9 @@ KEYRING: Final = "keys"
 NODES: Final = "nodes"
 OBJECTS: Final = ("users", "iam", "access-keys", "registry", "console-profiles", KEYRING, NODES)
 """Users come before their access keys, so that a user who is added meanwhile is saved whole or not at all."""
-TABLES: Final = ("event-targets",)
-"""Kinds that are a `RowTable`."""
+EVENT_TARGETS: Final = "event-targets"
+TABLES: Final = (EVENT_TARGETS,)
+"""Kinds that are rows without objects."""
 QUOTAS: Final = "storage-quotas"
 """By project. They are kept in the metadata of its account, not in the reserved one."""
 
@@ -45,11 +46,8 @@ async def read_records(store: ObjectStore) -> list[SavedRecord]:
     for kind in OBJECTS:
         with suppress(NoSuchContainer):
             records += await _read_objects(store, kind)
-    for kind in TABLES:
-        with suppress(NoSuchContainer):
-            _require((await store.head_container(RESERVED_ACCOUNT, _container(kind))).consistency)
-            rows = await RowTable(store.containers, _container(kind)).all()
-            records += [SavedRecord(kind, row.name.decode(), "", bytes(row.payload)) for row in rows]
+    rows = await store.events.targets.rows()
+    records += [SavedRecord(EVENT_TARGETS, row.name.decode(), "", bytes(row.payload)) for row in rows]
     of_users = (one.name.partition(":")[0] for one in records if one.kind == "users")
     for project in sorted({DEFAULT_PROJECT, *of_users, *(await RegistryStore(store).read()).projects}):
         records += [*await _read_quota(store, project), *await read_buckets(store, project)]
@@ -65,8 +63,8 @@ async def write_record(store: ObjectStore, record: SavedRecord) -> None:
         await store.create_account(f"AUTH_{record.name}", json.loads(record.data))
     elif record.kind == BUCKETS:
         await write_bucket(store, record)
-    elif record.kind in TABLES:
-        await RowTable(store.containers, container).put(name, record.data)
+    elif record.kind == EVENT_TARGETS:
+        await store.events.targets.put(Target.unpack(record.data))
     else:
         target = ObjectName(RESERVED_ACCOUNT, container, name)
         await store.records.change(target, lambda _: record.data, record.content_type)

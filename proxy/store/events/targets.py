@@ -4,7 +4,10 @@ Bucket owners only name a target. If they could give a URL, any user could make 
 firewall. The URL and its secret are encrypted (proxy.reports.notifier), so proxies never see them.
 
 Targets are rows of one table. Like stored records they are read by a majority and written in the order of their ballots,
-so a removed or restricted target does not come back.
+so a target does not come back once its removal or restriction was acknowledged. Every write must go through `Targets`.
+
+Rejected: `StoredRecords`. Earlier releases read and write only the row, which that class fills with an ETag. See
+docs/decisions/records-never-go-back.md.
 """
 
 from __future__ import annotations
@@ -43,6 +46,11 @@ class Target(NamedTuple):
         """What a bucket's configuration calls it."""
         return f"arn:aws:sqs:::{self.name}"
 
+    @classmethod
+    def unpack(cls, payload: bytes) -> Target:
+        """The target in a row, or in a backup of one."""
+        return cls(*msgpack.unpackb(payload, use_list=False))
+
     def is_open_to(self, account: str) -> bool:
         """Whether buckets of this account may use it."""
         return not self.projects or account.removeprefix("AUTH_") in self.projects
@@ -61,7 +69,7 @@ class Targets:
 
     async def all(self) -> dict[str, Target]:
         """By name."""
-        targets = (Target(*msgpack.unpackb(row.payload, use_list=False)) for row in await self._rows())
+        targets = (Target.unpack(row.payload) for row in await self.rows())
         return {target.name: target for target in targets}
 
     async def put(self, target: Target) -> None:
@@ -74,7 +82,8 @@ class Targets:
         with suppress(NoSuchContainer):
             await self._write(name, b"")
 
-    async def _rows(self) -> list[Row]:
+    async def rows(self) -> list[Row]:
+        """As they are stored, by a majority."""
         rows: list[Row] = []
         while True:
             query = ListQuery(marker=rows[-1].name if rows else b"")
