@@ -229,10 +229,11 @@ def check_signed_headers(claim: Claim, headers: Mapping[bytes, bytes]) -> None:
     signed = claim.signed_headers
     if b"host" in signed and headers.keys() - signed <= _OFTEN_UNSIGNED:
         return
+    others = headers.keys() - signed
     unsigned = [
         name.decode("latin-1")
         for name in headers
-        if name not in signed and name.startswith((b"x-amz-", b"host")) and _must_be_signed(name, claim)
+        if name in others and name.startswith((b"x-amz-", b"host")) and _must_be_signed(name, claim)
     ]
     if unsigned or b"host" not in signed:
         raise S3Error(

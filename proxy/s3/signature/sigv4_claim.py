@@ -24,6 +24,10 @@ from proxy.s3.errors import S3Error
 
 ALGORITHM: Final = b"AWS4-HMAC-SHA256"
 EXPIRES_S_MAX: Final = 7 * 24 * 3600
+SIGNED_HEADERS_MAX: Final = 1000
+"""More than a request can have, those in its query included."""
+REPEATED_HEADERS_MAX: Final = 4
+"""Each repetition of a name copies its header into the canonical request. A client may sign `host` twice by mistake."""
 REMEMBERED_MAX: Final = 512
 """Parsed parts of recent requests, of each kind, that are remembered because the next request repeats them."""
 
@@ -170,9 +174,19 @@ def _parse_fixed(fixed: bytes, service: str) -> tuple[str, str, str, tuple[bytes
         raise malformed("it must be Credential, SignedHeaders and Signature, and nothing else.")
     try:
         access_key, date, region = _split_credential(parts[b"Credential"], service)
+        return access_key, date, region, _split_signed_headers(parts[b"SignedHeaders"])
     except ValueError as error:
         raise malformed(str(error)) from None
-    return access_key, date, region, tuple(parts[b"SignedHeaders"].split(b";"))
+
+
+def _split_signed_headers(value: bytes) -> tuple[bytes, ...]:
+    """The names in SignedHeaders. Raises ValueError that says what is wrong."""
+    if value.count(b";") >= SIGNED_HEADERS_MAX:
+        raise ValueError(f"SignedHeaders has more than {SIGNED_HEADERS_MAX} names.")
+    names = tuple(value.split(b";"))
+    if len(names) - len(set(names)) > REPEATED_HEADERS_MAX:
+        raise ValueError("SignedHeaders repeats names; give each header once.")
+    return names
 
 
 def _split_credential(credential: bytes, expected: str) -> tuple[str, str, str]:
@@ -285,7 +299,10 @@ def _claim_of_query(query: bytes, headers: Mapping[bytes, bytes], service: str) 
     amz_date = values[b"X-Amz-Date"].decode("ascii")
     if not amz_date.startswith(date):
         raise bad_query(f'Invalid credential date "{date}". This date is not the same as X-Amz-Date: "{amz_date[:8]}".')
-    signed_headers = tuple(values[b"X-Amz-SignedHeaders"].split(b";"))
+    try:
+        signed_headers = _split_signed_headers(values[b"X-Amz-SignedHeaders"])
+    except ValueError as error:
+        raise bad_query(f"X-Amz-{error}") from None
     payload = values.get(b"X-Amz-Content-Sha256")
     if b"x-amz-content-sha256" in signed_headers:
         payload = headers.get(b"x-amz-content-sha256", payload)

@@ -51,7 +51,7 @@ def _matching(call: Call, items: list[Json]) -> list[Json]:
             items = [item for item in items if _TAG_FILTERS[name](wanted, {*item["tags"]})]
         elif name == "fixed_ips":
             items = _with_address(items, query.getlist(name))
-        else:
+        elif items:  # an empty list accepts any number of names, and each would search the whole query
             items = filtered(call, items, name)
     return items
 

@@ -24,6 +24,15 @@ def decode(data: bytes) -> list[tuple[str, str]]:
         raise Refused(f"Send UTF-8 text in at most {FIELDS_MAX:,} fields.") from None
 
 
+def cookie_value(header: str, name: str) -> str:
+    """The last cookie of this name; "" if there is none.
+
+    Ours are never quoted. Starlette unquotes every cookie, which takes quadratic time in older Pythons, such as 3.11.7.
+    """
+    pairs = (pair.partition("=") for pair in reversed(header.split(";")))
+    return next((value.strip() for key, _, value in pairs if key.strip() == name), "")
+
+
 class Inputs:
     """Values by name. Without a default, a missing or empty value is refused."""
 

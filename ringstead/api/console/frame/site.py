@@ -29,7 +29,7 @@ from proxy.identity.users import IdentityError
 from proxy.s3.errors import S3Error
 from proxy.store.model import StoreError
 from ringstead.api.console.frame import assets
-from ringstead.api.console.frame.inputs import decode
+from ringstead.api.console.frame.inputs import cookie_value, decode
 from ringstead.api.console.frame.render import Renderer, environment, visible
 from ringstead.api.console.frame.routes import Answer, Route
 from ringstead.api.console.frame.sessions import RENEW_S
@@ -91,7 +91,8 @@ class Site:
     async def _respond(self, visit: Visit) -> Response:
         request, before = visit.request, None
         try:
-            if resumed := await visit.sessions.resume(request.cookies.get(_cookie_name(visit), "")):
+            cookie = cookie_value(";".join(request.headers.getlist("cookie")), _cookie_name(visit))
+            if resumed := await visit.sessions.resume(cookie):
                 before, visit.authenticated = resumed
                 now_s = self._backend.clock()
                 active = "x-background" not in request.headers and now_s > before.active_s + RENEW_S

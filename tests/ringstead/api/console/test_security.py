@@ -120,6 +120,15 @@ async def test_a_copied_cookie_ends(api, path):
     assert await alice.is_signed_in() == (path != "/sign-out")
 
 
+async def test_cookies_are_not_unquoted(api, monkeypatch):
+    """Python's unquoting can take quadratic time. The session is found among other cookies without it."""
+    alice, copy = await new_visitor(api), Visitor(await api.client())
+    ((name, value),) = alice.client.cookies.items()
+    monkeypatch.setattr("starlette.requests.cookie_parser", None)
+    copy.client.headers["Cookie"] = 'a="' + "\\x" * 4000 + f'"; {name}=old; b; {name}={value}; x{name}=c'
+    assert await copy.is_signed_in()
+
+
 @pytest.mark.slow
 async def test_sessions_expire(api):
     """Live updates don't keep a session open; activity does, up to its lifetime."""
