@@ -84,7 +84,7 @@ class _LimitedLoader(yaml.SafeLoader):
         super().fetch_flow_collection_start(token_class)
 
     def compose_node(self, parent: yaml.Node | None, index: int) -> yaml.Node | None:
-        event, before = self.peek_event(), self._expanded_count
+        event, before = self.peek_event(), self._expanded_count  # type: ignore[no-untyped-call]
         opened = isinstance(event, yaml.CollectionStartEvent)
         self._value_count += 1
         if self._value_count > VALUES_MAX:
