@@ -4,7 +4,7 @@ They are not on the VM: `VM.revert` would bring back old ones, and a deletion wo
 key in one call, so each mark is a key of its own.
 
 Only the role `pool-operator` may write there. With a lesser role the pool keeps no marks, and tasks run all the same.
-Every write is tried, since a role can be granted at any time and a refusal may be passing. `refusal` is for `ringstead status`.
+Every write is tried, since a refusal may be passing and a role can be granted later. `ringstead status` shows `refusal`.
 """
 
 from __future__ import annotations
