@@ -25,7 +25,7 @@ from ring.text import NotText, plain_utf8, text_of
 from scheduler.errors import RequestError
 
 USER_DATA_BYTES_MAX: Final = 64 << 10
-DEPTH_MAX: Final = 32
+DEPTH_MAX: Final = 64
 """Of lists and mappings inside each other. Network and storage settings, the deepest, need about ten."""
 VALUES_MAX: Final = 10_000
 """Keys, scalars, lists, mappings and aliases as they are written."""

@@ -72,8 +72,8 @@ BAD_USER_DATA = {
     "not UTF-8": b"#cloud-config\na: \xfc\n",
     "nested": b"#cloud-config\na: " + b"[" * 5000,
     "64 KiB": bytes(65537),
-    "32 levels": b"#cloud-config\na:\n" + b"- " * DEPTH_MAX + b"x",
-    "nested more": b"#cloud-config\na: [" + (b"[" * 62 + b"]" * 62 + b",") * 500 + b"]",
+    "64 levels": b"#cloud-config\na:\n" + b"- " * DEPTH_MAX + b"x",
+    "nested more": b"#cloud-config\na: [" + (b"[" * 63 + b"]" * 63 + b",") * 500 + b"]",
     "expand to more than 100,000": b"#cloud-config\n0: &a0 x\n"
     + b"".join(b"%d: &a%d [%b]\n" % (n + 1, n + 1, b"*a%d," % n * 10) for n in range(5)),
     "not valid YAML": b'#cloud-config\na: "\\UFFFFFFFF"\n',
