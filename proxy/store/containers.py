@@ -56,7 +56,7 @@ from proxy.store.names import ACCOUNT, CONTAINER, ObjectName, account_key, conta
 from proxy.store.object_page import ObjectPage
 from proxy.store.replicas.cluster import Placement
 from proxy.store.replicas.quorum import WriteResult, read, shortage, write, write_together
-from proxy.store.settings import ContainerSettings, parse
+from proxy.store.settings import ENABLED, ContainerSettings, parse
 from proxy.store.version_names import own_name, versions_container
 from storage_node.device.reads.stored_rows import StoredRows
 from storage_node.wire.operations import (
@@ -246,6 +246,23 @@ class Containers:
             return ""
         settings = self.cached_settings(account, container)
         return (settings or await self.settings(account, container)).versioning
+
+    async def check_replaceable(self, target: ObjectName) -> None:
+        """Raise Unavailable unless settings that are confirmed right now let a write replace what this name holds.
+
+        Await nothing between this and sending the write. Versions and internal objects always pass.
+        """
+        account, container, _ = target
+        if internal(container):
+            return
+        settings = self.cached_settings(account, container)
+        if settings is None:
+            await self.settings(account, container)
+            settings = self.cached_settings(account, container)
+            if settings is None:
+                raise Unavailable("the container's settings could not be confirmed in time; retry")
+        if settings.versioning == ENABLED:
+            raise Unavailable("the container's versioning was changed during this request; retry")
 
     def last_settings(self, target: ObjectName) -> ContainerSettings:
         """What was read last of a container's settings, also where `target` is a version in it."""

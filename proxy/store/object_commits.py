@@ -12,6 +12,9 @@ the other's lock releases its own, waits for a random time and tries again.
 The manifest of a multipart upload is always written under the lock, so that the devices refuse a completion that has
 stalled (proxy.store.part_owners).
 
+A write to an object's own name destroys what is there, which is wrong once versioning is enabled. So the last step before
+each such write is sent is a look at confirmed settings (`Containers.check_replaceable`).
+
 What a version replaces is not looked at here, but in `object_writes`. That is why `leftover_segments`, which
 `object_writes` asks, can store its own notes through this module.
 """
@@ -19,7 +22,8 @@ What a version replaces is not looked at here, but in `object_writes`. That is w
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import trio
@@ -45,7 +49,7 @@ from proxy.store.replicas.cluster import Placement
 from proxy.store.replicas.locking import DeviceTime, Hold, hold_object
 from proxy.store.replicas.newest import Version, find_version, is_new_locally
 from proxy.store.replicas.newest_version import find_newest, name_of
-from proxy.store.replicas.quorum import WriteResult, shortage, write, write_newest
+from proxy.store.replicas.quorum import Confirm, WriteResult, shortage, write, write_newest
 from proxy.store.replicas.upload import Upload
 from proxy.store.streams import EMPTY_BODY
 from proxy.store.version_names import is_version, own_name, position
@@ -56,8 +60,6 @@ HASH_IN_THREAD_BYTES: Final = 64 * 1024
 """MD5 of less than this takes less time than handing it to a thread and back."""
 _TOMBSTONE_SUCCESS: Final = frozenset((Status.APPLIED, Status.MISSING))
 _CONFIRMED_ATTEMPTS: Final = 4
-
-Confirm = Callable[[], Awaitable[None]]
 
 
 class _InDoubt(Exception):
@@ -104,7 +106,10 @@ class Commits:
             stamp = hold.timestamp
             return stamp, await hold.commit(PutObject(placement.hash, key, stamp, meta, data, manifest, stamp))
         return await write_newest(
-            self._cluster, placement, lambda stamp: PutObject(placement.hash, key, stamp, meta, data, manifest)
+            self._cluster,
+            placement,
+            lambda stamp: PutObject(placement.hash, key, stamp, meta, data, manifest),
+            confirm=partial(self._containers.check_replaceable, target),
         )
 
     async def put_confirmed(
@@ -150,6 +155,8 @@ class Commits:
         key = target.key
         placement = self._cluster.place(key)
         hold = await self._hold_confirmed(target, conditions, confirm) if conditions or confirm else None
+        if hold is None:
+            await self._containers.check_replaceable(target)
         stamp = hold.timestamp if hold else self._cluster.stamp(key)
         lock = stamp if hold else None
         result = await upload.commit(PutBlobHeader(placement.hash, key, stamp, meta, manifest, lock))
@@ -198,12 +205,13 @@ class Commits:
     ) -> tuple[WriteResult, bool]:
         """Delete what was found, and its row; also whether that is less than certain. Raises as `find_to_delete`."""
         if conditions:
-            hold = await self.hold(target, conditions)
+            hold = await self._hold_confirmed(target, conditions, None)
             timestamp = hold.timestamp
             deletion = DeleteObject(placement.hash, target.key, timestamp, timestamp)
             result = await hold.commit(deletion, _TOMBSTONE_SUCCESS)
         else:
-            timestamp, result = await self.put_tombstone(target, placement)
+            confirm = partial(self._containers.check_replaceable, target)
+            timestamp, result = await self.put_tombstone(target, placement, confirm)
         try:
             row_degraded = await self._late_rows.write(target, timestamp, 0, 0, b"", deleted=True)
         except NoSuchContainer:
@@ -211,7 +219,9 @@ class Commits:
             row_degraded = True
         return result, row_degraded or result.degraded
 
-    async def put_tombstone(self, target: ObjectName, placement: Placement) -> tuple[int, WriteResult]:
+    async def put_tombstone(
+        self, target: ObjectName, placement: Placement, confirm: Confirm | None = None
+    ) -> tuple[int, WriteResult]:
         """Delete whatever is there, without its row; the tombstone's timestamp."""
         kind = DeleteReleased if is_version(target) else DeleteObject
         return await write_newest(
@@ -219,6 +229,7 @@ class Commits:
             placement,
             lambda stamp: kind(placement.hash, target.key, stamp),
             _TOMBSTONE_SUCCESS,
+            confirm=confirm,
         )
 
     async def take_back(self, target: ObjectName, timestamp: int) -> WriteResult:
@@ -280,13 +291,14 @@ class Commits:
                 hold = await hold_object(self._cluster, own_name(target).key, lambda _: None)
             except PreconditionFailed:
                 raise Unavailable("the object is being written by others all the time; retry") from None
-        if confirm is not None:
-            hold.drop_unheard()
-            try:
+        try:
+            if confirm is not None:
+                hold.drop_unheard()
                 await confirm()
-            except BaseException:
-                await hold.release()
-                raise
+            await self._containers.check_replaceable(target)
+        except BaseException:
+            await hold.release()
+            raise
         return hold
 
     async def _hold(self, target: ObjectName, conditions: Conditions) -> Hold:

@@ -28,7 +28,7 @@ Invariants: the waiting task is woken once; a cancelled waiter leaves the device
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import TypeVar
@@ -51,6 +51,8 @@ LOCKED_WAIT_S = 0.004
 LOCKED_WAIT_MAX_S = 0.25
 
 T = TypeVar("T")
+Confirm = Callable[[], Awaitable[None]]
+"""Awaited right before a write is sent. It raises if the reason for the write no longer holds."""
 
 _REPLACEABLE = frozenset((Status.UNREACHABLE, Status.BUSY, Status.FULL, Status.FENCED))
 _ANSWERED = frozenset((Status.FOUND, Status.MISSING))
@@ -266,16 +268,20 @@ async def write_newest(
     success: frozenset[Status] = _APPLIED,
     also_final: frozenset[Status] = frozenset(),
     key: bytes = b"",
+    confirm: Confirm | None = None,
 ) -> tuple[int, WriteResult]:
     """Write with a timestamp later than whatever the replicas hold; returns that timestamp and the result.
 
     `make` gives the operation for a timestamp. Statuses in `also_final` are returned to the caller when they prevented a
     majority; any other shortage raises `Unavailable`, `InsufficientStorage` or `NameInvalid`. `key` names what is
-    stamped, if that is not what was placed: the object of a row.
+    stamped, if that is not what was placed: the object of a row. `confirm` is awaited for each attempt, once it has
+    its timestamp.
     """
     key = key or placement.key
     for attempt in range(STAMP_ATTEMPTS):
         timestamp = cluster.stamp(key)
+        if confirm is not None:
+            await confirm()
         result = await write(cluster, placement, make(timestamp), success)
         if result.applied >= placement.need:
             return timestamp, result

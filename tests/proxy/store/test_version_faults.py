@@ -142,13 +142,14 @@ async def test_a_deletion_that_began_before_versioning_hides_no_version(running:
     """It removes the null version from both listings, and leaves the version that was written meanwhile."""
     store = running.store
     await store.update_container(ACCOUNT, b"c", {VERSIONING: ""})
-    written = []
+    other, written = ObjectStore(running.cluster), []
 
     async def enable_and_write() -> None:
-        await store.update_container(ACCOUNT, b"c", {VERSIONING: ENABLED})
-        written.append(await put(store, b"x", b"first"))
+        await other.update_container(ACCOUNT, b"c", {VERSIONING: ENABLED})
+        written.append(await put(other, b"x", b"first"))
 
     after_next(store.commits, "find_to_delete", enable_and_write)
+    after_next(store.commits, "put_tombstone", lambda: store.settings(ACCOUNT, b"c"))
     await store.delete_object(*X)
     assert (await lines(store), await names(store)) == ([(written[0], True)], [(b"x", 5)])
 
