@@ -14,6 +14,8 @@ Items that are settings (a policy, versioning) are written with `put_settings` a
 Invariants:
 - Items are merged one by one, so that two clients who set different items both succeed.
 - An acknowledged change of settings is on a majority of the primaries and replaces what they had, whatever the clocks say.
+- A majority knows the timestamp of a change before any device has the change. So every later change and the catalog's
+  deletion are stamped after it, even if it failed and its clock was ahead.
 - Settings that one read has confirmed are on a majority of the primaries, so later reads confirm them too, unless
   the devices take no writes.
 """
@@ -21,15 +23,36 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 import trio
 
 from proxy.store.entry import decode_text, encode_text
 from proxy.store.listing import FRUITLESS_ROUNDS_MAX, Fruitless, merged_page, page_request
-from proxy.store.model import CERTAIN, DEGRADED, LIST_LIMIT_MAX, Consistency, ListQuery, Metadata, Unavailable
+from proxy.store.model import (
+    CERTAIN,
+    DEGRADED,
+    LIST_LIMIT_MAX,
+    Consistency,
+    ListQuery,
+    Metadata,
+    NameInvalid,
+    Unavailable,
+)
 from proxy.store.replicas.cluster import Cluster, Placement, Replica
-from proxy.store.replicas.quorum import Gather, good_ones, read, shortage, without_old_copies, write, write_newest
+from proxy.store.replicas.quorum import (
+    Confirm,
+    Gather,
+    good_ones,
+    read,
+    shortage,
+    without_old_copies,
+    write,
+    write_newest,
+)
+from storage_node.device.files.catalog import FIRST_CREATED
 from storage_node.wire.operations import (
     Answer,
     Catalog,
@@ -47,6 +70,11 @@ from storage_node.wire.operations import (
 
 ROW_SUCCESS = frozenset((Status.APPLIED, Status.NEWER))
 """A row that a device has in a newer version has been overtaken by a later write, which is as good."""
+_RESERVED = b"sys:reserved"
+"""An item without a value, stamped one step before the latest change of settings that was begun.
+
+Not with the change's own timestamp: readers notice a change by the latest timestamp of all items.
+"""
 
 
 PART_ROWS = 1_000
@@ -124,6 +152,28 @@ class Catalogs:
             raise Unavailable("too few devices that should know this name answer; retry")
         return catalog
 
+    async def settled_catalog(self, space: int, key: bytes) -> Catalog | None:
+        """`certain_catalog` for a caller that removes data because of a deletion. Raises Unavailable if it may be undone.
+
+        A read shows a deletion that one replica has. It stands only if a majority of the primaries holds it, and no
+        replica has refused it for a row.
+        """
+        placement = self.cluster.place(key)
+        operation = GetCatalog(space, placement.hash, key)
+        for everyone in (False, True):
+            answers, degraded = await read(self.cluster, placement, lambda _: operation, everyone=everyone)
+            if degraded:
+                raise Unavailable("too few devices that should know this name answer; retry")
+            found = {one: a.catalog for one, a in answers if isinstance(a, FoundCatalog) and a.catalog is not None}
+            merged = merge_catalogs(list(found.values()))
+            if merged is None or not merged.deleted_timestamp:
+                return merged
+            holders = [one for one, catalog in found.items() if catalog.deleted_timestamp == merged.deleted_timestamp]
+            unopposed = everyone and not any(catalog.row_count for catalog in found.values())
+            if placement.suffices(holders) and (is_live(merged) or unopposed):
+                return merged
+        raise Unavailable("the replicas do not agree yet on a deletion of this name; retry")
+
     async def put_catalog(self, space: int, key: bytes, metadata: Metadata, *, create: bool) -> int:
         """Create or update a catalog; its timestamp, or 0 if it is missing and is not to be created."""
         cluster = self.cluster
@@ -147,20 +197,37 @@ class Catalogs:
 
         Handoffs do not count, because a majority of the primaries would go on confirming the old settings. A device keeps
         the item with the later timestamp and acknowledges either way, so each item is stamped after the one it replaces.
+        That timestamp is first written to a majority without the change.
         """
         catalog = await self.certain_catalog(space, key)
         if not create and (catalog is None or not is_live(catalog)):
             return 0
         held = catalog.meta if catalog is not None else {}
         created = catalog.created_timestamp if catalog is not None else 0
-        after = max([created, *(set_at for _, set_at in held.values())]) + 1
+        after = (
+            max([created, *(set_at for _, set_at in held.values())]) + 2
+        )  # a failed change is 1 after its reservation
         placement = self.cluster.place(key)
 
         def make(timestamp: int) -> PutCatalog:
             items = {encode_text(name): (encode_text(value), max(timestamp, after)) for name, value in changes.items()}
             return PutCatalog(space, placement.hash, key, timestamp, items, create)
 
-        timestamp, result = await write_newest(self.cluster, placement, make, also_final=frozenset((Status.MISSING,)))
+        def reserve(timestamp: int) -> PutCatalog:
+            items = {_RESERVED: (b"", max(timestamp, after) - 1)}
+            return PutCatalog(space, placement.hash, key, timestamp, items, create)
+
+        stamped = partial(write_newest, self.cluster, placement, also_final=frozenset((Status.MISSING,)))
+        result = None
+        if catalog is not None and is_live(catalog):
+            with suppress(NameInvalid):  # items that fill their room must still be removable
+                timestamp, result = await stamped(reserve)
+        if result is None:
+            timestamp, result = await stamped(make)
+        elif not result.degraded:
+            result = await write(self.cluster, placement, make(timestamp))
+            if result.applied < placement.need and Status.MISSING not in result.statuses:
+                raise shortage(result.statuses, result.detail, result.applied, placement.need)
         if not result.degraded:
             return timestamp
         catalog = await self.certain_catalog(space, key)
@@ -168,8 +235,14 @@ class Catalogs:
             return 0
         raise Unavailable("too few devices that should have these settings took the change; retry")
 
-    async def delete_catalog(self, space: int, key: bytes, metadata: Metadata) -> int:
-        """Delete a catalog that was seen empty; the deletion's timestamp, or 0 if a row was there after all."""
+    async def delete_catalog(
+        self, space: int, key: bytes, metadata: Metadata, created: int = 0, confirm: Confirm | None = None
+    ) -> int:
+        """Delete a catalog that was seen empty; the deletion's timestamp, or 0 if a row was there after all.
+
+        The catalog is then restored with `metadata`, unless it is a later creation than the one seen, `created`.
+        `confirm` is awaited once the deletion has its timestamp: the devices refuse it for a creation that is later.
+        """
         cluster = self.cluster
         placement = cluster.place(key)
         timestamp, result = await write_newest(
@@ -178,9 +251,15 @@ class Catalogs:
             lambda stamp: DeleteCatalog(space, placement.hash, key, stamp),
             frozenset((Status.APPLIED, Status.MISSING)),
             also_final=frozenset((Status.NOT_EMPTY,)),
+            confirm=confirm,
         )
         if Status.NOT_EMPTY not in result.statuses:
             return timestamp
+        if created:
+            found, _ = await self._replicas_of(space, key)
+            later = merge_catalogs([one for one in found if is_live(one) and one.deleted_timestamp >= created])
+            if later is not None:
+                metadata = {FIRST_CREATED: str(later.created_timestamp), **items_of(later)}
         await self.put_catalog(space, key, metadata, create=True)
         return 0
 

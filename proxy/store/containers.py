@@ -55,9 +55,10 @@ from proxy.store.model import (
 from proxy.store.names import ACCOUNT, CONTAINER, ObjectName, account_key, container_key, internal
 from proxy.store.object_page import ObjectPage
 from proxy.store.replicas.cluster import Placement
-from proxy.store.replicas.quorum import WriteResult, read, shortage, write, write_together
+from proxy.store.replicas.quorum import Confirm, WriteResult, read, shortage, write, write_together
 from proxy.store.settings import ENABLED, ContainerSettings, parse
 from proxy.store.version_names import own_name, versions_container
+from storage_node.device.files.catalog import FIRST_CREATED
 from storage_node.device.reads.stored_rows import StoredRows
 from storage_node.wire.operations import (
     Answer,
@@ -77,8 +78,6 @@ CACHE_S = 5.0
 """How long a read from a majority confirms a container and its settings. The devices check again with each row."""
 HOME_CACHE_S = 1.0
 """The same for reads of its objects, which ask whether it is still the container that they were written to."""
-FIRST_CREATED = "sys:first-created"
-"""On a container whose deletion was undone, which moves its creation: the creation timestamp that it had at first."""
 SETTLE_S = (0.005, 0.02, 0.05, 0.1, 0.2, 0.4)
 """Waits between looks at a container that is empty by the newest rows, but not at every replica yet."""
 
@@ -141,18 +140,21 @@ class Containers:
         except StoreError:
             self._expire(account, container)
 
-    async def delete_container(self, account: str, container: bytes) -> None:
-        """Delete a container without objects or versions. Raises NoSuchContainer, ContainerNotEmpty."""
+    async def delete_container(self, account: str, container: bytes, confirm: Confirm | None = None) -> None:
+        """Delete a container without objects or versions. Raises NoSuchContainer, ContainerNotEmpty.
+
+        `confirm`: see `Catalogs.delete_catalog`.
+        """
         info = await self.confirmed_container(account, container)
         await self._until_empty(account, container)
         if not internal(container):
             with suppress(NoSuchContainer):
-                await self.delete_container(account, versions_container(container))
+                await self.delete_container(account, versions_container(container), confirm)
         self.forget_container(account, container)
         restored = {FIRST_CREATED: str(info.timestamp), **info.metadata}
         key = container_key(account, container)
         self.cluster.observe(key, info.meta_timestamp)  # an item later than the deletion would outlive it
-        timestamp = await self.catalogs.delete_catalog(CONTAINER, key, restored)
+        timestamp = await self.catalogs.delete_catalog(CONTAINER, key, restored, info.timestamp, confirm)
         if not timestamp:
             raise ContainerNotEmpty("an object has just been stored in the container")
         if not internal(container):

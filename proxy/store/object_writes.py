@@ -64,7 +64,7 @@ from proxy.store.object_lock import check_deletion, device_lock, with_default, w
 from proxy.store.object_reads import Reads
 from proxy.store.replicas.locking import DeviceTime, hold_object
 from proxy.store.replicas.newest import find_version
-from proxy.store.replicas.quorum import WriteResult, write_newest
+from proxy.store.replicas.quorum import Confirm, WriteResult, write_newest
 from proxy.store.streams import StreamBody, looked_up_again
 from proxy.store.version_names import NULL, is_version, stored_name, version_id
 from proxy.store.versions import Versions
@@ -332,11 +332,11 @@ class Writes:
         await self._leftover_segments.after(target.key, noted, result)
         return replace(info, consistency=DEGRADED) if degraded else info
 
-    async def delete_container(self, account: str, container: bytes) -> None:
+    async def delete_container(self, account: str, container: bytes, confirm: Confirm | None = None) -> None:
         """Delete a container without objects, versions or a source. Raises NoSuchContainer, ContainerNotEmpty."""
         if self._reads.source_of(ObjectName(account, container, b"")) is not None:
             raise ContainerNotEmpty("the container is being migrated from another server")
-        await self._containers.delete_container(account, container)
+        await self._containers.delete_container(account, container, confirm)
 
     async def _fetch(self, target: ObjectName, version: str | None, conditions: Conditions = NO_CONDITIONS) -> None:
         """Before a write that depends on what is there: see `Source.fetch`."""

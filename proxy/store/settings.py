@@ -145,7 +145,7 @@ def missed_setting(before: ContainerSettings, now: ContainerSettings, written: O
 
     A manifest has the encryption of its parts, which was decided when they were stored.
     """
-    if now.changed == before.changed:
+    if now == before:
         return ""
     if (now.versioning == ENABLED) != bool(parse_id(written.version)):
         return "versioning"

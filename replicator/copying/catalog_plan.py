@@ -25,9 +25,9 @@ from collections.abc import Collection, Mapping
 from enum import Enum
 from typing import NamedTuple
 
-from storage_node.device.files.catalog import Life, join_lives
+from storage_node.device.files.catalog import FIRST_CREATED, Life, join_lives, pack_items
 from storage_node.timestamp import WRITER_COUNT
-from storage_node.wire.operations import Catalog, PutRow, Row
+from storage_node.wire.operations import META_BYTES_MAX, Catalog, PutRow, Row
 
 Items = dict[bytes, tuple[bytes, int]]
 
@@ -158,11 +158,17 @@ def _differs(catalog: Catalog, joined: CatalogState) -> bool:
 
 
 def restored(found: Collection[Catalog], timestamp: int) -> CatalogState:
-    """The state of a catalog that stays although some replicas deleted it: created anew, with the metadata of the living."""
-    alive = [catalog for catalog in found if is_live(catalog)]
-    items = newest_items(alive, 0)
+    """The state of a catalog that stays although some replicas deleted it: created anew, with the metadata of the living.
+
+    An item keeps its first creation, so that its multipart uploads go on. It is left out only if there is no room for it.
+    """
+    living = join([catalog for catalog in found if is_live(catalog)])
+    creations = (catalog.created_timestamp for catalog in found)
+    first = min(created for created in creations if created > living.life.deleted)
+    items = {name: (value, timestamp) for name, (value, _) in living.meta.items()}
+    marked = {FIRST_CREATED.encode(): (b"%d" % first, timestamp), **items}
     life = Life(timestamp, max(catalog.deleted_timestamp for catalog in found), timestamp)
-    return CatalogState(life, {name: (value, timestamp) for name, (value, _) in items.items()})
+    return CatalogState(life, marked if len(pack_items(marked)) <= META_BYTES_MAX else items)
 
 
 # ------------------------------------------------------------------------------------------------------------------ rows

@@ -225,8 +225,9 @@ class Model:
             if operation.timestamp > found.deleted:
                 found.deleted, found.meta = operation.timestamp, {}
             return Written(Status.MISSING)
-        if operation.timestamp <= max(found.created, found.touched):
-            return Written(Status.NEWER, max(found.created, found.touched))
+        used = max(found.created, found.touched, *(set_at for _, set_at in found.meta.values()))
+        if operation.timestamp <= used:
+            return Written(Status.NEWER, used)
         if found.live_rows:
             return Written(Status.NOT_EMPTY, found.created)
         found.deleted, found.meta = operation.timestamp, {}

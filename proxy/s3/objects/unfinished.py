@@ -15,7 +15,7 @@ The same look sweeps the bucket for stray parts (`proxy.s3.objects.stray_parts`)
 Invariants:
 - An upload is ended by its claim, as by a client, so that none is aborted while it is being completed.
 - An upload is old only by a majority's listing of its parts, read under that claim.
-- An upload goes with its bucket only if a majority says that this creation of the bucket was deleted.
+- An upload goes with its bucket only if a majority of the bucket's primaries holds the deletion of this creation.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ When an upload ends with parts to spare, it is noted (proxy.store.leftover_segme
 If whoever ends the upload dies, or a device is away, the expirer deletes the rest.
 
 A marker names the creation of the bucket that it was begun in. Once that creation is deleted the upload is over, whether or
-not the name has a new bucket.
+not the name has a new bucket. It is removed only when a majority holds that deletion: one on a minority may be undone.
 
 Invariants:
 - A part is deleted only on the proof of `proxy.store.part_owners`.
@@ -33,7 +33,6 @@ from proxy.s3.errors import S3Error
 from proxy.s3.objects.stray_parts import sweep_page
 from proxy.s3.settings import S3Settings
 from proxy.store.catalogs import is_live, items_of
-from proxy.store.containers import FIRST_CREATED
 from proxy.store.encryption.data_keys import customer_data_key
 from proxy.store.envelope import Encryption, Envelope
 from proxy.store.leftover_segments import Leftover, Take
@@ -70,6 +69,7 @@ from proxy.store.upload_names import (
     upload_random_bytes,
     uploads_container,
 )
+from storage_node.device.files.catalog import FIRST_CREATED
 from storage_node.timestamp import microseconds
 from storage_node.wire.operations import Catalog
 
@@ -231,7 +231,7 @@ class UploadStore:
             known = self._store.cached_settings(account, bucket)
             if known is not None and known.created <= upload.bucket_created:
                 return upload
-            if not upload.outlived(await self.bucket_catalog(account, bucket)):
+            if not upload.outlived(await self._store.certain_catalog(CONTAINER, container_key(account, bucket))):
                 return upload
         await self._store.head_container(account, bucket)
         return None
@@ -245,8 +245,8 @@ class UploadStore:
         return Upload(account, bucket, key, upload_id, marker)
 
     async def bucket_catalog(self, account: str, bucket: bytes) -> Catalog | None:
-        """What a majority says of the bucket's creation and deletion. Raises Unavailable."""
-        return await self._store.certain_catalog(CONTAINER, container_key(account, bucket))
+        """The bucket's creation and deletion, for ending its uploads. Raises Unavailable while a deletion is in doubt."""
+        return await self._store.catalogs.settled_catalog(CONTAINER, container_key(account, bucket))
 
     async def claim(self, upload: Upload) -> Upload:
         """Take the upload for ending it. Raises SlowDown while another holds it, NoSuchUpload if it is over."""

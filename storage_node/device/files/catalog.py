@@ -24,6 +24,8 @@ import msgpack
 from storage_node.errors import CorruptData
 
 Items = dict[bytes, tuple[bytes, int]]
+FIRST_CREATED = "sys:first-created"
+"""The item of a catalog whose deletion was undone, which moves its creation: the creation timestamp that it had at first."""
 
 
 def pack_items(items: Mapping[bytes, tuple[bytes, int]]) -> bytes:

@@ -9,7 +9,8 @@ device writes them. Input is validated here, whoever sent it.
 Rules that are not obvious:
 - An equal timestamp is NEWER as well (with that timestamp): an exact repetition can be told from a conflict by it.
 - A catalog is created once: of several creations while it lives the earliest stays its `created`, in whatever order they
-  come; the latest is kept as `touched`, and a deletion before it is late, hence NEWER.
+  come; the latest is kept as `touched`, and a deletion before it is late, hence NEWER. So is a deletion before any
+  metadata item, which would outlive it on a replica that misses the deletion.
 - A deletion is recorded even if there is nothing to delete, so that an older creation that arrives later has no effect.
 - Locks are memory only: a restart forgets them and the writer is told LOCK_LOST.
 - New metadata waits for a lock (LOCKED) whatever its timestamp: the lock's holder may be deleting the data because of what
@@ -19,6 +20,7 @@ Rules that are not obvious:
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from storage_node.device.files.blob import BlobWriter, PutBlob
@@ -420,8 +422,11 @@ class Decider(Applier):
             if timestamp > found.deleted:
                 self._write_catalog(loaded, found.created, timestamp, found.touched, b"")
             return _MISSING
-        if timestamp <= max(found.created, found.touched):
-            return Written(Status.NEWER, max(found.created, found.touched))
+        used = max(found.created, found.touched)
+        with suppress(CorruptData):  # items that can't be read outlive nothing
+            used = max([used, *(set_at for _, set_at in unpack_items(found.meta).values())])
+        if timestamp <= used:
+            return Written(Status.NEWER, used)
         if found.row_count:
             return Written(Status.NOT_EMPTY, found.created)
         answer = Written(Status.APPLIED, found.created)

@@ -120,8 +120,10 @@ def test_a_deletion_in_doubt_is_decided_by_the_rows():
 def test_a_restored_catalog_keeps_its_metadata():
     """Created anew, later than the deletion, so its items are stamped again."""
     state = restored([catalog(10, 15), catalog(10, color=("red", 11))], 99)
-    assert state == (Life(99, 15, 99), {b"color": (b"red", 99)})
-    after = plan_catalog({0: catalog(99, 15, color=("red", 99)), 1: catalog(10, color=("red", 11)), 2: None}, PRIMARIES)
+    assert state == (Life(99, 15, 99), {b"color": (b"red", 99), b"sys:first-created": (b"10", 99)})
+    after = plan_catalog(
+        {0: catalog(99, 15)._replace(meta=state.meta), 1: catalog(10, color=("red", 11)), 2: None}, PRIMARIES
+    )
     assert after is not None
     assert (after.verdict, after.joined) == (Verdict.JOIN, state)
 
