@@ -10,13 +10,18 @@ that told of its deletion. So whoever begins again goes on where the last one st
 Objects are deleted as a client would delete them, so that listings and totals stay right on the way. A row without an object
 (its deletion was broken off long ago) is removed as the row that was read: the account's deletion is the order to do so.
 
-Invariant: nothing is removed of an account that is not marked as deleted, and the mark is read from a majority each time.
+A reaper can stall while another one finishes and the account is created again. So it first fixes what it will delete, then
+reads the mark from a majority, and then deletes only that: an object under the condition of its timestamps, a container
+with a timestamp that was taken before. Versions, markers and parts go by name: theirs hold a timestamp or a random id.
+
+Invariant: nothing is removed of an account that does not have the mark of this deletion or an earlier one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Final, NamedTuple
 
 import trio
@@ -26,8 +31,19 @@ from proxy.store.bucket_names import BucketNames
 from proxy.store.expiry_queue import rank_of
 from proxy.store.imported import whiteouts_container
 from proxy.store.leftover_segments import Take
-from proxy.store.model import ContainerNotEmpty, ListQuery, NoSuchContainer, NoSuchObject, StoreError, Unavailable
+from proxy.store.model import (
+    NO_CONDITIONS,
+    Conditions,
+    ContainerNotEmpty,
+    ListQuery,
+    Metadata,
+    NoSuchContainer,
+    NoSuchObject,
+    StoreError,
+    Unavailable,
+)
 from proxy.store.names import ACCOUNT, CONTAINER, RESERVED_ACCOUNT, ObjectName, account_key, container_key, internal
+from proxy.store.replicas.newest import find_version
 from proxy.store.store import ObjectStore
 from proxy.store.upload_names import parts_container, uploads_container
 from proxy.store.version_names import NULL, versions_container
@@ -38,6 +54,7 @@ PAGE: Final = 500
 CONCURRENCY: Final = 8
 STALE_US: Final = 3_600_000_000
 """A row of this age for an account that is not marked: whoever wrote it died before the mark."""
+_WHITEOUTS: Final = whiteouts_container(b"")
 
 Note = Callable[[int, int], None]
 """Told of each progress: so many objects, so many containers."""
@@ -59,6 +76,10 @@ class DeletedAccount(NamedTuple):
     def deleted_us(self) -> int:
         """When it was deleted. Microseconds since 1970."""
         return microseconds(self.timestamp)
+
+    def covers(self, items: Metadata | None) -> bool:
+        """Whether an account with this metadata is marked as deleted, and not by a later deletion than this one."""
+        return items is not None and DELETED in items and int(items[DELETED]) <= self.deleted_us
 
 
 class DeletedAccounts:
@@ -91,16 +112,18 @@ class DeletedAccounts:
         `take` is waited for before each deletion.
         """
         store = self._store
-        marked = await self._is_marked(deleted.account)
-        if marked is False and self._now_us() - deleted.deleted_us < STALE_US:
+        items = await store.account_metadata(deleted.account)
+        if items is not None and DELETED not in items and self._now_us() - deleted.deleted_us < STALE_US:
             return False
-        if marked:
+        if items is not None and DELETED in items:
+            if not deleted.covers(items):
+                return False  # the next look finds the row of the later deletion
             while rows := await store.list_rows(ACCOUNT, account_key(deleted.account), ListQuery(limit=PAGE)):
                 for row in rows:
-                    if not await self._remove_container(deleted.account, row, take, note):
+                    if not await self._remove_container(deleted, row, take, note):
                         return False
                     note(0, 1)
-            if not await self._remove(deleted.account, UNFINISHED, take, note):
+            if not await self._remove(deleted, UNFINISHED, take, note):
                 return False
             if not await store.purge_account(deleted.account):
                 return False
@@ -119,28 +142,35 @@ class DeletedAccounts:
     graves, reap = pending, remove
     """The names in version 0.1.0."""
 
-    async def _is_marked(self, account: str) -> bool | None:
-        """Whether the account is marked as deleted; None where there is no account any more."""
-        items = await self._store.account_metadata(account)
-        return None if items is None else DELETED in items
+    async def _confirm(self, deleted: DeletedAccount) -> None:
+        """Raise Unavailable if another reaper has finished: the name may be in use again."""
+        if not deleted.covers(await self._store.account_metadata(deleted.account)):
+            raise Unavailable("the account is no longer marked as deleted")
 
-    async def _remove_container(self, account: str, row: Row, take: Take, note: Note) -> bool:
+    async def _release(self, deleted: DeletedAccount, bucket: bytes) -> None:
+        """Give up a bucket's name. A claim does not say which creation it is for, so a late release is undone."""
+        await self._confirm(deleted)
+        await self._bucket_names.release(bucket, deleted.account)
+        if DELETED not in (await self._store.account_metadata(deleted.account) or {}):
+            await self._bucket_names.claim_if_used(bucket, deleted.account)
+
+    async def _remove_container(self, deleted: DeletedAccount, row: Row, take: Take, note: Note) -> bool:
         """Remove a container of a deleted account; False where something is left."""
-        container = row.name
+        account, container = deleted.account, row.name
         with suppress(NoSuchContainer):
             if (await self._store.containers.settings(account, container)).object_lock is not None:
-                await self._empty(account, container, take, note)  # what has to stay keeps its parts
+                await self._empty(deleted, container, take, note)  # what has to stay keeps its parts
         for name in (uploads_container(container), versions_container(container)):
-            if not await self._remove(account, name, take, note):
+            if not await self._remove(deleted, name, take, note):
                 return False
-        await self._empty(account, container, take, note)
+        await self._empty(deleted, container, take, note)
         if not await self._is_empty(account, container):
             return False  # a locked object may be among what is left, and needs its parts
         for name in (parts_container(container), whiteouts_container(container)):
-            if not await self._remove(account, name, take, note):
+            if not await self._remove(deleted, name, take, note):
                 return False
-        await self._bucket_names.release(container, account)
-        if not await self._remove(account, container, take, note):
+        await self._release(deleted, container)
+        if not await self._remove(deleted, container, take, note):
             return False
         await self._store.unlist_container(account, row)
         return True
@@ -153,36 +183,35 @@ class DeletedAccounts:
             return True
         return not page.items and not page.container.consistency.degraded
 
-    async def _remove(self, account: str, container: bytes, take: Take, note: Note) -> bool:
+    async def _remove(self, deleted: DeletedAccount, container: bytes, take: Take, note: Note) -> bool:
         """Empty a container and delete it; False where something was put into it meanwhile."""
-        await self._empty(account, container, take, note)
+        await self._empty(deleted, container, take, note)
         try:
-            await self._store.delete_container(account, container)
+            await self._store.delete_container(deleted.account, container, partial(self._confirm, deleted))
         except NoSuchContainer:
             return True
         except ContainerNotEmpty:
             return False
         return True
 
-    async def _empty(self, account: str, container: bytes, take: Take, note: Note) -> None:
+    async def _empty(self, deleted: DeletedAccount, container: bytes, take: Take, note: Note) -> None:
         """Delete every object of a container. Raises StoreError where one could not be deleted."""
         limit = trio.CapacityLimiter(CONCURRENCY)
-        key = container_key(account, container)
+        key = container_key(deleted.account, container)
         marker = b""
         failures: list[StoreError] = []
 
         async def delete(row: Row) -> None:
             async with limit:
                 try:
-                    await self._delete(account, container, row)
+                    await self._delete(deleted, container, row)
                 except StoreError as error:
                     failures.append(error)
                 else:
                     note(1, 0)
 
         while rows := await self._store.list_rows(CONTAINER, key, ListQuery(marker=marker, limit=PAGE)):
-            if not await self._is_marked(account):  # another reaper has finished, and the name may be in use again
-                raise Unavailable("the account is no longer marked as deleted")
+            await self._confirm(deleted)
             async with trio.open_nursery() as nursery:
                 for row in rows:
                     await take()
@@ -191,11 +220,20 @@ class DeletedAccounts:
                 raise failures[0]
             marker = rows[-1].name
 
-    async def _delete(self, account: str, container: bytes, row: Row) -> None:
+    async def _as_it_is(self, deleted: DeletedAccount, target: ObjectName) -> Conditions:
+        """Conditions that only the deleted account's object of this name meets. Raises Unavailable."""
+        entry = (await find_version(self._store.cluster, target.key, data=False)).entry
+        await self._confirm(deleted)
+        return Conditions(if_state=(0, 0) if entry is None else (entry.timestamp, entry.meta_timestamp))
+
+    async def _delete(self, deleted: DeletedAccount, container: bytes, row: Row) -> None:
+        account = deleted.account
         try:
             target = ObjectName(account, container, row.name)
+            reusable = not internal(container) or container.startswith(_WHITEOUTS)
+            conditions = await self._as_it_is(deleted, target) if reusable else NO_CONDITIONS
             kept = not internal(container) and await self._store.containers.versioning(target)
-            await self._store.delete_object(*target, version=NULL if kept else None)
+            await self._store.delete_object(*target, conditions, version=NULL if kept else None)
         except NoSuchContainer:
             return
         except NoSuchObject:

@@ -178,7 +178,14 @@ class Accounts:
             return False
         # An item later than the deletion would outlive it.
         self._cluster.observe(account_key(account), max(set_at for _, set_at in catalog.meta.values()))
-        gone = bool(await self._catalogs.delete_catalog(ACCOUNT, account_key(account), items_of(catalog)))
+
+        async def confirm() -> None:
+            items = await self.account_metadata(account)
+            if items is not None and DELETED not in items:
+                raise Unavailable("the account has been created again")
+
+        key, created = account_key(account), catalog.created_timestamp
+        gone = bool(await self._catalogs.delete_catalog(ACCOUNT, key, items_of(catalog), created, confirm))
         self._deleted_cache.pop(account, None)
         return gone
 

@@ -71,8 +71,12 @@ class BucketNames:
         """Give up the name of a deleted bucket, unless the account has created it again."""
         if not await self._has_bucket(account, bucket):
             await self.release(bucket, account)
-            if await self._has_bucket(account, bucket):
-                await self.claim(bucket, account)
+            await self.claim_if_used(bucket, account)
+
+    async def claim_if_used(self, bucket: bytes, account: str) -> None:
+        """After a release that may have come too late: claim the name again if the account has such a bucket."""
+        if await self._has_bucket(account, bucket):
+            await self.claim(bucket, account)
 
     async def _has_bucket(self, account: str, bucket: bytes) -> bool:
         catalog = await self._store.certain_catalog(CONTAINER, container_key(account, bucket))
