@@ -13,15 +13,17 @@ Invariant: a row is never made from memory, only from what a majority of the dev
 
 from __future__ import annotations
 
-from proxy.store.containers import Containers
+from contextlib import suppress
+
+from proxy.store.containers import Containers, row_question
 from proxy.store.entry import object_info, payload_of
 from proxy.store.model import NoSuchContainer, ObjectInfo, Unavailable
 from proxy.store.names import CONTAINER, ObjectName, container_key, internal
 from proxy.store.replicas.newest import Version
 from proxy.store.replicas.newest_version import find_newest, name_of
-from proxy.store.replicas.quorum import write_newest
+from proxy.store.replicas.quorum import read, write_newest
 from proxy.store.version_names import is_version, null_row, position, versions_container
-from storage_node.wire.operations import PutRow, Status
+from storage_node.wire.operations import FoundRows, PutRow, Row, Status
 
 _LOOKS_MAX = 16
 
@@ -59,6 +61,18 @@ async def show_current(containers: Containers, target: ObjectName, unless_from: 
         if result.degraded:
             return False
         shown = state
+    return False
+
+
+async def has_later_row(containers: Containers, target: ObjectName, timestamp: int) -> bool:
+    """Whether the object's row in its container's listing is known to be later than `timestamp`."""
+    key = container_key(target.account, target.container)
+    placement = containers.cluster.place(key)
+    question = row_question(placement.hash, key, target.name)
+    with suppress(Unavailable):
+        answers, _ = await read(containers.cluster, placement, lambda _: question)
+        rows = (row for _, answer in answers if isinstance(answer, FoundRows) for row in answer.items)
+        return any(isinstance(row, Row) and row.timestamp > timestamp for row in rows)
     return False
 
 

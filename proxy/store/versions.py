@@ -25,7 +25,7 @@ Invariants: no write replaces a version; a version is deleted by its name alone.
 from __future__ import annotations
 
 from proxy.store.containers import Containers
-from proxy.store.current_rows import ensure_version_listing, show_current, version_payload, version_rows
+from proxy.store.current_rows import ensure_version_listing, has_later_row, show_current, version_payload, version_rows
 from proxy.store.entry import object_info, payload_of
 from proxy.store.late_rows import LateRows
 from proxy.store.model import IMPORTED, NoSuchContainer, NoSuchVersion, ObjectInfo, Unavailable
@@ -33,7 +33,7 @@ from proxy.store.names import ObjectName, split_object_key
 from proxy.store.replicas.newest import Version
 from proxy.store.replicas.newest_version import find_newest
 from proxy.store.settings import ENABLED
-from proxy.store.version_names import null_row, own_name, position, stored_name, version_name
+from proxy.store.version_names import is_version, null_row, own_name, position, stored_name, version_name
 from storage_node.wire.operations import Entry
 
 
@@ -114,7 +114,9 @@ class Versions:
         degraded = False
         for row in await version_rows(self._containers, stored):
             degraded |= await self._late_rows.write(row, timestamp, 0, 0, b"", deleted=True)
-        return await self.show_current(stored, deleted_timestamp + 1) or degraded
+        # A newer version's writer may fail before its row, and the old row would then be listed as the null version.
+        covered = is_version(stored) or await has_later_row(self._containers, stored, deleted_timestamp)
+        return await self.show_current(stored, deleted_timestamp + 1 if covered else 0) or degraded
 
     async def after_plain_deletion(self, target: ObjectName) -> bool:
         """Correct both listings if versioning was turned on during a deletion; whether that is left for later.

@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 
 from proxy.store import versions as version_writes
-from proxy.store.model import Conditions, ListQuery, NoSuchVersion, ObjectLocked, PreconditionFailed
+from proxy.store.model import Conditions, ListQuery, NoSuchVersion, ObjectLocked, PreconditionFailed, Unavailable
 from proxy.store.names import ObjectName, container_key
 from proxy.store.object_lock import GOVERNANCE, OBJECT_LOCK, RETENTION, Retention, pack_retention
 from proxy.store.settings import ENABLED, SUSPENDED, VERSIONING
@@ -234,3 +234,13 @@ async def test_a_first_version_follows_a_deletion_by_a_clock_that_is_ahead(local
         assert await get(store, b"x") == b"first"
         assert await names(store) == [(b"x", 5)]
         assert await lines(store) == [(version, True)]
+
+
+async def test_a_deleted_null_version_is_not_listed_below_a_version_without_rows(running: SmallCluster) -> None:
+    """The writer of the first version fails before its rows, so it never replaces the null version's."""
+    store = running.store
+    with patch.object(store.versions, "list_written", side_effect=Unavailable("cut off")), pytest.raises(Unavailable):
+        await put(store, b"x", b"failed")
+    await store.delete_object(*X, version=NULL)
+    assert NULL not in [version for version, _ in await lines(store)]
+    assert await names(store) == [(b"x", 6)]
