@@ -99,8 +99,11 @@ class VersionWorkload(Clients):
             await trio.sleep(CACHE_S)
             if early is not None:
                 self._histories.append(self._new.pop())
+                kept = await self._get(proxy, early, early.versions[0], self._world.now_s)
                 await self._write(random, proxy, early)
         if early is not None:
+            if kept is not None and await self._get(proxy, early, early.versions[0], self._world.now_s) is None:
+                raise Violation(f"{early}: a stalled deletion removed the null version after versioning was in force")
             try:
                 await self._compare_listings(proxy, early)
             except Unsettled as error:  # nothing has failed yet, so there is nothing to wait for

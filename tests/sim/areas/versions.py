@@ -13,7 +13,6 @@ from proxy.store.current_rows import version_rows
 from proxy.store.model import NoSuchContainer
 from proxy.store.names import ObjectName, internal
 from proxy.store.version_names import versions_container
-from proxy.store.versions import Versions
 from storage_node.cluster_time import LocalTime, MajorityTime
 from tests.sim import canaries
 from tests.sim.area import MILD, Area, Canary, small
@@ -62,7 +61,7 @@ def _skip_a_missing_listing() -> Iterator[None]:
 
 def _forget_late_deletions() -> AbstractContextManager[object]:
     """A deletion does not notice that versioning was turned on while it ran."""
-    return patch.object(Versions, "after_plain_deletion", AsyncMock(return_value=False))
+    return patch.object(Containers, "check_replaceable", AsyncMock())
 
 
 AREA = Area(
