@@ -310,7 +310,7 @@ AREA = Area(
         Canary("retention goes by dates alone", (1,), replaced=dates_decide, kinds=MILD, focus={"split blocks": False}),
         Canary(
             "a degraded read skips a block",
-            (1,),
+            (3,),
             replaced=any_replica_vouches_for_a_block,
             kinds=MILD,
             focus={"split blocks": True},
