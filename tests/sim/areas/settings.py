@@ -147,6 +147,8 @@ class Settings(WebClients):
         old = next(change.value for change in reversed(history.changes) if change.acknowledged_s < inf)
         value = self._new_value(kind) if random.random() < (0.7 if kind in RIGHTS else 0.1) else ""
         change = history.begin(value, self._world.now_s)
+        if kind == "bucket-acl" and not value:  # it also removes the Swift ACL, if it has read one
+            self._rights["read-acl"].begin("", self._world.now_s)
         acknowledged = succeeded(await self._set_right(proxy, kind, value))
         if acknowledged:
             change.acknowledged_s = self._world.now_s
