@@ -204,9 +204,8 @@ class Catalogs:
             return 0
         held = catalog.meta if catalog is not None else {}
         created = catalog.created_timestamp if catalog is not None else 0
-        after = (
-            max([created, *(set_at for _, set_at in held.values())]) + 2
-        )  # a failed change is 1 after its reservation
+        # Two steps, because a failed change is one step after its reservation.
+        after = max([created, *(set_at for _, set_at in held.values())]) + 2
         placement = self.cluster.place(key)
 
         def make(timestamp: int) -> PutCatalog:
