@@ -177,7 +177,8 @@ class Accounts:
         if catalog.row_count or DELETED not in items_of(catalog):
             return False
         # An item later than the deletion would outlive it.
-        self._cluster.observe(account_key(account), max(set_at for _, set_at in catalog.meta.values()))
+        changed = max(set_at for _, set_at in catalog.meta.values())
+        self._cluster.observe(account_key(account), changed)
 
         async def confirm() -> None:
             items = await self.account_metadata(account)
@@ -185,7 +186,7 @@ class Accounts:
                 raise Unavailable("the account has been created again")
 
         key, created = account_key(account), catalog.created_timestamp
-        gone = bool(await self._catalogs.delete_catalog(ACCOUNT, key, items_of(catalog), created, confirm))
+        gone = bool(await self._catalogs.delete_catalog(ACCOUNT, key, items_of(catalog), created, confirm, changed))
         self._deleted_cache.pop(account, None)
         return gone
 

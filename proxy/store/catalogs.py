@@ -235,11 +235,18 @@ class Catalogs:
         raise Unavailable("too few devices that should have these settings took the change; retry")
 
     async def delete_catalog(
-        self, space: int, key: bytes, metadata: Metadata, created: int = 0, confirm: Confirm | None = None
+        self,
+        space: int,
+        key: bytes,
+        metadata: Metadata,
+        created: int = 0,
+        confirm: Confirm | None = None,
+        changed: int = 0,
     ) -> int:
         """Delete a catalog that was seen empty; the deletion's timestamp, or 0 if a row was there after all.
 
         The catalog is then restored with `metadata`, unless it is a later creation than the one seen, `created`.
+        Items that are later than the latest one seen, `changed`, stay as they are.
         `confirm` is awaited once the deletion has its timestamp: the devices refuse it for a creation that is later.
         """
         cluster = self.cluster
@@ -255,10 +262,14 @@ class Catalogs:
         if Status.NOT_EMPTY not in result.statuses:
             return timestamp
         if created:
-            found, _ = await self._replicas_of(space, key)
-            later = merge_catalogs([one for one in found if is_live(one) and one.deleted_timestamp >= created])
-            if later is not None:
+            describe = GetCatalog(space, placement.hash, key)
+            answers, _ = await read(cluster, placement, lambda _: describe, everyone=True)
+            living = [one for one in catalogs_in(answers) if is_live(one)]
+            if (later := merge_catalogs([one for one in living if one.deleted_timestamp >= created])) is not None:
                 metadata = {FIRST_CREATED: str(later.created_timestamp), **items_of(later)}
+            elif (same := merge_catalogs(living)) is not None:
+                since = {name: value for name, (value, at) in same.meta.items() if at > max(created, changed)}
+                metadata = {**metadata, **{decode_text(name): decode_text(value) for name, value in since.items()}}
         await self.put_catalog(space, key, metadata, create=True)
         return 0
 

@@ -154,7 +154,9 @@ class Containers:
         restored = {FIRST_CREATED: str(info.timestamp), **info.metadata}
         key = container_key(account, container)
         self.cluster.observe(key, info.meta_timestamp)  # an item later than the deletion would outlive it
-        timestamp = await self.catalogs.delete_catalog(CONTAINER, key, restored, info.timestamp, confirm)
+        timestamp = await self.catalogs.delete_catalog(
+            CONTAINER, key, restored, info.timestamp, confirm, info.meta_timestamp
+        )
         if not timestamp:
             raise ContainerNotEmpty("an object has just been stored in the container")
         if not internal(container):

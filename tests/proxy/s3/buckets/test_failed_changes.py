@@ -178,3 +178,20 @@ async def test_settings_that_fill_their_room_can_be_removed():
             size -= 1
         await store.update_container(ACCOUNT, b"full", {"meta:a": ""})
         assert not (await store.head_container(ACCOUNT, b"full")).metadata
+
+
+async def test_a_stalled_deletion_brings_back_no_removed_policy():
+    """It finds the same bucket in use, and undoes itself without the policy that was removed meanwhile."""
+    async with with_bucket() as (site, first):
+        other = await site.front()
+        await first.s3("PUT", "/bucket", PUBLIC, query="policy")
+        await first.s3("DELETE", "/bucket/key")
+
+        async def use():
+            assert (await other.s3("DELETE", "/bucket", query="policy")).status == 204
+            assert (await other.s3("PUT", "/bucket/key", b"private")).status == 200
+            site.elapsed_s += 1
+
+        once_before(first.store.catalogs, "delete_catalog", use)
+        assert (await first.s3("DELETE", "/bucket")).code == "BucketNotEmpty"
+        assert not await is_public(site)
