@@ -225,7 +225,8 @@ class Model:
             if operation.timestamp > found.deleted:
                 found.deleted, found.meta = operation.timestamp, {}
             return Written(Status.MISSING)
-        used = max(found.created, found.touched, *(set_at for _, set_at in found.meta.values()))
+        items = () if found.live_rows else found.meta.values()
+        used = max(found.created, found.touched, *(set_at for _, set_at in items))
         if operation.timestamp <= used:
             return Written(Status.NEWER, used)
         if found.live_rows:

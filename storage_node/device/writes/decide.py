@@ -423,8 +423,9 @@ class Decider(Applier):
                 self._write_catalog(loaded, found.created, timestamp, found.touched, b"")
             return _MISSING
         used = max(found.created, found.touched)
-        with suppress(CorruptData):  # items that can't be read outlive nothing
-            used = max([used, *(set_at for _, set_at in unpack_items(found.meta).values())])
+        if not found.row_count:  # only NOT_EMPTY makes the deleter undo what other replicas took
+            with suppress(CorruptData):  # items that can't be read outlive nothing
+                used = max([used, *(set_at for _, set_at in unpack_items(found.meta).values())])
         if timestamp <= used:
             return Written(Status.NEWER, used)
         if found.row_count:

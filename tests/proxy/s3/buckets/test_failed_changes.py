@@ -8,10 +8,11 @@ import pytest
 
 from proxy.s3.objects.unfinished import Unfinished
 from proxy.store import catalogs
-from proxy.store.model import NameInvalid, Unavailable
+from proxy.store.model import ContainerNotEmpty, NameInvalid, PutObjectRequest, Unavailable
 from proxy.store.names import CONTAINER, container_key
 from proxy.store.replicas import quorum
 from proxy.store.settings import POLICY
+from proxy.store.streams import BytesBody
 from replicator.copying.catalog_plan import Verdict, plan_catalog, restored
 from storage_node.wire.operations import DeleteCatalog, GetCatalog, JoinCatalog, PutCatalog
 from tests.proxy.s3.cut_site import ACCOUNT
@@ -19,6 +20,7 @@ from tests.proxy.s3.objects.test_part_safety import WEEK_US, once_before
 from tests.proxy.s3.steps import begin_upload, unpaced
 from tests.proxy.s3.test_confirmed_settings import BUCKET, LATER_S, PUBLIC, with_bucket
 from tests.proxy.store.records.site import A, B, C
+from tests.support.small_cluster import small_cluster
 
 
 @contextmanager
@@ -195,3 +197,27 @@ async def test_a_stalled_deletion_brings_back_no_removed_policy():
         once_before(first.store.catalogs, "delete_catalog", use)
         assert (await first.s3("DELETE", "/bucket")).code == "BucketNotEmpty"
         assert not await is_public(site)
+
+
+async def test_a_later_setting_does_not_hide_an_object_from_a_stalled_deletion():
+    """The only device at hand that lists the object has the setting too. A primary and a handoff take the deletion."""
+    async with small_cluster() as small:
+        store, stalls = small.store, []
+        await store.create_container(ACCOUNT, b"bucket", {})
+        _, second, third = small.primaries(BUCKET)
+
+        async def stall():
+            if stalls:
+                return
+            stalls.append(True)
+            await third.stop()
+            await small.until_connected(connected=False, nodes=[third])
+            await store.put_object(ACCOUNT, b"bucket", b"key", BytesBody(b"data"), PutObjectRequest())
+            await store.update_container(ACCOUNT, b"bucket", {"meta:a": "b"})
+            await third.start()
+            await small.until_connected(connected=True, nodes=[third])
+            await second.stop()
+            await small.until_connected(connected=False, nodes=[second])
+
+        with pytest.raises(ContainerNotEmpty):
+            await store.delete_container(ACCOUNT, b"bucket", stall)
