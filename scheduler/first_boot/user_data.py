@@ -93,8 +93,10 @@ class _LimitedLoader(yaml.SafeLoader):
         _check_depth(self._depth)
         node = super().compose_node(parent, index)
         self._depth -= opened
-        if isinstance(event, yaml.AliasEvent):  # one inside its own anchor expands without end
-            self._expanded_count += self._expanded_counts.get(node, EXPANDED_VALUES_MAX + 1)
+        if isinstance(event, yaml.AliasEvent):
+            if node not in self._expanded_counts:
+                raise RequestError("user data has an alias inside its own anchor, which would expand without end")
+            self._expanded_count += self._expanded_counts[node]
         else:
             self._expanded_count += 1
             self._expanded_counts[node] = self._expanded_count - before

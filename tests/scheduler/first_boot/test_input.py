@@ -78,7 +78,7 @@ BAD_USER_DATA = {
     + b"".join(b"%d: &a%d [%b]\n" % (n + 1, n + 1, b"*a%d," % n * 10) for n in range(5)),
     "not valid YAML": b'#cloud-config\na: "\\UFFFFFFFF"\n',
     "check indentation": b'#cloud-config\na: "\\U00110000"\n',
-    "aliases": b"#cloud-config\na: &a [*a]\n",
+    "inside its own anchor": b"#cloud-config\na: &a [*a]\n",
     "line 2, column 4": b"#cloud-config\na: *unknown\n",
     "line 3, column 1": b"#cloud-config\na: 1\n---\nb: 2\n",
 }
