@@ -16,6 +16,7 @@ Invariants:
 - An acknowledged change of settings is on a majority of the primaries and replaces what they had, whatever the clocks say.
 - A majority knows the timestamp of a change before any device has the change. So every later change and the catalog's
   deletion are stamped after it, even if it failed and its clock was ahead.
+- Only primaries take a deletion. A handoff lacks the rows, so it would agree to delete a catalog that has some.
 - Settings that one read has confirmed are on a majority of the primaries, so later reads confirm them too, unless
   the devices take no writes.
 """
@@ -258,6 +259,7 @@ class Catalogs:
             frozenset((Status.APPLIED, Status.MISSING)),
             also_final=frozenset((Status.NOT_EMPTY,)),
             confirm=confirm,
+            use_handoffs=False,
         )
         if Status.NOT_EMPTY not in result.statuses:
             return timestamp

@@ -269,6 +269,8 @@ async def write_newest(
     also_final: frozenset[Status] = frozenset(),
     key: bytes = b"",
     confirm: Confirm | None = None,
+    *,
+    use_handoffs: bool = True,
 ) -> tuple[int, WriteResult]:
     """Write with a timestamp later than whatever the replicas hold; returns that timestamp and the result.
 
@@ -282,7 +284,7 @@ async def write_newest(
         timestamp = cluster.stamp(key)
         if confirm is not None:
             await confirm()
-        result = await write(cluster, placement, make(timestamp), success)
+        result = await write(cluster, placement, make(timestamp), success, use_handoffs=use_handoffs)
         if result.applied >= placement.need:
             return timestamp, result
         if any(status in also_final for status in result.statuses):

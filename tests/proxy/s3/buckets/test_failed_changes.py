@@ -221,3 +221,27 @@ async def test_a_later_setting_does_not_hide_an_object_from_a_stalled_deletion()
 
         with pytest.raises(ContainerNotEmpty):
             await store.delete_container(ACCOUNT, b"bucket", stall)
+
+
+async def test_handoffs_do_not_carry_a_stalled_deletion():
+    """Both devices that list the object are away. A majority of deletions would make the replicator bury its row."""
+    async with small_cluster() as small:
+        store = small.store
+        await store.create_container(ACCOUNT, b"bucket", {})
+        *listing, third = small.primaries(BUCKET)
+
+        async def stall():
+            await third.stop()
+            await small.until_connected(connected=False, nodes=[third])
+            await store.put_object(ACCOUNT, b"bucket", b"key", BytesBody(b"data"), PutObjectRequest())
+            await third.start()
+            await small.until_connected(connected=True, nodes=[third])
+            for node in listing:
+                await node.stop()
+            await small.until_connected(connected=False, nodes=listing)
+
+        with pytest.raises(Unavailable):
+            await store.delete_container(ACCOUNT, b"bucket", stall)
+        question = GetCatalog(CONTAINER, small.cluster.place(BUCKET).hash, BUCKET)
+        held = {number: node.device.read(question).catalog for number, node in small.nodes.items() if node.device}
+        assert [number for number, one in held.items() if one and one.deleted_timestamp] == [third.ring_device.id]
