@@ -22,6 +22,8 @@ class WebClients(Clients):
     the body did. A slow copy or completion answers 200 and then an <Error>, as at AWS.
     """
 
+    timeout_s = 120.0
+    """With cold caches a request takes over twenty round trips, and a slow network makes each last up to four seconds."""
     user: User
     credentials: Credentials
 

@@ -68,7 +68,6 @@ class KeysWorkload(WebClients):
     """Each seed takes one subject, so that changes of one record meet."""
 
     expected = (*WebClients.expected, IdentityError)
-    timeout_s = 120.0
 
     def __init__(self, cluster: SimCluster, random: Random) -> None:
         super().__init__(cluster, clients=(clients := random.choice((1, 1, 2))), pause_s=0.08 * clients)
