@@ -71,12 +71,12 @@ async def test_a_completion_that_stalls_under_its_lock_spares_the_null_version()
 async def test_a_write_that_is_stamped_again_is_checked_again(monkeypatch):
     """Its first attempt is too old for the devices, and their answer comes late."""
     async with with_bucket() as (site, first):
-        other, write = await site.front(ahead_s=1), quorum.write
+        other, write = await site.front(ahead_s=600), quorum.write
         await other.s3("PUT", KEY, b"newer")
 
-        async def answered_late(*arguments):
+        async def answered_late(*arguments, **keywords):
             monkeypatch.setattr(quorum, "write", write)
-            result = await write(*arguments)
+            result = await write(*arguments, **keywords)
             await enabling(site, other)()
             return result
 
