@@ -13,7 +13,7 @@ import trio.testing
 from storage_node.device.files.digest import _xor_all
 from tests.sim.areas import all_areas
 from tests.sim.cluster import FINISH_S, whole
-from tests.sim.run import Plan, run_seed
+from tests.sim.run import CANARY_SEEDS, Plan, run_seed
 from tests.sim.world import CLOCKS, PERF_COUNTERS, Violation, xor_all
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -50,7 +50,8 @@ def test_faults_break_no_promise(area: str, seed: int) -> None:
 @pytest.mark.slow
 def test_runs_with_versions_meet_locks() -> None:
     """Clients try to delete locked versions, so that the model's rule on locks is tested at all."""
-    assert any(run_seed(seed, Plan("versions")).counts["a lock keeps a version"] for seed in range(1, 6))
+    seeds = range(1, CANARY_SEEDS + 1)  # any change of the product gives each seed another run
+    assert any(run_seed(seed, Plan("versions")).counts["a lock keeps a version"] for seed in seeds)
 
 
 @pytest.mark.slow
