@@ -118,8 +118,8 @@ async def test_the_counts_are_left_behind_each_second(tmp_path: Path, autojump_c
     record(one)
     async with trio.open_nursery() as nursery:
         await nursery.start(one.run)
-        await trio.sleep(3)
-        assert b'worker="w1"' in await two.page()
+        while b'worker="w1"' not in await two.page():  # a thread writes the file, and the clock jumps meanwhile
+            await trio.sleep(1)
         nursery.cancel_scope.cancel()
     assert b'worker="w1"' not in await two.page()
 
