@@ -24,7 +24,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Final, Literal, TypeAlias
 
 from proxy.store.current_rows import version_rows
@@ -40,6 +40,7 @@ from proxy.store.names import ObjectName, split_object_key
 from proxy.store.object_lock import check_deletion
 from proxy.store.replicas.locking import DeviceTime, hold_object, version_of
 from proxy.store.replicas.newest import Version, find_certainly
+from proxy.store.replicas.quorum import Confirm
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import is_version, own_name, version_id
 from storage_node.timestamp import wall_clock_us
@@ -49,7 +50,6 @@ SETTLE_US: Final = 600_000_000
 """A row without its object stays so long: the object's writer may be about to write it, by a clock that is behind."""
 _SUCCESS: Final = frozenset((Status.APPLIED, Status.MISSING))
 
-Confirm: TypeAlias = Callable[[], Awaitable[None]]
 Settled: TypeAlias = Literal["deleted", "dropped", "early"]
 """What became of a row: its object is deleted; it meant nothing any more; it is too early to tell."""
 

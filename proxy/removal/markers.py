@@ -17,25 +17,20 @@ Invariant: the marker sorts directly above the version that expired, and replace
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-
-from proxy.store.containers import row_question
-from proxy.store.current_rows import version_payload
+from proxy.store.current_rows import listed_row, version_payload
 from proxy.store.entry import listed_objects, object_info, pack_meta
 from proxy.store.events.publisher import expiring
 from proxy.store.model import IMPORTED, MARKER_TYPE, Conditions, Unavailable
-from proxy.store.names import ObjectName, container_key
+from proxy.store.names import ObjectName
 from proxy.store.replicas.newest import Version, find_certainly
 from proxy.store.replicas.newest_version import name_of
-from proxy.store.replicas.quorum import read
+from proxy.store.replicas.quorum import Confirm
 from proxy.store.store import ObjectStore
 from proxy.store.version_names import is_version, null_row, position, version_id, version_name
-from storage_node.wire.operations import Entry, FoundRows, PutObject, Row
+from storage_node.wire.operations import Entry, PutObject
 
 
-async def cover_version(
-    store: ObjectStore, target: ObjectName, expired: Version, confirm: Callable[[], Awaitable[None]]
-) -> None:
+async def cover_version(store: ObjectStore, target: ObjectName, expired: Version, confirm: Confirm) -> None:
     """Put a delete marker directly above `expired`, the current version of `target`.
 
     `confirm` runs while the object is locked, and raises to keep it. Raises PreconditionFailed if the object has changed,
@@ -44,7 +39,9 @@ async def cover_version(
     entry = expired.entry
     assert entry is not None
     stored, timestamp = await _place(store, target, max(entry.timestamp, position(name_of(expired), entry.timestamp)))
-    row = await _listed_row(store, target)
+    row, degraded = await listed_row(store.containers, target)
+    if degraded:
+        raise Unavailable("too few devices that should have this listing answer; retry")
     home = store.container_timestamp(stored.account, stored.container)
     noted = await store.leftover_segments.before_put(stored)
     hold = await store.hold(stored, Conditions(if_state=(entry.timestamp, entry.meta_timestamp)))
@@ -80,14 +77,3 @@ async def _place(store: ObjectStore, target: ObjectName, covered: int) -> tuple[
     while (await find_certainly(store.cluster, version_name(target, timestamp).key)).entry is not None:
         timestamp += 1
     return version_name(target, timestamp), timestamp
-
-
-async def _listed_row(store: ObjectStore, target: ObjectName) -> Row | None:
-    """The object's row in its container's listing, as a majority has it. Raises Unavailable."""
-    key = container_key(target.account, target.container)
-    placement = store.cluster.place(key)
-    answers, degraded = await read(store.cluster, placement, lambda _: row_question(placement.hash, key, target.name))
-    if degraded:
-        raise Unavailable("too few devices that should have this listing answer; retry")
-    rows = [row for _, found in answers if isinstance(found, FoundRows) for row in found.items if isinstance(row, Row)]
-    return max(rows, key=lambda row: (row.timestamp, row.sub_timestamp), default=None)

@@ -64,15 +64,21 @@ async def show_current(containers: Containers, target: ObjectName, unless_from: 
     return False
 
 
-async def has_later_row(containers: Containers, target: ObjectName, timestamp: int) -> bool:
-    """Whether the object's row in its container's listing is known to be later than `timestamp`."""
+async def listed_row(containers: Containers, target: ObjectName) -> tuple[Row | None, bool]:
+    """The object's newest row in its container's listing, and whether the read was degraded. Raises Unavailable."""
     key = container_key(target.account, target.container)
     placement = containers.cluster.place(key)
     question = row_question(placement.hash, key, target.name)
+    answers, degraded = await read(containers.cluster, placement, lambda _: question)
+    rows = [row for _, found in answers if isinstance(found, FoundRows) for row in found.items if isinstance(row, Row)]
+    return max(rows, key=lambda row: (row.timestamp, row.sub_timestamp), default=None), degraded
+
+
+async def has_later_row(containers: Containers, target: ObjectName, timestamp: int) -> bool:
+    """Whether the object's row in its container's listing is known to be later than `timestamp`."""
     with suppress(Unavailable):
-        answers, _ = await read(containers.cluster, placement, lambda _: question)
-        rows = (row for _, answer in answers if isinstance(answer, FoundRows) for row in answer.items)
-        return any(isinstance(row, Row) and row.timestamp > timestamp for row in rows)
+        row, _ = await listed_row(containers, target)
+        return row is not None and row.timestamp > timestamp
     return False
 
 
