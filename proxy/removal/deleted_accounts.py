@@ -10,7 +10,7 @@ that told of its deletion. So whoever begins again goes on where the last one st
 Objects are deleted as a client would delete them, so that listings and totals stay right on the way. A row without an object
 (its deletion was broken off long ago) is removed as the row that was read: the account's deletion is the order to do so.
 
-A reaper can stall while another one finishes and the account is created again. So it first fixes what it will delete, then
+A reaper can stall while another one finishes and the account is created again. So it first notes what it will delete, then
 reads the mark from a majority, and then deletes only that: an object under the condition of its timestamps, a container
 with a timestamp that was taken before. Versions, markers and parts go by name: theirs hold a timestamp or a random id.
 

@@ -160,7 +160,7 @@ def _differs(catalog: Catalog, joined: CatalogState) -> bool:
 def restored(found: Collection[Catalog], timestamp: int) -> CatalogState:
     """The state of a catalog that stays although some replicas deleted it: created anew, with the metadata of the living.
 
-    An item keeps its first creation, so that its multipart uploads go on. It is left out only if there is no room for it.
+    The item `FIRST_CREATED` records the original creation time, if there is room, so that multipart uploads go on.
     """
     living = join([catalog for catalog in found if is_live(catalog)])
     creations = (catalog.created_timestamp for catalog in found)
