@@ -7,7 +7,6 @@ would look at: the daemons' figures, and the devices themselves.
 from __future__ import annotations
 
 import os
-import shutil
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -25,6 +24,7 @@ from storage_node.wire.operations import Status
 from tests.faults.workload import token_of
 from tests.support.cluster import TestCluster
 from tests.support.http_client import HttpClient
+from tests.support.live_files import read_files, remove_at_once
 from tests.support.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(600)]
@@ -54,11 +54,10 @@ def primaries(cluster: TestCluster, key: bytes) -> list[Path]:
 
 def files_with(folder: Path, data: bytes) -> Iterator[tuple[Path, int]]:
     """Files below a folder that hold these bytes, and where."""
-    for path in sorted(folder.rglob("*")):
-        if path.is_file() and path.stat().st_size >= len(data):
-            at = path.read_bytes().find(data)
-            if at >= 0:
-                yield path, at
+    for path, content in read_files(folder):
+        at = content.find(data)
+        if at >= 0:
+            yield path, at
 
 
 def rot(folder: Path, data: bytes) -> int:
@@ -145,7 +144,7 @@ async def test_an_emptied_disk_is_filled_again(make_cluster: MakeCluster) -> Non
     assert (await client.request("DELETE", f"{account}/c/small-0"))[0] == 204
     victim = cluster.kill("storage", 1, hold=True)
     folder = cluster.data / "devices" / victim.name.removeprefix("storage-")
-    shutil.rmtree(folder)
+    remove_at_once(folder)
     for name in list(bodies)[1:]:
         assert (await client.request("GET", f"{account}/c/{name}"))[2] == bodies[name]
     for number in range(40):
@@ -154,7 +153,7 @@ async def test_an_emptied_disk_is_filled_again(make_cluster: MakeCluster) -> Non
     ring = ring_of(cluster)
     keys = [f"{account.removeprefix('/v1')}/c/{name}".encode() for name in bodies]
     ours = [key for key in keys[1:] if folder in primaries(cluster, key)]
-    devices = [path for path in (cluster.data / "devices").iterdir() if path != folder]
+    devices = [path for path in (cluster.data / "devices").glob("z*") if path != folder]
     assert any(holds(path, ring, key) for key in ours for path in devices if path not in primaries(cluster, key))
     await trio.to_thread.run_sync(cluster.release, "storage", 1)
 

@@ -16,6 +16,7 @@ from storage_node.wire.client import PROGRESS_LOOK_S
 from tests.conftest import ClusterFactory
 from tests.ringstead.one_machine.test_up import swift
 from tests.support.cluster import TestCluster
+from tests.support.live_files import remove_at_once
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
@@ -92,7 +93,7 @@ def test_a_restored_device_brings_nothing_back(make_cluster: ClusterFactory) -> 
     wait_for(cluster, lambda: monotonic() > asked_s)
 
     cluster.kill("storage", hold=True)
-    shutil.rmtree(device)
+    remove_at_once(device)
     (cluster.data / "devices" / "backup").rename(device)
     assert swift(cluster, "GET", "box") == b"kept\n"
     cluster.release("storage")

@@ -119,7 +119,7 @@ def add_many(cluster: TestCluster) -> None:
 
     add_many_objects(cluster)
     run_command(add)
-    engine = open_database(sqlite_url(next(cluster.data.rglob("controller.db"))))
+    engine = open_database(sqlite_url(cluster.data / "scheduler" / "controller.db"))
     with engine.begin() as connection:
         for number in range(MANY):
             server, disk, volume = (str(uuid.uuid4()) for _ in range(3))

@@ -22,6 +22,7 @@ from tests.scheduler.images.samples import DATA, DISK, ISO, MIB, xva
 from tests.scheduler.images.test_prepare import converted
 from tests.support.cluster import TestCluster
 from tests.support.command_line import call
+from tests.support.live_files import read_files
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -45,7 +46,7 @@ class Shell:
 
     def disks(self) -> list[bytes]:
         """What the simulated pools hold."""
-        return [path.read_bytes() for path in self.data.rglob("*.raw") if path.stat().st_size <= 16 * MIB]
+        return [content for _, content in read_files(self.data, "*.raw", 16 * MIB)]
 
 
 @pytest.fixture(scope="module")

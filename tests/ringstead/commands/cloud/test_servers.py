@@ -15,7 +15,7 @@ import threading
 import tomllib
 import urllib.request
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
@@ -27,6 +27,7 @@ from ringstead.cli import cli
 from ringstead.commands.cloud import client
 from ringstead.errors import RingsteadError
 from tests.support.cluster import TestCluster
+from tests.support.live_files import read_files
 from tests.support.waiting import until
 from tests.support.xensim import running_xensim
 
@@ -359,10 +360,11 @@ def test_no_password_is_to_be_found(cloud: Cloud) -> None:
     texts = [path.read_text(errors="replace") for path in (cloud.cluster.data / "logs").iterdir()]
     texts += [Path(f"/proc/{process.pid}/cmdline").read_text() for process in cloud.cluster.processes() if process.pid]
     texts += [cloud.raw("pool", "list", "--json").stdout]
-    texts += [path.read_bytes().decode("latin-1") for path in (cloud.cluster.data / "scheduler").iterdir()]
+    texts += [content.decode("latin-1") for _, content in read_files(cloud.cluster.data / "scheduler")]
     assert not any(secret in text for text in texts)
     for path in (cloud.cluster.data / "scheduler").iterdir():
-        assert path.stat().st_mode & 0o077 == 0, path
+        with suppress(FileNotFoundError):  # a journal or temporary file
+            assert path.stat().st_mode & 0o077 == 0, path
 
 
 @contextmanager
