@@ -21,7 +21,7 @@ directory was emptied or replaced is let go, and what is there now is opened: an
 the replicator fills. Not so where the directory is on another file system than before: then its disk is not mounted, and
 nothing is written to its mount point.
 
-Invariants: a device is in `devices` exactly while it is open and served; one operator's wish at a time.
+Invariants: a device is in `devices` exactly while it is open and served; only the holder of `turn` opens or closes one.
 """
 
 from __future__ import annotations
@@ -78,7 +78,8 @@ class DeviceControl:
         self._devices = devices
         self._server = server
         self._open_device = open_device
-        self._turn = trio.Lock()
+        self.turn = trio.Lock()
+        """Held while `devices` is changed, also by others than this class."""
         self._said: dict[str, str] = {}
         self._filling: dict[str, str] = {}
         """What each device's filling was called when it was last looked at."""
@@ -100,7 +101,10 @@ class DeviceControl:
                 self._try_at_s = trio.current_time() + TRY_AGAIN_S
                 for name in list(self._closed):
                     await self._try_again(name)
-            for name, device in list(self._devices.items()):
+            for name in list(self._devices):
+                device = self._devices.get(name)
+                if device is None:  # closed while an earlier one was replaced
+                    continue
                 self.look(name, device)
                 if self._is_gone(device) or (
                     device.fenced.startswith(NO_ROOM_TO_PUBLISH) and not device.statistics().full
@@ -127,15 +131,16 @@ class DeviceControl:
         self._say(name, device)
 
     def _is_gone(self, device: Device) -> bool:
-        if device not in self._places:
-            self._places = {known: self._places[known] for known in self._devices.values() if known in self._places}
-            place = self._places[device] = _place_of(device.path)
-            if place is not None:
-                self._homes[device.name] = device.path, place[0]
         try:
-            return _place_of(device.path) != self._places[device]
+            place = _place_of(device.path)
         except OSError:  # a disk that fails, which is for the fence
             return False
+        if device not in self._places:
+            self._places = {known: self._places[known] for known in self._devices.values() if known in self._places}
+            self._places[device] = place
+            if place is not None:
+                self._homes[device.name] = device.path, place[0]
+        return place != self._places[device]
 
     def _say(self, name: str, device: Device) -> None:
         before, self._filling[name] = self._filling.get(name, ""), device.filling
@@ -169,7 +174,7 @@ class DeviceControl:
 
         async def enable_format(request: Mapping[str, Any]) -> Answer:
             name = str(request["name"])
-            async with self._turn:
+            async with self.turn:
                 try:
                     enable_format_2(self._device(name).path)
                 except OSError as error:
@@ -188,7 +193,7 @@ class DeviceControl:
 
     async def fence(self, name: str, reason: str) -> Answer:
         """Take a device out of service for writing. Raises Refused."""
-        async with self._turn:
+        async with self.turn:
             device = self._device(name)
             if device.fenced:
                 raise Refused(f"{name} takes no writes already: {device.fenced}")
@@ -198,7 +203,7 @@ class DeviceControl:
 
     async def release(self, name: str) -> Answer:
         """Let a device take writes again, opened anew where that has to be. Raises Refused."""
-        async with self._turn:
+        async with self.turn:
             device = self._device(name)
             reason = device.fenced
             if not reason:
@@ -231,13 +236,13 @@ class DeviceControl:
         """Close a device and open it again, in place. Raises RingsteadError; it is tried again then."""
         device = await self._server.remove_device(name)
         del self._devices[name]
-        await trio.to_thread.run_sync(device.close)
         self._closed[name] = "it is being opened anew"
+        await trio.to_thread.run_sync(device.close)
         return await self._open(name)
 
     async def _replace(self, name: str, gone: Device) -> None:
         """Open what is now where a device's directory was, or the same once more."""
-        async with self._turn:
+        async with self.turn:
             if self._devices.get(name) is gone:
                 with suppress(RingsteadError, OSError):
                     device = await self._open_anew(name)
@@ -245,11 +250,15 @@ class DeviceControl:
                         device.release_fence()
 
     def _check_mounted(self, name: str) -> None:
-        """Raises RingsteadError where a device's directory is empty and its file system is gone."""
+        """Raises RingsteadError where a device's directory is empty and its file system is gone, or its disk fails."""
         if name not in self._homes:
             return
         path, file_system = self._homes[name]
-        if _place_of(path) is None and _file_system_of(path) != file_system:
+        try:
+            unmounted = _place_of(path) is None and _file_system_of(path) != file_system
+        except OSError as error:
+            raise RingsteadError(f"device {path}: {error}") from error
+        if unmounted:
             raise RingsteadError(f"{path} is empty, and on another file system than before: its disk is not mounted")
 
     async def _open(self, name: str) -> Device:
@@ -266,9 +275,9 @@ class DeviceControl:
         return device
 
     async def _try_again(self, name: str) -> None:
-        async with self._turn:
+        async with self.turn:
             if name in self._devices:  # somebody else has opened it
-                del self._closed[name]
+                self._closed.pop(name, None)
                 return
             with suppress(RingsteadError):
                 await self._open(name)

@@ -82,9 +82,9 @@ async def run_storage(config: StorageConfig, stop: Stop, ready: Callable[[], Non
         )
         async with trio.open_nursery() as nursery:
             await nursery.start(server.serve, listeners.open(addresses.values()))
-            if following is not None:
-                nursery.start_soon(following.run, server, devices, listeners)
             control = DeviceControl(devices, server, partial(open_device, config), failed)
+            if following is not None:
+                nursery.start_soon(following.run, server, devices, listeners, control.turn)
             nursery.start_soon(control.run)
             await nursery.start(serve_control, control_path(config.socket_dir, config.title), control.operations())
             ready()
@@ -187,14 +187,17 @@ class _Following:
             self._told_epoch = epoch
             self._told.set()
 
-    async def run(self, server: StorageServer, devices: dict[str, Device], listeners: _Listeners) -> None:
-        """Open and close devices as rings come and go, until cancelled."""
+    async def run(
+        self, server: StorageServer, devices: dict[str, Device], listeners: _Listeners, turn: trio.Lock
+    ) -> None:
+        """Open and close devices as rings come and go, until cancelled. `turn` is held meanwhile."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._fetch_for_ever)
             while True:
                 await trio.sleep(LOOK_S)
                 if self._generations.look() or self._failed:
-                    await self._follow(server, devices, listeners)
+                    async with turn:
+                        await self._follow(server, devices, listeners)
 
     async def _follow(self, server: StorageServer, devices: dict[str, Device], listeners: _Listeners) -> None:
         try:

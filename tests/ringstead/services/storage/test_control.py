@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import shutil
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -38,14 +39,19 @@ class FailingSyncs(RealDisk):
 class Process:
     """A storage process as its control sees it: a table of devices, a server, and how to open one."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, names: str = "d") -> None:
         self.folder = folder
         self.disk = FailingSyncs()
         self.served: set[str] = set()
         self.devices: dict[str, Device] = {}
-        Device.create(folder / "d", "d")
-        self.devices["d"] = self.open("d")
-        self.served.add("d")
+        self.may_open = threading.Event()
+        """Opening a device waits while this is clear."""
+        self.may_open.set()
+        self.opening = threading.Event()
+        for name in names:
+            Device.create(folder / name, name)
+            self.devices[name] = self.open(name)
+            self.served.add(name)
         self.control = DeviceControl(self.devices, self, self.open)
 
     @property
@@ -55,6 +61,9 @@ class Process:
 
     def open(self, name: str) -> Device:
         """Open a device, made if its folder is empty."""
+        if not self.may_open.is_set():
+            self.opening.set()
+            self.may_open.wait()
         path = self.folder / name
         if not path.exists():
             raise RingsteadError(f"{path} is empty (not mounted?)")
@@ -105,6 +114,62 @@ async def test_after_a_failed_sync_a_release_opens_the_device_anew(process: Proc
     assert process.device.statistics().object_count == 1
     assert process.put(2) == Status.APPLIED
     assert process.device.check() == []
+
+
+async def test_the_watcher_outlives_a_release_that_it_waited_for(process: Process) -> None:
+    """It found the device closed while the release opened it anew, and has nothing left to do when its turn comes."""
+    process.disk.failing = True
+    assert process.put(1) == Status.FENCED
+    process.disk.failing = False
+    process.may_open.clear()
+    async with trio.open_nursery() as watching:
+        async with trio.open_nursery() as releasing:
+            releasing.start_soon(process.control.release, "d")
+            await trio.to_thread.run_sync(process.opening.wait)
+            watching.start_soon(process.control.run)
+            await trio.testing.wait_all_tasks_blocked()
+            process.may_open.set()
+        await trio.testing.wait_all_tasks_blocked()
+        watching.cancel_scope.cancel()
+    assert (await process.control.operations()["status"]({}))["closed"] == {}
+    assert process.put(1) == Status.APPLIED
+
+
+async def test_the_watcher_leaves_alone_a_device_that_was_closed_meanwhile(tmp_path: Path) -> None:
+    """While it replaces one device, the next one of its round is closed."""
+    process = Process(tmp_path, "de")
+    before = process.device
+    process.control.look("d", before)
+    before.path.rename(tmp_path / "old")
+    before.path.mkdir()
+    process.may_open.clear()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(process.control.run)
+        await trio.to_thread.run_sync(process.opening.wait)
+        process.devices.pop("e").close()
+        process.may_open.set()
+        async with process.control.turn:
+            await trio.testing.wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+    assert process.device.uuid != before.uuid
+    assert process.put(1) == Status.APPLIED
+    process.device.close()
+
+
+async def test_a_directory_that_cannot_be_examined_is_tried_again(process: Process) -> None:
+    """A dead disk fails even `stat`, as a link to itself does. The watcher goes on, and says why the device is closed."""
+    before = process.device
+    process.control.look("d", before)
+    before.path.rename(process.folder / "aside")
+    process.control.look("d", before)
+    with pytest.raises(Refused, match="not mounted"):
+        await process.control.release("d")
+    before.path.symlink_to(before.path)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(process.control.run)
+        await trio.testing.wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+    assert os.strerror(errno.ELOOP) in (await process.control.operations()["status"]({}))["closed"]["d"]
 
 
 async def test_an_operator_fences_and_releases_without_opening_anew(process: Process) -> None:
