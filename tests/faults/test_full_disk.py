@@ -40,7 +40,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 async def test_a_full_disk_refuses_and_loses_nothing(
     small_disk: Path, make_cluster: Callable[..., TestCluster]
 ) -> None:
-    """Writes until the disk is full: 507 (503 over S3), the refused names absent, the others whole; deletes still work."""
+    """Writes until the disk is full: 507 (503 over S3), no object in part, the acknowledged ones whole; deletes work."""
     cluster = make_cluster("--devices-per-zone", "1", start=False)
     cluster.data = small_disk / "data"
     cluster.data.mkdir()
@@ -67,19 +67,23 @@ async def test_a_full_disk_refuses_and_loses_nothing(
         assert refused, "700 MiB took 400 x 3 x 3 MiB"
         assert set(refused.values()) == {507}, refused
         assert len(stored) > 50
-        for name in refused:
-            assert (await client.request("HEAD", name))[0] == 404
-        for name in stored:
+        for name in [*stored, *refused]:
             size, number = name.rpartition("/")[2].split("-")
             status, _, content = await client.request("GET", name)
-            assert (status, content) == (200, bytes([int(number) % 256]) * int(size))
+            # At the limit one device may take a write that the other two refuse. Such an object can appear, but whole.
+            if name in stored or status != 404:
+                assert (status, content) == (200, bytes([int(number) % 256]) * int(size))
         _, _, listing = await client.request("GET", f"{account}/full?limit=10000")
-        assert sorted(listing.decode().split()) == sorted(name.rpartition("/")[2] for name in stored)
+        listed = [f"{account}/full/{name}" for name in listing.decode().split()]
+        assert [name for name in listed if name not in refused] == sorted(stored)
         # Refused uploads give their space back, so the disk hovers at its limit. Go halfway to where deletes fail too.
         total_bytes, _, free_bytes = shutil.disk_usage(small_disk)
         left_bytes = sum(DeviceSettings().kept_back_bytes(total_bytes)) // 2
         (small_disk / "other-data").write_bytes(bytes(max(0, free_bytes - left_bytes)))
+        assert (await client.request("PUT", f"{account}/full/swift", bytes(3 * MIB)))[0] == 507
         await trio.to_thread.run_sync(check_s3_says_503, cluster)
+        for name in ("swift", "s3"):  # no device had room for these
+            assert (await client.request("HEAD", f"{account}/full/{name}"))[0] == 404
         await trio.to_thread.run_sync(check_status_says_full, cluster)
         for name in stored:
             assert (await client.request("DELETE", name))[0] == 204
