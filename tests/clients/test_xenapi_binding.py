@@ -15,12 +15,13 @@ pytestmark = pytest.mark.cluster
 
 GIB = 1 << 30
 MIB = 1 << 20
+LATENCY = 0.02
 
 
 @pytest.fixture(scope="module")
 def xensim() -> Iterator[Xensim]:
     """Two pools of three hosts, at a fiftieth of the time that real ones take."""
-    with running_xensim("--latency", "0.02", "--seed", "1", "--pools", "2") as running:
+    with running_xensim("--latency", str(LATENCY), "--seed", "1", "--pools", "2") as running:
         yield running
 
 
@@ -189,7 +190,7 @@ def test_events_follow_a_vm(session: Any) -> None:
     assert ("del", vm) in [(event["operation"], event["ref"]) for event in batch["events"]]
 
 
-def test_a_task_is_cancelled(session: Any) -> None:
+def test_a_task_is_cancelled(xensim: Xensim, session: Any) -> None:
     """A migration that was begun ends as cancelled, and the VM runs where it was."""
     api = session.xenapi
     hosts = api.host.get_all()
@@ -198,8 +199,12 @@ def test_a_task_is_cancelled(session: Any) -> None:
     until_booted(session, vm)
     dest = api.host.migrate_receive(hosts[1], api.network.get_all()[0], {})
     moves = {api.VBD.get_VDI(vbd): local_sr(session, hosts[1]) for vbd in api.VM.get_VBDs(vm)}
-    task = api.Async.VM.migrate_send(vm, dest, True, moves, {}, {})
-    api.task.cancel(task)
+    xensim.control("POST", "/settings", {"latency": 100})  # or the move could end before it is cancelled
+    try:
+        task = api.Async.VM.migrate_send(vm, dest, True, moves, {}, {})
+        api.task.cancel(task)
+    finally:
+        xensim.control("POST", "/settings", {"latency": LATENCY})
     record = wait_for(session, task)
     assert (record["status"], record["error_info"]) == ("cancelled", ["TASK_CANCELLED", task])
     assert (api.VM.get_power_state(vm), api.VM.get_resident_on(vm)) == ("Running", hosts[0])

@@ -90,6 +90,12 @@ class Simulation:
         """How many of the faults that were ordered have not been met yet."""
         return len(self.pool(index).faults.rules)
 
+    async def cancel_at_fault(self, scope: trio.CancelScope) -> None:
+        """Cancel once all faults that were ordered have been met."""
+        while self.faults_left():
+            await trio.sleep(0.02)
+        scope.cancel()
+
     def settle(self) -> None:
         """Tell pollers of changes that a test made by hand."""
         self.server.settle()

@@ -37,6 +37,8 @@ from tests.scheduler.xen.simulated import (
 )
 
 SLOW = Latencies(factor=1.0, memory_bytes_per_s=120e6, copy_bytes_per_s=10e6, mirror_overhead_s=0.5)
+ENDLESS = Latencies(memory_bytes_per_s=1e5, copy_bytes_per_s=10e6, mirror_overhead_s=0.5)
+"""For moves that are cancelled: they cannot end first, however long the test stalls."""
 
 
 async def running(
@@ -227,7 +229,7 @@ async def test_a_move_is_cancelled(sim: Simulation, pool: XenPool) -> None:
     inventory = await pool.inventory()
     here, there = inventory.hosts
     await running(pool, inventory)
-    sim.pool().latencies = SLOW
+    sim.pool().latencies = ENDLESS
     ticket = await pool.prepare_receive(there.uuid)
     move = Migration(there.uuid, {"s1-root": local_sr(inventory, there).uuid}, ticket=ticket)
     seen: list[float] = []
@@ -274,7 +276,7 @@ async def test_somebody_else_cancels_it(sim: Simulation, pool: XenPool) -> None:
     """From the pool's own tools: MigrationFailed."""
     inventory = await pool.inventory()
     await running(pool, inventory, shared=True)
-    sim.pool().latencies = SLOW
+    sim.pool().latencies = ENDLESS
     async with trio.open_nursery() as nursery:
 
         @nursery.start_soon

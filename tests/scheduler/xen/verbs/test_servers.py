@@ -196,9 +196,12 @@ async def test_what_a_dead_controller_left_is_removed(sim: Simulation, pool: Xen
 async def test_a_cancelled_build_leaves_nothing(sim: Simulation, pool: XenPool) -> None:
     """Cancelling the task that builds is a failure like any other."""
     inventory = await pool.inventory()
-    sim.fault("VBD.create", delay_s=30.0)
-    with trio.move_on_after(0.5) as scope:
-        await pool.create_server(server_spec(inventory), inventory.hosts[0].uuid)
+    sim.fault("VBD.create", hang=True, count=1)
+    scope = trio.CancelScope()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(sim.cancel_at_fault, scope)
+        with scope:
+            await pool.create_server(server_spec(inventory), inventory.hosts[0].uuid)
     assert scope.cancelled_caught
     assert sim.servers() == []
     assert sim.disks() == []
@@ -395,7 +398,7 @@ async def test_consoles_and_names(sim: Simulation, pool: XenPool) -> None:
 @pytest.mark.slow
 async def test_a_host_that_dies_while_a_server_starts(sim: Simulation) -> None:
     """Another host: the pool says that it lost this one."""
-    sim.pool().latencies = Latencies(factor=1.0)
+    sim.pool().latencies = Latencies(start_s=600.0)
     async with driving(sim.xen_pool()) as pool:
         inventory = await pool.inventory()
         host = inventory.hosts[1].uuid

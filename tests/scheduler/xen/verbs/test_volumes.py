@@ -146,8 +146,11 @@ async def test_a_cancelled_import_leaves_nothing(sim: Simulation, pool: XenPool)
     """Nor a thread that waits."""
     inventory = await pool.inventory()
     sim.fault("http.import_raw_vdi", hang=True, count=1)
-    with trio.move_on_after(0.5) as scope:
-        await pool.create_disk(DiskSpec("v1", "data", 64 * MIB, shared_sr(inventory).uuid, Image(b"x" * 32 * MIB)))
+    scope = trio.CancelScope()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(sim.cancel_at_fault, scope)
+        with scope:
+            await pool.create_disk(DiskSpec("v1", "data", 64 * MIB, shared_sr(inventory).uuid, Image(b"x" * 32 * MIB)))
     assert scope.cancelled_caught
     assert sim.disks() == []
 
