@@ -92,7 +92,7 @@ def fill_and_back_up(source: TestCluster) -> Path:
     s3.put_object_lock_configuration(Bucket="vault", ObjectLockConfiguration=LOCK)
     s3.put_bucket_policy(Bucket="vault", Policy=json.dumps({"Version": "2012-10-17", "Statement": [PUBLIC]}))
     s3.put_bucket_inventory_configuration(Bucket="vault", Id="daily", InventoryConfiguration=INVENTORY)
-    until(lambda: '"up"' in attempt(data, "pool", "list", "--json"), source.logs)
+    until(lambda: '"up"' in attempt(data, "host", "list", "--json"), source.logs)  # a pool is up before its hosts
     run(data, "server", "create", "web", "--flavor", "tiny", "--template", "Debian Bookworm 12", "--wait")
     assert "2 users and the scheduler's records" in run(data, "backup", "cluster", data.parent / "backup.tgz")
     return data.parent / "backup.tgz"

@@ -131,11 +131,9 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cloud]:
 
 
 def _until_pools_are_up(cloud: Cloud) -> None:
-    """The simulator's pools are entered soon after the start, by the controller itself."""
-    until(
-        lambda: [(pool["state"], pool["hosts"]) for pool in cloud.run("pool", "list")] == [("up", 3)] * 3,
-        cloud.cluster.logs,
-    )
+    """The controller enters the simulator's pools soon after the start. A pool is up before its hosts take servers."""
+    until(lambda: [host["state"] for host in cloud.run("host", "list")] == ["up"] * 9, cloud.cluster.logs)
+    assert [(pool["state"], pool["hosts"]) for pool in cloud.run("pool", "list")] == [("up", 3)] * 3
 
 
 def test_the_demonstration(own_cloud: Cloud) -> None:

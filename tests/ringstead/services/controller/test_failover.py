@@ -56,7 +56,7 @@ def test_a_standby_continues_after_kill_9(make_cluster: Callable[..., TestCluste
         command = [sys.executable, "-m", "ringstead", "serve", "controller", "--config", str(data / f"{name}.toml")]
         process = stack.enter_context(subprocess.Popen(command))
         stack.callback(process.kill)
-        pools_say(name, expected)
+        hosts_say(name, expected)
         return process
 
     def identity_answers() -> bool:
@@ -64,8 +64,8 @@ def test_a_standby_continues_after_kill_9(make_cluster: Callable[..., TestCluste
             return requests.get(f"http://127.0.0.1:{port}/identity/v3").ok
         return False
 
-    def pools_say(name: str, expected: str) -> None:
-        until(lambda: expected in str(run(name, "pool", "list")), lambda: run(name, "pool", "list"))
+    def hosts_say(name: str, expected: str) -> None:
+        until(lambda: expected in str(run(name, "host", "list")), lambda: run(name, "host", "list"))
 
     with running_xensim("--hosts", "2", "--latency", "0") as pool, contextlib.ExitStack() as stack:
         first = start("a", "'up'")
@@ -76,9 +76,9 @@ def test_a_standby_continues_after_kill_9(make_cluster: Callable[..., TestCluste
         until(identity_answers, lambda: "a standby serves no API")
         first.kill()
         first.wait()
-        pools_say("b", "To take over: `ringstead controller promote`")
+        hosts_say("b", "To take over: `ringstead controller promote`")
         assert run("b", "controller", "promote")["active"]
-        pools_say("b", "'up'")
+        hosts_say("b", "'up'")
         start("a", "this controller stands by; b on 127.0.0.1 is active")
         until(identity_answers, lambda: "no API after the promotion")
         run("b", "server", "create", "after", *NEW)

@@ -78,7 +78,7 @@ def database() -> Iterator[str]:
 
 @pytest.fixture
 def two(tmp_path: Path, simulator: Xensim, database: str) -> Iterator[TwoControllers]:
-    """Two controllers that have found the pool. There is no object store: servers are made from templates."""
+    """Two controllers that have found the hosts. There is no object store: servers are made from templates."""
     topology = ["ring", "--file", str(tmp_path / "t.toml")]
     with contextlib.redirect_stdout(io.StringIO()):
         cli.main([*topology, "create", "4", "1", "1"], standalone_mode=False)
@@ -95,7 +95,7 @@ def two(tmp_path: Path, simulator: Xensim, database: str) -> Iterator[TwoControl
                 "ring_file": "t.ring",
                 "writer": 3500 + number,
                 "database": database,
-                "lease_s": 2.0,
+                "lease_s": 20.0,  # a controller that stalls for most of it gives up the call that is meant to hang
                 "look_s": 0.3,
                 "log_file": f"{name}.log",
                 "simulator": simulator.urls[0] if name == "one" else "",
@@ -106,7 +106,7 @@ def two(tmp_path: Path, simulator: Xensim, database: str) -> Iterator[TwoControl
             made.processes[name] = subprocess.Popen(command, cwd=tmp_path)
         for name in made.processes:
             _until(lambda name=name: (tmp_path / "run" / f"{name}.control").exists())  # type: ignore[misc]
-            _until(lambda name=name: [p["state"] for p in made.run(name, "pool", "list")] == ["up"])  # type: ignore[misc]
+            _until(lambda name=name: [h["state"] for h in made.run(name, "host", "list")] == ["up"] * 2)  # type: ignore[misc]
         yield made
     finally:
         for process in made.processes.values():
