@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
+from typing import Any
 
 import pytest
 
 from tests.clients.test_libraries import s3_client, swift_connection
 from tests.support.cluster import TestCluster
+from tests.support.waiting import until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.timeout(300)]
+pytestmark = pytest.mark.cluster
 DAY = "lifecycle_day_s = 4.0\n"
 RULES = [
     {"ID": "tmp", "Status": "Enabled", "Filter": {"Prefix": "tmp/"}, "Expiration": {"Days": 1}},
@@ -51,7 +53,14 @@ def test_rules_set_by_boto3(make_cluster: Callable[..., TestCluster]) -> None:
     assert "Expiration" not in s3.head_object(Bucket="photos", Key="small")
     for key in ("tmp/old", "tmp/from swift", "large"):
         s3.get_waiter("object_not_exists").wait(Bucket="photos", Key=key, WaiterConfig={"Delay": 1, "MaxAttempts": 60})
-    assert [item["name"] for item in swift.get_container("photos")[1]] == ["small"]
-    statistics = json.loads(cluster.ringstead("daemon", "lifecycle", "--json").stdout)["statistics"]
-    assert sum(statistics["expired"].values()) == 3
-    assert "Uploads" not in s3.list_multipart_uploads(Bucket="photos")
+
+    def statistics() -> dict[str, Any]:
+        return json.loads(cluster.ringstead("daemon", "lifecycle", "--json").stdout)["statistics"]
+
+    def listed() -> list[str]:
+        return [item["name"] for item in swift.get_container("photos")[1]]
+
+    # An object goes before its row, and is counted once its whole page is done.
+    until(lambda: listed() == ["small"], listed)
+    until(lambda: sum(statistics()["expired"].values()) == 3, statistics)
+    until(lambda: "Uploads" not in s3.list_multipart_uploads(Bucket="photos"), statistics)
