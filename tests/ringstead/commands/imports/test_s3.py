@@ -244,7 +244,7 @@ def test_damage_on_the_way_is_noticed(old: Old) -> None:
     for key, body in bodies.items():
         old.put(key, body)
     harms: dict[str, list[Callable[[bytes], bytes | None]]] = {
-        key: [lambda _: None, lambda body: b"?" + body[1:]] for key in bodies
+        key: [lambda _: None, lambda body: bytes([body[0] ^ 1]) + body[1:]] for key in bodies
     }
 
     def harm(method: str, path: str, body: bytes) -> bytes | None:
