@@ -95,6 +95,7 @@ class Tab:
 
     def click(self, label: str, row: str = "") -> None:
         """A button of the page, or of the menu of the row with that name."""
+        self.page.wait_for_load_state()  # after a link, the page shows its buttons before their script has run
         if row:
             self.page.get_by_role("button", name=f"Actions for {row}", exact=True).click()
         self.page.get_by_role("button", name=label, exact=True).first.click()
