@@ -6,6 +6,8 @@ is a process's end, which the kernel tells.
 
 from __future__ import annotations
 
+import functools
+import itertools
 import os
 import random
 import select
@@ -13,6 +15,8 @@ import signal
 import subprocess
 import sys
 import urllib.request
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -21,6 +25,7 @@ from ringstead.one_machine.http_service import api_url
 from ringstead.one_machine.layout import DataDirectory
 from ringstead.one_machine.up import parse_exports
 from ringstead.processes.control import ask, control_path
+from ringstead.processes.liveness import is_suspended
 from ringstead.processes.sockets import is_port_free
 from tests.support.waiting import until
 
@@ -29,6 +34,10 @@ START_TIMEOUT_S = 300.0
 STOP_TIMEOUT_S = 60.0
 UP_LINE = "Ringstead is up"
 SHARED = "later tests would meet the damage: use the fixture `make_cluster`"
+BLOCK_PORTS = 16
+"""More than any test's cluster has devices."""
+FIXED_PORTS = (8080, 8442, 8492, 9189)
+"""Blocks with these are not used. Nodes serve at the first; the samples in tests/compat listen 10,000 above the others."""
 
 
 class Process(NamedTuple):
@@ -126,9 +135,12 @@ class TestCluster:
             pids = [process.pid for process in self.processes() if process.pid]
         except ClusterDown:
             pids = []
-        ends = [os.pidfd_open(pid) for pid in pids if _exists(pid)]
+        ends = []
+        for pid in pids:
+            with suppress(ProcessLookupError):
+                ends.append(os.pidfd_open(pid))
         for pid in (supervisor.pid, *pids):
-            if _exists(pid):
+            with suppress(ProcessLookupError):  # services also die with their supervisor
                 os.kill(pid, signal.SIGKILL)
         supervisor.communicate()
         _wait_for_ends(ends)
@@ -161,6 +173,23 @@ class TestCluster:
     def release(self, kind: str, index: int = 0) -> None:
         """Let a held service run again; returns when it is ready."""
         self.control("release", name=self.processes(kind)[index].name)
+
+    @contextmanager
+    def suspended(self) -> Iterator[None]:
+        """No service runs within this block, so that none changes a file."""
+        assert not self.shared, SHARED
+        pids = [process.pid for process in self.processes() if process.pid]
+        try:
+            for pid in pids:
+                os.kill(pid, signal.SIGSTOP)
+            until(
+                lambda: all(is_suspended(int(thread)) for pid in pids for thread in os.listdir(f"/proc/{pid}/task")),
+                self.processes,
+            )
+            yield
+        finally:
+            for pid in pids:
+                os.kill(pid, signal.SIGCONT)
 
     def wait_ready(self, timeout_s: float = START_TIMEOUT_S) -> None:
         """Until every service that is not held is ready."""
@@ -196,22 +225,25 @@ class TestCluster:
 def free_port() -> int:
     """A port that nobody listens at, below those that the kernel gives to outgoing connections.
 
-    Each of xdist's workers has its own share of the ports, because a port stays free until its server has started.
+    A port stays free until its server has started, and is free again while that restarts. So each call takes the next of
+    this xdist worker's own blocks of ports. Blocks, because a cluster's devices listen at consecutive ports from 10,000
+    above its own.
     """
-    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
-    worker_count = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-    while True:
-        port = random.SystemRandom().randrange(7000 + 2 * worker, 9999, 2 * worker_count)
+    for port in _own_blocks():
         if is_port_free("127.0.0.1", port) and is_port_free("127.0.0.1", port + 1):  # that one is for the HTTP service
             return port
+    raise AssertionError("there are more workers than blocks of ports")
 
 
-def _exists(pid: int) -> bool:
-    try:
-        os.kill(pid, 0)
-    except ProcessLookupError:
-        return False
-    return True
+@functools.cache
+def _own_blocks() -> Iterator[int]:
+    """Their first ports, in a circle. The order is random, so that two runs on one machine seldom meet."""
+    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+    worker_count = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
+    firsts = range(7000, 10_000 - BLOCK_PORTS, BLOCK_PORTS)[worker::worker_count]
+    own = [first for first in firsts if not any(first <= fixed < first + BLOCK_PORTS for fixed in FIXED_PORTS)]
+    random.SystemRandom().shuffle(own)
+    return itertools.cycle(own)
 
 
 def _wait_for_ends(pidfds: list[int]) -> None:

@@ -75,7 +75,8 @@ def test_a_copy_runs_beside_the_original(make_cluster: ClusterFactory, tmp_path:
     swift(cluster, "PUT", "copied")
     swift(cluster, "PUT", "copied/before", b"content")
     copy = TestCluster(tmp_path / "copy")
-    subprocess.run(["cp", "-a", cluster.data, copy.data], check=True)
+    with cluster.suspended():  # cp fails if a file that it has listed is renamed
+        subprocess.run(["cp", "-a", cluster.data, copy.data], check=True)
     swift(cluster, "PUT", "copied/original", b"")
     copy.start()
     try:
