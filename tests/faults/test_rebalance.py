@@ -22,7 +22,7 @@ from ringstead.rings.in_force import load_generations
 from storage_node.device.device import Device
 from storage_node.wire.operations import Entry, Space
 from tests.faults.devices import contents
-from tests.faults.workload import make_workers, until_acknowledged
+from tests.faults.workload import Worker, make_workers, until_acknowledged
 from tests.support.cluster import TestCluster
 from tests.support.waiting import until
 
@@ -35,16 +35,21 @@ async def test_a_zone_joins_and_a_node_is_drained_under_load(make_cluster: MakeC
     cluster = make_cluster("--zones", "3", "--devices-per-zone", "2", "--workers", "2")
     quicken(cluster)
     workers = await make_workers(cluster)
+    # The load writes to old and new devices alike, and soon leaves nothing to move. These only the replicator moves.
+    resting = Worker(len(workers), cluster.port, workers[0].token, workers[0].container)
+    for name in resting.names:
+        await resting.put(name)
     stop = trio.Event()
     async with trio.open_nursery() as nursery:
         for worker in workers:
             nursery.start_soon(worker.run, stop)
             nursery.start_soon(keep_listing, worker, stop)
-        await until_acknowledged(workers, 100)  # so that there is something to move
+        await until_acknowledged(workers, 100)
         await trio.to_thread.run_sync(grow, cluster)
         await trio.to_thread.run_sync(drain, cluster)
         stop.set()
-    for worker in workers:
+    resting.interrupted()  # its connection was idle, and its proxy killed
+    for worker in (*workers, resting):
         await worker.check_all()
     assert sum(worker.seen["PUT 201"] for worker in workers) > 100
     assert not any(key.endswith((" 400", " 409", " 412")) for worker in workers for key in worker.seen)
@@ -90,9 +95,11 @@ def state(cluster: TestCluster) -> Progress:
 
 def grow(cluster: TestCluster) -> None:
     """A fourth zone joins, slowed, paused, with a kill of the replicator; until it is done."""
+    cluster.ringstead("daemon", "replicator", "pause")  # else the move can end before the command that pauses it runs
     assert rebalance(cluster, "grow", "--zones", "4", "--rate", "300kB")["added"] == ["z4d1", "z4d2"]
     assert [process.name for process in cluster.processes("storage")][-2:] == ["storage-z4d1", "storage-z4d2"]
     assert rebalance(cluster, "pause")["paused"]
+    cluster.ringstead("daemon", "replicator", "resume")
     until(lambda: state(cluster).moving > 0, "the replicator sees the move")
     cluster.kill("daemons")
     cluster.wait_ready()

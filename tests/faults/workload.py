@@ -50,6 +50,11 @@ class Name:
     def readable(self) -> set[int]:
         return {self.certain} | self.possible | self.lingering
 
+    @property
+    def state(self) -> tuple[int, bool, int]:
+        """Differs after any write. The count of versions shows a name that was absent, stored and deleted again."""
+        return self.certain, bool(self.possible), len(self.sizes)
+
 
 class WrongAnswer(AssertionError):
     """The store broke its promise."""
@@ -160,7 +165,7 @@ class Worker:
 
     async def check_listing(self) -> None:
         """List the names once: what is certain before and after, and was not written meanwhile, is listed so."""
-        before = {name: (held.certain, bool(held.possible)) for name, held in self.names.items()}
+        before = {name: held.state for name, held in self.names.items()}
         lister = HttpClient(self.port, {"X-Auth-Token": self.token})
         try:
             status, _, content = await lister.request("GET", f"{self.container}?prefix=worker{self.number}/&limit=1000")
@@ -172,7 +177,7 @@ class Worker:
             return
         listed = set(content.decode().split())
         for name, held in self.names.items():
-            idle = before[name] == (held.certain, bool(held.possible)) and not held.possible
+            idle = before[name] == held.state and not held.possible
             if idle and (held.certain != ABSENT) != (name in listed):
                 raise WrongAnswer(f"{name} is {'not ' * (name not in listed)}listed; version {held.certain}")
 
