@@ -54,8 +54,10 @@ def network() -> Iterator[Network]:
             save(machine.folder / "cluster.ring", ring)
             (machine.folder / "cluster.key").write_bytes((folder / "cluster.key").read_bytes())
             (machine.folder / "cluster.key").chmod(0o600)
-        waits = [machine.serve("storage") for machine in made.machines]
-        waits += [
+        # Devices first: a login needs all of them while they are new, and a proxy that was refused connects again later.
+        for wait in [machine.serve("storage") for machine in made.machines]:
+            wait()
+        waits = [
             machine.serve("daemons", f"writer = {1001 + machine.number}", "replicator_interval_s = 1.0")
             for machine in made.machines
         ]

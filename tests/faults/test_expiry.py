@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Callable
+from typing import Any
 
 import pytest
 import trio
@@ -12,6 +13,7 @@ import trio
 from tests.faults.workload import token_of
 from tests.support.cluster import TestCluster
 from tests.support.http_client import HttpClient
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(300)]
 MakeCluster = Callable[..., TestCluster]
@@ -71,9 +73,13 @@ async def test_what_expires_goes_while_everything_is_killed(make_cluster: MakeCl
     for number in range(COUNT):
         status, _, content = await client.request("GET", f"{box}/{number}")
         assert (status, content) == ((200, kept[str(number)]) if str(number) in kept else (404, content))
-    described = json.loads(cluster.ringstead("daemon", "expirer", "--json").stdout)
-    assert described["statistics"]["backlog"] == 0
-    assert described["failures"] == 0
+
+    def expirer() -> Any:
+        return json.loads(cluster.ringstead("daemon", "expirer", "--json").stdout)
+
+    # The queue's rows go after the listing's, and one that failed waits for the next look.
+    await trio.to_thread.run_sync(until, lambda: expirer()["statistics"]["backlog"] == 0, expirer)
+    assert expirer()["failures"] == 0
     await client.aclose()
 
 

@@ -80,7 +80,9 @@ async def syncs_fail(cluster: TestCluster, client: HttpClient, container: str, f
     """Writes go on without the device; it is not released while it fails, and then it is."""
     fault.touch()
     bodies = await put_some(client, f"{container}/sync")
-    assert "fdatasync of the log failed" in fence_of(cluster)
+    await trio.to_thread.run_sync(  # no write has waited for it
+        until, lambda: "fdatasync of the log failed" in fence_of(cluster), lambda: fence_of(cluster)
+    )
     found = json.loads((await trio.to_thread.run_sync(cluster.ringstead, "status", "--json")).stdout)
     assert not found["healthy"]
     said = (await trio.to_thread.run_sync(cluster.ringstead, "device", "list")).stdout

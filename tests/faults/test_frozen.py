@@ -66,9 +66,11 @@ async def test_a_storage_process_is_frozen(cluster: TestCluster) -> None:
 
     async def probe() -> None:
         for number in range(PROBES):
+            stored = False
             for method, size in (("PUT", 10), ("PUT", 400_000), ("GET", 0)):
                 status, _, _ = await client.request(method, f"{workers[0].container}/probe{number}", b"p" * size)
-                assert status in (200, 201, 503), status
+                assert status in (200, 201, 503) or (method, status, stored) == ("GET", 404, False), status
+                stored |= status == 201
                 statuses[status] += 1
         await until_acknowledged(workers, WRITES)
 
@@ -92,5 +94,7 @@ async def test_a_proxy_is_frozen(cluster: TestCluster) -> None:
                     worker.set_timeout(GIVEN_UP_S)  # and so a new connection, to whichever proxy the kernel chooses
                 await trio.sleep(2 * GIVEN_UP_S)
         await until_acknowledged(workers, WRITES)
+        for worker in workers:
+            worker.set_timeout(ANSWERED_S)  # the proxy is woken now, and the last listing is asked for only once
 
     await under_freeze(cluster, workers, "proxy", 0, until_given_up)

@@ -108,8 +108,9 @@ async def test_what_rots_is_not_served_and_is_mended(make_cluster: MakeCluster) 
     ring = ring_of(cluster)
     keys = {name: f"{account.removeprefix('/v1')}/c/{name}".encode() for name in bodies}
     for name, body in bodies.items():
+        for folder in primaries(cluster, keys[name]):
+            until(partial(holds, folder, ring, keys[name]), "the third replica follows the majority")
         first = primaries(cluster, keys[name])[0]
-        until(partial(holds, first, ring, keys[name]), "the third replica follows the majority")
         assert rot(first, body[: 64 * 1024]) == 1
         assert not holds(first, ring, keys[name])
     for _ in range(20):

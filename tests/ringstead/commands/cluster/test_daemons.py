@@ -90,8 +90,8 @@ def test_metrics_of_daemons_and_devices_are_on_the_proxies_page(cluster: TestClu
             for sample in family.samples:
                 of = sample.labels.get("daemon") or sample.labels.get("device") or ""
                 series.setdefault(sample.name, set()).add(of)
-                if sample.name == "ringstead_device_up":
-                    assert sample.value == 1.0
+                if sample.name == "ringstead_device_up" and sample.value != 1.0:
+                    return False  # it answered late when these figures were taken
         return {"ringstead_device_up", "ringstead_auditor_done_part"} <= set(series)
 
     until(complete, lambda: sorted(series))
