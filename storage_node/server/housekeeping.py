@@ -33,7 +33,9 @@ async def keep_house(device: Device, committer: GroupCommit) -> None:
                 if progress is Progress.DONE:
                     break
                 if progress is Progress.BLOCK:
-                    await trio.to_thread.run_sync(work.block)
+                    with trio.CancelScope(shield=True):  # the next step counts on it, whoever takes that step
+                        await trio.to_thread.run_sync(work.block)
+                    await trio.lowlevel.checkpoint_if_cancelled()
                 elif progress is Progress.WAIT:
                     with trio.move_on_after(IDLE_S):
                         await committer.wait_published()

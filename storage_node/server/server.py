@@ -129,6 +129,8 @@ class StorageServer:
         """Of what runs for each device beside its committer."""
         self._ended: dict[str, trio.Event] = {}
         """Set when a device's committer has ended."""
+        self._looked_after: dict[str, trio.Event] = {}
+        """Set when a device's background work has ended."""
         self._engine: trio.Nursery | None = None
         self._front: trio.Nursery | None = None
         self._doors: list[Listener] = []
@@ -151,8 +153,8 @@ class StorageServer:
         self._devices[name] = device
         self._committers[name] = self._committer_of(device)
         if self._engine is not None and self._front is not None:
-            self._engine.start_soon(self._commit, name)
-            self._front.start_soon(self._look_after, name)
+            self._start_committer(self._engine, name)
+            self._start_housekeeping(self._front, name)
 
     async def remove_device(self, name: str) -> Device:
         """Serve a device no more: what it has accepted is committed and answered, its connections are closed.
@@ -170,6 +172,7 @@ class StorageServer:
             session.close()
         if name in self._scopes:
             self._scopes.pop(name).cancel()
+            await self._looked_after.pop(name).wait()
         committer = self._committers.pop(name)
         committer.stop()
         if name in self._ended:
@@ -211,7 +214,7 @@ class StorageServer:
             async with trio.open_nursery() as engine:
                 self._engine = engine
                 for name in self._committers:
-                    engine.start_soon(self._commit, name)
+                    self._start_committer(engine, name)
                 try:
                     with trio.CancelScope(shield=True):  # a hub that has not quite started would not hear of the end
                         await engine.start(self._run_hub)
@@ -239,20 +242,32 @@ class StorageServer:
         with self._hub_scope:  # shielded: when serve() is cancelled, the last answers still have to leave
             await self._hub.run(task_status)
 
-    async def _commit(self, name: str) -> None:
+    def _start_committer(self, engine: trio.Nursery, name: str) -> None:
+        self._ended[name] = trio.Event()
+        engine.start_soon(self._commit, self._committers[name], self._ended[name])
+
+    async def _commit(self, committer: GroupCommit, ended: trio.Event) -> None:
         """Run a device's committer to its end."""
-        ended = self._ended[name] = trio.Event()
         try:
-            await self._committers[name].run()
+            await committer.run()
         finally:
             ended.set()
 
-    async def _look_after(self, name: str) -> None:
+    def _start_housekeeping(self, front: trio.Nursery, name: str) -> None:
+        if self._housekeeping:
+            scope = self._scopes[name] = trio.CancelScope()
+            ended = self._looked_after[name] = trio.Event()
+            front.start_soon(self._look_after, self._devices[name], self._committers[name], scope, ended)
+
+    async def _look_after(
+        self, device: Device, committer: GroupCommit, scope: trio.CancelScope, ended: trio.Event
+    ) -> None:
         """A device's checkpoints and compaction, until it is removed."""
-        if self._housekeeping and name in self._devices:
-            with trio.CancelScope() as scope:
-                self._scopes[name] = scope
-                await keep_house(self._devices[name], self._committers[name])
+        try:
+            with scope:
+                await keep_house(device, committer)
+        finally:
+            ended.set()
 
     async def _serve_front(self, engine: trio.Nursery, task_status: trio.TaskStatus[None]) -> None:
         """Everything that brings new work; ended first."""
@@ -261,7 +276,7 @@ class StorageServer:
             for door in self._doors:
                 front.start_soon(self._accept, door, front, engine)
             for name in self._devices:
-                front.start_soon(self._look_after, name)
+                self._start_housekeeping(front, name)
             front.start_soon(self._watch)
             task_status.started()
             await self._stop.wait()
@@ -395,6 +410,9 @@ class StorageServer:
 
     async def _serve_bulk(self, opened: Opened) -> None:
         name = opened.agreed.device_name
+        if self._uuid_of(name) != opened.agreed.device_uuid:  # removed before this task began
+            opened.transport.close()
+            return
         session = BulkSession(
             self._devices[name],
             self._committers[name],

@@ -429,7 +429,7 @@ class DeviceClient:
         self._usable = self._connection
         self._checked = self.version == 1  # such a device knows nothing of it
         self._connection.start()
-        if self.version > 1:
+        if self.version > 1 and self._connection is not None:  # start() may have found it closed
             self._check_progress(self._connection, opened.agreed.device_uuid)
 
     def _on_payload(self, payload: memoryview) -> None:

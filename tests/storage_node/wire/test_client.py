@@ -18,9 +18,10 @@ import trio.testing
 
 from storage_node.wire.client import DeviceClient
 from storage_node.wire.codec import pack
-from storage_node.wire.connect import Opened
+from storage_node.wire.connect import Opened, Peer, dial
 from storage_node.wire.fields import Ping
 from storage_node.wire.frames import batch_frame, frame
+from storage_node.wire.handshake import Purpose
 from storage_node.wire.hub import EpollHub
 from storage_node.wire.operations import (
     DeleteCatalog,
@@ -104,6 +105,28 @@ async def test_every_kind_of_operation_over_every_kind_of_socket(kind: str, tmp_
         assert (await client.call(UnlockObject(hash_of(2), NOW))).status == Status.APPLIED
         assert (await client.call(DeleteCatalog(1, hash_of(0), b"/a/c", NOW + 1))).status == Status.NOT_EMPTY
         assert (await client.call(Ping())).status == Status.APPLIED
+    device.close()
+
+
+async def test_a_connection_that_ends_with_its_handshake_is_made_again(address: str, tmp_path: Path) -> None:
+    """The client has a question about the device's progress ready, and nobody to ask."""
+    device = open_device(tmp_path / "sda")
+    dialled = 0
+
+    async def lose_the_second(peer: Peer, purpose: Purpose) -> Opened:
+        nonlocal dialled
+        opened = await dial(peer, purpose)
+        dialled += 1
+        if dialled == 2:
+            server.add_device("sda", await server.remove_device("sda"))
+        return opened
+
+    async with serving(device, address) as server, connected(address, settings=QUICK, dial=lose_the_second) as client:
+        assert (await client.call(an_object(1))).status == Status.APPLIED
+        client.note_state((await client.call(GetStatistics())).statistics)
+        server.add_device("sda", await server.remove_device("sda"))
+        await until(lambda: dialled > 2 and client.connected)
+        assert (await client.call(GET)).status == Status.FOUND
     device.close()
 
 
