@@ -30,6 +30,7 @@ REQUEST_BYTES_MAX: Final = 512 * 1024
 ANSWER_BYTES_MAX: Final = 16 * 1024**2
 REQUEST_TIMEOUT_S: Final = 10.0
 CONNECTIONS_MAX: Final = 64
+ACCEPT_PAUSE_S: Final = 1.0
 
 Answer: TypeAlias = dict[str, Any]
 Operation: TypeAlias = Callable[[Mapping[str, Any]], Awaitable[Answer]]
@@ -61,7 +62,12 @@ async def serve_control(
         task_status.started()
         async with trio.open_nursery() as nursery:
             while True:
-                connection, _ = await listener.accept()
+                try:
+                    connection, _ = await listener.accept()
+                except OSError as error:  # out of descriptors or memory, which passes
+                    log.warning("accepting control connections pauses", error=str(error))
+                    await trio.sleep(ACCEPT_PAUSE_S)
+                    continue
                 nursery.start_soon(_serve_one, trio.SocketStream(connection), operations, otherwise, limit)
 
 
@@ -91,7 +97,7 @@ async def _answer(line: bytes, operations: Mapping[str, Operation], otherwise: O
         request = json.loads(line)
     except ValueError:
         return {"error": "not JSON"}
-    operation = operations.get(request.get("do", ""), otherwise) if isinstance(request, dict) else None
+    operation = operations.get(str(request.get("do", "")), otherwise) if isinstance(request, dict) else None
     if operation is None:
         return {"error": f"no such operation; there are {', '.join(sorted(operations))}"}
     try:

@@ -341,7 +341,7 @@ class Supervisor:
 
     async def until_ready(self) -> None:
         """Until every service that is not held is ready."""
-        for service in self.services.values():
+        for service in list(self.services.values()):
             await service.until_ready()
 
     async def _stop_all(self) -> None:
