@@ -57,6 +57,8 @@ class _Late:
     since_s: float
     due_s: float
     attempts: int = 0
+    added_again: bool = False
+    """Another row has failed since the last attempt began, which may have read the version before it."""
 
 
 class LateRows:
@@ -146,8 +148,11 @@ class LateRows:
 
     def add(self, key: bytes) -> None:
         """The row of the object with this key could not be written."""
-        if key in self._late or len(self._late) >= NAMES_MAX:
-            self._left += key not in self._late
+        if key in self._late:
+            self._late[key].added_again = True
+            return
+        if len(self._late) >= NAMES_MAX:
+            self._left += 1
             return
         now_s = trio.current_time()
         self._late[key] = _Late(now_s, now_s + RETRY_FIRST_S)
@@ -168,11 +173,12 @@ class LateRows:
     async def _try(self, key: bytes) -> None:
         late = self._late[key]
         late.attempts += 1
+        late.added_again = False
         try:
             done = await list_again(self._store, key)
         except (StoreError, CorruptEntry):
             done = False
-        if done:
+        if done and not late.added_again:
             self._written += 1
             del self._late[key]
         elif late.attempts >= ATTEMPTS_MAX:

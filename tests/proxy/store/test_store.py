@@ -573,6 +573,31 @@ async def test_a_row_that_could_not_be_written_comes_later(cluster: SmallCluster
     assert (statistics.backlog, statistics.written, statistics.left) == (0, 1, 0)
 
 
+async def test_a_row_that_fails_during_the_retry_of_an_earlier_one_comes_too(cluster: SmallCluster) -> None:
+    """The retry has read the first version, and must not count for the second."""
+    store = cluster.store
+    write_row, calls = store.containers.write_row, 0
+
+    async def overtaken(*arguments: Any, **options: Any) -> WriteResult:
+        nonlocal calls
+        calls += 1
+        if calls in (1, 3):
+            raise Unavailable("no device of the container takes a row")
+        if calls == 2:
+            with pytest.raises(Unavailable):
+                await put(store, b"x", b"second")
+        return await write_row(*arguments, **options)
+
+    store.containers.write_row = overtaken  # type: ignore[method-assign]
+    with pytest.raises(Unavailable):
+        await put(store, b"x", b"1")
+    with trio.fail_after(60):
+        while store.late_rows.statistics().backlog:
+            await trio.sleep(0.05)
+    listing = await store.list_objects(ACCOUNT, b"c", ListQuery())
+    assert [entry.size_bytes for entry in listing.items] == [len(b"second")]
+
+
 async def test_a_request_that_is_cancelled_lists_what_it_has_written(cluster: SmallCluster) -> None:
     """Cancelled between the object and its row, between the tombstone and the row's: the listing says what is so."""
     store = cluster.store
