@@ -96,6 +96,8 @@ class Metrics:
         self._clock = clock
         self._started_s = clock()
         self._write_failed = False
+        self._writing = trio.Lock()
+        """A scrape and the periodic write share one draft."""
         self._series: dict[Key, list[Any]] = {}
         self._gauges: dict[str, tuple[str, Callable[[], float]]] = {}
         self._own_families: Callable[[], Sequence[Family]] = tuple
@@ -182,7 +184,8 @@ class Metrics:
         if self._folder is None:
             return
         try:
-            await trio.to_thread.run_sync(self._replace_file, orjson.dumps(snapshot))
+            async with self._writing:
+                await trio.to_thread.run_sync(self._replace_file, orjson.dumps(snapshot))
         except OSError as error:
             if not self._write_failed:
                 log.warning("the metrics file can't be written", folder=str(self._folder), error=str(error))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+import structlog.testing
 import trio.testing
 from prometheus_client.parser import text_string_to_metric_families
 
@@ -145,6 +146,16 @@ async def test_rubbish_in_the_folder_is_ignored(tmp_path: Path, rubbish: bytes) 
     (tmp_path / "w9.metrics.json").write_bytes(rubbish)
     record(metrics)
     assert b'worker="w1"' in await metrics.page()
+
+
+async def test_scrapes_at_once_do_not_spoil_each_others_file(tmp_path: Path) -> None:
+    """Each writes the worker's figures, by way of the same draft."""
+    metrics = Metrics("one", tmp_path)
+    with structlog.testing.capture_logs() as logged:
+        async with trio.open_nursery() as nursery:
+            for _ in range(100):
+                nursery.start_soon(metrics.page)
+    assert logged == []
 
 
 async def test_a_folder_that_cannot_be_written(tmp_path: Path) -> None:
