@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -56,6 +57,23 @@ async def test_data_moves_to_new_devices_and_leaves_the_old():
         entry = fleet.entry(fleet.primaries(KEYS[0])[0], KEYS[0])
         assert entry is not None
         assert entry.deleted
+
+
+async def test_a_move_is_not_done_while_writes_under_the_old_ring_are_too_young_to_copy():
+    """However short the operator has made the wait for processes to follow."""
+    async with fleet_of(6) as fleet:
+        fill(fleet)
+        fleet.replicator.settings = replace(fleet.replicator.settings, settle_s=86400.0)
+        old, new = fleet.ring, ring_of(8, epoch=2)
+        moved: list[int] = []
+        fleet.replicator._on_moved = moved.append
+        fleet.add(new)
+        fleet.peers.adopt((new, old), fleet.local_devices())
+        await fleet.start(6, 7)
+        for _ in range(2):
+            await fleet.replicator.run_round()
+        assert any(fleet.entry(number, key) is None for key in KEYS for number in fleet.primaries(key, new))
+        assert moved == []
 
 
 @pytest.mark.slow
