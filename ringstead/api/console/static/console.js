@@ -59,6 +59,7 @@ export const post = (address, values = {}) => request(address, { method: "POST",
 
 let latestRefresh = 0;
 let staleWarning = null;
+let actionsInFlight = 0;
 
 /** Bring the page up to date. A `background` refresh does not count as activity of the session. */
 export async function refresh(background = false) {
@@ -76,7 +77,7 @@ export async function refresh(background = false) {
   staleWarning?.remove();
   staleWarning = null;
   // The session has ended, or another tab has changed the project.
-  if (tokenOf(fresh) !== tokenOf(document)) return location.reload();
+  if (tokenOf(fresh) !== tokenOf(document)) return actionsInFlight ? undefined : location.reload();
   morph(main, localize(fresh.querySelector("main")));
   main.querySelectorAll(".list").forEach(countSelection);
   document.dispatchEvent(new Event("refreshed"));
@@ -219,10 +220,21 @@ export async function finish(done) {
   await conclude(done.message, done.task_id === null ? [] : [{ id: done.task_id }], done.go);
 }
 
+/** An action may replace the session's cookie. A refresh that carried the old one must not sign the visitor out. */
+async function postAction(address, values) {
+  actionsInFlight++;
+  try {
+    return await post(address, values);
+  } finally {
+    actionsInFlight--;
+    latestRefresh++;
+  }
+}
+
 /** Post an action. Long work comes in rounds, whose messages go to `onProgress`. */
 async function perform(address, values, onProgress) {
   if (values.has?.("file")) return (await import("./send-file.js")).sendFile(address, values, tokenOf(document));
-  let done = await post(address, values);
+  let done = await postAction(address, values);
   while (done.again) {
     onProgress(`${done.message} so far`);
     done = await post(address, [...Object.entries(done.again), ...new URLSearchParams(values)]);

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import re
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 import pytest
-from playwright.sync_api import expect
+from playwright.sync_api import Route, expect
 
 from ringstead.api.console.security import codes
 from tests.ringstead.api.console.browser import ODD_NAME, ODD_NAME_SHOWN, Tab
@@ -21,6 +23,27 @@ def sign_out(tab: Tab) -> None:
     tab.page.locator(".user").click()
     tab.click("Sign out")
     tab.page.wait_for_url("**/sign-in*")
+
+
+@contextmanager
+def refresh_before_the_answer(tab: Tab, action: str) -> Iterator[None]:
+    """The page refreshes with its old cookie, after the server has done the action that the block posts."""
+    answered = []
+
+    def hold_back(route: Route) -> None:
+        cookies = tab.page.context.cookies()
+        response = route.fetch()
+        tab.page.context.add_cookies(cookies)
+        tab.page.evaluate(
+            "import(document.querySelector('script[type=module]').src).then((page) => page.refresh(true))"
+        )
+        answered.append(response.status)
+        route.fulfill(response=response)
+
+    tab.page.route(f"**{action}*", hold_back, times=1)
+    with tab.page.expect_response(f"**{action}*"):
+        yield
+    assert answered == [200]
 
 
 def test_signing_in_by_keyboard(tab: Tab):
@@ -50,7 +73,8 @@ def test_second_factors(tab: Tab):
     tab.click("Set up an app")
     app = codes.totp(tab.dialog.locator("code").inner_text().replace(" ", ""))
     tab.check()
-    tab.submit(password=PASSWORD, code=app.generate(time.time() + codes.STEP_S).decode())
+    with refresh_before_the_answer(tab, "/account/add-app"):
+        tab.submit(password=PASSWORD, code=app.generate(time.time() + codes.STEP_S).decode())
     tab.sees("Save these recovery codes")
     recovery_code = tab.dialog.locator("code").inner_text().split()[0]
     tab.click("Close")
