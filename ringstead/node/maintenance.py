@@ -3,17 +3,24 @@
 The health verdict says what clients would experience without it. That is not enough in a rolling restart: the machine that
 was restarted before answers again, but lacks the writes that it missed. So every replicator must also have finished a
 round that included all running devices, and have left nothing undone.
+
+The command reads rings and devices anew, while running proxies learn of a change seconds later. So a yes counts only if it
+is repeated after that time.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 from proxy.monitoring.health.availability import DOWN, DeviceState, Tables
 from proxy.monitoring.health.verdict import Level, judge
 from ring.ring import Ring
+
+LOOK_S: Final = 2.0
+CONFIRM_S: Final = 4.0
+"""Longer than a ring takes to reach another node (2 s) and to be followed by its proxies (1 s)."""
 
 
 @dataclass(frozen=True)
@@ -40,6 +47,28 @@ def may_stop(
             return Permission(False, f"the replicator of {node} {reason}")
     left = int(Tables(rings).service(states, without=own).copies.min())
     return Permission(True, f"clients are served without it, and all data keeps {left} of {verdict.wanted} copies")
+
+
+def wait_for_permission(
+    ask: Callable[[], Permission],
+    wait_s: float,
+    *,
+    now_s: Callable[[], float],
+    pause: Callable[[float], object],
+    on_waiting: Callable[[str], object],
+) -> Permission:
+    """A confirmed yes, or the first no after `wait_s`. `on_waiting` gets each new reason to wait."""
+    deadline_s, said = now_s() + wait_s, ""
+    while True:
+        answer = ask()
+        if answer.may_stop:
+            pause(CONFIRM_S)
+            answer = ask()
+        if answer.may_stop or now_s() >= deadline_s:
+            return answer
+        if answer.reason != said:
+            on_waiting(said := answer.reason)
+        pause(LOOK_S)
 
 
 def _behind(figures: Mapping[str, Any], running: Mapping[int, str]) -> str:

@@ -31,7 +31,6 @@ from ringstead.processes.control import ask, control_path
 from ringstead.settings.config import ProxyConfig
 
 EXIT_NO: Final = 3
-_LOOK_S: Final = 2.0
 
 
 @click.command("list")
@@ -104,14 +103,13 @@ def may_stop(name: str | None, wait_s: int, config: Path | None, as_json: bool) 
     """
     settings = this_node().proxy() if config is None else cluster_settings(Path(), config)
     name = canonical(name or settings.node)
-    deadline_s, said = time.monotonic() + wait_s, ""
-    while True:
-        answer = run_command(lambda: _permission(settings, name, has_record=config is None))
-        if answer.may_stop or time.monotonic() >= deadline_s:
-            break
-        if answer.reason != said:
-            click.echo(f"waiting: {(said := answer.reason)}", err=True)
-        threading.Event().wait(_LOOK_S)
+    answer = maintenance.wait_for_permission(
+        lambda: run_command(lambda: _permission(settings, name, has_record=config is None)),
+        wait_s,
+        now_s=time.monotonic,
+        pause=threading.Event().wait,
+        on_waiting=lambda reason: click.echo(f"waiting: {reason}", err=True),
+    )
     if as_json:
         click.echo(json.dumps({"node": name, "may_stop": answer.may_stop, "reason": answer.reason}))
     else:
