@@ -21,7 +21,7 @@ directory was emptied or replaced is let go, and what is there now is opened: an
 the replicator fills. Not so where the directory is on another file system than before: then its disk is not mounted, and
 nothing is written to its mount point.
 
-Invariants: a device is in `devices` exactly while it is open and served; only the holder of `turn` opens or closes one.
+Invariants: a device is in `devices` exactly while it is open and served; only the holder of `turn` takes one out of it.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ class DeviceControl:
         self._server = server
         self._open_device = open_device
         self.turn = trio.Lock()
-        """Held while `devices` is changed, also by others than this class."""
+        """Held for an operator's command, and by whoever closes a device."""
         self._said: dict[str, str] = {}
         self._filling: dict[str, str] = {}
         """What each device's filling was called when it was last looked at."""

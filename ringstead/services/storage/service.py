@@ -190,26 +190,29 @@ class _Following:
     async def run(
         self, server: StorageServer, devices: dict[str, Device], listeners: _Listeners, turn: trio.Lock
     ) -> None:
-        """Open and close devices as rings come and go, until cancelled. `turn` is held meanwhile."""
+        """Open and close devices as rings come and go, until cancelled. `turn` is held while one is closed."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._fetch_for_ever)
             while True:
                 await trio.sleep(LOOK_S)
                 if self._generations.look() or self._failed:
-                    async with turn:
-                        await self._follow(server, devices, listeners)
+                    await self._follow(server, devices, listeners, turn)
 
-    async def _follow(self, server: StorageServer, devices: dict[str, Device], listeners: _Listeners) -> None:
+    async def _follow(
+        self, server: StorageServer, devices: dict[str, Device], listeners: _Listeners, turn: trio.Lock
+    ) -> None:
         try:
             wanted = self.addresses()
         except ConfigError as error:
             log.warning("a device is in no ring any more", reason=str(error))
             wanted = {name: address for name, address in self._any_addresses().items() if name in devices}
         for name in [name for name in devices if name not in wanted]:
-            log.info("a device is in no ring any more and is closed", device=name)
-            device = await server.remove_device(name)
-            del devices[name]
-            device.close()
+            async with turn:
+                if name in devices:
+                    log.info("a device is in no ring any more and is closed", device=name)
+                    device = await server.remove_device(name)
+                    del devices[name]
+                    device.close()
         for name, address in wanted.items():
             if name not in devices:
                 await self._open(name, address, server, devices, listeners)
