@@ -59,11 +59,13 @@ export const post = (address, values = {}) => request(address, { method: "POST",
 
 let latestRefresh = 0;
 let staleWarning = null;
-let actionsInFlight = 0;
+let actionsBegun = 0;
+let actionsEnded = 0;
 
 /** Bring the page up to date. A `background` refresh does not count as activity of the session. */
 export async function refresh(background = false) {
   const turn = ++latestRefresh;
+  const endedBefore = actionsEnded;
   const options = { headers: background ? { "X-Background": "1" } : {}, signal: AbortSignal.timeout(30000) };
   const response = await fetch(location.href, options).catch(() => null);
   const html = await response?.text().catch(() => "");
@@ -76,8 +78,11 @@ export async function refresh(background = false) {
   }
   staleWarning?.remove();
   staleWarning = null;
-  // The session has ended, or another tab has changed the project.
-  if (tokenOf(fresh) !== tokenOf(document)) return actionsInFlight ? undefined : location.reload();
+  if (tokenOf(fresh) !== tokenOf(document)) {
+    // The session has ended, or another tab has changed the project. Or an action has replaced the cookie meanwhile.
+    if (actionsBegun === endedBefore) location.reload();
+    return;
+  }
   morph(main, localize(fresh.querySelector("main")));
   main.querySelectorAll(".list").forEach(countSelection);
   document.dispatchEvent(new Event("refreshed"));
@@ -220,21 +225,11 @@ export async function finish(done) {
   await conclude(done.message, done.task_id === null ? [] : [{ id: done.task_id }], done.go);
 }
 
-/** An action may replace the session's cookie. A refresh that carried the old one must not sign the visitor out. */
-async function postAction(address, values) {
-  actionsInFlight++;
-  try {
-    return await post(address, values);
-  } finally {
-    actionsInFlight--;
-    latestRefresh++;
-  }
-}
-
 /** Post an action. Long work comes in rounds, whose messages go to `onProgress`. */
 async function perform(address, values, onProgress) {
   if (values.has?.("file")) return (await import("./send-file.js")).sendFile(address, values, tokenOf(document));
-  let done = await postAction(address, values);
+  actionsBegun++;
+  let done = await post(address, values).finally(() => actionsEnded++);
   while (done.again) {
     onProgress(`${done.message} so far`);
     done = await post(address, [...Object.entries(done.again), ...new URLSearchParams(values)]);
