@@ -178,7 +178,9 @@ class LateRows:
             done = await list_again(self._store, key)
         except (StoreError, CorruptEntry):
             done = False
-        if done and not late.added_again:
+        if done and late.added_again:
+            late.attempts, late.due_s = 0, trio.current_time() + RETRY_FIRST_S
+        elif done:
             self._written += 1
             del self._late[key]
         elif late.attempts >= ATTEMPTS_MAX:
