@@ -302,7 +302,7 @@ class DaemonsConfig(ServiceConfig):
     replicator_move_s: float = setting(
         30.0,
         "How long the old ring stays in force after every node has the new one, so that all processes follow. Less than 10 "
-        "counts as 10. Seconds.",
+        "counts as 10; less than 20 is safe only while all clocks agree. Seconds.",
         minimum=0.0,
         maximum=86400.0,
     )

@@ -74,7 +74,7 @@ async def keep_listing(worker: Any, stop: trio.Event) -> None:
 
 
 def quicken(cluster: TestCluster) -> None:
-    """Rounds every half second, and two seconds for all processes to follow."""
+    """Rounds every half second, and the shortest time for all processes to follow."""
     path = cluster.data / "config" / "daemons.toml"
     path.write_text(path.read_text() + "replicator_interval_s = 0.5\nreplicator_move_s = 2.0\n")
     cluster.kill("daemons")
