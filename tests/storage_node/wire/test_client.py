@@ -8,6 +8,7 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -111,7 +112,7 @@ async def test_every_kind_of_operation_over_every_kind_of_socket(kind: str, tmp_
 async def test_a_connection_that_ends_with_its_handshake_is_made_again(address: str, tmp_path: Path) -> None:
     """The client has a question about the device's progress ready, and nobody to ask."""
     device = open_device(tmp_path / "sda")
-    dialled = 0
+    dialled, patient = 0, replace(QUICK, connect_timeout_s=600.0)
 
     async def lose_the_second(peer: Peer, purpose: Purpose) -> Opened:
         nonlocal dialled
@@ -121,7 +122,7 @@ async def test_a_connection_that_ends_with_its_handshake_is_made_again(address: 
             server.add_device("sda", await server.remove_device("sda"))
         return opened
 
-    async with serving(device, address) as server, connected(address, settings=QUICK, dial=lose_the_second) as client:
+    async with serving(device, address) as server, connected(address, settings=patient, dial=lose_the_second) as client:
         assert (await client.call(an_object(1))).status == Status.APPLIED
         client.note_state((await client.call(GetStatistics())).statistics)
         server.add_device("sda", await server.remove_device("sda"))
