@@ -304,6 +304,8 @@ class Reads:
                 raise NoSuchVersion("the object has no such version") from error
             raise NoSuchObject("the object does not exist") from error
         if info.delete_marker:
+            if found.degraded and not by_id:  # the other devices may have a version above it
+                raise Unavailable("too few devices that should have this object answer; retry")
             raise DeleteMarker(info, by_id)
         return info
 

@@ -31,7 +31,7 @@ from proxy.store.store import ObjectStore
 from proxy.store.version_listing import ListedVersion, list_versions
 from proxy.store.version_names import versions_container
 from tests.proxy.store.test_store import ACCOUNT, Body
-from tests.support.small_cluster import small_cluster
+from tests.support.small_cluster import Node, small_cluster
 
 
 @pytest.fixture(params=[True, False], ids=["local", "wire"])
@@ -272,3 +272,35 @@ async def test_a_lagging_minority_does_not_turn_versioning_off() -> None:
         small.cluster.monotonic = lambda: clock() + 60
         assert not (await small.store.head_container("AUTH_a", b"c")).metadata
         assert (await small.store.settings("AUTH_a", b"c", stale=True)).versioning == "Enabled"
+
+
+async def test_a_minoritys_delete_marker_hides_nothing() -> None:
+    """The one device that answers has missed the version above the marker: that is no reason to say "not found"."""
+    async with small_cluster(3, local=False) as cluster:  # no handoffs, which would have the version
+        store = cluster.store
+        await store.create_container(ACCOUNT, b"c", {VERSIONING: ENABLED})
+        stale, *others = cluster.primaries(ObjectName(ACCOUNT, b"c", b"x").key)
+
+        async def stop(*nodes: Node) -> None:
+            for node in nodes:
+                await node.stop()
+            await cluster.until_connected(connected=False, nodes=nodes)
+
+        async def start(*nodes: Node) -> None:
+            for node in nodes:
+                await node.start()
+            await cluster.until_connected(connected=True, nodes=nodes)
+
+        await stop(others[0])  # so that the marker is on the stale device for certain
+        marker = await store.delete_object(ACCOUNT, b"c", b"x")
+        await start(others[0])
+        await stop(stale)
+        await put(store, b"x", b"new")
+        await start(stale)
+        await stop(*others)
+        with pytest.raises(Unavailable):
+            await get(store, b"x")
+        with pytest.raises(DeleteMarker):
+            await get(store, b"x", marker.version)
+        await start(*others)
+        assert await get(store, b"x") == b"new"
