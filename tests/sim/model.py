@@ -52,6 +52,8 @@ class Write:
     low: int = 0
     high: int = (1 << 64) - 1
     """Bounds of its timestamp, both included."""
+    attempts: set[int] = field(default_factory=set)
+    """The timestamps with which it was read before its answer. A write that meets a newer one is stamped again."""
     source: Name | None = None
     """What it copies."""
     end_s: float = NEVER
@@ -153,9 +155,13 @@ class Name:
         write = self._written(seen)
         if write.refused:
             raise Violation(f"{self.key}: write {write.number} was refused, and is there")
-        if not write.low <= seen.timestamp <= write.high:
-            raise Violation(f"{self.key}: write {write.number} has {seen.timestamp}, not {write.low}..{write.high}")
-        write.low = write.high = seen.timestamp
+        if write.done_s == NEVER and not write.failed:
+            write.attempts.add(seen.timestamp)
+            write.low = max(write.low, seen.timestamp)
+        elif seen.timestamp not in write.attempts:
+            if not write.low <= seen.timestamp <= write.high:
+                raise Violation(f"{self.key}: write {write.number} has {seen.timestamp}, not {write.low}..{write.high}")
+            write.low = write.high = seen.timestamp
         write.value = seen.value
         if began_s > write.buried_s and not degraded:
             raise Violation(f"{self.key}: write {write.number} was left by a container deleted at {write.buried_s}")

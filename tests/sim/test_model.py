@@ -29,6 +29,19 @@ def test_a_read_gives_the_newest() -> None:
         name.read(Seen(None, 0), 5.0, 5.0)
 
 
+def test_a_write_may_be_stamped_again_until_it_is_answered() -> None:
+    """Afterwards its first timestamp is as stale as any older one, and a third one is wrong."""
+    name = name_with(b"one")
+    write = name.begin(b"two", 2.0)
+    name.read(Seen(b"two", 200), 2.1, 2.1)
+    name.acknowledged(write, 3.0, 300, 300, degraded=False)
+    name.read(Seen(b"two", 300), 4.0, 4.0)
+    with pytest.raises(Violation, match="is read where 300 is acknowledged"):
+        name.read(Seen(b"two", 200), 4.0, 4.0)
+    with pytest.raises(Violation, match="has 400"):
+        name.read(Seen(b"two", 400), 4.0, 4.0)
+
+
 def test_new_metadata_is_read_until_newer_comes() -> None:
     """Who reads a version after its metadata was changed sees that change."""
     name = name_with(b"one")

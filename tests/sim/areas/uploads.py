@@ -32,7 +32,7 @@ from tests.sim.interruptions import Interruption
 from tests.sim.shape import Shape
 from tests.sim.splits import Side, Split
 from tests.sim.web_clients import WebClients, must, succeeded
-from tests.sim.world import Violation
+from tests.sim.world import Killed, Violation
 
 STAYING, PASSING = "/staying", "/passing"
 WITH_LOCK = {"x-amz-bucket-object-lock-enabled": "true"}
@@ -115,6 +115,8 @@ class Uploads(WebClients):
             await trio.sleep(INSPECT_S * (4 if self.stopping else 1))
             try:
                 self._devices.check_no_part_is_lost()
+            except Killed:  # the device's process was to die at its next call to the disk, and this look made it
+                continue
             except Violation as error:
                 self._world.fail(error)
                 return
