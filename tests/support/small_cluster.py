@@ -94,6 +94,18 @@ class SmallCluster:
         """The nodes of a name's primaries."""
         return [self.nodes[replica.device.id] for replica in self.cluster.place(key).primaries]
 
+    async def stop(self, *nodes: Node) -> None:
+        """Stop these nodes, and wait until the clients have noticed."""
+        for node in nodes:
+            await node.stop()
+        await self.until_connected(connected=False, nodes=nodes)
+
+    async def start(self, *nodes: Node) -> None:
+        """Start these nodes, and wait until the clients have connected."""
+        for node in nodes:
+            await node.start()
+        await self.until_connected(connected=True, nodes=nodes)
+
     async def until_connected(self, *, connected: bool, nodes: Sequence[Node]) -> None:
         """Until the clients have noticed that nodes went or came."""
         ids = {node.ring_device.id for node in nodes}

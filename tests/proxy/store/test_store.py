@@ -451,18 +451,9 @@ async def test_handoffs_that_do_not_know_a_container_do_not_end_it(monkeypatch: 
         await store.create_container(ACCOUNT, b"c", {})
         there, *away = cluster.primaries(container_key(ACCOUNT, b"c"))
         handoffs = [node for node in cluster.nodes.values() if node not in (there, *away)]
-
-        async def go(*nodes: Node) -> None:
-            for node in nodes:
-                await node.stop()
-            await cluster.until_connected(connected=False, nodes=nodes)
-
-        async def come(*nodes: Node) -> None:
-            for node in nodes:
-                await node.start()
-            await cluster.until_connected(connected=True, nodes=nodes)
-
-        steps = iter((lambda: go(*away), lambda: go(*away, *handoffs), lambda: come(*handoffs)))
+        steps = iter(
+            (lambda: cluster.stop(*away), lambda: cluster.stop(*away, *handoffs), lambda: cluster.start(*handoffs))
+        )
         find_catalog = store.find_catalog
 
         async def scripted_write(*arguments: Any) -> WriteResult:
@@ -470,7 +461,7 @@ async def test_handoffs_that_do_not_know_a_container_do_not_end_it(monkeypatch: 
             return await write(*arguments)
 
         async def scripted_find(*arguments: Any) -> Any:
-            await come(*away)
+            await cluster.start(*away)
             return await find_catalog(*arguments)
 
         monkeypatch.setattr("proxy.store.containers.write", scripted_write)

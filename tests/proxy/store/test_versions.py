@@ -31,7 +31,7 @@ from proxy.store.store import ObjectStore
 from proxy.store.version_listing import ListedVersion, list_versions
 from proxy.store.version_names import versions_container
 from tests.proxy.store.test_store import ACCOUNT, Body
-from tests.support.small_cluster import Node, small_cluster
+from tests.support.small_cluster import small_cluster
 
 
 @pytest.fixture(params=[True, False], ids=["local", "wire"])
@@ -280,27 +280,16 @@ async def test_a_minoritys_delete_marker_hides_nothing() -> None:
         store = cluster.store
         await store.create_container(ACCOUNT, b"c", {VERSIONING: ENABLED})
         stale, *others = cluster.primaries(ObjectName(ACCOUNT, b"c", b"x").key)
-
-        async def stop(*nodes: Node) -> None:
-            for node in nodes:
-                await node.stop()
-            await cluster.until_connected(connected=False, nodes=nodes)
-
-        async def start(*nodes: Node) -> None:
-            for node in nodes:
-                await node.start()
-            await cluster.until_connected(connected=True, nodes=nodes)
-
-        await stop(others[0])  # so that the marker is on the stale device for certain
+        await cluster.stop(others[0])  # so that the marker is on the stale device for certain
         marker = await store.delete_object(ACCOUNT, b"c", b"x")
-        await start(others[0])
-        await stop(stale)
+        await cluster.start(others[0])
+        await cluster.stop(stale)
         await put(store, b"x", b"new")
-        await start(stale)
-        await stop(*others)
+        await cluster.start(stale)
+        await cluster.stop(*others)
         with pytest.raises(Unavailable):
             await get(store, b"x")
         with pytest.raises(DeleteMarker):
             await get(store, b"x", marker.version)
-        await start(*others)
+        await cluster.start(*others)
         assert await get(store, b"x") == b"new"
