@@ -97,7 +97,7 @@ class Metrics:
         self._started_s = clock()
         self._write_failed = False
         self._writing = trio.Lock()
-        """A scrape and the periodic write share one draft."""
+        """A scrape and the periodic write use the same temporary file."""
         self._series: dict[Key, list[Any]] = {}
         self._gauges: dict[str, tuple[str, Callable[[], float]]] = {}
         self._own_families: Callable[[], Sequence[Family]] = tuple

@@ -58,7 +58,7 @@ class _Late:
     due_s: float
     attempts: int = 0
     added_again: bool = False
-    """Another row has failed since the last attempt began, which may have read the version before it."""
+    """Another write of this row failed during the attempt. The attempt may have listed an older version."""
 
 
 class LateRows:

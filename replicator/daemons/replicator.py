@@ -414,7 +414,8 @@ class Replicator:
         """Take note of the cells that lie where all rings say, and end the move when none is missing."""
         if len(self._epochs) < 2 or self._epochs != self._epochs_now():
             return
-        # A process needs seconds to follow, and what it wrote by the old ring must then grow old enough to be compared.
+        # Rounds skip writes younger than settle_s. So wait once for processes to load the new ring, and once more for
+        # their last writes under the old ring to be compared.
         if self._began_s - self._followed_s < max(self.settings.move_s_min, 2 * self.settings.settle_s):
             return
         silent = self._kept_devices().intersection(found.silent)

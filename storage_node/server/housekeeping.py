@@ -33,7 +33,8 @@ async def keep_house(device: Device, committer: GroupCommit) -> None:
                 if progress is Progress.DONE:
                     break
                 if progress is Progress.BLOCK:
-                    with trio.CancelScope(shield=True):  # the next step counts on it, whoever takes that step
+                    # Shielded: a checkpoint that is resumed without this call fails, and that fences the device.
+                    with trio.CancelScope(shield=True):
                         await trio.to_thread.run_sync(work.block)
                     await trio.lowlevel.checkpoint_if_cancelled()
                 elif progress is Progress.WAIT:

@@ -40,7 +40,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 async def test_a_full_disk_refuses_and_loses_nothing(
     small_disk: Path, make_cluster: Callable[..., TestCluster]
 ) -> None:
-    """Writes until the disk is full: 507 (503 over S3), no object in part, the acknowledged ones whole; deletes work."""
+    """Writes until the disk is full: 507 (503 over S3), acknowledged objects stay, none is partial, deletes work."""
     cluster = make_cluster("--devices-per-zone", "1", start=False)
     cluster.data = small_disk / "data"
     cluster.data.mkdir()

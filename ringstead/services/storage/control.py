@@ -21,7 +21,7 @@ directory was emptied or replaced is let go, and what is there now is opened: an
 the replicator fills. Not so where the directory is on another file system than before: then its disk is not mounted, and
 nothing is written to its mount point.
 
-Invariants: a device is in `devices` exactly while it is open and served; only the holder of `turn` takes one out of it.
+Invariants: a device is in `devices` exactly while it is open and served; closing one needs the lock `turn`.
 """
 
 from __future__ import annotations

@@ -115,7 +115,7 @@ class Uploads(WebClients):
             await trio.sleep(INSPECT_S * (4 if self.stopping else 1))
             try:
                 self._devices.check_no_part_is_lost()
-            except Killed:  # the device's process was to die at its next call to the disk, and this look made it
+            except Killed:  # this read was the disk call at which the device's process was set to die
                 continue
             except Violation as error:
                 self._world.fail(error)

@@ -110,7 +110,7 @@ async def test_every_kind_of_operation_over_every_kind_of_socket(kind: str, tmp_
 
 
 async def test_a_connection_that_ends_with_its_handshake_is_made_again(address: str, tmp_path: Path) -> None:
-    """The client has a question about the device's progress ready, and nobody to ask."""
+    """The client must not send its check of the device's progress on the closed connection."""
     device = open_device(tmp_path / "sda")
     dialled, patient = 0, replace(QUICK, connect_timeout_s=600.0)
 

@@ -79,7 +79,8 @@ export async function refresh(background = false) {
   staleWarning?.remove();
   staleWarning = null;
   if (tokenOf(fresh) !== tokenOf(document)) {
-    // The session has ended, or another tab has changed the project. Or an action has replaced the cookie meanwhile.
+    // The session has ended, or another tab has changed the project. But do not reload if an action ran during this
+    // refresh: it may only have replaced the session's cookie.
     if (actionsBegun === endedBefore) location.reload();
     return;
   }
