@@ -66,6 +66,10 @@ INSIDE: dict[str, frozenset[str]] = {
 """What each package of `ringstead` may import of the others. `errors` all may; `cli`, above them, none."""
 STORE_MAY_IMPORT = frozenset({"proxy.store", "ring", "storage_node"})
 """What the object store stands on. Identity, access rights and both dialects stand on it."""
+SCHEDULER_MAY_IMPORT = {
+    "drivers": frozenset({"records"}),
+}
+"""What the packages that every driver shares may import of the rest of `scheduler`."""
 BESIDE = "services/run.py"
 """Starts the service that it is told: the one file that knows what stands beside and below it."""
 PURE = {
@@ -148,6 +152,18 @@ def test_the_store_knows_no_dialect() -> None:
         for line, module in modules(path)
         if module.partition(".")[0] in rooms - {"old_imports"}
         and not any(module.startswith(f"{allowed}.") for allowed in STORE_MAY_IMPORT)
+    ]
+    assert not wrong
+
+
+@pytest.mark.parametrize("package", sorted(SCHEDULER_MAY_IMPORT))
+def test_what_drivers_share_knows_no_driver(package: str) -> None:
+    """These packages import neither a driver nor the lifecycle that uses them."""
+    wrong = [
+        f"{path.relative_to(ROOT)}:{line} imports {module}"
+        for path in python_files(f"scheduler/{package}")
+        for line, module in modules(path)
+        if module.startswith("scheduler.") and module.split(".")[1] not in SCHEDULER_MAY_IMPORT[package] | {package}
     ]
     assert not wrong
 

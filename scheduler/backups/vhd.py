@@ -14,7 +14,7 @@ from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from scheduler.hypervisor import Hypervisor, ImageFormat, Refused, TryAgain
+from scheduler.drivers.hypervisor import Hypervisor, ImageFormat, Refused, TryAgain
 
 BLOCK_BYTES: Final = 2 << 20
 ZEROS: Final = bytes(BLOCK_BYTES)

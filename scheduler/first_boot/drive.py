@@ -23,9 +23,9 @@ from typing import Final
 
 from pycdlib.pycdlib import PyCdlib
 
+from scheduler.drivers.hypervisor import ImageFormat
 from scheduler.first_boot.documents import nocloud_files, openstack_files
 from scheduler.first_boot.guest import Guest
-from scheduler.hypervisor import ImageFormat
 
 SECTOR_BYTES: Final = 512
 PARTITION_BYTES: Final = 1 << 20

@@ -12,12 +12,12 @@ from dataclasses import dataclass, field, replace
 from sqlalchemy import Connection
 
 from scheduler.disk_ids import Companion
+from scheduler.drivers.hypervisor import DiskSpec
 from scheduler.errors import RequestError
 from scheduler.first_boot.drive import DRIVE_BYTES, config_drive
 from scheduler.first_boot.guest import Guest, GuestInterface, check_hostname, hostname_for
 from scheduler.first_boot.keys import KEYS_MAX, TEXT_BYTES_MAX, public_keys
 from scheduler.first_boot.user_data import check_user_data
-from scheduler.hypervisor import DiskSpec
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord, KeyPairRecord
 from scheduler.records.types import ServerRecord

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, VmFacts
 from scheduler.first_boot.drive import DRIVE_BYTES
-from scheduler.hypervisor import DiskFacts, PoolInventory, VmFacts
 from scheduler.lifecycle.backups.description import config_drive_id
 from scheduler.lifecycle.operations import NAME_CHARACTERS_MAX, InUse, TransactionContext, check_name, idle_server
 from scheduler.networks.addresses import parse_address

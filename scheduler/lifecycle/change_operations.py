@@ -10,9 +10,9 @@ from typing import Any, Final
 
 from sqlalchemy.exc import IntegrityError
 
+from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import RequestError
 from scheduler.first_boot.servers import FirstBoot, first_boot_with, record_pending
-from scheduler.hypervisor import PowerAction
 from scheduler.lifecycle.display_names import names_for
 from scheduler.lifecycle.image_catalog import check_minimums
 from scheduler.lifecycle.labels import Labels, check_description, labelled

@@ -24,8 +24,8 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
 from ring.topology import Device
+from scheduler.drivers.hypervisor import Hypervisor, HypervisorError
 from scheduler.errors import SchedulerError
-from scheduler.hypervisor import Hypervisor, HypervisorError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.backups.planner import run_planner
 from scheduler.lifecycle.chooser import RingChooser

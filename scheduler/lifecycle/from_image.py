@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from scheduler.disk_ids import Companion, data_disk_id
-from scheduler.hypervisor import DiskSpec, Hardware, Refused
+from scheduler.drivers.hypervisor import DiskSpec, Hardware, Refused
 from scheduler.lifecycle.tools import ImageLibrary, Job
 from scheduler.records import store
 from scheduler.records.templates import Template, data_images

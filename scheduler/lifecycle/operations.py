@@ -19,9 +19,9 @@ from typing import Any, Final
 
 from sqlalchemy import Connection, func, select
 
+from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.first_boot.servers import FirstBoot, forget_first_boot, record_first_boot
-from scheduler.hypervisor import PowerAction
 from scheduler.lifecycle import holds, tasks
 from scheduler.lifecycle.display_names import names_for
 from scheduler.lifecycle.image_catalog import check_minimums, find_image

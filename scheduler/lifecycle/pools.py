@@ -22,10 +22,9 @@ from types import MappingProxyType
 from typing import Final
 
 from ring.topology import Device
-from scheduler.capabilities import is_temporary
 from scheduler.disk_ids import cached_image, is_companion
-from scheduler.errors import RequestError
-from scheduler.hypervisor import (
+from scheduler.drivers.capabilities import is_temporary
+from scheduler.drivers.hypervisor import (
     DiskFacts,
     Gone,
     HostFacts,
@@ -36,6 +35,7 @@ from scheduler.hypervisor import (
     Unreachable,
     VmFacts,
 )
+from scheduler.errors import RequestError
 from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO, Host, Sr
 from scheduler.records.types import HostRecord, PoolRecord, SrRecord
 

@@ -19,7 +19,7 @@ import orjson
 from sqlalchemy import Connection, Select, Text, bindparam, cast, select
 
 from scheduler.database import sqlite_write_counts
-from scheduler.hypervisor import PoolInventory
+from scheduler.drivers.hypervisor import PoolInventory
 from scheduler.placement.resources import zone_name
 from scheduler.records import networks, store
 from scheduler.records.first_boot import FIRST_BOOTS

@@ -21,8 +21,8 @@ from typing import Any, Final
 import trio
 from sqlalchemy import Connection, select
 
-from scheduler.capabilities import MarkVerbs, mark_verbs
-from scheduler.hypervisor import HypervisorError
+from scheduler.drivers.capabilities import MarkVerbs, mark_verbs
+from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.lifecycle import holds, tasks
 from scheduler.lifecycle.holds import Mark
 from scheduler.lifecycle.machine import MACHINES

@@ -19,8 +19,7 @@ from scheduler.backups.repository import BackupStore
 from scheduler.booking import Booked
 from scheduler.claims.claim import Claims, Guard
 from scheduler.database import Database
-from scheduler.errors import ClaimStateError, Conflict, KeyReused, KeySpent, NoValidHost, QuotaExceeded, SchedulerError
-from scheduler.hypervisor import (
+from scheduler.drivers.hypervisor import (
     HypervisorError,
     ImageSource,
     MigrationFailed,
@@ -30,6 +29,7 @@ from scheduler.hypervisor import (
     TryAgain,
     Unreachable,
 )
+from scheduler.errors import ClaimStateError, Conflict, KeyReused, KeySpent, NoValidHost, QuotaExceeded, SchedulerError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.pools import Pools

@@ -26,7 +26,7 @@ from functools import lru_cache
 from ipaddress import IPv4Network, collapse_addresses
 from typing import Final, TypeAlias
 
-from scheduler.networks.backend import Flow
+from scheduler.drivers.networking import Flow
 from scheduler.networks.errors import Unenforceable
 from scheduler.records.networks import Direction, RuleRecord
 

@@ -14,9 +14,9 @@ from typing import TypeVar
 
 from sqlalchemy import Connection
 
+from scheduler.drivers.networking import Card
 from scheduler.first_boot.guest import GuestAddress, GuestInterface
 from scheduler.networks.addresses import link_local
-from scheduler.networks.backend import Card
 from scheduler.networks.flows import Member, compile_flows
 from scheduler.networks.ports import lock, ports_of
 from scheduler.records import store

@@ -15,7 +15,7 @@ import structlog
 import trio
 from sqlalchemy import Connection, delete
 
-from scheduler.capabilities import console_verbs
+from scheduler.drivers.capabilities import console_verbs
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store

@@ -14,8 +14,8 @@ from typing import Final
 from sqlalchemy.exc import DBAPIError
 from sqlalchemy.exc import TimeoutError as NoFreeConnection
 
+from scheduler.drivers.hypervisor import HypervisorError, NextHost, NextSr, TryAgain, WrongState
 from scheduler.errors import NoValidHost, QuotaExceeded, RequestError, SchedulerError
-from scheduler.hypervisor import HypervisorError, NextHost, NextSr, TryAgain, WrongState
 from scheduler.lifecycle.operations import Busy, NoPlace
 from scheduler.lifecycle.tools import CAPACITY, QUOTA, ImageUnreadable
 from scheduler.networks.errors import SubnetExhausted

@@ -9,8 +9,8 @@ from typing import ClassVar, Final
 
 from sqlalchemy import Connection, select
 
+from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.errors import RequestError
-from scheduler.hypervisor import HypervisorError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions import level
 from scheduler.lifecycle.operations import Busy, TransactionContext, known_zone

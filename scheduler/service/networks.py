@@ -8,8 +8,8 @@ from typing import ClassVar
 
 from sqlalchemy import Connection
 
+from scheduler.drivers.hypervisor import Unreachable
 from scheduler.errors import RequestError
-from scheduler.hypervisor import Unreachable
 from scheduler.lifecycle.display_names import names_for
 from scheduler.lifecycle.networking import hosts, subnets
 from scheduler.lifecycle.networking.notes import Notes, annotate, rename

@@ -13,8 +13,8 @@ from typing import ClassVar, Final
 import trio
 from sqlalchemy import Connection
 
+from scheduler.drivers.hypervisor import PoolInventory, Unreachable
 from scheduler.errors import RequestError
-from scheduler.hypervisor import PoolInventory, Unreachable
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.observed.reconcile import Difference, Foreign, foreign
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name

@@ -9,13 +9,13 @@ from typing import ClassVar
 
 from sqlalchemy import Connection
 
+from scheduler.drivers.networking import GuestFacts
 from scheduler.errors import RequestError
 from scheduler.lifecycle.networking import keeper, security_groups
 from scheduler.lifecycle.networking.notes import Notes, annotate, changed, check_text
 from scheduler.lifecycle.networking.status import guests_of
 from scheduler.lifecycle.operations import InUse, TransactionContext
 from scheduler.networks import ports
-from scheduler.networks.backend import GuestFacts
 from scheduler.networks.errors import Unenforceable
 from scheduler.records import store
 from scheduler.records.networks import (

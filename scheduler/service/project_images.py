@@ -13,8 +13,8 @@ from typing import Any, ClassVar, Final
 import trio
 from sqlalchemy import Connection
 
+from scheduler.drivers.hypervisor import ImageSource
 from scheduler.errors import RequestError, SchedulerError
-from scheduler.hypervisor import ImageSource
 from scheduler.images import receive
 from scheduler.images.formats import BadImage
 from scheduler.lifecycle.display_names import displayed, names_for

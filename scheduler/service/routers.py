@@ -11,6 +11,7 @@ from typing import ClassVar
 
 from sqlalchemy import Connection
 
+from scheduler.drivers.networking import GuestFacts
 from scheduler.errors import RequestError
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle import change_operations, operations
@@ -21,7 +22,6 @@ from scheduler.lifecycle.networking.notes import Notes, annotate
 from scheduler.lifecycle.networking.status import guests_of
 from scheduler.lifecycle.operations import InUse, NewServer, TransactionContext
 from scheduler.networks import ports, router_config
-from scheduler.networks.backend import GuestFacts
 from scheduler.networks.layout import read_layout
 from scheduler.records import store
 from scheduler.records.networks import FloatingIpRecord, NetworkRecord, RouterRecord, SubnetRecord

@@ -12,8 +12,9 @@ from typing import ClassVar
 
 from sqlalchemy import Connection
 
+from scheduler.drivers.hypervisor import PowerAction, VmFacts
+from scheduler.drivers.networking import GuestFacts
 from scheduler.errors import RequestError
-from scheduler.hypervisor import PowerAction, VmFacts
 from scheduler.lifecycle import operations
 from scheduler.lifecycle.change_operations import label_server
 from scheduler.lifecycle.labels import Labels, check_description
@@ -22,7 +23,6 @@ from scheduler.lifecycle.networking.status import guests_of, status_of
 from scheduler.lifecycle.operations import NewServer, TransactionContext, known_zone
 from scheduler.lifecycle.requests import request_of
 from scheduler.lifecycle.summaries import ServerSummary
-from scheduler.networks.backend import GuestFacts
 from scheduler.networks.layout import Layout, read_layout, read_own_layout
 from scheduler.placement.placement import Placement, Verdict
 from scheduler.placement.request import ServerRequest

@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from typing import ClassVar, Generic, Protocol, TypeVar
 
-from scheduler.hypervisor import Hypervisor
+from scheduler.drivers.hypervisor import Hypervisor
 from scheduler.lifecycle.controller import Controller
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.tools import ImageLibrary, Tools

@@ -8,9 +8,9 @@ from typing import ClassVar, Final
 
 from sqlalchemy import Connection, select
 
-from scheduler.capabilities import is_temporary
 from scheduler.disk_ids import cached_image
-from scheduler.hypervisor import DiskFacts
+from scheduler.drivers.capabilities import is_temporary
+from scheduler.drivers.hypervisor import DiskFacts
 from scheduler.lifecycle import operations, tasks, volume_operations
 from scheduler.lifecycle.operations import TransactionContext, known_zone
 from scheduler.lifecycle.volume_operations import Notes

@@ -22,7 +22,7 @@ from typing import Final, TypeVar
 
 import trio
 
-from scheduler.hypervisor import (
+from scheduler.drivers.hypervisor import (
     Adoption,
     AttachedDisk,
     DiskFacts,

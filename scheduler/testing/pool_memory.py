@@ -14,7 +14,7 @@ import itertools
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 
-from scheduler.hypervisor import (
+from scheduler.drivers.hypervisor import (
     DiskFacts,
     HostFacts,
     Migration,

@@ -17,9 +17,9 @@ from contextlib import AbstractAsyncContextManager
 
 import trio
 
-from scheduler.capabilities import BackupVerbs, ConsoleVerbs, DisownVerbs, MarkVerbs
-from scheduler.changes import ChangeVerbs
-from scheduler.hypervisor import (
+from scheduler.drivers.capabilities import BackupVerbs, ConsoleVerbs, DisownVerbs, MarkVerbs
+from scheduler.drivers.changes import ChangeVerbs
+from scheduler.drivers.hypervisor import (
     Adoption,
     AttachedDisk,
     DiskFacts,

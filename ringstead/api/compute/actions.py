@@ -19,7 +19,7 @@ from ringstead.api.core.cloud import (
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
-from scheduler.hypervisor import PowerAction
+from scheduler.drivers.hypervisor import PowerAction
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import Labels
 from scheduler.records.types import (

@@ -20,7 +20,7 @@ from ringstead.api.core.cloud import (
     gibibytes,
     zone_label,
 )
-from scheduler.hypervisor import PowerAction
+from scheduler.drivers.hypervisor import PowerAction
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.records.types import (

@@ -13,7 +13,7 @@ from starlette.types import Receive, Scope, Send
 
 from ringstead.api.core.call import BODY_S_MAX, json_response
 from ringstead.api.core.errors import ApiError, error_body
-from scheduler.hypervisor import ImageSource, TryAgain
+from scheduler.drivers.hypervisor import ImageSource, TryAgain
 
 FILE_TYPE: Final = "application/octet-stream"
 

@@ -19,7 +19,7 @@ from ringstead.api.ec2.protocol import DONE, Actions
 from ringstead.api.ec2.resources import LISTING, Kind, ec2_id, page, tag_set, wanted_tags
 from ringstead.api.ec2.security_groups import GROUPS
 from ringstead.api.volume.volumes import device_path
-from scheduler.hypervisor import PowerAction
+from scheduler.drivers.hypervisor import PowerAction
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.records.types import ServerState, VolumeRecord

@@ -32,7 +32,7 @@ from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.settings import ENABLED, VERSIONING
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
-from scheduler.hypervisor import Refused, TryAgain
+from scheduler.drivers.hypervisor import Refused, TryAgain
 from storage_node.wire.codec import ROUTES
 from storage_node.wire.operations import GetNewest
 

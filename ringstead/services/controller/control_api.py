@@ -25,8 +25,8 @@ from ringstead.services.controller.messages import DEFAULT_PROJECT as DEFAULT_PR
 from ringstead.services.controller.messages import Message, Serve, project, text, words
 from ringstead.services.controller.network_api import network_operations, new_card
 from ringstead.services.controller.storage_api import storage_operations
+from scheduler.drivers.hypervisor import PowerAction
 from scheduler.first_boot.servers import FirstBoot
-from scheduler.hypervisor import PowerAction
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.operations import NewServer, check_disk_bytes
 from scheduler.records.templates import Template

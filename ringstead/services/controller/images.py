@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from proxy.store.model import Manifest, NoSuchContainer, NoSuchObject, PutObjectRequest, Segment, StoreError
-from scheduler.hypervisor import ImageFormat, Refused, TryAgain
+from scheduler.drivers.hypervisor import ImageFormat, Refused, TryAgain
 from scheduler.lifecycle.tools import ImageUnreadable
 from scheduler.xen.verbs.images import disk_bytes
 

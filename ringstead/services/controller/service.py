@@ -41,8 +41,8 @@ from ringstead.settings.config_file import load
 from ringstead.settings.wire_tls import client_context
 from scheduler.claims.sql import SqlClaims
 from scheduler.database import Database
+from scheduler.drivers.hypervisor import Hypervisor
 from scheduler.errors import SchedulerError
-from scheduler.hypervisor import Hypervisor
 from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.controller import Controller, ControllerSettings
 from scheduler.lifecycle.executor import ExecutorSettings

@@ -10,8 +10,8 @@ from typing import Final
 
 from sqlalchemy import Connection
 
+from scheduler.drivers.hypervisor import Gone
 from scheduler.errors import Conflict
-from scheduler.hypervisor import Gone
 from scheduler.lifecycle.actions.networks import put_cards
 from scheduler.lifecycle.actions.servers import read_server
 from scheduler.lifecycle.actions.volumes import read_volume

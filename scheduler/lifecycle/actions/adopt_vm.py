@@ -13,11 +13,11 @@ from typing import Any, Final
 
 from sqlalchemy import Connection
 
-from scheduler.capabilities import backup_verbs, disown_verbs
+from scheduler.drivers.capabilities import backup_verbs, disown_verbs
+from scheduler.drivers.hypervisor import Adoption, HypervisorError, TryAgain, Unreachable
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.first_boot.read_back import read_guest
 from scheduler.first_boot.servers import FirstBoot, first_boot_with, put_first_boot
-from scheduler.hypervisor import Adoption, HypervisorError, TryAgain, Unreachable
 from scheduler.lifecycle.actions.servers import forget_server, read_server
 from scheduler.lifecycle.backups.description import config_drive_id, vm_of
 from scheduler.lifecycle.backups.operations import scratch_id

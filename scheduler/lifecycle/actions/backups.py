@@ -19,8 +19,8 @@ from scheduler.backups import policy
 from scheduler.backups.manifest import BlockMap, Damaged, Manifest
 from scheduler.backups.repository import Repository, Written, block_map
 from scheduler.backups.vhd import BLOCK_BYTES, Blocks, exported
-from scheduler.capabilities import backup_verbs
-from scheduler.hypervisor import (
+from scheduler.drivers.capabilities import backup_verbs
+from scheduler.drivers.hypervisor import (
     DiskSpec,
     Gone,
     Hypervisor,

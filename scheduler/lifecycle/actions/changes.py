@@ -18,11 +18,11 @@ from typing import Any, Final
 import trio
 from sqlalchemy import Connection
 
-from scheduler.changes import ChangeVerbs, change_verbs
 from scheduler.disk_ids import Companion
+from scheduler.drivers.changes import ChangeVerbs, change_verbs
+from scheduler.drivers.hypervisor import Gone, Hypervisor, HypervisorError, PowerAction, VmFacts
 from scheduler.first_boot import servers as first_boot
 from scheduler.first_boot.guest import Guest, GuestInterface
-from scheduler.hypervisor import Gone, Hypervisor, HypervisorError, PowerAction, VmFacts
 from scheduler.lifecycle import from_image
 from scheduler.lifecycle.actions.servers import read_server, start_again
 from scheduler.lifecycle.backups.description import saved_first_boot, vm_of

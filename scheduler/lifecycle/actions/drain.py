@@ -24,8 +24,8 @@ from typing import Final
 import trio
 from sqlalchemy import Connection, func, select
 
+from scheduler.drivers.hypervisor import Gone, HypervisorError
 from scheduler.errors import ClaimStateError, Conflict, KeyReused, KeySpent
-from scheduler.hypervisor import Gone, HypervisorError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.networks import unfit_for
 from scheduler.lifecycle.machine import Event

@@ -16,9 +16,9 @@ from typing import Final
 
 from sqlalchemy import Connection
 
-from scheduler.changes import change_verbs
 from scheduler.disk_ids import Companion
-from scheduler.hypervisor import (
+from scheduler.drivers.changes import change_verbs
+from scheduler.drivers.hypervisor import (
     Gone,
     HypervisorError,
     Migration,

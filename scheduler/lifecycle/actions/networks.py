@@ -10,12 +10,12 @@ from collections.abc import Iterable
 
 from sqlalchemy import Connection
 
-from scheduler.hypervisor import HypervisorError
+from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.drivers.networking import networking_of
 from scheduler.lifecycle.networking import hosts
 from scheduler.lifecycle.networking.subnets import forget_network
 from scheduler.lifecycle.tools import Job, Outcome, Tools
 from scheduler.networks import ports
-from scheduler.networks.backend import networking_of
 from scheduler.networks.layout import read_layout_for
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord, NetworkState

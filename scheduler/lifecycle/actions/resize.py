@@ -13,9 +13,9 @@ from __future__ import annotations
 import contextlib
 from dataclasses import replace
 
-from scheduler.changes import change_verbs
+from scheduler.drivers.changes import change_verbs
+from scheduler.drivers.hypervisor import Gone, HostFacts, PowerAction, Refused
 from scheduler.errors import Conflict
-from scheduler.hypervisor import Gone, HostFacts, PowerAction, Refused
 from scheduler.lifecycle.actions.servers import apply_size, read_server, switch
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.pools import MIB

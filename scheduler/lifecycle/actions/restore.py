@@ -15,9 +15,9 @@ from typing import Final
 import trio
 from sqlalchemy import Connection
 
-from scheduler.capabilities import backup_verbs
+from scheduler.drivers.capabilities import backup_verbs
+from scheduler.drivers.hypervisor import DiskSpec, Gone, NextSr, PowerAction, Refused
 from scheduler.errors import RequestError
-from scheduler.hypervisor import DiskSpec, Gone, NextSr, PowerAction, Refused
 from scheduler.lifecycle.actions.backups import assert_content, part_of, room_by_sr
 from scheduler.lifecycle.actions.changes import configure_restored
 from scheduler.lifecycle.actions.servers import TURN_POLL_S, read_server, start_again

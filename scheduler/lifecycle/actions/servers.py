@@ -13,11 +13,8 @@ from typing import Any, Final
 import trio
 from sqlalchemy import Connection
 
-from scheduler.changes import can_change, change_verbs
-from scheduler.errors import NoValidHost, RequestError
-from scheduler.first_boot.guest import GuestInterface
-from scheduler.first_boot.servers import drive_spec, forget_first_boot, guest_of
-from scheduler.hypervisor import (
+from scheduler.drivers.changes import can_change, change_verbs
+from scheduler.drivers.hypervisor import (
     DiskFacts,
     DiskSpec,
     Gone,
@@ -32,6 +29,9 @@ from scheduler.hypervisor import (
     VmFacts,
     WrongState,
 )
+from scheduler.errors import NoValidHost, RequestError
+from scheduler.first_boot.guest import GuestInterface
+from scheduler.first_boot.servers import drive_spec, forget_first_boot, guest_of
 from scheduler.lifecycle import from_image, server_volumes, tasks
 from scheduler.lifecycle.actions.networks import put_cards, unfit_for
 from scheduler.lifecycle.backups.restores import restored_image

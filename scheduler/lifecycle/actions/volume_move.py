@@ -13,9 +13,9 @@ from typing import Final
 
 from scheduler.backups.repository import digest_of
 from scheduler.backups.vhd import ZEROS, Blocks, VhdImage, exported
-from scheduler.capabilities import backup_verbs
+from scheduler.drivers.capabilities import backup_verbs
+from scheduler.drivers.hypervisor import DiskSpec, Refused, WrongState
 from scheduler.errors import NoValidSr
-from scheduler.hypervisor import DiskSpec, Refused, WrongState
 from scheduler.lifecycle.actions.backups import assert_content, room_by_sr
 from scheduler.lifecycle.actions.volumes import read_volume
 from scheduler.lifecycle.backups.operations import scratch_id

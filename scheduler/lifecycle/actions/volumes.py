@@ -6,8 +6,8 @@ from dataclasses import replace
 
 from sqlalchemy import Connection
 
+from scheduler.drivers.hypervisor import DiskSpec, Gone, Refused
 from scheduler.errors import Conflict, RequestError
-from scheduler.hypervisor import DiskSpec, Gone, Refused
 from scheduler.lifecycle.actions.servers import assert_identified
 from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.machine import Event

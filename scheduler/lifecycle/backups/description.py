@@ -18,10 +18,10 @@ from sqlalchemy import Connection
 
 from scheduler.backups.manifest import Manifest
 from scheduler.disk_ids import Companion, is_companion
+from scheduler.drivers.hypervisor import Gone, PoolInventory, VmFacts
 from scheduler.errors import RequestError
 from scheduler.first_boot.guest import hostname_for
 from scheduler.first_boot.servers import first_boot_of
-from scheduler.hypervisor import Gone, PoolInventory, VmFacts
 from scheduler.lifecycle.operations import TransactionContext, check_name, check_zone
 from scheduler.networks import ports
 from scheduler.networks.errors import AddressTaken

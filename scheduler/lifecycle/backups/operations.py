@@ -17,7 +17,7 @@ from sqlalchemy import Connection
 
 from scheduler.backups import policy
 from scheduler.backups.repository import BackupStore, Repository
-from scheduler.capabilities import BACKUP_DISK, SCRATCH_DISK
+from scheduler.drivers.capabilities import BACKUP_DISK, SCRATCH_DISK
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.lifecycle.operations import Busy, InUse, TransactionContext, WrongStateForThis, check_name
 from scheduler.lifecycle.tools import Tools

@@ -18,8 +18,8 @@ import trio
 from sqlalchemy import Connection
 
 from scheduler.backups import policy
-from scheduler.capabilities import BACKUP_DISK, SCRATCH_DISK, backup_verbs, is_temporary
-from scheduler.hypervisor import HypervisorError, PoolInventory
+from scheduler.drivers.capabilities import BACKUP_DISK, SCRATCH_DISK, backup_verbs, is_temporary
+from scheduler.drivers.hypervisor import HypervisorError, PoolInventory
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.backups import operations
 from scheduler.lifecycle.backups.operations import Source, queue_of

@@ -10,8 +10,8 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 
 from scheduler.backups.manifest import Manifest
+from scheduler.drivers.hypervisor import Gone, ImageSource
 from scheduler.errors import RequestError
-from scheduler.hypervisor import Gone, ImageSource
 from scheduler.lifecycle.backups import description
 from scheduler.lifecycle.backups.operations import complete_backup, repository_of
 from scheduler.lifecycle.operations import NAME_CHARACTERS_MAX, TransactionContext, check_name, idle_server

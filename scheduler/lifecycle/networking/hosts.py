@@ -9,13 +9,13 @@ from collections.abc import Collection, Iterable, Mapping
 
 from sqlalchemy import Connection
 
+from scheduler.drivers.hypervisor import NetworkFacts, Refused
+from scheduler.drivers.networking import Networking, networking_of
 from scheduler.errors import RequestError
-from scheduler.hypervisor import NetworkFacts, Refused
 from scheduler.lifecycle.operations import NewServer
 from scheduler.lifecycle.pools import PoolLink, Pools
 from scheduler.lifecycle.requests import parse_zone
 from scheduler.networks import ports
-from scheduler.networks.backend import Networking, networking_of
 from scheduler.networks.errors import Unenforceable
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord, Protection

@@ -18,11 +18,11 @@ import trio
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
+from scheduler.drivers.hypervisor import HypervisorError, Unreachable
+from scheduler.drivers.networking import Networking, networking_of
 from scheduler.errors import SchedulerError
-from scheduler.hypervisor import HypervisorError, Unreachable
 from scheduler.lifecycle.tools import Tools
 from scheduler.networks import router_config
-from scheduler.networks.backend import Networking, networking_of
 from scheduler.networks.layout import Layout, read_layout
 from scheduler.records import store
 from scheduler.records.types import ServerRecord

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from scheduler.drivers.networking import CardFacts, GuestDisk, GuestFacts, networking_of
 from scheduler.lifecycle.pools import Pools
-from scheduler.networks.backend import CardFacts, GuestDisk, GuestFacts, networking_of
 from scheduler.networks.layout import Layout, Port
 from scheduler.records.networks import Protection
 

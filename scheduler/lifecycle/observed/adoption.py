@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from scheduler.hypervisor import Adoption, DiskFacts, PoolInventory, VmFacts
+from scheduler.drivers.hypervisor import Adoption, DiskFacts, PoolInventory, VmFacts
 from scheduler.records.types import ServerRecord, SnapshotRecord, VolumeRecord
 
 

@@ -20,7 +20,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from scheduler.hypervisor import HostFacts, PoolInventory, PowerState, VmFacts
+from scheduler.drivers.hypervisor import HostFacts, PoolInventory, PowerState, VmFacts
 from scheduler.records.types import (
     HostRecord,
     Restart,

@@ -15,7 +15,7 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import SQLAlchemyError
 
 from scheduler.disk_ids import cached_image
-from scheduler.hypervisor import DiskFacts, HypervisorError
+from scheduler.drivers.hypervisor import DiskFacts, HypervisorError
 from scheduler.lifecycle.operations import open_task_count
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store

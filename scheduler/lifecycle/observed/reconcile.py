@@ -24,9 +24,9 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum
 
-from scheduler.capabilities import is_temporary
 from scheduler.disk_ids import Companion, cached_image, is_companion
-from scheduler.hypervisor import DiskFacts, PoolInventory, PowerState, VmFacts
+from scheduler.drivers.capabilities import is_temporary
+from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, PowerState, VmFacts
 from scheduler.lifecycle.observed.adoption import Ambiguous
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.placement.claim import Claim, Role

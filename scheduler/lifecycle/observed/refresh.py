@@ -23,8 +23,8 @@ from sqlalchemy import Connection, select
 from ring.topology import Device
 from scheduler.claims.claim import Claims
 from scheduler.database import Database
+from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.errors import InventoryError, SchedulerError
-from scheduler.hypervisor import HypervisorError
 from scheduler.lifecycle.pools import (
     SYSTEM_SR_TYPES,
     PoolLink,

@@ -14,8 +14,8 @@ import structlog
 import trio
 from sqlalchemy import Connection, select
 
+from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.errors import SchedulerError
-from scheduler.hypervisor import HypervisorError
 from scheduler.lifecycle.observed.adoption import adoptions
 from scheduler.lifecycle.observed.changes import STATES, home
 from scheduler.lifecycle.observed.reconcile import LOST, Difference, Kind, Picture, Remedy, differences, vms_of_servers

@@ -19,7 +19,7 @@ import trio
 from sqlalchemy import Connection
 
 from scheduler.backups.repository import Repository, stored_backups
-from scheduler.hypervisor import HypervisorError
+from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.lifecycle.tools import ImageUnreadable, Tools
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState

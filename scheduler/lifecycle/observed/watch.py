@@ -16,8 +16,8 @@ from typing import Any, Final, TypeAlias
 import structlog
 from sqlalchemy import Connection
 
+from scheduler.drivers.hypervisor import Adoption, HypervisorError, PoolInventory
 from scheduler.errors import SchedulerError
-from scheduler.hypervisor import Adoption, HypervisorError, PoolInventory
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.observed.adoption import Ambiguous, DiskAdoption, adoptions
 from scheduler.lifecycle.observed.changes import (

@@ -3,7 +3,7 @@
 XenAPI has some 600 error codes and no classes. What a caller needs is not the code but the consequence: log in
 elsewhere, wait and repeat, take another host, take another SR, look at the state first, believe that the thing is
 gone, give up. So each code that the calls of this driver can raise is in one table, by consequence, and a consequence
-is an exception: those of `scheduler.hypervisor` where the caller decides, those below where the driver itself does.
+is an exception: those of `scheduler.drivers.hypervisor` where the caller decides, those below where the driver itself does.
 The table errs to the safe side: a code that it does not hold becomes `CallFailed`, which nobody repeats, nobody reads
 as "gone", and people see as it came. (Patterns over code names were left: `HOST_IS_LIVE` and `HOST_NOT_LIVE` want
 opposite things.) The exception are the numbered `SR_BACKEND_FAILURE_n`, whose numbers belong to storage plug-ins that
@@ -21,7 +21,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from scheduler.hypervisor import (
+from scheduler.drivers.hypervisor import (
     Gone,
     HypervisorError,
     MigrationFailed,

@@ -18,7 +18,7 @@ from typing import Final
 
 import trio
 
-from scheduler.hypervisor import Refused, Unreachable
+from scheduler.drivers.hypervisor import Refused, Unreachable
 
 STALL_S: Final = 60.0
 _OPTION: Final = struct.Struct(">8sII")

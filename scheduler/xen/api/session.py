@@ -32,7 +32,7 @@ from typing import Any, TypeAlias
 import trio
 import XenAPI
 
-from scheduler.hypervisor import HypervisorError
+from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.xen.api.connection import NotXenApi, RpcTransport, trust
 from scheduler.xen.api.errors import (
     BadArgument,
@@ -284,7 +284,8 @@ class PoolSession:
     async def call(self, method: str, *args: Value, timeout_s: float | None = None) -> Any:
         """Call a message; integers in `args` may be integers. Its answer, as XML-RPC has it: integers are strings.
 
-        Raises the errors of `scheduler.xen.api.errors` and `scheduler.hypervisor`, `NoAnswer` when `timeout_s` is over.
+        Raises the errors of `scheduler.xen.api.errors` and `scheduler.drivers.hypervisor`, and `NoAnswer` when
+        `timeout_s` is over.
         """
         plain = tuple(on_the_wire(arg) for arg in args)
         timeout_s = timeout_s or self.settings.call_timeout_s

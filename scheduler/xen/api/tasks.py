@@ -21,7 +21,7 @@ from typing import Any
 
 import trio
 
-from scheduler.hypervisor import Gone, HypervisorError, Progress, Unreachable
+from scheduler.drivers.hypervisor import Gone, HypervisorError, Progress, Unreachable
 from scheduler.xen.api.errors import CallFailed, Cancelled, NoAnswer, failure
 from scheduler.xen.api.session import PoolSession, Value
 

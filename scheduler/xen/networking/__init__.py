@@ -1,1 +1,1 @@
-"""`scheduler.networks.backend.Networking` over XenAPI."""
+"""`scheduler.drivers.networking.Networking` over XenAPI."""

@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from functools import partial
 
-from scheduler.hypervisor import Gone, HypervisorError, Refused
-from scheduler.networks.backend import Card
+from scheduler.drivers.hypervisor import Gone, HypervisorError, Refused
+from scheduler.drivers.networking import Card
 from scheduler.xen.api.session import Value
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context

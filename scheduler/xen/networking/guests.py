@@ -8,7 +8,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Final
 
-from scheduler.networks.backend import CardFacts, GuestDisk, GuestFacts
+from scheduler.drivers.networking import CardFacts, GuestDisk, GuestFacts
 from scheduler.xen.networking.cards import vifs_of
 from scheduler.xen.pool.facts import mapping, number, reported_addresses, text, vbds_of
 from scheduler.xen.pool.picture import Picture

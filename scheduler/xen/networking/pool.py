@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 
 import trio
 
-from scheduler.networks.backend import Card, GuestFacts, Networking
+from scheduler.drivers.networking import Card, GuestFacts, Networking
 from scheduler.records.networks import Protection
 from scheduler.xen.networking import vlans
 from scheduler.xen.networking.cards import Cards

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from scheduler.hypervisor import Refused, WrongState
+from scheduler.drivers.hypervisor import Refused, WrongState
 from scheduler.xen.api.session import Value
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import NETWORK_TAG, is_server, mapping, number, refs, text

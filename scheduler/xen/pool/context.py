@@ -13,7 +13,7 @@ from typing import TypeVar
 
 import trio
 
-from scheduler.hypervisor import Gone, HypervisorError, NextSr, Refused, Unreachable, WrongState
+from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Refused, Unreachable, WrongState
 from scheduler.xen.api.errors import NoAnswer
 from scheduler.xen.api.session import PoolSession
 from scheduler.xen.api.tasks import Tasks

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache
 from ipaddress import ip_address
 
-from scheduler.hypervisor import (
+from scheduler.drivers.hypervisor import (
     AttachedDisk,
     DiskFacts,
     HostFacts,

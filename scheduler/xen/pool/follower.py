@@ -31,7 +31,7 @@ from collections.abc import Awaitable, Callable, Iterable
 
 import trio
 
-from scheduler.hypervisor import Gone, HypervisorError, Unreachable
+from scheduler.drivers.hypervisor import Gone, HypervisorError, Unreachable
 from scheduler.xen.api.connection import HostConnection
 from scheduler.xen.api.errors import EventsLost, NoAnswer, PoolUnreachable
 from scheduler.xen.api.session import PoolSession, Worker

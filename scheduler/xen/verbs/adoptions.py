@@ -10,7 +10,7 @@ written for, templates and snapshots.
 
 from __future__ import annotations
 
-from scheduler.hypervisor import Adoption, Refused, TryAgain, VmFacts
+from scheduler.drivers.hypervisor import Adoption, Refused, TryAgain, VmFacts
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import is_server, mapping, refs, text, vbds_of, vm_facts

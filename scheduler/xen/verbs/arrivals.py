@@ -22,7 +22,7 @@ from typing import Any
 
 import trio
 
-from scheduler.hypervisor import Gone
+from scheduler.drivers.hypervisor import Gone
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import is_arriving, mapping, pool_uuid, text, vbds_of

@@ -18,7 +18,7 @@ from collections.abc import Awaitable
 
 import trio
 
-from scheduler.hypervisor import AttachedDisk, Gone, HypervisorError, NextSr, Refused, TryAgain, WrongState
+from scheduler.drivers.hypervisor import AttachedDisk, Gone, HypervisorError, NextSr, Refused, TryAgain, WrongState
 from scheduler.xen.api.errors import DetachRejected, NoAnswer
 from scheduler.xen.api.session import Value
 from scheduler.xen.pool import tags

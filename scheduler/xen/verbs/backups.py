@@ -1,4 +1,4 @@
-"""Changed block tracking, and putting a restored disk in the place of another (`scheduler.capabilities.BackupVerbs`).
+"""Changed block tracking, and putting a restored disk in the place of another (`BackupVerbs`).
 
 Tracking: `VDI.list_changed_blocks` compares two snapshots, NBD reads the changed blocks, and `VDI.data_destroy` leaves of a
 snapshot only its change log, so nothing takes space between backups (XenServer's "Changed Block Tracking Guide";
@@ -18,8 +18,8 @@ from typing import Any, Final
 
 import trio
 
-from scheduler.capabilities import ReadAt
-from scheduler.hypervisor import HypervisorError, Refused, TryAgain, Unreachable, WrongState
+from scheduler.drivers.capabilities import ReadAt
+from scheduler.drivers.hypervisor import HypervisorError, Refused, TryAgain, Unreachable, WrongState
 from scheduler.xen.api.nbd import NbdClient
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context

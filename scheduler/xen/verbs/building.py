@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from scheduler.hypervisor import DiskSpec, Progress, Refused, ServerSpec, Superseded, VmFacts
+from scheduler.drivers.hypervisor import DiskSpec, Progress, Refused, ServerSpec, Superseded, VmFacts
 from scheduler.xen.api.errors import NoAnswer
 from scheduler.xen.api.session import Value
 from scheduler.xen.api.tasks import nothing

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import itertools
 
-from scheduler.hypervisor import DiskSpec, Hardware, Progress, Refused, WrongState
+from scheduler.drivers.hypervisor import DiskSpec, Hardware, Progress, Refused, WrongState
 from scheduler.xen.api.tasks import nothing
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 import trio
 
-from scheduler.hypervisor import Refused, TryAgain, Unreachable
+from scheduler.drivers.hypervisor import Refused, TryAgain, Unreachable
 from scheduler.xen.api.errors import CertificateRefused
 from scheduler.xen.api.settings import Address
 from scheduler.xen.pool.context import Context

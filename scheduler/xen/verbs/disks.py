@@ -11,7 +11,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from scheduler.hypervisor import DiskSpec, Gone, HypervisorError, ImageSource, Progress, Refused, TryAgain, WrongState
+from scheduler.drivers.hypervisor import (
+    DiskSpec,
+    Gone,
+    HypervisorError,
+    ImageSource,
+    Progress,
+    Refused,
+    TryAgain,
+    WrongState,
+)
 from scheduler.xen.api.errors import NoAnswer
 from scheduler.xen.api.session import Value
 from scheduler.xen.api.tasks import nothing

@@ -13,7 +13,7 @@ from typing import Final, TypeVar
 
 import trio
 
-from scheduler.hypervisor import WrongState
+from scheduler.drivers.hypervisor import WrongState
 
 Result = TypeVar("Result")
 NOT_SEEN: Final = frozenset({"VM_MISSING_PV_DRIVERS", "VM_LACKS_FEATURE"})

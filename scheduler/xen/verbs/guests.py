@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from scheduler.hypervisor import ServerSpec
+from scheduler.drivers.hypervisor import ServerSpec
 from scheduler.xen.pool.facts import NULL
 
 PLATFORM = {

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from scheduler.hypervisor import Hardware, NextHost, Refused
+from scheduler.drivers.hypervisor import Hardware, NextHost, Refused
 from scheduler.records.types import Firmware
 from scheduler.xen.api.session import Value
 from scheduler.xen.pool.context import Context

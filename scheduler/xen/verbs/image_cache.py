@@ -20,7 +20,7 @@ from typing import Final
 import trio
 
 from scheduler.disk_ids import cache_disk_id, cached_image
-from scheduler.hypervisor import DiskSpec, HypervisorError, NextSr, Progress, Unreachable
+from scheduler.drivers.hypervisor import DiskSpec, HypervisorError, NextSr, Progress, Unreachable
 from scheduler.xen.api.errors import NoAnswer
 from scheduler.xen.api.tasks import plain_result
 from scheduler.xen.pool import tags

@@ -10,7 +10,7 @@ VHD: Microsoft, "Virtual Hard Disk Image Format Specification", 1.0 (2006).
 
 from __future__ import annotations
 
-from scheduler.hypervisor import ImageFormat, Refused
+from scheduler.drivers.hypervisor import ImageFormat, Refused
 
 HEAD_BYTES = 512
 _VHD_COOKIE = b"conectix"

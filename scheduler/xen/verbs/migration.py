@@ -29,7 +29,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
 
-from scheduler.hypervisor import (
+from scheduler.drivers.hypervisor import (
     Gone,
     HypervisorError,
     Migration,

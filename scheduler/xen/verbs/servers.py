@@ -13,7 +13,7 @@ import re
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from scheduler.hypervisor import Gone, HypervisorError, PowerAction, Refused, TryAgain, VmFacts, WrongState
+from scheduler.drivers.hypervisor import Gone, HypervisorError, PowerAction, Refused, TryAgain, VmFacts, WrongState
 from scheduler.xen.api.errors import NoAnswer
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context

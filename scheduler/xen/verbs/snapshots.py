@@ -12,7 +12,7 @@ take of the server have its tags as well, and are theirs.
 
 from __future__ import annotations
 
-from scheduler.hypervisor import Gone, WrongState
+from scheduler.drivers.hypervisor import Gone, WrongState
 from scheduler.xen.api.errors import NoAnswer
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context

@@ -1,4 +1,4 @@
-"""The marks of tasks (`scheduler.capabilities.MarkVerbs`), as keys of the pool's own `other_config`.
+"""The marks of tasks (`scheduler.drivers.capabilities.MarkVerbs`), as keys of the pool's own `other_config`.
 
 They are not on the VM: `VM.revert` would bring back old ones, and a deletion would remove them. XenAPI cannot replace a
 key in one call, so each mark is a key of its own.

@@ -26,8 +26,8 @@ from typing import Final
 
 import trio
 
-from scheduler.hypervisor import HypervisorError, NextHost, Refused
-from scheduler.networks.backend import Flow
+from scheduler.drivers.hypervisor import HypervisorError, NextHost, Refused
+from scheduler.drivers.networking import Flow
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import mapping, refs, text, uuid_of

@@ -25,7 +25,7 @@ from urllib.parse import urlencode, urlsplit
 
 import trio
 
-from scheduler.hypervisor import HypervisorError, ImageFormat, ImageSource, Progress, Refused, Unreachable
+from scheduler.drivers.hypervisor import HypervisorError, ImageFormat, ImageSource, Progress, Refused, Unreachable
 from scheduler.xen.api.connection import HostConnection
 from scheduler.xen.api.errors import CallFailed, NoAnswer, NotPermitted, failure, without_secrets
 from scheduler.xen.api.settings import Address, BadPoolSettings

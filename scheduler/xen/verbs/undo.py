@@ -13,7 +13,7 @@ from contextlib import asynccontextmanager
 import structlog
 import trio
 
-from scheduler.hypervisor import HypervisorError
+from scheduler.drivers.hypervisor import HypervisorError
 
 UNDO_S_MAX = 120.0
 LOG = structlog.get_logger("scheduler.xen")

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from scheduler.hypervisor import DiskFacts, DiskSpec, ImageFormat, Progress, Refused, TryAgain, WrongState
+from scheduler.drivers.hypervisor import DiskFacts, DiskSpec, ImageFormat, Progress, Refused, TryAgain, WrongState
 from scheduler.xen.api.errors import NoAnswer
 from scheduler.xen.api.tasks import nothing
 from scheduler.xen.pool import tags

@@ -15,7 +15,7 @@ import pytest
 import trio
 
 from scheduler.backups.vhd import BLOCK_BYTES, ZEROS, Blocks, VhdImage, VhdReader
-from scheduler.hypervisor import Refused, TryAgain, Unreachable
+from scheduler.drivers.hypervisor import Refused, TryAgain, Unreachable
 from scheduler.xen.api.nbd import NbdClient
 from scheduler.xensim.network.certificate import certificate
 from tests.scheduler.site import Site

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from scheduler.disk_ids import cached_image
-from scheduler.hypervisor import DiskSpec, PoolInventory
+from scheduler.drivers.hypervisor import DiskSpec, PoolInventory
 from scheduler.lifecycle.observed.image_copies import sweep
 from scheduler.lifecycle.operations import NewServer
 from scheduler.records.types import Firmware

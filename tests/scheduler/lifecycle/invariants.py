@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from scheduler.hypervisor import PowerState, VmFacts
+from scheduler.drivers.hypervisor import PowerState, VmFacts
 from scheduler.placement.claim import Claim, Role
 from scheduler.records.types import (
     GroupRecord,

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from scheduler.hypervisor import ServerSpec
+from scheduler.drivers.hypervisor import ServerSpec
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.records import tables
 from scheduler.records.networks import AddressRecord, PortRecord

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from scheduler.hypervisor import DiskFacts, PoolInventory, SrFacts
+from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, SrFacts
 from scheduler.lifecycle.pools import PoolLink, srs_of
 from scheduler.placement.resources import Sr
 from scheduler.records.types import PoolRecord, SrRecord

@@ -5,7 +5,7 @@ from __future__ import annotations
 import trio
 from trio.testing import MockClock
 
-from scheduler.hypervisor import Unreachable
+from scheduler.drivers.hypervisor import Unreachable
 from scheduler.records.types import TaskState
 from scheduler.service.quotas import ShowStatistics
 from scheduler.service.service import Caller

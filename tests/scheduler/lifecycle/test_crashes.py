@@ -12,7 +12,15 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from scheduler.hypervisor import HypervisorError, MigrationFailed, NextHost, PowerAction, Refused, TryAgain, Unreachable
+from scheduler.drivers.hypervisor import (
+    HypervisorError,
+    MigrationFailed,
+    NextHost,
+    PowerAction,
+    Refused,
+    TryAgain,
+    Unreachable,
+)
 from scheduler.lifecycle import operations, volume_operations
 from scheduler.records.types import TaskRecord, TaskState
 from tests.scheduler.lifecycle.invariants import check_always, check_settled

@@ -5,7 +5,7 @@ from __future__ import annotations
 import trio
 from trio.testing import MockClock
 
-from scheduler.hypervisor import Refused
+from scheduler.drivers.hypervisor import Refused
 from scheduler.lifecycle import operations, volume_operations
 from scheduler.records.types import TaskState
 from tests.scheduler.lifecycle.world import GIB, World, work_until_closed

@@ -8,8 +8,8 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from scheduler.drivers.hypervisor import MigrationFailed
 from scheduler.errors import RequestError
-from scheduler.hypervisor import MigrationFailed
 from scheduler.lifecycle import operations
 from scheduler.placement.claim import Batch, Role
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState

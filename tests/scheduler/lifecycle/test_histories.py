@@ -18,8 +18,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from trio.testing import MockClock
 
+from scheduler.drivers.hypervisor import MigrationFailed, NextHost, PowerAction, TryAgain, Unreachable
 from scheduler.errors import SchedulerError
-from scheduler.hypervisor import MigrationFailed, NextHost, PowerAction, TryAgain, Unreachable
 from scheduler.lifecycle import operations, volume_operations
 from scheduler.lifecycle.observed import repair
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState

@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from scheduler.hypervisor import PowerAction, PowerState, TryAgain, Unreachable
+from scheduler.drivers.hypervisor import PowerAction, PowerState, TryAgain, Unreachable
 from scheduler.lifecycle import held_operations, holds, operations, tasks, volume_operations
 from scheduler.lifecycle.executor import END_MARKS_S
 from scheduler.lifecycle.observed import repair

@@ -5,7 +5,7 @@ from __future__ import annotations
 import trio
 from trio.testing import MockClock
 
-from scheduler.hypervisor import MigrationFailed
+from scheduler.drivers.hypervisor import MigrationFailed
 from scheduler.lifecycle import operations
 from scheduler.lifecycle.actions import level as level_actions
 from scheduler.records.types import ServerRecord, TaskRecord, TaskState

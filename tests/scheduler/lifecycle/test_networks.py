@@ -6,7 +6,7 @@ from collections.abc import Mapping
 
 import pytest
 
-from scheduler.hypervisor import NetworkFacts
+from scheduler.drivers.hypervisor import NetworkFacts
 from scheduler.lifecycle.operations import migrate_server
 from scheduler.records import store
 from scheduler.records.types import PoolRecord, TaskState

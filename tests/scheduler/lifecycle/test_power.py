@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from scheduler.hypervisor import PowerAction
+from scheduler.drivers.hypervisor import PowerAction
 from scheduler.lifecycle.operations import TransactionContext, power
 from scheduler.records.types import TaskRecord
 from tests.scheduler.site import Site

@@ -19,7 +19,7 @@ from sqlalchemy.pool import StaticPool
 
 from scheduler.claims.claim import Claims
 from scheduler.database import Database
-from scheduler.hypervisor import ImageFormat, NetworkFacts
+from scheduler.drivers.hypervisor import ImageFormat, NetworkFacts
 from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.controller import Controller, ControllerSettings
 from scheduler.lifecycle.executor import Executor, ExecutorSettings

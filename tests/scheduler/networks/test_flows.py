@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from scheduler.networks.backend import Flow
+from scheduler.drivers.networking import Flow
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.flows import Member, check_enforceable, compile_flows
 from scheduler.records.networks import Direction, RuleRecord

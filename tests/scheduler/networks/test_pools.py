@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 import trio
 
-from scheduler.hypervisor import PowerAction
+from scheduler.drivers.hypervisor import PowerAction
 from scheduler.lifecycle.networking.security_groups import NewRule
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.lifecycle.operations import NewServer

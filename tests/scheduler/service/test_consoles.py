@@ -13,7 +13,7 @@ import trustme
 from trio_websocket import ConnectionClosed, ConnectionRejected, open_websocket_url
 
 from ringstead.services.controller.console_proxy import ConsoleProxy
-from scheduler.hypervisor import PowerAction
+from scheduler.drivers.hypervisor import PowerAction
 from scheduler.service import servers
 from scheduler.service.consoles import TOKEN_S, CreateConsoleToken
 from scheduler.xen.api.errors import CertificateRefused

@@ -16,7 +16,7 @@ from sqlalchemy import select
 from trio.testing import MockClock
 
 import scheduler.service
-from scheduler.hypervisor import PowerAction
+from scheduler.drivers.hypervisor import PowerAction
 from scheduler.lifecycle.operations import NewServer
 from scheduler.metadata import METADATA
 from scheduler.placement.claim import Quota

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from scheduler.hypervisor import (
+from scheduler.drivers.hypervisor import (
     DiskSpec,
     Gone,
     Migration,

@@ -17,7 +17,7 @@ from typing import Any
 
 import trio
 
-from scheduler.hypervisor import DiskSpec, HostFacts, ImageFormat, NicSpec, PoolInventory, ServerSpec, SrFacts
+from scheduler.drivers.hypervisor import DiskSpec, HostFacts, ImageFormat, NicSpec, PoolInventory, ServerSpec, SrFacts
 from scheduler.xen.api.settings import Address, PoolSettings
 from scheduler.xen.driver import XenPool
 from scheduler.xensim.layout import PoolPlan, build

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from scheduler.hypervisor import DiskSpec, Gone, Migration, PoolInventory, PowerAction, PowerState
+from scheduler.drivers.hypervisor import DiskSpec, Gone, Migration, PoolInventory, PowerAction, PowerState
 from scheduler.xen.api.session import PoolSession, is_read
 from scheduler.xen.driver import XenPool
 from scheduler.xen.pool import context

@@ -23,8 +23,8 @@ from hypothesis import HealthCheck, Phase, seed, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule, run_state_machine_as_test
 
+from scheduler.drivers.hypervisor import PowerAction
 from scheduler.errors import SchedulerError
-from scheduler.hypervisor import PowerAction
 from scheduler.lifecycle import operations, volume_operations
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.operations import NewServer

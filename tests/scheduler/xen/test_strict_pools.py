@@ -9,7 +9,15 @@ from typing import Any
 import pytest
 import trio
 
-from scheduler.hypervisor import DiskSpec, Migration, MigrationFailed, PowerAction, PowerState, Refused, WrongState
+from scheduler.drivers.hypervisor import (
+    DiskSpec,
+    Migration,
+    MigrationFailed,
+    PowerAction,
+    PowerState,
+    Refused,
+    WrongState,
+)
 from scheduler.xen.driver import XenPool
 from scheduler.xen.verbs import guest_tools
 from scheduler.xen.verbs.building import socket_cores

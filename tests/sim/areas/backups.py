@@ -26,8 +26,8 @@ from ringstead.services.controller.backup_store import StoreBackups
 from scheduler.backups import policy, repository, vhd
 from scheduler.backups.manifest import Damaged
 from scheduler.backups.repository import Repository
+from scheduler.drivers.hypervisor import DiskFacts, Gone, ImageFormat, TryAgain
 from scheduler.errors import SchedulerError
-from scheduler.hypervisor import DiskFacts, Gone, ImageFormat, TryAgain
 from scheduler.lifecycle import tasks, volume_operations
 from scheduler.lifecycle.backups import operations, planner, schedules
 from scheduler.lifecycle.executor import Executor, ExecutorSettings

@@ -35,8 +35,8 @@ from ringstead.control_data.sqlite_file import SqliteFile
 from ringstead.control_data.stored_database import StoredDatabase
 from scheduler.claims.sql import SqlClaims
 from scheduler.database import open_engine
+from scheduler.drivers.hypervisor import PowerState, Refused, Unreachable
 from scheduler.errors import SchedulerError
-from scheduler.hypervisor import PowerState, Refused, Unreachable
 from scheduler.lifecycle import held_operations, holds, operations, tasks, volume_operations
 from scheduler.lifecycle.actions import servers
 from scheduler.lifecycle.actions.table import ACTIONS

@@ -13,7 +13,7 @@ from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import Done, Field, Form, url
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import pairs, pairs_field, words
-from scheduler.hypervisor import PowerAction
+from scheduler.drivers.hypervisor import PowerAction
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.operations import POWER_STATES

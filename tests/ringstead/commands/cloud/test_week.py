@@ -21,7 +21,7 @@ import pytest
 import requests
 import XenAPI
 
-from scheduler.hypervisor import ServerSpec
+from scheduler.drivers.hypervisor import ServerSpec
 from scheduler.xen.verbs.guests import vm_record
 from tests.ringstead.commands.cloud.test_backups import Operator
 from tests.scheduler.first_boot.test_drive import KEY, needs_cloud_init, read_with_cloud_init, run

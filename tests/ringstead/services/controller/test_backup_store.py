@@ -10,7 +10,7 @@ from proxy.store.names import RESERVED_ACCOUNT
 from ringstead.services.controller.backup_store import CONTAINER, StoreBackups
 from scheduler.backups.repository import Repository
 from scheduler.backups.vhd import BLOCK_BYTES, Blocks
-from scheduler.hypervisor import TryAgain
+from scheduler.drivers.hypervisor import TryAgain
 from scheduler.lifecycle.tools import LostLease
 from tests.proxy.store.records.site import C, site_of
 

@@ -13,7 +13,7 @@ from trio.testing import MockClock
 from ringstead.processes.control import Answer
 from ringstead.services.controller.control_api import Message, control_operations, explained
 from scheduler.database import open_engine
-from scheduler.hypervisor import AttachedDisk, DiskFacts, PowerState, VmFacts
+from scheduler.drivers.hypervisor import AttachedDisk, DiskFacts, PowerState, VmFacts
 from scheduler.lifecycle import volume_operations
 from scheduler.placement.claim import Quota
 from scheduler.records.types import ServerRecord, SnapshotRecord, VolumeRecord, VolumeState

@@ -12,7 +12,7 @@ import pytest
 
 from proxy.store.model import ListQuery, NoSuchContainer
 from ringstead.services.controller.images import ACCOUNT, CONTAINER, SEGMENTS, StoreImages, inspect_file
-from scheduler.hypervisor import TryAgain
+from scheduler.drivers.hypervisor import TryAgain
 from scheduler.lifecycle.observed.store_audit import MISSING, StoreAudit
 from scheduler.lifecycle.tools import ImageUnreadable
 from scheduler.records.types import ImageRecord, ImageState

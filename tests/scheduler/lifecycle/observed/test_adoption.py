@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from scheduler.hypervisor import AttachedDisk, DiskFacts, PowerState, VmFacts
+from scheduler.drivers.hypervisor import AttachedDisk, DiskFacts, PowerState, VmFacts
 from scheduler.lifecycle import operations, volume_operations
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.observed.reconcile import Kind, foreign

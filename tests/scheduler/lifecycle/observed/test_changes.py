@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from scheduler.hypervisor import PowerAction, PowerState
+from scheduler.drivers.hypervisor import PowerAction, PowerState
 from scheduler.lifecycle.executor import Executor, ExecutorSettings
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.observed.refresh import Refresher

@@ -9,7 +9,7 @@ import pytest
 import trio
 from trio.testing import MockClock
 
-from scheduler.hypervisor import PowerState
+from scheduler.drivers.hypervisor import PowerState
 from scheduler.lifecycle import volume_operations
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.observed.reconcile import Difference, Kind

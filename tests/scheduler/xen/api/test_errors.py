@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from scheduler.hypervisor import Gone, HypervisorError, NextHost, NextSr, Refused, TryAgain, WrongState
+from scheduler.drivers.hypervisor import Gone, HypervisorError, NextHost, NextSr, Refused, TryAgain, WrongState
 from scheduler.xen.api import errors
 from tests.scheduler.xen.raised_codes import RAISED
 

@@ -14,7 +14,7 @@ import trio
 import trio.testing
 import trustme
 
-from scheduler.hypervisor import HypervisorError, Refused, Unreachable
+from scheduler.drivers.hypervisor import HypervisorError, Refused, Unreachable
 from scheduler.xen.api.errors import (
     BadArgument,
     CertificateRefused,

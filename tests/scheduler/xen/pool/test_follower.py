@@ -7,7 +7,7 @@ import contextlib
 import pytest
 import trio
 
-from scheduler.hypervisor import HypervisorError, PowerAction, PowerState, Unreachable, WrongState
+from scheduler.drivers.hypervisor import HypervisorError, PowerAction, PowerState, Unreachable, WrongState
 from scheduler.xen.driver import XenPool
 from scheduler.xen.pool import follower
 from tests.scheduler.xen.simulated import GIB, MIB, Simulation, driving, server_spec

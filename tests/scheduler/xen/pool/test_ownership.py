@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from scheduler.hypervisor import DiskSpec, Migration, PowerAction, PowerState, Refused, WrongState
+from scheduler.drivers.hypervisor import DiskSpec, Migration, PowerAction, PowerState, Refused, WrongState
 from scheduler.xen.driver import XenPool
 from scheduler.xen.pool import tags
 from scheduler.xensim.model.database import Row

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from scheduler.hypervisor import Refused
+from scheduler.drivers.hypervisor import Refused
 from scheduler.xen.verbs.images import disk_bytes
 
 

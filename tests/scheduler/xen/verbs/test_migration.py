@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from scheduler.hypervisor import (
+from scheduler.drivers.hypervisor import (
     DiskSpec,
     Gone,
     HypervisorError,

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 import trio
 
-from scheduler.hypervisor import (
+from scheduler.drivers.hypervisor import (
     DiskSpec,
     Gone,
     HypervisorError,

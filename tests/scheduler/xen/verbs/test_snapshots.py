@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from scheduler.hypervisor import DiskSpec, Gone, PowerAction, PowerState, Unreachable
+from scheduler.drivers.hypervisor import DiskSpec, Gone, PowerAction, PowerState, Unreachable
 from scheduler.xen.driver import XenPool
 from scheduler.xensim.model.database import Row
 from tests.scheduler.xen.simulated import MIB, Simulation, content_of, server_spec, shared_sr

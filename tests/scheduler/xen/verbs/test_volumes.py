@@ -11,7 +11,7 @@ import pytest
 import trio
 import trustme
 
-from scheduler.hypervisor import (
+from scheduler.drivers.hypervisor import (
     DiskSpec,
     Gone,
     HypervisorError,

@@ -247,7 +247,7 @@ class PoolInventory:
     templates: tuple[str, ...] = ()
     """Names of the templates that a server can be made from."""
     task_marks: tuple[str, ...] = field(default=(), compare=False)
-    """See `scheduler.capabilities.MarkVerbs`."""
+    """See `scheduler.drivers.capabilities.MarkVerbs`."""
 
 
 # ---------------------------------------------------------------------------------------------------------- what is asked

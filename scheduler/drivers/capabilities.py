@@ -1,7 +1,7 @@
 """What a pool's driver may offer beyond `Hypervisor`: backups, consoles, giving VMs back, and marks of tasks.
 
 They are separate protocols so that a driver without them stays a valid `Hypervisor`; asking it for one is `Refused`. The
-rules of `scheduler.hypervisor` hold here too: things are named by our ids, and every verb can be repeated.
+rules of `scheduler.drivers.hypervisor` hold here too: things are named by our ids, and every verb can be repeated.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any, Final, Protocol, TypeAlias, cast
 
 import trio
 
-from scheduler.hypervisor import Hypervisor, Refused
+from scheduler.drivers.hypervisor import Hypervisor, Refused
 
 BACKUP_DISK: Final = "backup-"
 """How the id of a snapshot begins that a backup reads."""

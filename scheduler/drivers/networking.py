@@ -1,4 +1,4 @@
-"""What networking needs of a pool. Like the verbs of `scheduler.hypervisor`, these can be repeated and raise its errors."""
+"""What networking needs of a pool. Like the verbs of `hypervisor.py`, these can be repeated and raise its errors."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Literal, Protocol
 
 import trio
 
-from scheduler.hypervisor import Hypervisor
+from scheduler.drivers.hypervisor import Hypervisor
 from scheduler.records.networks import Protection
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Protocol, cast
 
-from scheduler.hypervisor import DiskSpec, Hardware, Hypervisor, Progress, Refused
+from scheduler.drivers.hypervisor import DiskSpec, Hardware, Hypervisor, Progress, Refused
 
 
 class ChangeVerbs(Protocol):
