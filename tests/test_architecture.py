@@ -67,7 +67,8 @@ INSIDE: dict[str, frozenset[str]] = {
 STORE_MAY_IMPORT = frozenset({"proxy.store", "ring", "storage_node"})
 """What the object store stands on. Identity, access rights and both dialects stand on it."""
 SCHEDULER_MAY_IMPORT = {
-    "drivers": frozenset({"records"}),
+    "drivers": frozenset({"errors", "records"}),
+    "images": frozenset({"drivers", "errors", "records", "xapi_records", "zstd"}),
 }
 """What the packages that every driver shares may import of the rest of `scheduler`."""
 BESIDE = "services/run.py"

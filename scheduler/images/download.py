@@ -18,9 +18,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from scheduler.drivers.limits import DISK_BYTES_MAX
 from scheduler.errors import RequestError
 from scheduler.images.formats import BadImage, truncated
-from scheduler.lifecycle.operations import DISK_BYTES_MAX
 
 STALL_S: Final = 60.0
 _PIECE_BYTES: Final = 1 << 20

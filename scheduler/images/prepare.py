@@ -17,11 +17,11 @@ from io import BufferedIOBase
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from scheduler.drivers.limits import DISK_BYTES_MAX, check_disk_bytes
 from scheduler.images import formats, qemu
 from scheduler.images.formats import HEAD_BYTES, SECTOR_BYTES, BadImage
 from scheduler.images.vhd import read_vhd
 from scheduler.images.xva import unpack_xva
-from scheduler.lifecycle.operations import DISK_BYTES_MAX, check_disk_bytes
 from scheduler.records.templates import Template
 from scheduler.records.types import Firmware
 from scheduler.zstd import zstd

@@ -19,8 +19,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from scheduler.drivers.limits import check_disk_bytes
 from scheduler.images.formats import HEAD_BYTES, SECTOR_BYTES, BadImage, truncated
-from scheduler.lifecycle.operations import check_disk_bytes
 
 INSPECT_S_MAX: Final = 600.0
 _FLATTEN: Final = "make it one file with `qemu-img convert -O qcow2`"

@@ -20,8 +20,8 @@ import trio
 
 from scheduler.errors import SchedulerError
 from scheduler.images import formats
+from scheduler.images.library import ImageLibrary, ImageUnreadable
 from scheduler.images.prepare import Prepared, identify, may_be_raw, prepare
-from scheduler.lifecycle.tools import ImageLibrary, ImageUnreadable
 
 FORMATS: Final = ("raw", "qcow2", "vhd", "vhdx", "vmdk", "iso")
 PIECE_BYTES: Final = 1 << 20

@@ -28,11 +28,11 @@ import xxhash
 from defusedxml.ElementTree import fromstring
 
 from ring.xml_limits import check_xml
+from scheduler.drivers.limits import check_disk_bytes
 from scheduler.images.formats import BadImage
-from scheduler.lifecycle.operations import check_disk_bytes
 from scheduler.records.templates import Template
 from scheduler.records.types import Firmware
-from scheduler.xen.pool.facts import is_hvm, mapping, number, text
+from scheduler.xapi_records import is_hvm, mapping, number, text
 
 MEMBER_BYTES_MAX: Final = 16 << 20
 NODES_MAX: Final = 1_000_000

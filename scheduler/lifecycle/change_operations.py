@@ -11,6 +11,7 @@ from typing import Any, Final
 from sqlalchemy.exc import IntegrityError
 
 from scheduler.drivers.hypervisor import PowerAction
+from scheduler.drivers.limits import check_disk_bytes
 from scheduler.errors import RequestError
 from scheduler.first_boot.servers import FirstBoot, first_boot_with, record_pending
 from scheduler.lifecycle.display_names import names_for
@@ -20,7 +21,6 @@ from scheduler.lifecycle.operations import (
     InUse,
     TransactionContext,
     WrongStateForThis,
-    check_disk_bytes,
     check_name,
     check_own_root,
     idle_server,

@@ -6,7 +6,8 @@ from collections.abc import Mapping
 
 from scheduler.disk_ids import Companion, data_disk_id
 from scheduler.drivers.hypervisor import DiskSpec, Hardware, Refused
-from scheduler.lifecycle.tools import ImageLibrary, Job
+from scheduler.images.library import ImageLibrary
+from scheduler.lifecycle.tools import Job
 from scheduler.records import store
 from scheduler.records.templates import Template, data_images
 from scheduler.records.types import Firmware, ImageRecord, ImageState, ServerRecord

@@ -20,6 +20,8 @@ from typing import Any, Final
 from sqlalchemy import Connection, func, select
 
 from scheduler.drivers.hypervisor import PowerAction
+from scheduler.drivers.limits import DISK_BYTES_MAX as DISK_BYTES_MAX
+from scheduler.drivers.limits import check_disk_bytes as check_disk_bytes
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.first_boot.servers import FirstBoot, forget_first_boot, record_first_boot
 from scheduler.lifecycle import holds, tasks
@@ -56,8 +58,6 @@ from scheduler.records.volume_types import VolumeTypeRecord
 
 NAME_CHARACTERS_MAX: Final = 63
 START_ORDER_MAX: Final = 1_000_000
-DISK_BYTES_MAX: Final = 2040 << 30
-"""What a VHD can hold, less what it needs for itself."""
 
 
 class Busy(SchedulerError):
@@ -443,13 +443,6 @@ def _group(desk: TransactionContext, wanted: NewServer) -> tuple[GroupRecord | N
     group = store.named(desk.connection, GroupRecord, wanted.group, wanted.project, lock=True)
     taken = {server.member_index for server in store.all_of(desk.connection, ServerRecord, group_id=group.id)}
     return group, next(index for index in range(len(taken) + 1) if index not in taken)
-
-
-def check_disk_bytes(size_bytes: int) -> int:
-    """A size that a disk can have. RequestError."""
-    if not 1 << 20 <= size_bytes <= DISK_BYTES_MAX:
-        raise RequestError(f"a disk of {size_bytes:,} bytes is outside 1 MiB..{DISK_BYTES_MAX >> 30} GiB")
-    return size_bytes
 
 
 # ------------------------------------------------------------------------------------------------------------- thereafter

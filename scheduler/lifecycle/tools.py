@@ -8,7 +8,7 @@ in the controller and, on a pool in memory with a clock that a test turns, in a 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
 
@@ -21,7 +21,6 @@ from scheduler.claims.claim import Claims, Guard
 from scheduler.database import Database
 from scheduler.drivers.hypervisor import (
     HypervisorError,
-    ImageSource,
     MigrationFailed,
     NextHost,
     NextSr,
@@ -30,6 +29,8 @@ from scheduler.drivers.hypervisor import (
     Unreachable,
 )
 from scheduler.errors import ClaimStateError, Conflict, KeyReused, KeySpent, NoValidHost, QuotaExceeded, SchedulerError
+from scheduler.images.library import ImageLibrary as ImageLibrary
+from scheduler.images.library import ImageUnreadable as ImageUnreadable
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.pools import Pools
@@ -39,7 +40,7 @@ from scheduler.placement.moves import Move, MovePlan
 from scheduler.placement.placement import Explanation
 from scheduler.placement.request import ServerRequest, VolumeRequest
 from scheduler.placement.resources import Sr
-from scheduler.records.types import ImageRecord, TaskRecord
+from scheduler.records.types import TaskRecord
 
 LACKS: Final = "lacks"
 """In a task's data: what there was not enough of when it was refused a place, CAPACITY or QUOTA."""
@@ -52,10 +53,6 @@ Change = Callable[[Connection], object]
 
 class LostLease(Exception):
     """Another controller has taken the task up: stop, and touch nothing more."""
-
-
-class ImageUnreadable(SchedulerError):
-    """The store's: an image cannot be read or written now."""
 
 
 class Chooser(Protocol):
@@ -91,22 +88,6 @@ class Chooser(Protocol):
 
     def note_failure(self, host_id: str) -> None:
         """A build failed there: weigh it down for a while."""
-        ...
-
-
-class ImageLibrary(Protocol):
-    """Images in the object store."""
-
-    def source(self, image: ImageRecord) -> ImageSource:
-        """The bytes of an image."""
-        ...
-
-    async def save(self, object_name: str, pieces: AsyncIterator[bytes]) -> tuple[int, str]:
-        """Store the pieces under that name; size and MD5 (hex). ImageUnreadable."""
-        ...
-
-    async def delete(self, object_name: str) -> None:
-        """Remove it; content when it is gone. ImageUnreadable."""
         ...
 
 

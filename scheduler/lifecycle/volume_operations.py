@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Final
 
+from scheduler.drivers.limits import check_disk_bytes
 from scheduler.errors import RequestError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.display_names import names_for
@@ -16,7 +17,6 @@ from scheduler.lifecycle.operations import (
     InUse,
     TransactionContext,
     WrongStateForThis,
-    check_disk_bytes,
     check_name,
     check_storage,
     check_zone,

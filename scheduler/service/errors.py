@@ -16,8 +16,9 @@ from sqlalchemy.exc import TimeoutError as NoFreeConnection
 
 from scheduler.drivers.hypervisor import HypervisorError, NextHost, NextSr, TryAgain, WrongState
 from scheduler.errors import NoValidHost, QuotaExceeded, RequestError, SchedulerError
+from scheduler.images.library import ImageUnreadable
 from scheduler.lifecycle.operations import Busy, NoPlace
-from scheduler.lifecycle.tools import CAPACITY, QUOTA, ImageUnreadable
+from scheduler.lifecycle.tools import CAPACITY, QUOTA
 from scheduler.networks.errors import SubnetExhausted
 from scheduler.records.schema import DatabaseUnusable
 from scheduler.records.secrets import SecretUnreadable

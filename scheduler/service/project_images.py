@@ -14,18 +14,13 @@ import trio
 from sqlalchemy import Connection
 
 from scheduler.drivers.hypervisor import ImageSource
+from scheduler.drivers.limits import DISK_BYTES_MAX, check_disk_bytes
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.images import receive
 from scheduler.images.formats import BadImage
 from scheduler.lifecycle.display_names import displayed, names_for
 from scheduler.lifecycle.image_catalog import check_labels
-from scheduler.lifecycle.operations import (
-    DISK_BYTES_MAX,
-    TransactionContext,
-    WrongStateForThis,
-    check_disk_bytes,
-    check_name,
-)
+from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis, check_name
 from scheduler.records import store
 from scheduler.records.types import Firmware, ImageRecord, ImageState, Visibility
 from scheduler.service.errors import ErrorKind, ServiceError

@@ -21,9 +21,10 @@ from dataclasses import dataclass, replace
 from typing import ClassVar, Generic, Protocol, TypeVar
 
 from scheduler.drivers.hypervisor import Hypervisor
+from scheduler.images.library import ImageLibrary
 from scheduler.lifecycle.controller import Controller
 from scheduler.lifecycle.operations import TransactionContext
-from scheduler.lifecycle.tools import ImageLibrary, Tools
+from scheduler.lifecycle.tools import Tools
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord
 from scheduler.service.errors import ErrorKind, ServiceError, explain

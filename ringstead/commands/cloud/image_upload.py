@@ -28,9 +28,9 @@ from ringstead.settings.config import ProxyConfig
 from scheduler.errors import RequestError
 from scheduler.images.download import Checksum, download, is_url, public_part
 from scheduler.images.formats import BadImage
+from scheduler.images.library import ImageUnreadable
 from scheduler.images.prepare import Prepared, Progress, prepare
 from scheduler.lifecycle.operations import check_name
-from scheduler.lifecycle.tools import ImageUnreadable
 from scheduler.records.templates import DataDisk
 
 

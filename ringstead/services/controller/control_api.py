@@ -26,9 +26,10 @@ from ringstead.services.controller.messages import Message, Serve, project, text
 from ringstead.services.controller.network_api import network_operations, new_card
 from ringstead.services.controller.storage_api import storage_operations
 from scheduler.drivers.hypervisor import PowerAction
+from scheduler.drivers.limits import check_disk_bytes
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.operations import NewServer, check_disk_bytes
+from scheduler.lifecycle.operations import NewServer
 from scheduler.records.templates import Template
 from scheduler.records.types import Firmware
 from scheduler.service import (

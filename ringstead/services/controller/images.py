@@ -1,6 +1,6 @@
 """Images as objects of the store: in a container that no client can name, one object an image.
 
-The scheduler knows images as streams of bytes (`scheduler.lifecycle.tools.ImageLibrary`); here they are read and
+The scheduler knows images as streams of bytes (`scheduler.images.library.ImageLibrary`); here they are read and
 written with the store's own quorums, by the controller and by `ringstead image create` alike. An upload that breaks
 off stores nothing.
 """
@@ -18,7 +18,7 @@ import trio
 
 from proxy.store.model import Manifest, NoSuchContainer, NoSuchObject, PutObjectRequest, Segment, StoreError
 from scheduler.drivers.hypervisor import ImageFormat, Refused, TryAgain
-from scheduler.lifecycle.tools import ImageUnreadable
+from scheduler.images.library import ImageUnreadable
 from scheduler.xen.verbs.images import disk_bytes
 
 if TYPE_CHECKING:

@@ -13,10 +13,10 @@ from ringstead.services.controller import answers, control_api, messages
 from ringstead.services.controller.answers import plain
 from ringstead.services.controller.control_api import control_operations, may
 from ringstead.services.controller.messages import Message
+from scheduler.images.library import ImageLibrary
 from scheduler.lifecycle.controller import Controller
 from scheduler.lifecycle.operations import NewServer, check_id, known_zone
 from scheduler.lifecycle.pools import PoolLink
-from scheduler.lifecycle.tools import ImageLibrary
 from scheduler.placement.moves import MovePlan
 from scheduler.placement.resources import Zone
 from scheduler.records.secrets import PoolSecrets

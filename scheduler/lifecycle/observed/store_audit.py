@@ -20,7 +20,8 @@ from sqlalchemy import Connection
 
 from scheduler.backups.repository import Repository, stored_backups
 from scheduler.drivers.hypervisor import HypervisorError
-from scheduler.lifecycle.tools import ImageUnreadable, Tools
+from scheduler.images.library import ImageUnreadable
+from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState
 from scheduler.records.templates import data_images

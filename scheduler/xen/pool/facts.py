@@ -22,6 +22,12 @@ from scheduler.drivers.hypervisor import (
     SrFacts,
     VmFacts,
 )
+from scheduler.xapi_records import WHOLE
+from scheduler.xapi_records import is_hvm as is_hvm
+from scheduler.xapi_records import mapping as mapping
+from scheduler.xapi_records import number as number
+from scheduler.xapi_records import refs as refs
+from scheduler.xapi_records import text as text
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.ownership import Claim, Owned
 from scheduler.xen.pool.picture import Picture
@@ -31,7 +37,6 @@ NULL = "OpaqueRef:NULL"
 NETWORK_TAG = "ringstead-network"
 """On a network that Ringstead created: the cluster's id and the network's."""
 NO_CLAIM = Claim("", "", False)
-WHOLE = re.compile(r"-?[0-9]{1,19}")
 DISKLESS_SR_TYPES = frozenset({"iso", "udev"})
 _POWER = {
     "Halted": PowerState.HALTED,
@@ -39,32 +44,6 @@ _POWER = {
     "Paused": PowerState.PAUSED,
     "Suspended": PowerState.SUSPENDED,
 }
-
-
-def text(record: Record | None, name: str) -> str:
-    """A field of text; empty if it is not there."""
-    value = record.get(name) if record is not None else None
-    return value if isinstance(value, str) else ""
-
-
-def number(record: Record | None, name: str) -> int:
-    """A whole number; 0 if it is not there. SRs that do not know a size say -1, which is 0 as well."""
-    value = record.get(name) if record is not None else None
-    if isinstance(value, str):
-        value = int(value) if WHOLE.fullmatch(value) else 0
-    return max(value, 0) if isinstance(value, int) and not isinstance(value, bool) else 0
-
-
-def refs(record: Record | None, name: str) -> list[str]:
-    """A set of references."""
-    value = record.get(name) if record is not None else None
-    return [item for item in value if isinstance(item, str)] if isinstance(value, list) else []
-
-
-def mapping(record: Record | None, name: str) -> dict[str, str]:
-    """A map from text to text."""
-    value = record.get(name) if record is not None else None
-    return {str(key): str(item) for key, item in value.items()} if isinstance(value, Mapping) else {}
 
 
 def uuid_of(picture: Picture, name: str, ref: str) -> str:
@@ -81,12 +60,6 @@ def is_arriving(picture: Picture, vm: Record) -> bool:
     """Whether a VM is on its way from another pool, and so not yet what its tags say. See `arrivals`."""
     written = mapping(vm, "other_config").get(tags.MIGRATION_STATE, "")
     return bool(written) and written.partition(" ")[0] != pool_uuid(picture)
-
-
-def is_hvm(vm: Record) -> bool:
-    """Whether a VM is fully virtualised: by its `domain_type`, or by its boot policy where that says nothing."""
-    kind = text(vm, "domain_type")
-    return bool(text(vm, "HVM_boot_policy")) if kind in ("", "unspecified") else kind == "hvm"
 
 
 def is_server(vm: Record) -> bool:

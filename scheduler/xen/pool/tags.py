@@ -24,10 +24,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any, TypeAlias
 
-Record: TypeAlias = Mapping[str, Any]
-"""An object as XenAPI sends it."""
+from scheduler.xapi_records import Record as Record
 
 CLUSTER = "ringstead-cluster"
 SERVER = "ringstead-server"

@@ -13,8 +13,8 @@ import pytest
 from proxy.store.model import ListQuery, NoSuchContainer
 from ringstead.services.controller.images import ACCOUNT, CONTAINER, SEGMENTS, StoreImages, inspect_file
 from scheduler.drivers.hypervisor import TryAgain
+from scheduler.images.library import ImageUnreadable
 from scheduler.lifecycle.observed.store_audit import MISSING, StoreAudit
-from scheduler.lifecycle.tools import ImageUnreadable
 from scheduler.records.types import ImageRecord, ImageState
 from tests.scheduler.lifecycle.world import World
 from tests.support.small_cluster import SmallCluster, small_cluster
