@@ -36,7 +36,7 @@ from ringstead.processes.life import one_failure, take_ready_pipe, tie_to_superv
 @click.option("--user", default="root", show_default=True, help="Who may log in.")
 @click.option("--password", default="root", show_default=True, envvar="RINGSTEAD_XENSIM_PASSWORD",
               help="With what; also from $RINGSTEAD_XENSIM_PASSWORD.")  # fmt: skip
-@click.option("--tls", is_flag=True, help="Serve HTTPS, with a certificate of the simulator's own unless given.")
+@click.option("--tls", is_flag=True, help="Serve HTTPS, with a certificate for each host unless --cert gives one.")
 @click.option(
     "--cert", type=click.Path(path_type=Path, exists=True, dir_okay=False), help="PEM certificate, for --tls."
 )

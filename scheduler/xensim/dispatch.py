@@ -1,8 +1,8 @@
 """From a method's name and its arguments to the message that serves it.
 
-The order of checks is a pool's: does the method exist, is it the master that was asked, does the session hold, is the number
-of arguments right, are their types. Messages that each class has for each field (`get_`, `set_`, `add_to_`,
-`get_record`, …) are served from the schema, all others by the functions in `calls/`.
+The order of checks is a pool's: does the method exist, is it the master that was asked, is the number of arguments
+right, does the session hold, does its role allow it, are the types right. Messages that each class has for each field
+(`get_`, `set_`, `add_to_`, `get_record`, …) are served from the schema, all others by the functions in `calls/`.
 
 `serve` never waits: it returns the answer, or an `Operation` that will have one later.
 """
@@ -25,6 +25,7 @@ from scheduler.xensim.model.generic import generic_message
 from scheduler.xensim.model.jobs import Steps
 from scheduler.xensim.model.messages import MESSAGES, REQUIRED, Message, Parameter, check_count
 from scheduler.xensim.model.pool import Call, Pool
+from scheduler.xensim.model.roles import check_permission
 from scheduler.xensim.model.schema import check
 from scheduler.xensim.wire import result_text
 
@@ -86,6 +87,7 @@ def _serve(pool: Pool, host: Row, method: str, arguments: Sequence[Any], site: A
         raise Failure("HOST_IS_SLAVE", pool.master["address"])
     check_count(method, arguments, message.required + 1, len(message.parameters) + 1)
     session = find_session(pool, str(arguments[0]))
+    check_permission(session, name)
     values = _convert(pool, message, arguments[1:])
     task = _new_task(pool, session, method) if asynchronous else None
     reference = task.ref if task is not None else f"DummyRef:|{next(_operations)}|{name}"

@@ -27,7 +27,7 @@ from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.disks import Disks
 from scheduler.xensim.model.latency import Latencies
 from scheduler.xensim.model.pool import Account, Pool
-from scheduler.xensim.network.certificate import certificate
+from scheduler.xensim.network.certificate import HostCertificates
 from scheduler.xensim.network.server import Server
 from scheduler.xensim.site import Site
 
@@ -134,7 +134,7 @@ async def _serve(
             held.callback(keeper.close)
             server = make_server(settings, folder, sockets, keeper, clock)
             await nursery.start(_until_signal, nursery.cancel_scope)
-            context, authority = _tls(settings, folder, sockets, server.site)
+            context, authority = _tls(settings, folder, server)
             await nursery.start(server.run, server_listeners(server.site, sockets), context)
             _announce(server.site, settings, authority, say)
             ready()
@@ -169,7 +169,7 @@ def make_server(
     site = Site(pools)
     if settings.state is not None:
         keeper.begin(site)
-    return Server(site, clock=clock, note=keeper.note)
+    return Server(site, clock=clock, note=keeper.note, certificates=HostCertificates(folder), tls=settings.tls)
 
 
 def _address(settings: Settings, address: str, port: int) -> str:
@@ -268,15 +268,19 @@ def _listen_at(settings: Settings, port: int) -> list[socket.socket]:
     return sockets
 
 
-def _tls(
-    settings: Settings, folder: Path, sockets: list[socket.socket], site: Site
-) -> tuple[ssl.SSLContext | None, Path | None]:
+def _tls(settings: Settings, folder: Path, server: Server) -> tuple[ssl.SSLContext | None, Path | None]:
+    """The context of a certificate that was given for all hosts, and a CA file for clients."""
+    site, cert, key = server.site, settings.cert, settings.key
     if not settings.tls:
         return None, None
-    addresses = sorted({str(each.getsockname()[0]) for each in sockets})
-    cert, key = (settings.cert, settings.key) if settings.cert is not None else certificate(folder, addresses)
-    assert cert is not None
-    assert key is not None
+    if cert is None:
+        hosts = [host for pool in site.pools for host in pool.database.rows("host")]
+        bundle = folder / "xensim-hosts.pem"
+        try:
+            bundle.write_text("".join(server.certificates.pem(host) for host in hosts))
+        except OSError as error:
+            raise BadSetting(f"the certificates in {folder} cannot be used: {error}") from None
+        return None, bundle
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     try:
         context.load_cert_chain(cert, key)

@@ -217,7 +217,15 @@ def get_management_interface(call: Call, host: Row) -> Row:
 @message("host.get_server_certificate(host: host ref) -> string")
 def get_server_certificate(call: Call, host: Row) -> str:
     """The certificate that a host shows over TLS."""
-    return call.pool.certificate_pem
+    call.pool.reach(host)
+    return call.pool.certificate_of(host)
+
+
+@message("host.reset_server_certificate(host: host ref) -> void")
+def reset_server_certificate(call: Call, host: Row) -> None:
+    """Replace a host's certificate with a new one that it signs itself."""
+    call.pool.reach(host)
+    call.pool.renew_certificate(host)
 
 
 @message("host.call_plugin(host: host ref, plugin: string, fn: string, args: (string -> string) map) -> string")

@@ -46,6 +46,8 @@ class Account:
 
     user: str = "root"
     password: str = field(default="root", repr=False)
+    role: str | None = None
+    """One of `roles.ROLES`; None for the local superuser."""
 
 
 class Pool:
@@ -68,6 +70,8 @@ class Pool:
         self.random = random.Random(seed)
         self.latencies = latencies
         self.account = account
+        self.users: dict[str, Account] = {}
+        """By name, who may log in besides `account`."""
         self.live_lag_s = live_lag_s
         """How long a dead host is still called live."""
         self.database = Database(self.new_uuid)
@@ -88,6 +92,9 @@ class Pool:
         self.nbd_servers: dict[str, Callable[[], dict[str, object]]] = {}
         """By host reference, what `VDI.get_nbd_info` says of it."""
         self.certificate_pem = ""
+        """The certificate of all hosts, where they were given one."""
+        self.certificate_of: Callable[[Row], str] = lambda _host: self.certificate_pem
+        """A host's certificate as PEM; whoever serves the pool sets it."""
         self.urls: dict[str, str] = {}
         """By host reference, where it is served."""
         self.jobs.run_due(clock())
@@ -115,6 +122,10 @@ class Pool:
         self.database.set(self.row, master=host.ref)
         for session in self.database.rows("session"):
             self.database.remove(session)
+
+    def renew_certificate(self, host: Row) -> None:
+        """Give a host another certificate. Open connections go on, as they do when stunnel reloads."""
+        self.database.set(host, certificates=(f"OpaqueRef:{self.new_uuid()}",))
 
     def is_live(self, host: Row) -> bool:
         """Whether the pool believes that a host lives."""

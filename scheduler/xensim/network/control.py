@@ -12,7 +12,8 @@ import orjson
 
 from scheduler.xensim.layout import BRANDS
 from scheduler.xensim.model.faults import BadFault
-from scheduler.xensim.model.pool import Pool
+from scheduler.xensim.model.pool import Account, Pool
+from scheduler.xensim.model.roles import ROLES
 from scheduler.xensim.network.consoles import screen_of
 from scheduler.xensim.network.http import Exchange, Refused
 from scheduler.xensim.site import Settles, Site
@@ -53,7 +54,7 @@ def _route(site: Site, method: str, parts: list[str], wish: dict[str, Any]) -> A
             return _order(site, wish)
         case "DELETE", ["faults", *rest]:
             return {"removed": sum(pool.faults.cancel(_number(rest)) for pool in site.pools)}
-        case "POST", ["hosts", name, "kill" | "hang" | "revive" | "promote" as what]:
+        case "POST", ["hosts", name, "kill" | "hang" | "revive" | "promote" | "renew" as what]:
             return _to_host(site, name, what)
         case "POST", ["events", "lose"]:
             for pool in _pools(site, wish.get("pool")):
@@ -61,6 +62,8 @@ def _route(site: Site, method: str, parts: list[str], wish: dict[str, Any]) -> A
             return {"lost": True}
         case "GET", ["vms", name, "screen"]:
             return _screen(site, name)
+        case "POST", ["users"]:
+            return _set_user(site, wish)
         case "POST", ["settings"]:
             return _set(site, wish)
     raise Refused(404, f"nothing at {method} {PREFIX}/{'/'.join(parts)}")
@@ -143,9 +146,25 @@ def _to_host(site: Site, name: str, what: str) -> Any:
         "hang": lambda: site.hang(host),
         "revive": lambda: site.revive(pool, host),
         "promote": lambda: pool.promote(host),
+        "renew": lambda: pool.renew_certificate(host),
     }
     acts[what]()
     return {"host": host["name_label"], "done": what}
+
+
+def _set_user(site: Site, wish: dict[str, Any]) -> Any:
+    """Add a user with a role, or change one; without a role, change the superuser's password."""
+    name, password, role = wish.get("name"), wish.get("password"), wish.get("role")
+    if not isinstance(name, str) or not isinstance(password, str):
+        raise Refused(400, '"name" and "password" are needed, as text')
+    for pool in _pools(site, wish.get("pool")):
+        if name == pool.account.user and role is None:
+            pool.account = Account(name, password)
+        elif name != pool.account.user and role in ROLES:
+            pool.users[name] = Account(name, password, role)
+        else:
+            raise Refused(400, f'"role" is one of {", ".join(ROLES)}; only {pool.account.user} has none')
+    return {"user": name, "role": role}
 
 
 def _set(site: Site, wish: dict[str, Any]) -> Any:

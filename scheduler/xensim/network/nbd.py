@@ -6,12 +6,8 @@ The export's name is `/VDI?session_id=SESSION`. TLS is required if a network has
 
 from __future__ import annotations
 
-import ssl
 import struct
-import tempfile
 from collections.abc import Callable
-from functools import cached_property
-from pathlib import Path
 from typing import Any, Final
 
 import trio
@@ -22,7 +18,7 @@ from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.disks import OpenDisk
 from scheduler.xensim.model.failure import Failure
 from scheduler.xensim.model.pool import Pool
-from scheduler.xensim.network.certificate import certificate
+from scheduler.xensim.network.certificate import HostCertificates
 from scheduler.xensim.network.transfer import transferring
 
 OPTION_BYTES_MAX: Final = 4096
@@ -37,7 +33,15 @@ _EINVAL: Final = 22
 class NbdServer:
     """The NBD service of one host. `settle` is called after it has changed the pool."""
 
-    def __init__(self, pool: Pool, host: Row, address: str, settle: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        pool: Pool,
+        host: Row,
+        address: str,
+        settle: Callable[[], None],
+        certificates: HostCertificates | None = None,
+    ) -> None:
+        self._certificates = certificates or HostCertificates()
         self._pool = pool
         self._host = host
         self._address = address
@@ -49,19 +53,12 @@ class NbdServer:
         port = listeners[0].socket.getsockname()[1]
 
         def describe() -> dict[str, Any]:
-            return {"address": self._address, "port": port, "cert": self._tls[1], "subject": self._address}
+            cert = self._certificates.pem(self._host)
+            return {"address": self._address, "port": port, "cert": cert, "subject": self._address}
 
         self._pool.nbd_servers[self._host.ref] = describe
         task_status.started()
         await trio.serve_listeners(self._serve, listeners)
-
-    @cached_property
-    def _tls(self) -> tuple[ssl.SSLContext, str]:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-        with tempfile.TemporaryDirectory() as folder:
-            cert, key = certificate(Path(folder), [self._address])
-            context.load_cert_chain(cert, key)
-            return context, cert.read_text()
 
     async def _serve(self, stream: trio.abc.Stream) -> None:
         pool = self._pool
@@ -94,7 +91,8 @@ class NbdServer:
             accepted = needs_tls and option == _STARTTLS
             await stream.send_all(struct.pack(">QIII", 0x3E889045565A9, option, _ACK if accepted else _UNSUPPORTED, 0))
             if accepted:
-                stream, needs_tls = trio.SSLStream(stream, self._tls[0], server_side=True, https_compatible=True), False
+                context = self._certificates.of(self._host).context
+                stream, needs_tls = trio.SSLStream(stream, context, server_side=True, https_compatible=True), False
 
 
 async def _answer_reads(stream: trio.abc.Stream, disk: OpenDisk) -> None:

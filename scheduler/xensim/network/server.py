@@ -22,6 +22,7 @@ from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.failure import Failure
 from scheduler.xensim.model.pool import Pool
 from scheduler.xensim.network import control, transfer
+from scheduler.xensim.network.certificate import HostCertificates
 from scheduler.xensim.network.http import Cut, Exchange, Refused, serve_stream
 from scheduler.xensim.network.nbd import NbdServer
 from scheduler.xensim.saved import CannotSave
@@ -67,9 +68,18 @@ class Server:
     """Serves a site's pools until cancelled."""
 
     def __init__(
-        self, site: Site, *, clock: Callable[[], float] = time.time, note: Callable[[], None] = lambda: None
+        self,
+        site: Site,
+        *,
+        clock: Callable[[], float] = time.time,
+        note: Callable[[], None] = lambda: None,
+        certificates: HostCertificates | None = None,
+        tls: bool = False,
     ) -> None:
+        """With `tls`, each host speaks HTTPS with its own certificate."""
         self.site = site
+        self.certificates = certificates or HostCertificates()
+        self._tls = tls
         self._note = note
         """Called after each change, before anybody is told of it."""
         self._clock = clock
@@ -82,11 +92,14 @@ class Server:
         context: ssl.SSLContext | None = None,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Serve each host at its listener."""
+        """Serve each host at its listener; with `context`, all hosts show its certificate instead of their own."""
+        for pool in self.site.pools if context is None else ():
+            pool.certificate_of = self.certificates.pem
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._let_time_pass)
             for pool, host, listener in listeners:
-                await nursery.start(NbdServer(pool, host, listener.socket.getsockname()[0], self.settle).run)
+                address = listener.socket.getsockname()[0]
+                await nursery.start(NbdServer(pool, host, address, self.settle, self.certificates).run)
                 handler = partial(self._connection, pool, host, context)
                 nursery.start_soon(partial(trio.serve_listeners, handler, [listener]))
             task_status.started()
@@ -95,6 +108,8 @@ class Server:
         self, pool: Pool, host: Row, context: ssl.SSLContext | None, socket_stream: trio.SocketStream
     ) -> None:
         stream: trio.abc.Stream = socket_stream
+        if context is None and self._tls:
+            context = self.certificates.of(host).context
         if context is not None:
             stream = trio.SSLStream(socket_stream, context, server_side=True, https_compatible=True)
         try:

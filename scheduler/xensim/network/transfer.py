@@ -20,6 +20,7 @@ from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.disks import OpenDisk
 from scheduler.xensim.model.failure import Failure
 from scheduler.xensim.model.pool import Pool
+from scheduler.xensim.model.roles import is_permitted, roles_for
 from scheduler.xensim.network import consoles, rrd, vhd
 from scheduler.xensim.network.http import Cut, Exchange, Refused
 from scheduler.xensim.site import Settles
@@ -35,10 +36,10 @@ async def handle(server: Settles, pool: Pool, host: Row, exchange: Exchange) -> 
         case "GET", "/export_raw_vdi" | "/export_raw_vdi/":
             await _with_disk(server, pool, host, exchange, write=False)
         case "CONNECT", "/console" | "/console/":
-            _authorise(pool, exchange)
+            _authorise(pool, exchange, "http/connect_console")
             await consoles.serve(pool, host, exchange)
         case "GET", "/rrd_updates":
-            _authorise(pool, exchange)
+            _authorise(pool, exchange, "http/rrd_updates")
             body, content_type = rrd.updates(pool, host, exchange.query)
             await exchange.answer(200, body, content_type)
         case "GET", "/":
@@ -47,19 +48,22 @@ async def handle(server: Settles, pool: Pool, host: Row, exchange: Exchange) -> 
             raise Refused(404, f"nothing is served at {exchange.method} {exchange.path}")
 
 
-def _authorise(pool: Pool, exchange: Exchange) -> None:
-    """Raises Refused unless the request has a session, or a user and password."""
+def _authorise(pool: Pool, exchange: Exchange, action: str) -> None:
+    """Raises Refused unless the request has a session, or a user and password, whose role allows the action."""
+    if not _may(pool, exchange, action):
+        raise Refused(403, f"{action} needs one of the roles {', '.join(roles_for(action))}")
+
+
+def _may(pool: Pool, exchange: Exchange, action: str) -> bool:
     cookies = dict(part.strip().partition("=")[::2] for part in exchange.headers.get("cookie", "").split(";"))
     session = exchange.query.get("session_id") or cookies.get("session_id")
     try:
         if session is not None:
-            find_session(pool, session)
-            return
+            return is_permitted(find_session(pool, session), action)
         scheme, _, credentials = exchange.headers.get("authorization", "").partition(" ")
         if scheme.lower() == "basic":
             user, _, password = base64.b64decode(credentials, validate=True).decode().partition(":")
-            check_password(pool, user, password)
-            return
+            return check_password(pool, user, password).role in (None, *roles_for(action))
     except (Failure, binascii.Error, UnicodeDecodeError):
         pass
     raise Refused(
@@ -68,7 +72,7 @@ def _authorise(pool: Pool, exchange: Exchange) -> None:
 
 
 async def _with_disk(server: Settles, pool: Pool, host: Row, exchange: Exchange, *, write: bool) -> None:
-    _authorise(pool, exchange)
+    _authorise(pool, exchange, "http/put_import_raw_vdi" if write else "http/get_export_raw_vdi")
     task = pool.database.find("task", exchange.query.get("task_id", ""))
     try:
         vdi = _find_vdi(pool, exchange.query.get("vdi", ""))

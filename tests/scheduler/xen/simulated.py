@@ -82,6 +82,14 @@ class Simulation:
         """A host, the master being number 0."""
         return self.rows("host", index)[number]
 
+    def fingerprint(self, number: int, index: int = 0) -> str:
+        """Of the certificate that a host shows now."""
+        return self.server.certificates.of(self.host(number, index)).fingerprint
+
+    def add_user(self, name: str, role: str, index: int = 0) -> None:
+        """A user with a role, and the password that `pool_settings` has."""
+        self.pool(index).users[name] = Account(name, "opensesame", role)
+
     def fault(self, method: str, index: int = 0, **what: Any) -> None:
         """Order a fault of a pool."""
         self.pool(index).faults.order({"method": method, **what})
@@ -134,13 +142,14 @@ async def simulation(
     hosts: int = 2,
     latencies: Latencies = INSTANT,
     shared_bytes: int = 64 * GIB,
+    tls: bool = False,
     context: ssl.SSLContext | None = None,
 ) -> AsyncIterator[Simulation]:
-    """Simulated pools, served until the block ends."""
+    """Simulated pools, served until the block ends; with `tls` each host has its own certificate, with `context` all one."""
     made: list[Pool] = []
     names = [[f"127.0.{10 + pool}.{1 + host}" for host in range(hosts)] for pool in range(pools)]
     port = free_port([address for pool in names for address in pool])
-    scheme = "http" if context is None else "https"
+    scheme = "https" if tls or context is not None else "http"
     for index, addresses in enumerate(names):
         pool = Pool(
             f"pool{index + 1}",
@@ -153,7 +162,7 @@ async def simulation(
         build(pool, PoolPlan(pool.name, tuple(addresses), shared_bytes=shared_bytes))
         made.append(pool)
     site = Site(made)
-    server = Server(site)
+    server = Server(site, tls=tls)
     listeners = []
     for pool in made:
         for host in pool.database.rows("host"):

@@ -11,6 +11,7 @@ import pytest
 from scheduler.xensim.dispatch import all_methods
 from scheduler.xensim.model.generic import generic_message
 from scheduler.xensim.model.messages import MESSAGES, REQUIRED, Message
+from scheduler.xensim.model.roles import HTTP_ACTIONS, ROLES, roles_for
 from scheduler.xensim.model.schema import CLASSES
 from scheduler.xensim.model.tables.words import ENUMS, RELATIONS
 
@@ -88,6 +89,17 @@ def test_messages_have_the_signatures_of_the_datamodel(datamodel: dict[str, Any]
         assert_defaults(message, facts)
         checked += 1
     assert checked > 800
+
+
+def test_roles_are_those_of_the_datamodel(datamodel: dict[str, Any]) -> None:
+    """Each message and each transfer is open to the same roles as on a real pool."""
+    for message in served():
+        cls, _, name = message.name.partition(".")
+        if facts := datamodel["classes"][cls]["messages"].get(name):
+            assert set(roles_for(message.name)) == set(facts["roles"]) & set(ROLES), message.name
+    for action in HTTP_ACTIONS:
+        facts = datamodel["http_actions"][action.removeprefix("http/")]
+        assert set(roles_for(action)) == set(facts["roles"]) & set(ROLES), action
 
 
 def assert_defaults(message: Message, facts: dict[str, Any]) -> None:
