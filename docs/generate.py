@@ -61,8 +61,14 @@ COMMAND_LINE: Final = """\
 | `--project NAME` | for servers, volumes and images: the project that they belong to (`default`, or `$RINGSTEAD_PROJECT`) |
 | `--wait` | for work on servers and volumes: return when it is done, not when it is accepted |
 
-Sizes are written like `20G`, rates like `50MB/s`. Servers, volumes and images can be named by their id or its first eight
-characters.
+Servers, volumes and images can be named by their id or its first eight characters.
+
+Sizes are written like `20G`, rates like `50MB/s`. A unit with `i` means the same everywhere: `1TiB` is 2^40 bytes.
+
+| `1T` and `1TB` are | in |
+| --- | --- |
+| 2^40 bytes | `--memory`, `--disk`, `--size`, `volume extend`, and sizes of disks and quotas in the console |
+| 10^12 bytes | rates (`--rate`, `--zone-rate`, `--limit`, `throttle`), and `--data SIZE` of the `ring` commands |
 
 | exit code | |
 | --- | --- |

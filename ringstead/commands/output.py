@@ -2,43 +2,33 @@
 
 from __future__ import annotations
 
-import re
 import sys
 from collections.abc import Sequence
 from typing import Any
 
 import click
 
-_UNITS = ("", "k", "M", "G", "T", "P", "E")
-_SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*([kKMGTPE]?)(i?)(B?|bit)(?:/s|ps)?")
+from ringstead.settings.sizes import Base, parse_size
+from ringstead.settings.sizes import decimal_size_text as decimal_size_text
+
 TABLE_WIDTH = 1000
 """Wider than any table: a cell is never cut off; a narrow terminal wraps the line instead."""
+size_text = decimal_size_text
+"""Its released name."""
 
 
 class SizeType(click.ParamType[float]):
-    """An option like `120T`, `1.5TiB` or `100MB/s` (`1Gbit/s`), as bytes."""
+    """An option like `120T`, `1.5TiB` or `100MB/s` (`1Gbit/s`), as bytes. Units without `i` count in powers of 1000."""
 
     name = "size"
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         if isinstance(value, float):
             return value
-        match = _SIZE.fullmatch(str(value).strip())
-        if match is None or float(match[1]) <= 0:
+        size = parse_size(str(value), Base.DECIMAL)
+        if not size:
             self.fail(f"{value!r} is no size: write 120T, 1.5TiB or 100MB/s", param, ctx)
-        factor = 1024 if match[3] else 1000
-        size = float(match[1]) * float(factor ** _UNITS.index(match[2].replace("K", "k")))
-        return size / 8 if match[4] == "bit" else size
-
-
-def size_text(size_bytes: float) -> str:
-    """`1.23 TB`."""
-    size = float(size_bytes)
-    for unit in _UNITS[:-1]:
-        if abs(size) < 1000:
-            return f"{size:.3g} {unit}B" if unit else f"{size:.0f} B"
-        size /= 1000
-    return f"{size:.3g} EB"
+        return size
 
 
 def duration_text(duration_s: float) -> str:

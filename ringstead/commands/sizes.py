@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import re
 from typing import Any, Final
 
 import click
 
-_SIZE = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*([kKmMgGtT]?)(?:i?[bB])?")
-_SHIFTS: Final = {"": 0, "k": 10, "m": 20, "g": 30, "t": 40}
+from ringstead.settings.sizes import Base, parse_size
 
 
 class BinarySize(click.ParamType[int]):
@@ -24,10 +22,10 @@ class BinarySize(click.ParamType[int]):
             return value
         if self._unlimited and str(value).strip() == "-1":
             return -1
-        match = _SIZE.fullmatch(str(value).strip())
-        if match is None:
+        size = parse_size(str(value), Base.BINARY)
+        if size is None:
             self.fail(f"{value!r} is no size: write 512M, 20G or 1.5T", param, ctx)
-        return int(float(match[1]) * (1 << _SHIFTS[match[2].lower()]))
+        return int(size)
 
 
 SIZE: Final = BinarySize()

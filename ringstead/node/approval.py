@@ -21,7 +21,7 @@ from ringstead.node.protocol import Report, ask_reports
 from ringstead.node.record import Disk, Member, Record
 from ringstead.node.registry import Registry, put_in_force
 from ringstead.rings.change import now_us
-from ringstead.settings.figures import size_text
+from ringstead.settings.sizes import size_text
 from storage_node.wire.operations import Statistics
 
 

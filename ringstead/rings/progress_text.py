@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from ringstead.settings.figures import age_text, size_text
+from ringstead.settings.figures import age_text
+from ringstead.settings.sizes import size_text
 
 if TYPE_CHECKING:
     from ringstead.rings.change import Progress

@@ -1,4 +1,4 @@
-"""Figures as people read and write them: sizes, ages, rates, times of expiry."""
+"""Figures as people read and write them: ages, rates, times of expiry. Sizes are in `sizes.py`."""
 
 from __future__ import annotations
 
@@ -7,24 +7,14 @@ from datetime import UTC, datetime
 from typing import Final
 
 from ringstead.errors import UsageError
+from ringstead.settings.sizes import Base, parse_size
+from ringstead.settings.sizes import size_text as size_text
 
-_UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB", "PiB")
-_RATE: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*([kKMGT]?)(i?)B?(?:/s)?")
 _SPAN: Final = re.compile(r"([0-9]{1,9}) ?(min|minutes?|h|hours?|d|days?|w|weeks?|y|years?)")
 _SPAN_S: Final = {"m": 60, "h": 3_600, "d": 86_400, "w": 7 * 86_400, "y": 365 * 86_400}
 """By the unit's first letter. `m` alone is not taken: it may mean months."""
 BYTES_RATE: Final = "bytes_per_s"
 """How the names of rates in bytes end."""
-
-
-def size_text(size_bytes: float) -> str:
-    """A size for people: 1.5 GiB."""
-    size = float(size_bytes)
-    for unit in _UNITS[:-1]:
-        if size < 1024:
-            return f"{size:.0f} {unit}" if unit == "B" else f"{size:.1f} {unit}"
-        size /= 1024
-    return f"{size:.1f} {_UNITS[-1]}"
 
 
 def age_text(age_s: float) -> str:
@@ -50,12 +40,8 @@ def rate_text(name: str, value: float) -> str:
 
 def parse_rate(text: str) -> float:
     """`50MiB`, `50MB/s`, `2000`, `1.5k`: so much a second. Raises UsageError."""
-    match = _RATE.fullmatch(text.strip())
-    value = 0.0
-    if match is not None:
-        power = ("", "k", "M", "G", "T").index(match[2].replace("K", "k"))
-        value = float(match[1]) * float((1024 if match[3] else 1000) ** power)
-    if not value > 0:
+    value = parse_size(text, Base.DECIMAL)
+    if not value:
         raise UsageError(f"{text!r} is no rate: write 2000, 1.5k, 50MiB or 50MB/s")
     return value
 

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 
 from ringstead.api.console.frame.inputs import Inputs
 from ringstead.api.console.frame.view import Field, Refused
+from ringstead.settings.sizes import exact_size as exact_size
 
 
 def words(inputs: Inputs, name: str) -> tuple[str, ...]:
@@ -33,11 +34,3 @@ def pairs(inputs: Inputs, name: str) -> dict[str, str]:
             raise Refused(f"Line {number} repeats the name {key[:60]}.", field=name)
         found[key] = value
     return found
-
-
-def exact_size(size_bytes: int | None) -> str:
-    """A size that `Inputs.size_bytes` reads back unchanged; empty for None."""
-    if size_bytes is None:
-        return ""
-    power = next(power for power in (4, 3, 2, 1, 0) if size_bytes % 1024**power == 0)
-    return f"{size_bytes // 1024**power} {('B', 'KiB', 'MiB', 'GiB', 'TiB')[power]}"

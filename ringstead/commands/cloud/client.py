@@ -25,6 +25,7 @@ from ringstead.commands.sizes import SIZE as SIZE
 from ringstead.commands.sizes import BinarySize as BinarySize
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
 from ringstead.processes.control import ask, control_path
+from ringstead.settings.sizes import short_size_text
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -245,12 +246,8 @@ def table(columns: Sequence[str], rows: Sequence[Sequence[object]], *, right: Se
     print_table(columns, rows, left=[column for column in columns if column not in right])
 
 
-def size_text(size_bytes: int) -> str:
-    """As the options take it: 20G, 512M."""
-    for unit, shift in (("T", 40), ("G", 30), ("M", 20)):
-        if size_bytes >= 1 << shift:
-            return f"{size_bytes / (1 << shift):.4g}{unit}"
-    return f"{size_bytes}"
+size_text = short_size_text
+"""Its released name."""
 
 
 def show_pairs(pairs: Sequence[tuple[str, object]]) -> None:

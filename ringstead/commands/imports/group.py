@@ -17,7 +17,7 @@ import click
 
 from ringstead.commands.figures import parse_rate
 from ringstead.commands.options import config_option, data_option, json_option
-from ringstead.commands.output import count_text, duration_text, print_table, size_text
+from ringstead.commands.output import count_text, decimal_size_text, duration_text, print_table
 from ringstead.errors import RingsteadError, UsageError
 
 if TYPE_CHECKING:
@@ -345,9 +345,9 @@ def _print_plans(plans: Sequence[BucketPlan]) -> None:
         (
             plan.pair.source if plan.pair.source == plan.pair.target else f"{plan.pair.source} -> {plan.pair.target}",
             f"{plan.objects:,}",
-            size_text(plan.size_bytes),
+            decimal_size_text(plan.size_bytes),
             f"{plan.copy_objects:,}",
-            size_text(plan.copy_bytes),
+            decimal_size_text(plan.copy_bytes),
         )
         for plan in plans
     ]
@@ -388,8 +388,8 @@ def _print_result(result: Result, took_s: float, failed_file: Path) -> None:
     from ringstead.commands.imports.compare import Verdict
 
     click.echo(
-        f"\ncopied {count_text(result.copied, 'object')} ({size_text(result.copied_bytes)}) in {duration_text(took_s)};"
-        f" {count_text(result.compared[Verdict.SAME], 'object')} the same on both servers"
+        f"\ncopied {count_text(result.copied, 'object')} ({decimal_size_text(result.copied_bytes)})"
+        f" in {duration_text(took_s)}; {count_text(result.compared[Verdict.SAME], 'object')} the same on both servers"
     )
     for count, text in (
         (result.deleted, "deleted in Ringstead, as at the source"),

@@ -24,7 +24,7 @@ from typing import Final
 import click
 
 from ringstead.commands.imports.endpoints import Stopped
-from ringstead.commands.output import duration_text, size_text
+from ringstead.commands.output import decimal_size_text, duration_text
 
 Task = Callable[[], None]
 TERMINAL_PERIOD_S: Final = 0.5
@@ -187,8 +187,9 @@ def progress_text(done: Amount, all_: Amount, lately: Amount, span_s: float) -> 
     share = (
         done.size_bytes / all_.size_bytes if all_.size_bytes else done.objects / all_.objects if all_.objects else 1.0
     )
-    text = f"{done.objects:,} of {all_.objects:,} objects, {size_text(done.size_bytes)} of {size_text(all_.size_bytes)}"
-    text += f" ({min(1.0, share):.0%}), {size_text(max(0, lately.size_bytes) / span_s)}/s"
+    text = f"{done.objects:,} of {all_.objects:,} objects, "
+    text += f"{decimal_size_text(done.size_bytes)} of {decimal_size_text(all_.size_bytes)}"
+    text += f" ({min(1.0, share):.0%}), {decimal_size_text(max(0, lately.size_bytes) / span_s)}/s"
     left = all_ - done
     spans = [
         amount / part

@@ -17,7 +17,7 @@ from ring.ring import NO_DEVICE, Ring
 from ring.topology import Device, Topology, tier_name
 from ringstead.commands.now import Now, cluster_now
 from ringstead.commands.options import config_option
-from ringstead.commands.output import SizeType, balance_cell, count_text, duration_text, print_table, size_text
+from ringstead.commands.output import SizeType, balance_cell, count_text, decimal_size_text, duration_text, print_table
 from ringstead.commands.ring.devices import all_devices, describe, find, need_ring, search_options, searches
 from ringstead.commands.ring.operator import (
     EXIT_DONE,
@@ -98,7 +98,7 @@ def _print_plan(made: Plan, traffic: Traffic, data: float, rate: float, show_all
     size = traffic.moves * traffic.replica_bytes
     click.echo(
         f"{count_text(traffic.moves, 'replica')} of {total:,} would move ({100 * traffic.moves / total:.2f} %): "
-        f"{size_text(size)} at {size_text(data)} of data"
+        f"{decimal_size_text(size)} at {decimal_size_text(data)} of data"
     )
     if made.change.dropped:
         click.echo(f"{count_text(made.change.dropped, 'replica')} would be dropped, as the replica count is smaller")
@@ -106,10 +106,10 @@ def _print_plan(made: Plan, traffic: Traffic, data: float, rate: float, show_all
     click.echo(f"dispersion  {made.before.dispersion:8.2f} -> {made.after.dispersion:.2f}")
     click.echo(
         f"{count_text(made.step_count, 'step')}, with never more than one replica of a partition in motion; at "
-        f"{size_text(rate)}/s a device:"
+        f"{decimal_size_text(rate)}/s a device:"
     )
     rows = [
-        [index + 1, f"{step.moves:,}", size_text(step.size_bytes), duration_text(step.duration_s)]
+        [index + 1, f"{step.moves:,}", decimal_size_text(step.size_bytes), duration_text(step.duration_s)]
         for index, step in enumerate(traffic.steps)
     ]
     print_table(("step", "replicas", "bytes", "time"), rows)
@@ -123,7 +123,7 @@ def _print_zones(traffic: Traffic) -> None:
     if not traffic.zones:
         return
     rows = [
-        [tier_name(one), tier_name(other), f"{count:,}", size_text(count * traffic.replica_bytes)]
+        [tier_name(one), tier_name(other), f"{count:,}", decimal_size_text(count * traffic.replica_bytes)]
         for (one, other), count in sorted(traffic.zones.items(), key=lambda item: -item[1])
     ]
     click.echo("")
@@ -141,7 +141,7 @@ def _print_flows(traffic: Traffic, show_all: bool) -> None:
             f"{flow.coming:,}",
             f"{flow.going:,}",
             f"{flow.after:,}",
-            size_text((flow.coming + flow.going) * traffic.replica_bytes),
+            decimal_size_text((flow.coming + flow.going) * traffic.replica_bytes),
         ]
         for flow in shown
     ]
@@ -245,7 +245,7 @@ def _survivors_json(loss: Loss) -> list[dict[str, Any]]:
 def _print_loss(loss: Loss, lost: list[Device], ring: Ring, replica_bytes: float | None, list_all: bool) -> None:
     share = 100.0 / ring.part_count
     held = int(ring.table[ring.table != NO_DEVICE].size) - int(loss.counts.sum())
-    size = "" if replica_bytes is None else f", {size_text(held * replica_bytes)}"
+    size = "" if replica_bytes is None else f", {decimal_size_text(held * replica_bytes)}"
     click.echo(f"Without {count_text(len(lost), 'device')} ({held:,} replicas{size}):")
     rows = [
         ["keep all replicas", f"{loss.untouched:,}", f"{share * loss.untouched:.2f}", "nothing happens"],
@@ -274,7 +274,7 @@ def _print_loss(loss: Loss, lost: list[Device], ring: Ring, replica_bytes: float
         click.echo(f"The survivors can't make up for it: {loss.obstacle}")
     else:
         assert loss.quality is not None
-        size = "" if replica_bytes is None else f" ({size_text(loss.repairs * replica_bytes)})"
+        size = "" if replica_bytes is None else f" ({decimal_size_text(loss.repairs * replica_bytes)})"
         click.echo(
             f"To make up for it {count_text(loss.repairs, 'replica')} are made again or moved{size}; then balance is "
             f"{loss.quality.balance:.2f}, dispersion {loss.quality.dispersion:.2f}."
@@ -291,7 +291,7 @@ def _print_survivors(loss: Loss, design: Design, replica_bytes: float | None, cl
         name = str(by_id.get(entry["id"], "")) + (" (down)" if entry["id"] in cluster.down else "")
         row = [entry["id"], name, f"{now:,}", after, growth]
         if replica_bytes is not None:
-            row.append("" if then is None else size_text(then * replica_bytes))
+            row.append("" if then is None else decimal_size_text(then * replica_bytes))
         rows.append(row)
     columns = ("id", "survivor", "now", "after repair", "%", "carries")
     print_table(columns if replica_bytes is not None else columns[:-1], rows, left=("survivor",))

@@ -32,7 +32,7 @@ from ringstead.api.console.frame.view import (
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core.call import Call
 from ringstead.api.identity.projects import require_no_resources
-from ringstead.settings.figures import size_text
+from ringstead.settings.sizes import size_text
 from scheduler.service.quotas import SetQuota
 
 routes = Routes()

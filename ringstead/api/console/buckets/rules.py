@@ -21,7 +21,8 @@ from ringstead.api.console.buckets.bucket import bucket_of, client_of
 from ringstead.api.console.frame.routes import MEMBER, SIGNED_IN, Routes
 from ringstead.api.console.frame.view import Badge, Button, Done, Field, Form, Page, Refused, Table
 from ringstead.api.console.frame.visit import Visit
-from ringstead.api.console.text_lists import exact_size, pairs, pairs_field
+from ringstead.api.console.text_lists import pairs, pairs_field
+from ringstead.settings.sizes import exact_size
 
 routes = Routes()
 

@@ -19,8 +19,8 @@ from ringstead.api.console.buckets.website import website_facts
 from ringstead.api.console.frame.routes import MEMBER, SIGNED_IN, Routes
 from ringstead.api.console.frame.view import Badge, Beside, Cell, Done, Facts, Field, Form, Link, Meter, Page
 from ringstead.api.console.frame.visit import Visit
-from ringstead.api.console.text_lists import exact_size, pairs, pairs_field
-from ringstead.settings.figures import size_text
+from ringstead.api.console.text_lists import pairs, pairs_field
+from ringstead.settings.sizes import exact_size, size_text
 
 routes = Routes()
 

@@ -26,7 +26,8 @@ from ringstead.api.console.frame.view import (
     url,
 )
 from ringstead.api.console.frame.visit import Visit
-from ringstead.settings.figures import age_text, size_text
+from ringstead.settings.figures import age_text
+from ringstead.settings.sizes import size_text
 from scheduler.records.backups import BackupRecord, BackupState, SourceKind
 from scheduler.service import backups
 from scheduler.service.tasks import ListTasks

@@ -7,7 +7,7 @@ from typing import Final
 
 from ringstead.api.console.frame.view import Block, Facts, Meter, Notice
 from ringstead.api.console.frame.visit import Visit
-from ringstead.settings.figures import size_text
+from ringstead.settings.sizes import size_text
 from scheduler.service.errors import ServiceError
 from scheduler.service.previews import Preview
 from scheduler.service.quotas import ShowQuota

@@ -12,7 +12,7 @@ from typing import Any, Final, Protocol, TypeVar
 
 from ringstead.api.console.frame.view import Badge, Block, Button, Cell, Field, Link, Meter, Refused, Table, Time, Tone
 from ringstead.api.console.frame.visit import Visit
-from ringstead.settings.figures import size_text
+from ringstead.settings.sizes import size_text
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.holds import is_held
 from scheduler.records.types import Firmware, ImageState, TaskRecord, TaskState, VolumeState

@@ -30,7 +30,8 @@ from ringstead.api.console.frame.view import (
     url,
 )
 from ringstead.api.console.frame.visit import Visit
-from ringstead.api.console.text_lists import exact_size, pairs, pairs_field, words
+from ringstead.api.console.text_lists import pairs, pairs_field, words
+from ringstead.settings.sizes import exact_size
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.volume_operations import Notes

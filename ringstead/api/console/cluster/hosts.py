@@ -20,7 +20,7 @@ from ringstead.api.console.frame.view import (
     Table,
 )
 from ringstead.api.console.frame.visit import Visit
-from ringstead.settings.figures import size_text
+from ringstead.settings.sizes import size_text
 from scheduler.service.hosts import DisableHost, EnableHost, EvacuateHost, HostDetails, ListHosts, Rebalance, SetHost
 from scheduler.service.pools import AddPool, ListPools, Reconcile, Reconciled, RemovePool
 

@@ -41,7 +41,8 @@ from ringstead.api.console.frame.view import (
     Time,
 )
 from ringstead.api.console.frame.visit import Visit
-from ringstead.settings.figures import age_text, size_text
+from ringstead.settings.figures import age_text
+from ringstead.settings.sizes import size_text
 from scheduler.lifecycle.holds import is_held
 from scheduler.records.types import ServerRecord
 from scheduler.service.backups import ShowProtection

@@ -43,7 +43,8 @@ from ringstead.rings.change import Progress, now_us, progress
 from ringstead.rings.files import RingFiles
 from ringstead.rings.in_force import load_generations
 from ringstead.rings.progress_text import DEFAULT_RATES, progress_text
-from ringstead.settings.figures import age_text, size_text
+from ringstead.settings.figures import age_text
+from ringstead.settings.sizes import size_text
 
 routes = Routes()
 

@@ -23,7 +23,7 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core.backend import Backend
 from ringstead.errors import ClusterDown
 from ringstead.processes.control import ask, control_path
-from ringstead.settings.figures import size_text
+from ringstead.settings.sizes import size_text
 from storage_node.wire.operations import Statistics
 
 FRESH_S: Final = 1.0

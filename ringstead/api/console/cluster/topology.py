@@ -37,7 +37,7 @@ from ringstead.api.console.frame.view import (
     Tile,
 )
 from ringstead.api.console.frame.visit import Visit
-from ringstead.settings.figures import size_text
+from ringstead.settings.sizes import size_text
 from scheduler.service.errors import ServiceError
 from scheduler.service.hosts import DrainZone, EnableZone, HostDetails, ListHosts, ShowZone, ZoneDetails
 

@@ -9,10 +9,10 @@ from typing import Final
 from urllib.parse import parse_qsl
 
 from ringstead.api.console.frame.view import Refused
+from ringstead.settings.sizes import Base, parse_size
 
 FIELDS_MAX: Final = 12_000
 """Enough for the 10,000 parts of an upload."""
-_SIZE: Final = re.compile(r"([0-9]{1,18}(?:\.[0-9]{1,9})?)\s*([kmgtp]?)(i?b)?")
 _SIZE_BYTES_MAX: Final = 1 << 62
 
 
@@ -89,14 +89,12 @@ class Inputs:
 
     def size_bytes(self, name: str, default: int | None = None) -> int:
         """A size with a unit, in powers of 1024. A bare number is refused: nobody means 20 bytes by `20`."""
-        text = self.text(name, "").lower()
+        text = self.text(name, "")
         if not text and default is not None:
             return default
-        match = _SIZE.fullmatch(text)
-        if match is not None and (match[2] or match[3] or not float(match[1])):
-            size = int(float(match[1]) * 1024 ** ("", *"kmgtp").index(match[2]))
-            if size <= _SIZE_BYTES_MAX:
-                return size
+        size = parse_size(text, Base.BINARY)
+        if size is not None and size <= _SIZE_BYTES_MAX and (size == 0 or text[-1].isalpha()):
+            return int(size)
         raise Refused("Enter a size with its unit, such as 512 MiB, 20 GiB or 1.5 TiB.", field=name)
 
 

@@ -22,7 +22,7 @@ from ringstead.api.console.frame.routes import Group, Route
 from ringstead.api.console.frame.tables import text_of, window
 from ringstead.api.console.frame.view import Button, Custom, Page, url
 from ringstead.api.console.frame.visit import Visit
-from ringstead.settings.figures import size_text
+from ringstead.settings.sizes import size_text
 
 _INVISIBLE: Final = re.compile(
     r"[\x00-\x1f\x7f-\x9f\xad\u200b\u200e\u200f\u2028-\u202e\u2060-\u2069\ufeff\ud800-\udfff]"
