@@ -119,6 +119,10 @@ MOVED = {
     "ring.topology_file": "ring.builder.topology_file",
     "ring.what_if": "ring.builder.what_if",
     "ring.wide_domain": "ring.builder.wide_domain",
+    "ringstead.services.controller.backup_api": "ringstead.services.controller.released",
+    "ringstead.services.controller.messages": "ringstead.services.controller.old_messages.reading",
+    "ringstead.services.controller.network_api": "ringstead.services.controller.released",
+    "ringstead.services.controller.storage_api": "ringstead.services.controller.released",
     "ringstead.services.controller.desk": "ringstead.services.controller.released",
     "ringstead.services.controller.pool_desk": "ringstead.services.controller.released",
     "ringstead.services.controller.views": "ringstead.services.controller.released",
@@ -300,6 +304,16 @@ RENAMED = {
     },
     "proxy.store.shared_text": {"Spelled": "proxy.store.shared_text.InternedText"},
     "replicator.daemons.reaper": {"Graves": "replicator.daemons.reaper.DeletedAccounts"},
+    "ringstead.services.controller.control_api": {
+        "DEFAULT_PROJECT": "ringstead.services.controller.old_messages.reading.DEFAULT_PROJECT",
+        "QUOTA_FIELDS": "ringstead.services.controller.old_messages.compute.QUOTA_FIELDS",
+        "disk_bytes": "ringstead.services.controller.old_messages.compute.disk_bytes",
+        "firmware": "ringstead.services.controller.old_messages.compute.firmware",
+        "first_boot": "ringstead.services.controller.old_messages.compute.first_boot",
+        "labels": "ringstead.services.controller.old_messages.compute.labels",
+        "new_server": "ringstead.services.controller.old_messages.compute.new_server",
+        "new_volume": "ringstead.services.controller.old_messages.compute.new_volume",
+    },
     "ringstead.services.daemons.control": {"Desk": "ringstead.services.daemons.control.DaemonControl"},
     "ringstead.services.daemons.store_daemons": {
         "StoreGraves": "ringstead.services.daemons.store_daemons.StoreDeletedAccounts"

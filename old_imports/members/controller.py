@@ -10,9 +10,11 @@ from dataclasses import dataclass
 from typing import Any, ClassVar, Final
 
 from old_imports.members import extension
-from ringstead.processes.control import Answer, Operation
+from ringstead.processes.control import Answer
 from ringstead.services.controller import control_api
-from ringstead.services.controller.messages import Message
+from ringstead.services.controller.answers import WRITERS
+from ringstead.services.controller.old_messages.reading import Message
+from ringstead.services.controller.old_messages.table import READERS
 from ringstead.services.controller.released import CloudDesk, ServerDesk
 from scheduler.records.types import PoolRecord
 from scheduler.service.errors import ServiceError
@@ -35,13 +37,6 @@ _OF_CLOUD_DESK: Final = {
     "quota": "show set",
     "": "reconcile statistics",
 }
-_TABLES: Final = (
-    control_api._servers_and_groups,
-    control_api._volumes,
-    control_api._images_and_flavors,
-    control_api._pools_and_hosts,
-    control_api._zones_and_the_rest,
-)
 
 
 async def _ask(cloud: CloudService, request: Request[Any]) -> Any:
@@ -53,14 +48,8 @@ async def _ask(cloud: CloudService, request: Request[Any]) -> Any:
 
 def _method(name: str) -> Callable[[ServerDesk | CloudDesk, Message], Awaitable[Answer]]:
     async def method(self: ServerDesk | CloudDesk, request: Message) -> Answer:
-        def serve(read: Callable[[Message], Request[Any]], write: Callable[[Any], Answer]) -> Operation:
-            async def operation(message: Message) -> Answer:
-                return write(await _ask(self._cloud, read(message)))
-
-            return operation
-
-        operations = {key: operation for table in _TABLES for key, operation in table(serve).items()}
-        return await operations[name](request)
+        asked = READERS[name](request)
+        return WRITERS[type(asked)](await _ask(self._cloud, asked))
 
     method.__doc__ = f"The operation {name}. Raises SchedulerError, HypervisorError."
     return method

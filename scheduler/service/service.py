@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
-from typing import ClassVar, Generic, Protocol, TypeVar
+from typing import ClassVar, Final, Generic, Protocol, TypeVar
 
 from scheduler.drivers.hypervisor import Hypervisor
 from scheduler.images.library import ImageLibrary
@@ -31,6 +31,9 @@ from scheduler.service.errors import ErrorKind, ServiceError, explain
 
 A = TypeVar("A", covariant=True)
 """What a request is answered with: a frozen value, or a tuple of them."""
+
+DEFAULT_PROJECT: Final = "default"
+"""Owns what an operator creates without naming a project."""
 
 
 @dataclass(frozen=True, slots=True)

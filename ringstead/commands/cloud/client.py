@@ -1,8 +1,10 @@
 """How the commands for servers and volumes reach a controller, wait for what takes long, and print.
 
-A command asks the controller at its control socket. What takes long comes back as a task; with `--wait` the command
-stays and shows how far it is: a line that is rewritten on a terminal, a line a stage elsewhere. Whoever does not wait
-gets the task's number.
+A command builds a request of `scheduler.service` and sends it to the controller's socket. It imports the request's class
+when it runs, because the service's modules take longer to import than all the rest and `--help` doesn't need them.
+
+What takes long comes back as a task; with `--wait` the command stays and shows how far it is: a line that is rewritten on
+a terminal, a line a stage elsewhere. Whoever does not wait gets the task's number.
 
 A controller that is just starting is given a moment: `ringstead up` has the object store ready before it.
 """
@@ -15,7 +17,7 @@ import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
@@ -27,6 +29,10 @@ from ringstead.errors import ClusterDown, RingsteadError, UsageError
 from ringstead.processes.control import ask, control_path
 from ringstead.settings.sizes import short_size_text
 
+if TYPE_CHECKING:
+    from scheduler.service.service import Request
+
+A = TypeVar("A")
 F = TypeVar("F", bound=Callable[..., Any])
 
 CONTROLLER: Final = "controller"
@@ -52,11 +58,26 @@ class Controller:
         self._config = config
         self._path: Path | None = None
 
+    def send(self, request: Request[Any]) -> dict[str, Any]:
+        """The answer as the JSON that `--json` prints. Raises RingsteadError with what the controller refuses."""
+        from ringstead.services.controller import wire
+
+        return self.ask(wire.OPERATION, **wire.encode_request(request))
+
+    def call(self, request: Request[A]) -> A:
+        """The answer as `CloudService.ask` gives it. Raises RingsteadError with what the controller refuses."""
+        from ringstead.services.controller import wire
+
+        answer = self.ask(wire.OPERATION, typed=True, **wire.encode_request(request))
+        return wire.decode_answer(request, answer["answer"])
+
     def ask(self, operation: str, **arguments: Any) -> dict[str, Any]:
-        """What it answers. Raises RingsteadError with what it refuses."""
+        """The answer to an operation of the socket. Raises RingsteadError with what the controller refuses."""
         answer = self._ask(operation, arguments)
         if str(answer.get("error")).startswith("no such operation"):
             raise OldController("the controller runs an earlier release that can't do this; restart it")
+        if answer.get("unknown"):
+            raise OldController(f"{answer['error']}: it runs an earlier release; restart it")
         if "error" in answer:
             error = UsageError if answer.get("code") == 2 else RingsteadError
             raise error(str(answer["error"]))
@@ -167,6 +188,28 @@ def project_option(function: F) -> F:
     return click.option(
         "--project", envvar="RINGSTEAD_PROJECT", metavar="NAME", help="Whose it is.  [default, or $RINGSTEAD_PROJECT]"
     )(function)
+
+
+def owner_option(function: F) -> F:
+    """`--project NAME` for a request that needs a project. Operators are logged in to the service's default project."""
+    return click.option(
+        "--project",
+        envvar="RINGSTEAD_PROJECT",
+        metavar="NAME",
+        callback=_owner,
+        help="Whose it is.  [default, or $RINGSTEAD_PROJECT]",
+    )(function)
+
+
+def _owner(_context: click.Context, _option: click.Parameter, project: str | None) -> str:
+    from scheduler.service.service import DEFAULT_PROJECT
+
+    return project or DEFAULT_PROJECT
+
+
+def given(**options: Any) -> dict[str, Any]:
+    """Options as fields of a request. Those that were left out are dropped, so that the request's defaults apply."""
+    return {name: value for name, value in options.items() if value is not None}
 
 
 def storage_option(function: F) -> F:

@@ -1,26 +1,53 @@
 """What the cloud service answers, as the JSON of the control socket and of `--json`: names beside ids, and no secrets.
 
-Tables for people are made from the same JSON, so a program sees whatever a person sees.
+Tables for people are made from the same JSON, so a program sees whatever a person sees. `WRITERS` has the
+requests whose JSON is released. Any other request needs no entry: its answer is sent as it is (`wire.py`).
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from dataclasses import asdict
 from enum import Enum
-from typing import Any
+from typing import Any, Final
 
 from ringstead.processes.control import Answer
 from scheduler.lifecycle.holds import is_held
 from scheduler.lifecycle.machine import MACHINES, REFUSALS
 from scheduler.records.templates import data_images
 from scheduler.records.types import ImageRecord, SnapshotRecord, TaskRecord
+from scheduler.service import (
+    adoption,
+    backups,
+    changes,
+    consoles,
+    hosts,
+    images,
+    key_pairs,
+    network_quotas,
+    networks,
+    pools,
+    projects,
+    quotas,
+    routers,
+    security_groups,
+    servers,
+    tasks,
+    usage,
+    volume_types,
+    volumes,
+)
 from scheduler.service.hosts import Drain, Levelling, SwitchedHost, ZoneDetails
 from scheduler.service.images import ImageDetails, ImageWork
 from scheduler.service.pools import PoolDetails, Reconciled
 from scheduler.service.quotas import Statistics
 from scheduler.service.server_details import ServerDetails
 from scheduler.service.servers import GroupDetails, PlacementReport, ServerWork
+from scheduler.service.service import Request
 from scheduler.service.volumes import VolumeDetails, VolumeWork
+
+Writer = Callable[[Any], Answer]
+Writers = Mapping[type[Request[Any]], Writer]
 
 
 def plain(record: Any) -> Answer:
@@ -98,6 +125,12 @@ def server_work(work: ServerWork) -> Answer:
     return answer
 
 
+def console_token(local_url: str, public_url: str, made: consoles.ConsoleToken) -> Answer:
+    """A token as URLs of the console endpoint."""
+    query = f"?token={made.token}"
+    return {"url": public_url + query, "local_url": local_url + query, "expires_s": made.expires_s}
+
+
 def volume(details: VolumeDetails) -> Answer:
     """A volume with the names of where it is and what has it."""
     return {
@@ -131,17 +164,17 @@ def group(details: GroupDetails) -> Answer:
 
 def placement(report: PlacementReport) -> Answer:
     """Where a server would go, and why not elsewhere."""
-    found, hosts = report.placement, report.hosts
+    found, by_id = report.placement, report.hosts
     return {
-        "chosen": None if found is None else hosts[found.chosen.host_id].name,
+        "chosen": None if found is None else by_id[found.chosen.host_id].name,
         "chosen_id": None if found is None else found.chosen.host_id,
         "disks": [] if found is None else [{"id": disk.disk_id, "sr": disk.sr_id} for disk in found.chosen.disks],
-        "alternates": [] if found is None else [hosts[each.host_id].name for each in found.alternates],
+        "alternates": [] if found is None else [by_id[each.host_id].name for each in found.alternates],
         "hosts": [
             {
-                "host": hosts[verdict.host_id].name,
+                "host": by_id[verdict.host_id].name,
                 "host_id": verdict.host_id,
-                "zone": "r{}z{}".format(*hosts[verdict.host_id].zone),
+                "zone": "r{}z{}".format(*by_id[verdict.host_id].zone),
                 "verdict": verdict.kind,
                 "reason": verdict.reason,
                 "score": verdict.score,
@@ -263,3 +296,143 @@ def statistics(found: Statistics) -> Answer:
         "pool_problems": dict(found.pool_problems),
         "mark_refusals": dict(found.mark_refusals),
     }
+
+
+# ----------------------------------------------------------------------------------------------------- networks, backups
+
+
+def _flat(details: Any) -> Answer:
+    """The fields of a record beside those of its details."""
+    return plain(details.record) | {k: value for k, value in asdict(details).items() if k not in ("record", "task_id")}
+
+
+def _network(details: networks.NetworkDetails) -> Answer:
+    return {**_flat(details), "subnets": [_flat(each) for each in details.subnets]}
+
+
+def _network_work(details: networks.NetworkDetails) -> Answer:
+    return {"network": _network(details), "task": details.task_id}
+
+
+def _card_work(card: networks.CardWork) -> Answer:
+    return {"server": server(card.server), "task": card.task_id, "mac": card.mac}
+
+
+def _security_group(details: security_groups.SecurityGroupDetails) -> Answer:
+    return {**_flat(details), "rules": [_flat(each) for each in details.rules]}
+
+
+def _router(details: routers.RouterDetails) -> Answer:
+    return {**_flat(details), "state": "pending" if details.problem else "active"}
+
+
+def _router_work(work: routers.RouterWork) -> Answer:
+    return {"router": plain(work.record), "task": work.task_id}
+
+
+def _floating(details: routers.FloatingIpDetails) -> Answer:
+    return {**_flat(details), "state": "detached" if not details.server else "pending" if details.problem else "active"}
+
+
+def _backup_work(work: backups.BackupWork) -> Answer:
+    return {"backup": plain(work.backup), "task": work.task_id}
+
+
+def _schedule(details: backups.ScheduleDetails) -> Answer:
+    return {**plain(details.record), "covers": list(details.covers), "next_s": details.next_s}
+
+
+# -------------------------------------------------------------------------------------------------------------- by request
+
+
+def _one(noun: str, write: Callable[[Any], object] = plain) -> Writer:
+    return lambda found: {noun: write(found)}
+
+
+def _many(noun: str, write: Writer = plain) -> Writer:
+    return lambda found: {noun: [write(each) for each in found]}
+
+
+def _all(write: Writer, *requests: type[Request[Any]]) -> Writers:
+    return dict.fromkeys(requests, write)
+
+
+WRITERS: Final[Writers] = {
+    **_all(server_work, servers.CreateServer, servers.DeleteServer, servers.SwitchServer, servers.MigrateServer),
+    **_all(server_work, servers.SnapshotServer, servers.DeleteServerSnapshot, servers.RevertServer),
+    **_all(server_work, servers.AdoptServer, adoption.AdoptVm, adoption.DisownServer),
+    **_all(server_work, changes.ResizeServer, changes.RenameServer, changes.RebuildServer),
+    **_all(server_work, changes.RescueServer, changes.UnrescueServer, changes.EjectIso),
+    servers.ExplainPlacement: placement,
+    servers.ListServers: _many("servers", server),
+    servers.ShowServer: shown_server,
+    servers.SetServer: _one("server", server),
+    servers.FindConsole: _one("url", str),
+    **_all(_one("group"), servers.CreateGroup, servers.DeleteGroup),
+    servers.ListGroups: _many("groups", group),
+    **_all(_one("keypair"), key_pairs.CreateKeyPair, key_pairs.ShowKeyPair, key_pairs.DeleteKeyPair),
+    key_pairs.ListKeyPairs: _many("keypairs"),
+    # Volumes, images and flavors.
+    **_all(volume_work, volumes.CreateVolume, volumes.AdoptVolume, volumes.DeleteVolume, volumes.MoveVolume),
+    **_all(volume_work, volumes.AttachVolume, volumes.DetachVolume, volumes.ExtendVolume),
+    **_all(volume_work, volumes.SnapshotVolume, volumes.DeleteVolumeSnapshot),
+    volumes.ListVolumes: _many("volumes", volume),
+    volumes.ShowVolume: _one("volume", volume),
+    **_all(_one("type"), volume_types.SetVolumeType, volume_types.DeleteVolumeType),
+    volume_types.ListVolumeTypes: _many("types"),
+    volume_types.ListStorage: _many("srs"),
+    **_all(_one("image", image), images.RegisterImage, images.DeleteImage),
+    images.ListImages: _many("images", image),
+    images.ShowImage: shown_image,
+    images.CaptureImage: image_work,
+    **_all(_one("flavor"), images.CreateFlavor, images.DeleteFlavor),
+    images.ListFlavors: _many("flavors"),
+    # Backups.
+    **_all(_backup_work, backups.CreateBackup, backups.VerifyBackup, backups.DeleteBackup),
+    backups.ListBackups: _many("backups"),
+    backups.ShowBackup: _one("backup"),
+    backups.ShowProtection: _many("sources"),
+    backups.ScanBackups: lambda scan: {**_many("backups")(scan.found), "problems": list(scan.problems)},
+    **_all(server_work, backups.RestoreNewServer, backups.RestoreIntoServer),
+    **_all(volume_work, backups.RestoreNewVolume, backups.RestoreIntoVolume),
+    **_all(_one("schedule", _schedule), backups.CreateSchedule, backups.SetSchedule, backups.DeleteSchedule),
+    backups.ListSchedules: _many("schedules", _schedule),
+    # Networks.
+    **_all(_network_work, networks.CreateNetwork, networks.ExtendNetwork, networks.DeleteNetwork),
+    networks.ListNetworks: _many("networks", _network),
+    networks.ShowNetwork: _one("network", _network),
+    networks.CreateSubnet: _one("subnet", _flat),
+    networks.ListSubnets: _many("subnets", _flat),
+    networks.DeleteSubnet: _one("subnet"),
+    **_all(_card_work, networks.AddCard, networks.RemoveCard),
+    **_all(_one("security_group"), security_groups.CreateSecurityGroup, security_groups.DeleteSecurityGroup),
+    security_groups.ListSecurityGroups: _many("security_groups", _security_group),
+    security_groups.ShowSecurityGroup: _one("security_group", _security_group),
+    **_all(_one("rule", _flat), security_groups.AddRule, security_groups.RemoveRule),
+    security_groups.ChangeServerGroups: _one("server", lambda found: {"id": found.id, "name": found.name}),
+    **_all(_router_work, routers.CreateRouter, routers.DeleteRouter),
+    **_all(_router_work, routers.AddRouterSubnet, routers.RemoveRouterSubnet),
+    routers.ListRouters: _many("routers", _router),
+    **_all(_one("floating_ip"), routers.CreateFloatingIp, routers.DeleteFloatingIp),
+    **_all(_one("floating_ip"), routers.AttachFloatingIp, routers.DetachFloatingIp),
+    routers.ListFloatingIps: _many("floating_ips", _floating),
+    # Pools, hosts and zones.
+    **_all(_one("pool", pool), pools.AddPool, pools.SetPool, pools.RemovePool),
+    pools.ListPools: _many("pools", pool),
+    pools.Reconcile: reconciled,
+    hosts.ListHosts: _many("hosts", asdict),
+    **_all(switched_host, hosts.DisableHost, hosts.EnableHost),
+    hosts.SetHost: _one("host"),
+    **_all(drain, hosts.EvacuateHost, hosts.DrainZone),
+    hosts.Rebalance: levelling,
+    hosts.ListZones: _many("zones", asdict),
+    hosts.ShowZone: zone,
+    hosts.EnableZone: _one("hosts", list),
+    # Projects and tasks.
+    projects.ClearProject: lambda _: {},
+    **_all(asdict, quotas.ShowQuota, quotas.SetQuota, network_quotas.ShowNetworkQuota, network_quotas.SetNetworkQuota),
+    quotas.ShowStatistics: statistics,
+    usage.ShowUsage: lambda found: {"projects": found.totals()},
+    **_all(awaited_task, tasks.WaitForTask, tasks.RunTask, tasks.DropTask),
+    tasks.ListTasks: _many("tasks", task),
+}

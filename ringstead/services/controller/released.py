@@ -1,18 +1,23 @@
-"""What earlier versions offered in `desk`, `pool_desk` and `views`, for programs that import it: the same names and
-arguments, on top of the cloud service. Nothing here is used by Ringstead itself."""
+"""What earlier versions offered in `desk`, `pool_desk`, `views` and the `*_api` modules, for programs that import it: the
+same names and arguments, on top of the cloud service. Nothing here is used by Ringstead itself."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import Any
 
 from sqlalchemy import Connection
 
 from ringstead.processes.control import Answer, Operation
-from ringstead.services.controller import answers, control_api, messages
+from ringstead.services.controller import answers, control_api, wire
 from ringstead.services.controller.answers import plain
 from ringstead.services.controller.control_api import control_operations, may
-from ringstead.services.controller.messages import Message
+from ringstead.services.controller.old_messages import compute, reading
+from ringstead.services.controller.old_messages.backups import backup_readers
+from ringstead.services.controller.old_messages.networks import network_readers, new_card
+from ringstead.services.controller.old_messages.reading import Message, Reader, Serve
+from ringstead.services.controller.old_messages.storage import storage_readers
 from scheduler.images.library import ImageLibrary
 from scheduler.lifecycle.controller import Controller
 from scheduler.lifecycle.operations import NewServer, check_id, known_zone
@@ -27,7 +32,7 @@ from scheduler.service.server_details import server_details
 from scheduler.service.service import CloudService, Connect
 from scheduler.service.volumes import volume_details
 
-__all__ = ["Connect", "plain"]
+__all__ = ["Connect", "new_card", "plain"]
 
 Request = Message
 View = dict[str, Any]
@@ -49,7 +54,11 @@ class ServerDesk:
     def operations(self) -> dict[str, Operation]:
         """By name."""
         found = control_operations(self._cloud)
-        return {name: operation for name, operation in found.items() if not name.startswith(_OF_CLOUD_DESK)}
+        return {
+            name: operation
+            for name, operation in found.items()
+            if not name.startswith((*_OF_CLOUD_DESK, wire.OPERATION))
+        }
 
 
 class CloudDesk:
@@ -71,7 +80,7 @@ def guarded(operation: Callable[[Request], Awaitable[Answer]]) -> Operation:
 
 def project_of(request: Request) -> str:
     """The project that a request is about."""
-    return messages.project(request)
+    return reading.project(request)
 
 
 def asked_zone(connection: Connection, request: Request, key: str = "zone") -> str:
@@ -81,7 +90,7 @@ def asked_zone(connection: Connection, request: Request, key: str = "zone") -> s
 
 def new_server_of(request: Request) -> NewServer:
     """What a request for a server says. RequestError."""
-    wanted = control_api.new_server(request)
+    wanted = compute.new_server(request)
     check_id(wanted.id)
     return wanted
 
@@ -129,3 +138,29 @@ def plan_view(connection: Connection, plan: MovePlan, host_names: Mapping[str, s
     found = answers.levelling(levelling_of(connection, plan, host_names))
     del found["task"]
     return found
+
+
+# ------------------------------------------------------------------------------------- backup_api, network_api, storage_api
+
+
+def backup_operations(serve: Serve) -> dict[str, Operation]:
+    """By name."""
+    return _served(serve, backup_readers())
+
+
+def network_operations(serve: Serve) -> dict[str, Operation]:
+    """By name."""
+    return _served(serve, network_readers())
+
+
+def storage_operations(serve: Serve) -> dict[str, Operation]:
+    """By name."""
+    return _served(serve, storage_readers())
+
+
+def _served(serve: Serve, readers: Mapping[str, Reader]) -> dict[str, Operation]:
+    async def operation(read: Reader, message: Message) -> Answer:
+        request = read(message)
+        return await serve(lambda _: request, answers.WRITERS[type(request)])(message)
+
+    return {name: control_api.explained(partial(operation, read)) for name, read in readers.items()}

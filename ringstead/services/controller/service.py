@@ -32,7 +32,7 @@ from ringstead.rings.spread import sources_of
 from ringstead.services.controller import topology as cloud_topology
 from ringstead.services.controller.backup_store import StoreBackups
 from ringstead.services.controller.console_proxy import ConsoleProxy
-from ringstead.services.controller.control_api import OPERATOR, console_operations, control_operations
+from ringstead.services.controller.control_api import OPERATOR, console_operations
 from ringstead.services.controller.failover import Failover
 from ringstead.services.controller.images import StoreImages
 from ringstead.settings.cluster_key import copy_file, is_copy, load_cluster_key
@@ -206,7 +206,7 @@ async def _control(
             nursery.start_soon(failover.replicate)
         await nursery.start(controller.run)
         url = await nursery.start(ConsoleProxy(tools).run, config.console_address, config.console_port)
-        operations = control_operations(cloud) | console_operations(cloud, url, config.console_url or url)
+        operations = console_operations(cloud, url, config.console_url or url)
         operations |= failover.operations() if failover else {}
         await nursery.start(serve_control, control_path(config.socket_dir, config.title), operations)
         if config.api_file.exists():

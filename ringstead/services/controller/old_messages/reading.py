@@ -1,17 +1,18 @@
-"""Reading the messages of the controller's socket."""
+"""Reading the fields of an old message."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from ringstead.processes.control import Answer, Operation
+from scheduler.service.service import DEFAULT_PROJECT as DEFAULT_PROJECT
 from scheduler.service.service import Request
 
 Message = Mapping[str, Any]
+Reader = Callable[[Message], Request[Any]]
+"""Makes the request that a message stands for."""
 A = TypeVar("A")
-
-DEFAULT_PROJECT: Final = "default"
 
 
 class Serve(Protocol):

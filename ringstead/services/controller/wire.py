@@ -1,0 +1,177 @@
+"""The cloud service's requests and answers as JSON, for the controller's socket.
+
+Problem: a message that is written and read field by field is a second definition of its request, and the two drift apart.
+
+Idea: the request class is the message. cattrs converts it from its annotations, so a new class or field needs no code here:
+
+    {"do": "request", "type": "DeleteServer", "fields": {"name": "web", "project": "demo"}}
+
+Fields at their default are left out, so a controller refuses a newer client only when it uses a field that the controller
+lacks. Therefore the names of classes and fields, and the defaults, are part of the protocol and must not change.
+
+Invariants: a name from the wire is only looked up in a table, never imported. A value of the wrong type is refused, not
+converted. Errors name fields but never quote values, which may be passwords.
+"""
+
+from __future__ import annotations
+
+import base64
+import importlib
+import pkgutil
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from dataclasses import is_dataclass
+from functools import cache, partial
+from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args, get_origin, get_type_hints
+
+from cattrs import Converter
+from cattrs.errors import ClassValidationError, ForbiddenExtraKeysError, IterableValidationError
+
+if TYPE_CHECKING:
+    from scheduler.service.service import Request
+
+A = TypeVar("A")
+
+OPERATION: Final = "request"
+"""The socket's one operation for all request classes."""
+_LISTS: Final[tuple[object, ...]] = (tuple, Sequence)
+
+
+class BadMessage(Exception):
+    """The client's fault: the message does not describe a request."""
+
+
+class UnknownToController(BadMessage):
+    """The message names a request or field that this release lacks."""
+
+
+class _WrongType(Exception):
+    """A JSON value does not fit its field. The argument says what would."""
+
+
+# ---------------------------------------------------------------------------------------------------------------- requests
+
+
+def encode_request(request: Request[Any]) -> dict[str, Any]:
+    """The arguments of OPERATION."""
+    return {"type": type(request).__name__, "fields": _converter(strict=True).unstructure(request)}
+
+
+def decode_request(message: Mapping[str, Any]) -> Request[Any]:
+    """The request in a message. Raises BadMessage, or what the request's own checks raise."""
+    name, fields = message.get("type"), message.get("fields", {})
+    if not isinstance(name, str) or not isinstance(fields, dict):
+        raise BadMessage("a request needs `type`, the name of its class, and `fields`, an object")
+    if name not in request_classes():
+        raise UnknownToController(f"the controller has no request {name[:80]!r}")
+    try:
+        return _converter(strict=True).structure(fields, request_classes()[name])
+    except ClassValidationError as errors:
+        path, error = next(_causes(errors, name))
+    if isinstance(error, ForbiddenExtraKeysError):
+        raise UnknownToController(f"the controller has no field {min(error.extra_fields)[:80]!r} in {path}")
+    if isinstance(error, KeyError):
+        raise BadMessage(f"{path} is missing")
+    if isinstance(error, _WrongType):
+        raise BadMessage(f"{path} must be {error}")
+    if isinstance(error, TypeError | ValueError | AttributeError | OverflowError):
+        raise BadMessage(f"{path} has a value that it cannot take")
+    raise error
+
+
+@cache
+def request_classes() -> Mapping[str, type[Request[Any]]]:
+    """Every request of `scheduler.service` by its name, except those that carry a function or a stream."""
+    import scheduler.service
+    from scheduler.service.service import Request
+
+    found: dict[str, type[Request[Any]]] = {}
+    for module in pkgutil.walk_packages(scheduler.service.__path__, "scheduler.service."):
+        for name, each in vars(importlib.import_module(module.name)).items():
+            if isinstance(each, type) and issubclass(each, Request) and each.__module__ == module.name:
+                assert name not in found, f"two requests are called {name}"
+                if hasattr(each, "action") and _is_data(each) and _is_data(answer_type(each)):
+                    found[name] = each
+    return found
+
+
+def _is_data(annotation: object) -> bool:
+    if get_origin(annotation) in (Callable, AsyncIterator) or getattr(annotation, "_is_protocol", False):
+        return False
+    parts = get_type_hints(annotation).values() if is_dataclass(annotation) else get_args(annotation)
+    return all(_is_data(part) for part in parts)
+
+
+def _causes(error: Exception, path: str) -> Iterator[tuple[str, Exception]]:
+    """The errors inside one of cattrs' groups, each with the path of its field."""
+    if isinstance(error, ClassValidationError):
+        of_fields, others = error.group_exceptions()
+        inner = [(each, f"{path}.{note.name}") for each, note in of_fields]
+    elif isinstance(error, IterableValidationError):
+        of_items, others = error.group_exceptions()
+        inner = [(each, path) for each, _ in of_items]
+    else:
+        yield path, error
+        return
+    for each, where in [*((each, path) for each in others), *inner]:
+        yield from _causes(each, where)
+
+
+# ----------------------------------------------------------------------------------------------------------------- answers
+
+
+def answer_type(request_class: type[Request[Any]]) -> Any:
+    """What a request is answered with: the `A` of its `Request[A]`."""
+    return get_args(request_class.__orig_bases__[0])[0]  # type: ignore[attr-defined]
+
+
+def encode_answer(request: Request[A], answer: A) -> Any:
+    """An answer with all its fields."""
+    return _converter(strict=False).unstructure(answer, answer_type(type(request)))
+
+
+def decode_answer(request: Request[A], encoded: Any) -> A:
+    """The answer as the service gave it. Fields that this release lacks are ignored."""
+    answer: A = _converter(strict=False).structure(encoded, answer_type(type(request)))
+    return answer
+
+
+# ------------------------------------------------------------------------------------------------------------------ values
+
+
+@cache
+def _converter(*, strict: bool) -> Converter:
+    """The strict one is for requests."""
+    converter = Converter(
+        omit_if_default=strict, forbid_extra_keys=strict, unstruct_collection_overrides={set: list, frozenset: list}
+    )
+    converter.register_unstructure_hook(bytes, lambda data: base64.b64encode(data).decode())
+    converter.register_structure_hook(bytes, lambda text, _: base64.b64decode(text, validate=True))
+    converter.register_structure_hook(type(None), lambda value, _: None)
+    if strict:
+        # By itself cattrs takes null for "None", "false" for True, and a string for the list of its letters.
+        for wanted, kinds, words in (
+            (str, (str,), "a string"),
+            (bool, (bool,), "true or false"),
+            (int, (int,), "a whole number"),
+            (float, (int, float), "a number"),
+        ):
+            check = partial(_checked, kinds, words, lambda value, wanted: wanted(value))
+            converter.register_structure_hook(wanted, check)
+        converter.register_structure_hook_func(
+            lambda annotation: get_origin(annotation) in _LISTS,
+            partial(_checked, (list, tuple), "a list", partial(_items, converter)),
+        )
+    return converter
+
+
+def _items(converter: Converter, values: Sequence[Any], annotation: Any) -> tuple[Any, ...]:
+    kinds = get_args(annotation)
+    if get_origin(annotation) is not tuple or kinds[-1] is Ellipsis:
+        kinds = kinds[:1] * len(values)
+    return tuple(converter.structure(value, kind) for value, kind in zip(values, kinds, strict=True))
+
+
+def _checked(kinds: tuple[type, ...], words: str, convert: Callable[[Any, Any], Any], value: Any, wanted: Any) -> Any:
+    if type(value) not in kinds:
+        raise _WrongType(words)
+    return convert(value, wanted)
