@@ -64,7 +64,8 @@ def resize_server(
         if check_disk_bytes(disk_bytes) < server.disk_bytes:
             raise RequestError(f"the root disk of {server.name} has {server.disk_bytes >> 20:,} MiB and cannot shrink")
         wanted["disk_bytes"] = disk_bytes
-    before = {key: getattr(server, key) for key in wanted if key != "disk_bytes"}
+    before = {"flavor": server.flavor, "memory_mib": server.memory_mib, "vcpus": server.vcpus}
+    before = {**before, "options": dict(server.options)} if flavor_name else {}
     wanted["resized_from"] = before if revertible else {}
     return server, _submit(desk, "resize", server, wanted=wanted, or_hard=or_hard)
 
@@ -98,18 +99,27 @@ def _of_flavor(desk: TransactionContext, server: ServerRecord, name: str) -> dic
     """The fields of a server that a flavor sets. Traits that did not come from its old flavor stay."""
     flavor = store.named(desk.connection, FlavorRecord, name)
     old = next(iter(store.all_of(desk.connection, FlavorRecord, name=server.flavor)), None)
-    options = dict(server.options)
-    for key in ("required_traits", "forbidden_traits", "required_tags"):
-        options[key] = sorted({*options.get(key, ())} - {*getattr(old, key, ())} | {*getattr(flavor, key)})
-    if both := {*options["required_traits"]} & {*options["forbidden_traits"]}:
+    old = old or FlavorRecord("", "", 0, 0, 0)
+    own = server.options
+    options = replace(
+        own,
+        required_traits=_exchanged(own.required_traits, old.required_traits, flavor.required_traits),
+        forbidden_traits=_exchanged(own.forbidden_traits, old.forbidden_traits, flavor.forbidden_traits),
+        required_tags=_exchanged(own.required_tags, old.required_tags, flavor.required_tags),
+    )
+    if both := {*options.required_traits} & {*options.forbidden_traits}:
         raise RequestError(f"trait {min(both)} would be both required and forbidden")
     return {
         "flavor": flavor.name,
         "memory_mib": flavor.memory_mib,
         "vcpus": flavor.vcpus,
         "disk_bytes": server.disk_bytes if server.boots_from_volume else max(server.disk_bytes, flavor.disk_bytes),
-        "options": {key: value for key, value in options.items() if value},
+        "options": dict(options),
     }
+
+
+def _exchanged(present: tuple[str, ...], old: tuple[str, ...], new: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(sorted({*present} - {*old} | {*new}))
 
 
 def rename_server(desk: TransactionContext, name: str, project: str, new_name: str, *, any_name: bool = False) -> Work:

@@ -45,6 +45,7 @@ from scheduler.records.types import (
     ImageState,
     PoolRecord,
     Restart,
+    ServerOptions,
     ServerRecord,
     ServerState,
     SnapshotRecord,
@@ -239,21 +240,21 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
     if origin is not None:
         check_minimums(origin, boot.size_bytes if boot else disk_bytes, flavor.memory_mib)
     group, index = _group(desk, wanted)
-    others: dict[str, Any] = {
-        "same_host_as": [
+    options = ServerOptions(
+        same_host_as=tuple(
             store.named(connection, ServerRecord, name, wanted.project).id for name in wanted.same_host_as
-        ],
-        "different_host_from": [
+        ),
+        different_host_from=tuple(
             store.named(connection, ServerRecord, name, wanted.project).id for name in wanted.different_host_from
-        ],
-        "required_traits": sorted({*flavor.required_traits, *wanted.required_traits}),
-        "forbidden_traits": sorted({*flavor.forbidden_traits, *wanted.forbidden_traits}),
-        "required_tags": list(flavor.required_tags),
-        "boot_volume": boot.name if boot else "",
-        "storage": check_storage(wanted.storage),
-        "data_disk_bytes": [each.disk_bytes for each in data_images(image)] if image else [],
-    }
-    if both := {*others["required_traits"]} & {*others["forbidden_traits"]}:
+        ),
+        required_traits=tuple(sorted({*flavor.required_traits, *wanted.required_traits})),
+        forbidden_traits=tuple(sorted({*flavor.forbidden_traits, *wanted.forbidden_traits})),
+        required_tags=flavor.required_tags,
+        boot_volume=boot.name if boot else "",
+        storage=check_storage(wanted.storage),
+        data_disk_bytes=tuple(each.disk_bytes for each in data_images(image)) if image else (),
+    )
+    if both := {*options.required_traits} & {*options.forbidden_traits}:
         raise RequestError(f"trait {min(both)} is both required and forbidden")
     server = ServerRecord(
         wanted.id or desk.new_id(),
@@ -272,7 +273,7 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
         group_id=group.id if group is not None else "",
         member_index=index,
         network="" if ports.wanted_cards(connection, wanted.project, wanted.network, wanted.cards) else wanted.network,
-        options={key: value for key, value in others.items() if value},
+        options=options,
         firmware=wanted.firmware or (origin.firmware if origin else Firmware.DEFAULT),
         iso=image.name if image and image.is_iso else "",
         description=check_description(wanted.description),
@@ -292,7 +293,7 @@ def _boot_volume(connection: Connection, wanted: NewServer) -> VolumeRecord | No
 def check_own_root(server: ServerRecord, advice: str) -> None:
     """WrongStateForThis for a server that has no root disk of its own."""
     if server.boots_from_volume:
-        raise WrongStateForThis(f"server {server.name} boots from volume {server.options['boot_volume']}: {advice}")
+        raise WrongStateForThis(f"server {server.name} boots from volume {server.options.boot_volume}: {advice}")
 
 
 def create_server(desk: TransactionContext, wanted: NewServer) -> tuple[ServerRecord, TaskRecord]:

@@ -53,9 +53,9 @@ def request_of(
     hosts: Iterable[str] = (),
 ) -> ServerRequest:
     """A server that is to be built; on one of `hosts` where any are named."""
-    storage = str(server.options.get("storage", ""))
+    storage = server.options.storage
     own = Disk(server.disk_id, server.disk_bytes, image_id=server.image_id or None, storage=storage)
-    sizes = enumerate(server.options.get("data_disk_bytes", ()), 1)
+    sizes = enumerate(server.options.data_disk_bytes, 1)
     further = [Disk(data_disk_id(server.disk_id, number), size, storage=storage) for number, size in sizes]
     there = [
         Disk(volume.id, volume.size_bytes, near=Nearness.HOST, volume=True, sr_id=volume.sr_id)
@@ -98,7 +98,7 @@ def move_request_of(
             sr_id=share.sr_id,
             movable=copy_disks,
             image_id=server.image_id or None,
-            storage=str(server.options.get("storage", "")),
+            storage=server.options.storage,
         )
         for share in held.disks
     ]
@@ -160,11 +160,11 @@ def _request(
         Flavor(server.flavor, memory_claim_mib(server.memory_mib, server.vcpus), server.vcpus),
         zone=zone,
         membership=member,
-        same_host_as=tuple(options.get("same_host_as", ())),
-        different_host_from=tuple(options.get("different_host_from", ())),
-        required_traits=frozenset(options.get("required_traits", ())),
-        forbidden_traits=frozenset(options.get("forbidden_traits", ())),
-        required_tags=frozenset(options.get("required_tags", ())),
+        same_host_as=options.same_host_as,
+        different_host_from=options.different_host_from,
+        required_traits=frozenset(options.required_traits),
+        forbidden_traits=frozenset(options.forbidden_traits),
+        required_tags=frozenset(options.required_tags),
         disks=disks,
         image_id=server.image_id or None,
         host_ids=hosts,

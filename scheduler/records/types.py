@@ -17,6 +17,8 @@ from dataclasses import dataclass, field, replace
 from enum import Enum, StrEnum
 from typing import Any
 
+from scheduler.records.json_fields import OMIT_DEFAULT, JsonFields
+
 
 class ServerState(Enum):
     """Where a server is in its life, as people see it."""
@@ -217,6 +219,24 @@ class GroupRecord:
     policy: str
 
 
+@dataclass(frozen=True, kw_only=True, eq=False)
+class ServerOptions(JsonFields):
+    """What placement is told of a server beside its size. Traits and tags include those of its flavor."""
+
+    same_host_as: tuple[str, ...] = field(default=(), metadata=OMIT_DEFAULT)
+    """Ids of servers, as in `different_host_from`."""
+    different_host_from: tuple[str, ...] = field(default=(), metadata=OMIT_DEFAULT)
+    required_traits: tuple[str, ...] = field(default=(), metadata=OMIT_DEFAULT)
+    forbidden_traits: tuple[str, ...] = field(default=(), metadata=OMIT_DEFAULT)
+    required_tags: tuple[str, ...] = field(default=(), metadata=OMIT_DEFAULT)
+    boot_volume: str = field(default="", metadata=OMIT_DEFAULT)
+    """The name that the volume which it boots from had when the server was created."""
+    storage: str = field(default="", metadata=OMIT_DEFAULT)
+    """`local` or `shared` if its own disks must be on that kind of storage."""
+    data_disk_bytes: tuple[int, ...] = field(default=(), metadata=OMIT_DEFAULT)
+    """The sizes of the further disks of its image."""
+
+
 @dataclass(frozen=True, slots=True)
 class ServerRecord:
     """A server. Where it is, is what its claim says; `host_id` and `pool_id` repeat it for lists."""
@@ -241,8 +261,7 @@ class ServerRecord:
     host_id: str = ""
     network: str = ""
     fault: str = ""
-    options: Mapping[str, Any] = field(default_factory=dict)
-    """Traits, same and different hosts: what placement is told beside the flavor."""
+    options: ServerOptions = field(default_factory=ServerOptions)
     vm_uuid: str = ""
     """The pool's, of its VM, once it is known. An earlier version recorded none."""
     restart: Restart = Restart.AFTER_FAILURE
@@ -271,10 +290,14 @@ class ServerRecord:
     revision: int = field(default=0, compare=False)
     """Every UPDATE raises it, so that lists read only the servers that changed."""
 
+    def __post_init__(self) -> None:
+        # The database passes JSON, and so do callers of released versions.
+        object.__setattr__(self, "options", ServerOptions.of(self.options))
+
     @property
     def boots_from_volume(self) -> bool:
         """Whether `disk_id` is that of an attached volume, which has a claim of its own and outlives the server."""
-        return bool(self.options.get("boot_volume"))
+        return bool(self.options.boot_volume)
 
 
 @dataclass(frozen=True, slots=True)

@@ -160,7 +160,7 @@ def _for_admins(call: Call, server: ServerSummary) -> Json:
 
 
 def _flavor(record: ServerRecord) -> Json:
-    wanted = (record.options.get(name, ()) for name in ("required_traits", "forbidden_traits", "required_tags"))
+    wanted = (record.options.required_traits, record.options.forbidden_traits, record.options.required_tags)
     return {
         "original_name": record.flavor,
         "vcpus": record.vcpus,

@@ -14,6 +14,7 @@ from typing import Any, Final
 from ringstead.processes.control import Answer
 from scheduler.lifecycle.holds import is_held
 from scheduler.lifecycle.machine import MACHINES, REFUSALS
+from scheduler.records.json_fields import JsonFields
 from scheduler.records.templates import data_images
 from scheduler.records.types import ImageRecord, SnapshotRecord, TaskRecord
 from scheduler.service import (
@@ -53,6 +54,7 @@ Writers = Mapping[type[Request[Any]], Writer]
 def plain(record: Any) -> Answer:
     """A record's fields, enums as their words."""
     values: Answer = asdict(record)
+    values |= {key: dict(value) for key in values if isinstance(value := getattr(record, key), JsonFields)}
     return {key: value.value if isinstance(value, Enum) else value for key, value in values.items()}
 
 

@@ -67,8 +67,8 @@ async def claim_size(job: Job) -> Outcome:
 
 
 def _suits(host: HostFacts, server: ServerRecord) -> bool:
-    required = {*server.options.get("required_traits", ()), *server.options.get("required_tags", ())}
-    forbidden = server.options.get("forbidden_traits", ())
+    required = {*server.options.required_traits, *server.options.required_tags}
+    forbidden = server.options.forbidden_traits
     return server.vcpus <= host.vcpu_count and required <= host.tags and host.tags.isdisjoint(forbidden)
 
 

@@ -30,11 +30,9 @@ from scheduler.networks.ports import NewCard
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.networks import PortRecord, Protection
-from scheduler.records.types import PoolRecord, Restart, ServerRecord, ServerState, TaskRecord, TaskState
+from scheduler.records.types import PoolRecord, Restart, ServerOptions, ServerRecord, ServerState, TaskRecord, TaskState
 
 _FIELDS: Final = ("memory_mib", "vcpus", "flavor", "firmware", "start_order", "tags", "metadata")
-_NOT_RESTORED: Final = ("same_host_as", "different_host_from", "data_disk_bytes", "boot_volume")
-"""Options that name other servers, or disks that a restore arranges differently."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,10 +93,12 @@ def describe(connection: Connection, server: ServerRecord, inventory: PoolInvent
     first_boot = first_boot_of(connection, server)
     has_drive = any(each.disk_id == config_drive_id(server) for each in vm.disks)
     before_drive = takewhile(lambda each: each.disk_id != config_drive_id(server), vm.disks)
+    # These options name other servers, or disks that a restore arranges differently.
+    options = replace(server.options, same_host_as=(), different_host_from=(), data_disk_bytes=(), boot_volume="")
     return {
         "disks_before_drive": sum(is_data_disk(server, each.disk_id) for each in before_drive),
         "fields": {name: getattr(server, name) for name in _FIELDS},
-        "options": {key: value for key, value in server.options.items() if key not in _NOT_RESTORED},
+        "options": dict(options),
         "restart": server.restart.value,
         "cards": [asdict(card) for card in cards.values()],
         "first_boot": {**asdict(first_boot), "user_data": first_boot.user_data.hex()} if has_drive else None,
@@ -128,7 +128,7 @@ def add_server(
         created_s=desk.now_s,
         zone=check_zone(desk, wanted.zone),
         network=plain[0][0] if plain else "",
-        options=saved["options"],
+        options=ServerOptions.of(saved["options"]),
         restart=Restart(saved["restart"]),
         **saved["fields"],
     )
