@@ -153,6 +153,8 @@ class NetworkFacts:
     """Uuids of the hosts with an interface on it; a network that is internal to hosts has none."""
     network_id: str = ""
     """Set where Ringstead created it for a project; no server joins it by default."""
+    has_host_address: bool = False
+    """Whether a host has an IPv4 address on it, for management or storage."""
 
 
 @dataclass(frozen=True, slots=True)

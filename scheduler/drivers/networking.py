@@ -31,11 +31,15 @@ class Flow:
 
 @dataclass(frozen=True, slots=True)
 class Card:
-    """A network card as it should be. It may only send from the addresses in `locked_to`, if there are any."""
+    """A network card as it should be. It may only send from the addresses in `locked_to`, if there are any.
+
+    `address` is the IPv4 address of a card with flows.
+    """
 
     mac: str
     locked_to: tuple[str, ...] = ()
     flows: tuple[Flow, ...] = ()
+    address: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,11 @@ order of flows is, and the rules are refused. Members of a remote group need no 
 
 Each flow for arriving packets has a mirror image for leaving ones, which lets answers pass.
 
+A flow names a MAC or a network, never both and never one switch port. So a guest that changes its MAC matches no flow of
+its card. `network_flows` drop what no card's flow has matched. Nothing can tell a guest from the card whose MAC it takes.
+
 Invariants:
+- All flows rank below xapi's address locks. A flow with a MAC holds on every VLAN, and must not open a locked card there.
 - A packet passes if and only if a rule matches its protocol, remote address and port: the server's port for ingress, the
   remote port for egress.
 - All flows for arriving packets outrank all flows for leaving ones. Two servers on one host share a switch, and the sender's
@@ -20,7 +24,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from ipaddress import IPv4Network, collapse_addresses
@@ -33,11 +37,17 @@ from scheduler.records.networks import Direction, RuleRecord
 ANYWHERE: Final = "0.0.0.0/0"
 FLOWS_MAX: Final = 500
 """For one card, without those for members of remote groups. Each is one call of the plugin before the server starts."""
-ALLOW_PRIORITY: Final = 30_000
-"""Below the switch's default of 32768, so that an operator's own rules win."""
-DROP_PRIORITY: Final = 20_000
-LEAVING_OFFSET: Final = 11_000
-"""Puts the flows for leaving packets below DROP_PRIORITY, but above those of xapi's address locks (up to 8000)."""
+LOCK_PRIORITY_MIN: Final = 4_000
+"""The last flow of an address lock, which drops all else that the card sends (xenopsd, `setup-vif-rules`)."""
+ALLOW_PRIORITY: Final = 3_900
+"""Tiers count down from here, by less than FLOWS_MAX."""
+DROP_PRIORITY: Final = 3_000
+LEAVING_OFFSET: Final = 1_000
+"""Puts the flows for leaving packets below DROP_PRIORITY."""
+NETWORK_PRIORITIES: Final = range(1_000, 1_004)
+"""Those of `network_flows`, below all flows of cards."""
+MULTICAST: Final = "224.0.0.0/3"
+"""Includes the broadcast address 255.255.255.255."""
 
 Senders: TypeAlias = tuple[IPv4Network, ...]
 Service: TypeAlias = tuple[str, int]
@@ -59,6 +69,22 @@ def compile_flows(card: Member, rules: tuple[RuleRecord, ...], peers: tuple[Memb
     arriving = [Flow(DROP_PRIORITY, False, "from", card.mac, ANYWHERE), *_tier_flows(card, rules)]
     arriving += [flow for rule in rules for flow in _direct_flows(card, rule, peers)]
     return tuple(dict.fromkeys(each for flow in arriving for each in (flow, _mirror(flow))))
+
+
+def network_flows(addresses: Collection[str], unfiltered_macs: Collection[str]) -> tuple[Flow, ...]:
+    """The flows that close a network on one host to unknown MACs.
+
+    `addresses` are those of the filtered cards there. Routers and other tools' VMs have `unfiltered_macs`, and must stay
+    reachable. A card's address that gets this far was sent from another MAC, so it does not reach them.
+    """
+    last, receivers, changed_mac, senders = NETWORK_PRIORITIES
+    flows = [Flow(last, False, "to", "", ANYWHERE), Flow(receivers, True, "to", "", MULTICAST)]
+    for mac in sorted(unfiltered_macs):
+        flows += [Flow(receivers, True, "from", mac, ANYWHERE), Flow(senders, True, "to", mac, ANYWHERE)]
+    if unfiltered_macs:
+        blocks = collapse_addresses(map(IPv4Network, addresses))
+        flows += [Flow(changed_mac, False, "from", "", str(block)) for block in blocks]
+    return tuple(flows)
 
 
 def check_enforceable(rules: Iterable[RuleRecord]) -> None:

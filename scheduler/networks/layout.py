@@ -118,7 +118,8 @@ class Layout:
                 return Card(mac, (*own, *(self.translations(server_id) if server_id in self.routers else ())))
             case Protection.SECURITY_GROUPS:
                 rules = tuple(rule for group in port.groups for rule in self.rules.get(group.id, ()))
-                return Card(mac, flows=compile_flows(_member(port), rules, self._peers(port, rules)))
+                member = _member(port)
+                return Card(mac, flows=compile_flows(member, rules, self._peers(port, rules)), address=member.address)
 
     def _peers(self, port: Port, rules: Iterable[RuleRecord]) -> tuple[Member, ...]:
         named = {rule.remote_group_id for rule in rules} - {""}

@@ -191,6 +191,7 @@ async def _check_usable(pools: Pools, network: NetworkRecord) -> None:
             f"no pool has a network {network.pool_network[:80]!r}: create one with --vlan, or give --pool-network one of"
             f" {', '.join(known[:10])}"
         )
+    hosts.check_apart_from_hosts(pools, network)
     unfit: dict[str, str] = {}
     for link in links:
         if network.vlan:

@@ -55,6 +55,19 @@ def pool_network(link: PoolLink, network: NetworkRecord) -> NetworkFacts:
     )
 
 
+def check_apart_from_hosts(pools: Pools, network: NetworkRecord) -> None:
+    """Unenforceable if a new network would have security groups where hosts have addresses."""
+    if network.protection is not Protection.SECURITY_GROUPS or network.vlan:
+        return
+    for link in pools.links.values():
+        if any(each.has_host_address for each in candidates(link, network.pool_network)):
+            raise Unenforceable(
+                f"the hosts of pool {link.record.name} have addresses on {network.pool_network!r}, so it cannot be closed"
+                " to unknown MACs, and a guest that changes its MAC would escape its security groups: use --vlan, or"
+                " --protection anti-spoofing"
+            )
+
+
 async def unfit_in_pool(link: PoolLink, network: NetworkRecord) -> dict[str, str]:
     """The hosts of one pool that cannot take a card on this network: uuid -> reason."""
     hosts = link.inventory.hosts if link.inventory else ()

@@ -19,7 +19,7 @@ from scheduler.xen.pool.facts import mapping, number, refs, text
 from scheduler.xen.pool.picture import Picture
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.guest_tools import once_tools_run
-from scheduler.xen.verbs.traffic import FLOWS, OWNER, Traffic, encode_flows
+from scheduler.xen.verbs.traffic import ADDRESS, FLOWS, OWNER, Traffic, encode_flows
 
 
 def vifs_of(picture: Picture, vm: Record) -> dict[str, tuple[str, Record]]:
@@ -31,9 +31,10 @@ def vifs_of(picture: Picture, vm: Record) -> dict[str, tuple[str, Record]]:
 
 def _fields(server_id: str, card: Card, config: Mapping[str, str]) -> dict[str, Value]:
     """The fields of a VIF that protect it. The addresses come before the lock that needs them."""
-    others = {key: value for key, value in config.items() if key != FLOWS}
+    others = {key: value for key, value in config.items() if key not in (FLOWS, ADDRESS)}
+    filtering = {FLOWS: encode_flows(card.flows), ADDRESS: card.address} if card.flows else {}
     return {
-        "other_config": {**others, OWNER: server_id, **({FLOWS: encode_flows(card.flows)} if card.flows else {})},
+        "other_config": {**others, OWNER: server_id, **filtering},
         "ipv4_allowed": sorted(each for each in card.locked_to if ":" not in each),
         "ipv6_allowed": sorted(each for each in card.locked_to if ":" in each),
         "locking_mode": "locked" if card.locked_to else "network_default",

@@ -160,7 +160,14 @@ def network_facts(picture: Picture, network: Record) -> NetworkFacts:
         bridge=text(network, "bridge"),
         network_id=mapping(network, "other_config").get(NETWORK_TAG, "").rpartition(" ")[2],
         hosts=frozenset(uuid for uuid in hosts if uuid),
+        has_host_address=has_host_address(picture, network),
     )
+
+
+def has_host_address(picture: Picture, network: Record) -> bool:
+    """Whether a host has an IPv4 address on a network, or waits for one from DHCP."""
+    pifs = (picture.record("PIF", ref) for ref in refs(network, "PIFs"))
+    return any(text(pif, "IP") or text(pif, "ip_configuration_mode") in ("DHCP", "Static") for pif in pifs)
 
 
 def _claim(picture: Picture, ref: str) -> Claim:

@@ -10,7 +10,7 @@ A flow without a MAC becomes one entry for each switch port that exists at that 
 `sdncontroller.py`). These flows are sent again whenever the ports change.
 
 Invariants: flows with other cookies are never touched. During a change nothing passes that neither the old nor the new flows
-allow: drops are added first and removed last.
+allow, and cards without a filter are not cut off (`_turn`).
 """
 
 from __future__ import annotations
@@ -22,15 +22,17 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
+from ipaddress import IPv4Address
 from typing import Final
 
 import trio
 
 from scheduler.drivers.hypervisor import HypervisorError, NextHost, Refused
 from scheduler.drivers.networking import Flow
+from scheduler.networks.flows import LOCK_PRIORITY_MIN, NETWORK_PRIORITIES, network_flows
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
-from scheduler.xen.pool.facts import mapping, refs, text, uuid_of
+from scheduler.xen.pool.facts import has_host_address, mapping, refs, text, uuid_of
 from scheduler.xen.pool.picture import Picture
 from scheduler.xen.pool.tags import Record
 
@@ -38,12 +40,13 @@ PLUGIN: Final = "sdncontroller.py"
 OWNER: Final = "ringstead-card-of"
 """In a VIF's `other_config`: the server that it was made for. A clone's VIFs name another server, and do not count."""
 FLOWS: Final = "ringstead-flows"
+ADDRESS: Final = "ringstead-address"
 VERIFY_S: Final = 30.0
 PROBE_KEPT_S: Final = 300.0
 CALL_S_MAX: Final = 20.0
 _ANY_RULE: Final = {"direction": "to", "protocol": "ip", "ipRange": "192.0.2.0", "mac": "02:00:00:00:00:00"}
 """The plugin wants a whole rule even where only the cookie counts."""
-_DUMPED: Final = re.compile(r"cookie=(0x[0-9a-f]{16}),.* actions=(\S+)")
+_DUMPED: Final = re.compile(r"cookie=(0x[0-9a-f]{16}),.*?\bpriority=(\d+)\b.* actions=(\S+)")
 
 
 def encode_flows(flows: tuple[Flow, ...]) -> str:
@@ -63,7 +66,7 @@ def decode_flows(written: str) -> tuple[Flow, ...]:
 
 @dataclass
 class Switch:
-    """What a switch should hold: (bridge, encoded flows) of each card. It is compared again when `ports` changes."""
+    """What a switch should hold: (bridge, encoded flows) of each card and network. A change of `ports` renews it."""
 
     cards: set[tuple[str, str]] = field(default_factory=set)
     ports: set[tuple[str, ...]] = field(default_factory=set)
@@ -72,19 +75,52 @@ class Switch:
 def switches(picture: Picture, cluster: str) -> dict[tuple[str, str], Switch]:
     """By host reference and bridge. A VM on its way to a host counts there already."""
     found: dict[tuple[str, str], Switch] = {}
-    seen = set()
-    for vif in picture.table("VIF").values():
-        config, vm = mapping(vif, "other_config"), picture.record("VM", text(vif, "VM")) or {}
-        if FLOWS not in config or config.get(OWNER) != tags.server_of(vm, cluster) or tags.is_snapshot(vm):
-            continue
-        network = picture.record("network", text(vif, "network")) or {}
-        for host in {text(vm, "resident_on"), text(vm, "scheduled_to_be_resident_on")} & picture.table("host").keys():
+    for network in _filtered_networks(picture):
+        bridge = text(network, "bridge")
+        for host, (filtered, others) in _cards_by_host(picture, network, cluster).items():
+            if not filtered:
+                continue
             switch = found.setdefault((host, _parent_bridge(picture, host, network)), Switch())
-            switch.cards.add((text(network, "bridge"), config[FLOWS]))
-            if (host, text(vif, "network")) not in seen:
-                seen.add((host, text(vif, "network")))
-                switch.ports.update(_ports(picture, host, network))
+            switch.cards.update((bridge, config[FLOWS]) for config in filtered)
+            switch.ports.update(_ports(picture, host, network))
+            if not has_host_address(picture, network):  # a wrong drop there would cut the host off
+                addresses = [config[ADDRESS] for config in filtered if _is_address(config.get(ADDRESS, ""))]
+                switch.cards.add((bridge, encode_flows(network_flows(addresses, others))))
     return found
+
+
+def _filtered_networks(picture: Picture) -> list[Record]:
+    """The networks on which a card carries flows."""
+    used = {text(vif, "network") for vif in picture.table("VIF").values() if FLOWS in mapping(vif, "other_config")}
+    return [network for ref in sorted(used) if (network := picture.record("network", ref)) is not None]
+
+
+def _cards_by_host(
+    picture: Picture, network: Record, cluster: str
+) -> dict[str, tuple[list[Mapping[str, str]], set[str]]]:
+    """For each host: the `other_config` of our filtered cards on a network, and the MACs of all other cards on it."""
+    found: dict[str, tuple[list[Mapping[str, str]], set[str]]] = {}
+    for ref in refs(network, "VIFs"):
+        vif = picture.record("VIF", ref)
+        config, vm = mapping(vif, "other_config"), picture.record("VM", text(vif, "VM"))
+        if vm is None or tags.is_snapshot(vm):
+            continue
+        for host in {text(vm, "resident_on"), text(vm, "scheduled_to_be_resident_on")} & picture.table("host").keys():
+            filtered, others = found.setdefault(host, ([], set()))
+            if FLOWS in config and config.get(OWNER) == tags.server_of(vm, cluster):
+                filtered.append(config)
+            else:
+                others.add(text(vif, "MAC").lower())
+    return found
+
+
+def _is_address(written: str) -> bool:
+    """Cards of earlier versions have none until their next update."""
+    try:
+        IPv4Address(written)
+    except ValueError:
+        return False
+    return True
 
 
 def _parent_bridge(picture: Picture, host: str, network: Record) -> str:
@@ -129,6 +165,20 @@ def _life(host: Record | None) -> tuple[str, ...]:
     return config.get("boot_time", ""), config.get("agent_start_time", "")
 
 
+def _turn(priority: int, allow: bool, *, add: bool) -> tuple[int, int]:
+    """When a flow is added or removed during a change; the lowest turn is first."""
+    if priority >= LOCK_PRIORITY_MIN and not add:
+        # Earlier versions' flows outrank all new ones. Removed from the bottom up, each packet meets one whole set.
+        return 6, priority
+    if priority == NETWORK_PRIORITIES[0] and add:
+        return 3, 0  # the network's last drop, after its exceptions
+    if priority in NETWORK_PRIORITIES and allow and not add:
+        return 5, 0  # the exceptions, after the drop
+    if add:
+        return (2 if allow else 0), 0
+    return (1 if allow else 4), 0
+
+
 class Traffic:
     """The switches of one pool."""
 
@@ -139,6 +189,7 @@ class Traffic:
         self._verified: dict[tuple[str, str], tuple[Switch, float]] = {}
         self._probed: dict[tuple[str, ...], tuple[str, float]] = {}
         self._problems: dict[tuple[str, str], str] = {}
+        self._swept_pifs: set[str] = set()
 
     def problem(self, host: str) -> str:
         """Why a host's flows could not be applied at the last attempt; empty if they could."""
@@ -172,10 +223,12 @@ class Traffic:
         return "that needs XCP-ng with xcp-ng-xapi-plugins 1.16.0 or later"
 
     async def enforce_for(self, vm_ref: str) -> None:
-        """Bring the switches of a VM's host up to date, if the VM has flows. NextHost."""
+        """Bring the switches of a VM's host up to date, if it is on a network with flows. NextHost."""
         picture = self._context.follower.picture
         vifs = (picture.record("VIF", ref) for ref in refs(picture.record("VM", vm_ref), "VIFs"))
-        if any(FLOWS in mapping(vif, "other_config") for vif in vifs):
+        networks = [picture.record("network", text(vif, "network")) for vif in vifs]
+        neighbours = (picture.record("VIF", ref) for network in networks for ref in refs(network, "VIFs"))
+        if any(FLOWS in mapping(vif, "other_config") for vif in neighbours):
             await self.enforce(text((await self._context.now()).record("VM", vm_ref), "resident_on"))
 
     async def enforce(self, only_host: str | None = None) -> None:
@@ -186,6 +239,7 @@ class Traffic:
             return
         picture = await context.now()
         wanted = switches(picture, context.cluster)
+        self._sweep(picture)
         hosts = {ref for ref, host in picture.table("host").items() if context.follower.is_live(ref, host)}
         keys = [key for key in {*wanted, *self._verified} if key[0] in (hosts if only_host is None else {only_host})]
         self._problems = {key: problem for key, problem in self._problems.items() if key in wanted}
@@ -197,6 +251,14 @@ class Traffic:
         for key in keys:
             if key in self._problems and key in wanted:
                 raise NextHost(self._problems[key])
+
+    def _sweep(self, picture: Picture) -> None:
+        """Have each switch of a filtered network compared once. Its cards may have left while no controller ran."""
+        for network in _filtered_networks(picture):
+            for pif in set(refs(network, "PIFs")) - self._swept_pifs:
+                self._swept_pifs.add(pif)
+                host = text(picture.record("PIF", pif), "host")
+                self._verified.setdefault((host, _parent_bridge(picture, host, network)), (Switch(), 0.0))
 
     async def _try(self, key: tuple[str, str], host: Record) -> None:
         async with self._locks[key]:
@@ -215,38 +277,45 @@ class Traffic:
         switch = switches(await self._context.now(), self._context.cluster).get(key, Switch())
         # The plugin refuses a VLAN's bridge that has no port yet. A flow with a MAC does not need that bridge.
         with_ports = {port[0] for port in switch.ports}
+        ports = hashlib.sha256(repr(sorted(switch.ports)).encode()).hexdigest()
         wanted = {
-            self._cookie(bridge, flow): (parent if flow.mac else bridge, flow)
+            self._cookie(bridge, flow, ports): (parent if flow.mac else bridge, flow)
             for bridge, flows in sorted(switch.cards)
             for flow in decode_flows(flows)
             if flow.mac or bridge in with_ports
         }
         same_ports = key in self._verified and self._verified[key][0].ports == switch.ports
         missing = {c: each for c, each in wanted.items() if c not in present or not (each[1].mac or same_ports)}
-        stale = {cookie: allows for cookie, allows in present.items() if cookie not in wanted}
+        steps = [(_turn(flow.priority, flow.allow, add=True), cookie) for cookie, (_, flow) in missing.items()]
+        steps += [(_turn(*present[cookie], add=False), cookie) for cookie in present if cookie not in wanted]
         self._verified[key] = Switch(), 0.0  # if this is interrupted, nothing is known
-        for allow in (False, True):
-            for cookie, (bridge, flow) in missing.items():
-                if flow.allow == allow:
-                    await self._call(host, "add-rule", {**rule_arguments(flow), "bridge": bridge, "cookie": cookie})
-            for cookie, allows in stale.items():
-                if allows != allow:
-                    await self._call(host, "del-rule", {**_ANY_RULE, "bridge": parent, "cookie": cookie})
+        for _, cookie in sorted(steps):
+            if cookie in missing:
+                bridge, flow = missing[cookie]
+                await self._call(host, "add-rule", {**rule_arguments(flow), "bridge": bridge, "cookie": cookie})
+            else:
+                await self._call(host, "del-rule", {**_ANY_RULE, "bridge": parent, "cookie": cookie})
         self._verified[key] = switch, trio.current_time() + VERIFY_S
         if not wanted:
             del self._verified[key]
 
-    def _cookie(self, bridge: str, flow: Flow) -> str:
-        return self._prefix + hashlib.sha256(f"{bridge} {encode_flows((flow,))}".encode()).hexdigest()[:11]
+    def _cookie(self, bridge: str, flow: Flow, ports: str) -> str:
+        """`add-rule` first deletes the flows with its cookie. So a drop for new ports gets a new one, and leaves no gap."""
+        named = f"{bridge} {encode_flows((flow,))}{'' if flow.mac or flow.allow else ports}"
+        return self._prefix + hashlib.sha256(named.encode()).hexdigest()[:11]
 
-    async def _dump(self, host: str, bridge: str) -> dict[str, bool]:
-        """Our cookies in a switch, and whether their flows allow."""
+    async def _dump(self, host: str, bridge: str) -> dict[str, tuple[int, bool]]:
+        """Our cookies in a switch, each with its flows' priority and whether they allow."""
         answer = await self._call(host, "dump-flows", {"bridge": bridge})
         try:
             found = _DUMPED.findall(json.loads(answer)["stdout"])
         except (ValueError, KeyError, TypeError):
             raise Refused(f"{PLUGIN} answers dump-flows with {answer[:60]!r}") from None
-        return {cookie: action != "drop" for cookie, action in found if cookie.startswith(self._prefix)}
+        return {
+            cookie: (int(priority), action != "drop")
+            for cookie, priority, action in found
+            if cookie.startswith(self._prefix)
+        }
 
     async def _call(self, host: str, function: str, arguments: Mapping[str, str]) -> str:
         call = self._context.call

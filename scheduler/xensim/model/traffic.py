@@ -7,7 +7,7 @@ to last puts them back.
 As in the plug-in (xcp-ng/xcp-ng-xapi-plugins, `sdncontroller.py`): arguments are text, the range of addresses is called
 `ipRange`, TCP and UDP need a port, and a rule without `mac` becomes one flow for each port that the network has on the
 host at this moment, so that a VIF plugged later has none. The flows of a VLAN are in the bridge of its interface, and
-only that bridge can be dumped. XenServer has no such plug-in.
+only that bridge can be dumped. XenServer has no such plug-in. `packets.py` says what the flows do to a packet.
 """
 
 from __future__ import annotations
@@ -130,7 +130,7 @@ def _delete(pool: Switches, host: Row, args: Mapping[str, str]) -> str:
 def _dump(pool: Switches, host: Row, args: Mapping[str, str]) -> str:
     network = _network(pool, host, args)
     bridge = network["bridge"]
-    if _switch(pool, host, network) != bridge:
+    if parent_bridge(pool, host, network) != bridge:
         raise _failure(E_SWITCH, f"Error dumping flows: ovs-ofctl: {bridge} is not a bridge or a socket")
     lines = ["OFPST_FLOW reply (OF1.1) (xid=0x2):"]
     lines += [str(flow) for flow in pool.flows.get(host.ref, []) if flow.bridge == bridge]
@@ -196,10 +196,10 @@ def _matches(pool: Switches, host: Row, args: Mapping[str, str]) -> tuple[str, l
                 found += [(f"{protocol},{place},{rest}", owner) for place, owner in ports]
     if not found:
         raise _failure(E_PORTS, f"No ports found for bridge: {network['bridge']}")
-    return _switch(pool, host, network), found
+    return parent_bridge(pool, host, network), found
 
 
-def _switch(pool: Switches, host: Row, network: Row) -> str:
+def parent_bridge(pool: Switches, host: Row, network: Row) -> str:
     """The bridge that holds a network's flows on a host."""
     database = pool.database
     for pif in database.all("PIF", network["PIFs"]):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
-from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +21,7 @@ from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.xensim.dispatch import serve
 from scheduler.xensim.model import traffic
 from scheduler.xensim.model.database import Row
+from scheduler.xensim.model.packets import Packet, passes
 from scheduler.xensim.model.pool import Pool
 from tests.scheduler.served import ServedCloud, served_cloud
 
@@ -73,18 +73,9 @@ def open_ports(cloud: ServedCloud, source: str = "203.0.113.9", mac: str = "02:0
     """The TCP ports of `web` (10.1.0.2) that its host's switch lets a sender reach, from every switch port."""
     pool, vm, [vif] = find(cloud, "web")
     host, network = pool.database.get("host", vm["resident_on"]), pool.database.get("network", vif["network"])
-    addresses = {"nw_src": source, "nw_dst": "10.1.0.2"}
-
-    def passes(place: str, port: int) -> bool:
-        facts = {"ip", "tcp", *place.split(","), f"dl_src={mac}", f"dl_dst={vif['MAC']}", f"tp_dst={port}"}
-        for flow in sorted(pool.flows.get(host.ref, []), key=lambda flow: -int(flow.priority)):
-            rest = [term.partition("=") for term in flow.match.split(",") if term not in facts]
-            if all(key in addresses and ip_address(addresses[key]) in ip_network(cidr) for key, _, cidr in rest):
-                return flow.allow
-        return True
-
-    places = traffic.switch_ports(pool, host, network)
-    return {port for port in (22, 80, 5432) if all(passes(place, port) for place, _ in places)}
+    places = [each for _, each in traffic.switch_ports(pool, host, network)]
+    packets = {port: Packet(mac, source, vif["MAC"], "10.1.0.2", "tcp", 40000, port) for port in (22, 80, 5432)}
+    return {port for port, sent in packets.items() if all(passes(pool, host, network, each, sent) for each in places)}
 
 
 async def until(condition: Callable[[], object]) -> None:

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from scheduler.xensim.model.packets import Packet, passes
 from tests.scheduler.xensim.world import Client, World
 
 RULE = {
@@ -128,3 +129,39 @@ def test_the_flows_of_a_vlan_are_in_the_bridge_of_its_interface(client: Client) 
     assert len(flows(client, host)) == 2
     client("VLAN.destroy", vlan)
     assert list(client.get("host", host, "PIFs")) == [trunk]
+
+
+def sends(client: Client, vm: str, mac: str, address: str) -> bool:
+    """Whether a VM's host forwards a packet with this source."""
+    database = client.pool.database
+    vif = database.get("VIF", client.get("VM", vm, "VIFs")[0])
+    host, network = database.get("host", client.get("VM", vm, "resident_on")), database.get("network", vif["network"])
+    return passes(client.pool, host, network, vif.ref, Packet(mac, address, "02:00:00:00:00:09", "10.0.0.9"))
+
+
+@pytest.mark.parametrize(("priority", "forges"), [("3999", False), ("8001", True)])
+def test_a_flow_with_a_mac_overrides_a_lock_on_another_vlan(client: Client, priority: str, forges: bool) -> None:
+    """If it outranks the lock."""
+    host = client.hosts()[0]
+    (_, allowed), (locked, own) = running(client, host), running(client, host)
+    network, vif = (
+        client("network.create", {"name_label": "a", "other_config": {}}),
+        client.get("VM", locked, "VIFs")[0],
+    )
+    client("VLAN.create", client.get("host", host, "PIFs")[0], "7", network)
+    client("VIF.move", vif, network)
+    client("VIF.set_ipv4_allowed", vif, ["10.0.0.2"])
+    client("VIF.set_locking_mode", vif, "locked")
+    rule = {"bridge": "xenbr0", "direction": "to", "protocol": "ip", "ipRange": "0.0.0.0/0", "allow": "true"}
+    plugin(client, host, "add-rule", **rule, mac=allowed, priority=priority)
+    assert (sends(client, locked, own, "10.0.0.2"), sends(client, locked, own, "10.0.0.3")) == (True, False)
+    assert sends(client, locked, allowed, "10.0.0.3") is forges
+
+
+def test_a_guest_that_changes_its_mac_meets_no_flow_of_its_card(client: Client) -> None:
+    """The switch's last flow lets it pass."""
+    host = client.hosts()[0]
+    vm, mac = running(client, host)
+    rule = {"bridge": "xenbr0", "direction": "to", "protocol": "ip", "ipRange": "0.0.0.0/0", "allow": "false"}
+    plugin(client, host, "add-rule", **rule, mac=mac)
+    assert (sends(client, vm, mac, "10.0.0.2"), sends(client, vm, "02:00:00:00:00:77", "10.0.0.2")) == (False, True)
