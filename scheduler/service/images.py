@@ -203,7 +203,7 @@ class CaptureImage(InProject[ImageWork]):
 
     action: ClassVar[str] = "image.capture"
     server: str
-    format: str
+    format: str = "vhd"
     properties: Mapping[str, str] = field(default_factory=dict)
     public: bool = False
 

@@ -25,7 +25,7 @@ from scheduler.lifecycle.requests import request_of
 from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.networks.layout import Layout, read_layout, read_own_layout
 from scheduler.placement.placement import Placement, Verdict
-from scheduler.placement.request import ServerRequest
+from scheduler.placement.request import Policy, ServerRequest
 from scheduler.placement.resources import Host
 from scheduler.records import store
 from scheduler.records.types import (
@@ -415,7 +415,7 @@ class CreateGroup(InProject[GroupRecord]):
     """A server group."""
 
     action: ClassVar[str] = "group.create"
-    policy: str
+    policy: str = Policy.ANTI_AFFINITY.value
 
     async def perform(self, context: Context) -> GroupRecord:
         return await context.controller.request(

@@ -7,7 +7,13 @@ from typing import Any
 
 import click
 
-from ringstead.commands.cloud.client import Controller, cloud_command, finish, project_option, wait_option
+from ringstead.commands.cloud.client import (
+    Controller,
+    cloud_command,
+    finish,
+    owner_option,
+    wait_option,
+)
 
 
 @click.command()
@@ -18,39 +24,53 @@ from ringstead.commands.cloud.client import Controller, cloud_command, finish, p
     "--address", "addresses", multiple=True, metavar="IP", help="An address that the guest has.  [as it reports]"
 )
 @click.option("--security-group", "security_groups", multiple=True, metavar="NAME", help="Put it into this group.")
-@project_option
+@owner_option
 @wait_option
 @cloud_command
 def adopt(
-    where: str, vm: str, project: str | None, data: Path, config: Path | None, as_json: bool, wait: bool, **more: Any
+    where: str, vm: str, project: str, data: Path, config: Path | None, as_json: bool, wait: bool, **more: Any
 ) -> None:
     """Take over VM, a UUID or name in POOL, with its disks and networks and without a restart.
 
     With a server's name in the place of POOL, that server goes on with VM, such as a copy that another tool has restored.
     `ringstead reconcile` lists what is in the pools.
     """
+    from scheduler.service.adoption import AdoptVm
+    from scheduler.service.servers import AdoptServer
+
     controller = Controller(data, config)
-    pools, servers = controller.ask("pool.list")["pools"], controller.ask("server.list", project=project)["servers"]
-    is_pool = any(where in (pool["name"], pool["id"]) for pool in pools)
-    if any(more.values()) or (is_pool and all(server["name"] != where for server in servers)):
-        answer = controller.ask("server.adopt-vm", pool=where, vm=vm, project=project, **more)
+    if any(more.values()) or _means_pool(controller, where, project):
+        more["name"] = more["name"] or ""
+        answer = controller.send(AdoptVm(project=project, pool=where, vm=vm, **more))
         wait = True  # it is quick, and its notices matter
     else:
-        answer = controller.ask("server.adopt", name=where, vm=vm, project=project)
+        answer = controller.send(AdoptServer(where, project, vm))
         if not as_json and answer["server"]["state"] == "building":
             click.echo(f"note: no pool is called {where}, so that is the new server's name", err=True)
     finish(controller, answer, "server", wait=wait, as_json=as_json)
 
 
+def _means_pool(controller: Controller, where: str, project: str) -> bool:
+    """Which of the command's two forms is meant. A server comes before a pool of its name."""
+    from scheduler.service.pools import ListPools
+    from scheduler.service.servers import ListServers
+
+    if not any(where in (pool["name"], pool["id"]) for pool in controller.send(ListPools())["pools"]):
+        return False
+    return all(server["name"] != where for server in controller.send(ListServers(project))["servers"])
+
+
 @click.command()
 @click.argument("name")
 @click.option("--release-addresses", is_flag=True, help="Free its addresses, although the guest may still use them.")
-@project_option
+@owner_option
 @wait_option
 @cloud_command
 def disown(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
     """Stop managing a server and its volumes. The VM runs on, and nothing is deleted."""
+    from scheduler.service.adoption import DisownServer
+
     controller = Controller(data, config)
-    answer = controller.ask("server.disown", **wanted)
+    answer = controller.send(DisownServer(**wanted))
     gone = {"server": {**answer["server"], "state": "disowned"}}
     finish(controller, answer, "server", wait=wait, as_json=as_json, again=lambda: gone)

@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 import re
 import uuid
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -14,6 +15,8 @@ from ringstead.commands.cloud.client import (
     Controller,
     cloud_command,
     finish,
+    given,
+    owner_option,
     project_option,
     say,
     show_list,
@@ -24,6 +27,10 @@ from ringstead.commands.cloud.client import (
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.control_backup import backup_cluster
 from ringstead.errors import RingsteadError, UsageError
+
+if TYPE_CHECKING:
+    from scheduler.lifecycle.backups.schedules import ScheduleSettings
+    from scheduler.service.service import Request
 
 _UNITS_S: Final = {"w": 7 * 86400, "d": 86400, "h": 3600, "m": 60, "s": 1}
 _WORDS_S: Final = {"hourly": 3600, "daily": 86400, "weekly": 7 * 86400, "never": 0, "0": 0}
@@ -94,13 +101,15 @@ backup.add_command(backup_cluster)
 @click.option("--name", metavar="NAME", help="What the backup is called.  [its source and the time]")
 @click.option("--full", is_flag=True, help="Read whole disks, not only the changed blocks.")
 @_lock_option
-@project_option
+@owner_option
 @wait_option
 @cloud_command
-def create(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
+def create(name: str | None, data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
     """Back up SERVER with its volumes, while it runs."""
+    from scheduler.service.backups import CreateBackup
+
     controller = Controller(data, config)
-    answer = controller.ask("backup.create", id=str(uuid.uuid4()), **wanted)
+    answer = controller.send(CreateBackup(name or "", id=str(uuid.uuid4()), **given(**wanted)))
     finish(controller, answer, "backup", wait=wait, as_json=as_json)
 
 
@@ -110,8 +119,10 @@ def create(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted:
 @cloud_command
 def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
     """List backups, or those of the server or volume SOURCE."""
+    from scheduler.service.backups import ListBackups
+
     show_list(
-        Controller(data, config).ask("backup.list", **where)["backups"],
+        Controller(data, config).send(ListBackups(**given(**where)))["backups"],
         {
             "NAME": "name",
             "PROJECT": "project",
@@ -133,7 +144,9 @@ def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
 @cloud_command
 def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
     """Show a backup."""
-    found = Controller(data, config).ask("backup.show", **which)["backup"]
+    from scheduler.service.backups import ShowBackup
+
+    found = Controller(data, config).send(ShowBackup(**given(**which)))["backup"]
     if as_json:
         click.echo(json.dumps(found))
         return
@@ -161,7 +174,9 @@ def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
 @cloud_command
 def status(age_s_max: int | None, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """Show the age of each server's newest verified backup. Exits with 1 if there is a problem."""
-    rows = Controller(data, config).ask("backup.status", project=project)["sources"]
+    from scheduler.service.backups import ShowProtection
+
+    rows = Controller(data, config).send(ShowProtection(**given(project=project)))["sources"]
     for row in rows:
         if age_s_max and not row["problem"] and (row["age_s"] is None or row["age_s"] > age_s_max):
             row["problem"] = f"no verified backup in the last {duration_text(age_s_max)}"
@@ -182,13 +197,15 @@ def status(age_s_max: int | None, project: str | None, data: Path, config: Path 
 @backup.command()
 @click.argument("name")
 @click.option("--restore", is_flag=True, help="Also restore it to temporary disks, and compare those.")
-@project_option
+@owner_option
 @wait_option
 @cloud_command
 def verify(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
     """Check every block of a backup against its checksum."""
+    from scheduler.service.backups import VerifyBackup
+
     controller = Controller(data, config)
-    finish(controller, controller.ask("backup.verify", **wanted), "backup", wait=wait, as_json=as_json)
+    finish(controller, controller.send(VerifyBackup(**wanted)), "backup", wait=wait, as_json=as_json)
 
 
 @backup.command()
@@ -205,7 +222,7 @@ def verify(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted:
 @click.option("--stopped", is_flag=True, help="Do not start the new server.")
 @click.option("--near", metavar="SERVER", help="Put the new volume where this server's host can reach it.")
 @click.option("--type", metavar="TYPE", help="Of the new volume.")
-@project_option
+@owner_option
 @wait_option
 @cloud_command
 def restore(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
@@ -221,22 +238,38 @@ def restore(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted
     if noun == "volume" and len(wanted["disks"]) > 1:
         raise UsageError("a volume holds one disk: give --disk once")
     controller = Controller(data, config)
-    answer = controller.ask(f"backup.restore-{flag}", id=str(uuid.uuid4()), target=wanted[target], **wanted)
+    answer = controller.send(_restore_request(target, wanted))
     build = answer[noun]["task"]
     if wait and build and build["id"] != answer["task"]:
         controller.follow(build["id"], quiet=as_json)
     finish(controller, answer, noun, wait=wait, as_json=as_json)
 
 
+def _restore_request(target: str, wanted: Mapping[str, Any]) -> Request[Any]:
+    """`target` is a key of `_RESTORE_OPTIONS`."""
+    from scheduler.service.backups import RestoreIntoServer, RestoreIntoVolume, RestoreNewServer, RestoreNewVolume
+
+    which = (wanted["name"], wanted["project"], wanted[target])
+    options = given(**{option: wanted[option] for option in _RESTORE_OPTIONS[target]})
+    disks, disk = wanted["disks"], next(iter(wanted["disks"]), "")
+    if target == "new_server":
+        return RestoreNewServer(*which, disks=disks, id=str(uuid.uuid4()), **options)
+    if target == "new_volume":
+        return RestoreNewVolume(*which, disk=disk, id=str(uuid.uuid4()), **options)
+    return RestoreIntoServer(*which, disks) if target == "into_server" else RestoreIntoVolume(*which, disk)
+
+
 @backup.command()
 @click.argument("name")
-@project_option
+@owner_option
 @wait_option
 @cloud_command
 def delete(data: Path, config: Path | None, as_json: bool, wait: bool, **which: Any) -> None:
     """Delete a backup. No other backup depends on it."""
+    from scheduler.service.backups import DeleteBackup
+
     controller = Controller(data, config)
-    answer = controller.ask("backup.delete", **which)
+    answer = controller.send(DeleteBackup(**which))
     gone = {"backup": {**answer["backup"], "state": "deleted"}}
     finish(controller, answer, "backup", wait=wait, as_json=as_json, again=lambda: gone)
 
@@ -245,7 +278,9 @@ def delete(data: Path, config: Path | None, as_json: bool, wait: bool, **which: 
 @cloud_command
 def scan(data: Path, config: Path | None, as_json: bool) -> None:
     """Find backups in the object store that the controller's database has lost."""
-    answer = Controller(data, config).ask("backup.scan")
+    from scheduler.service.backups import ScanBackups
+
+    answer = Controller(data, config).send(ScanBackups())
     say(answer, f"backups found and recorded: {len(answer['backups'])}", as_json=as_json)
     if answer["problems"]:
         raise RingsteadError("; ".join(answer["problems"]))
@@ -273,12 +308,22 @@ def _schedule_options(function: Any) -> Any:
             "--test-every", "test_every_s", type=Duration(), help="How often to test a restore, or never.  [1w]"
         ),
         click.option("--pause/--resume", "paused", default=None, help="A paused schedule makes and deletes nothing."),
-        project_option,
+        owner_option,
         cloud_command,
     )
     for option in reversed(options):
         function = option(function)
     return function
+
+
+def _settings(options: dict[str, Any]) -> ScheduleSettings:
+    """What `_schedule_options` say. A list that was not given stays, and an empty value empties it."""
+    from scheduler.lifecycle.backups.schedules import ScheduleSettings
+
+    lists = {
+        name: tuple(filter(None, options[name])) if options[name] else None for name in ("servers", "volumes", "tags")
+    }
+    return ScheduleSettings(**options | lists)
 
 
 def _summary(found: dict[str, Any]) -> str:
@@ -288,17 +333,21 @@ def _summary(found: dict[str, Any]) -> str:
 
 @schedule.command(name="create")
 @_schedule_options
-def schedule_create(data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+def schedule_create(name: str, project: str, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
     """Create a schedule. Its first backups begin at once."""
-    answer = Controller(data, config).ask("backup-schedule.create", **wanted)
+    from scheduler.service.backups import CreateSchedule
+
+    answer = Controller(data, config).send(CreateSchedule(name, project, _settings(wanted)))
     say(answer, _summary(answer["schedule"]), as_json=as_json)
 
 
 @schedule.command(name="set")
 @_schedule_options
-def schedule_set(data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+def schedule_set(name: str, project: str, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
     """Change a schedule. --server, --volume and --tag each replace their list; an empty value empties it."""
-    answer = Controller(data, config).ask("backup-schedule.set", **wanted)
+    from scheduler.service.backups import SetSchedule
+
+    answer = Controller(data, config).send(SetSchedule(name, project, _settings(wanted)))
     say(answer, _summary(answer["schedule"]), as_json=as_json)
 
 
@@ -307,9 +356,11 @@ def schedule_set(data: Path, config: Path | None, as_json: bool, **wanted: Any) 
 @cloud_command
 def schedule_list(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """List schedules."""
+    from scheduler.service.backups import ListSchedules
+
     rules = ("last", "daily", "weekly", "monthly")
     show_list(
-        Controller(data, config).ask("backup-schedule.list", project=project)["schedules"],
+        Controller(data, config).send(ListSchedules(**given(project=project)))["schedules"],
         {
             "NAME": "name",
             "PROJECT": "project",
@@ -327,9 +378,11 @@ def schedule_list(project: str | None, data: Path, config: Path | None, as_json:
 
 @schedule.command(name="delete")
 @click.argument("name")
-@project_option
+@owner_option
 @cloud_command
 def schedule_delete(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
     """Delete a schedule. Its backups stay."""
-    answer = Controller(data, config).ask("backup-schedule.delete", **which)
+    from scheduler.service.backups import DeleteSchedule
+
+    answer = Controller(data, config).send(DeleteSchedule(**which))
     say(answer, f"backup schedule {which['name']} is deleted; its backups stay", as_json=as_json)

@@ -3,13 +3,23 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringstead.commands.cloud.client import Controller, cloud_command, finish, project_option, size_text, wait_option
+from ringstead.commands.cloud.client import (
+    Controller,
+    cloud_command,
+    finish,
+    owner_option,
+    size_text,
+    wait_option,
+)
+
+if TYPE_CHECKING:
+    from scheduler.networks.ports import NewCard
 
 network_option = click.option(
     "--network",
@@ -29,11 +39,18 @@ def parse_card(written: str) -> dict[str, Any]:
 
 
 def with_cards(wanted: dict[str, Any]) -> dict[str, Any]:
-    """The options of a new server as the controller takes them. A single name may also be a pool's own network."""
+    """Options with `--network` as `network` or `cards`. A single name may also be a pool's own network."""
     cards = [parse_card(each) for each in wanted["network"]]
     if len(cards) == 1 and "addresses" not in cards[0]:
         return {**wanted, **cards[0]}
     return {**wanted, "network": None, "cards": cards}
+
+
+def new_card(card: Mapping[str, Any]) -> NewCard:
+    """The card that `parse_card` describes."""
+    from scheduler.networks.ports import NewCard
+
+    return NewCard(card["network"], tuple(card.get("addresses", ())))
 
 
 def status_pairs(server: dict[str, Any]) -> Sequence[tuple[str, object]]:
@@ -84,15 +101,18 @@ def nic() -> None:
 @click.argument("name", metavar="SERVER")
 @click.argument("network", metavar="NETWORK[=ADDRESS]")
 @security_group_option
-@project_option
+@owner_option
 @wait_option
 @cloud_command
 def add(network: str, data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
     """Add a network card. Configure its address in the guest afterwards."""
+    from scheduler.service.networks import AddCard
+    from scheduler.service.servers import ShowServer
+
     controller = Controller(data, config)
-    answer = controller.ask("server.nic-add", **parse_card(network), **wanted)
+    answer = controller.send(AddCard(card=new_card(parse_card(network)), **wanted))
     finish(controller, answer, "server", wait=wait, as_json=as_json)
-    for card in () if as_json else controller.ask("server.show", name=answer["server"]["id"])["server"]["cards"]:
+    for card in () if as_json else controller.send(ShowServer(answer["server"]["id"]))["server"]["cards"]:
         if card["mac"] == answer["mac"]:
             click.echo(f"network card {_card_text(card, runs=False)}; configure it in the guest")
 
@@ -100,10 +120,12 @@ def add(network: str, data: Path, config: Path | None, as_json: bool, wait: bool
 @nic.command()
 @click.argument("name", metavar="SERVER")
 @click.argument("card")
-@project_option
+@owner_option
 @wait_option
 @cloud_command
 def remove(data: Path, config: Path | None, as_json: bool, wait: bool, **which: Any) -> None:
     """Remove a network card and free its addresses. CARD is its network, address or MAC."""
+    from scheduler.service.networks import RemoveCard
+
     controller = Controller(data, config)
-    finish(controller, controller.ask("server.nic-remove", **which), "server", wait=wait, as_json=as_json)
+    finish(controller, controller.send(RemoveCard(**which)), "server", wait=wait, as_json=as_json)

@@ -3,13 +3,26 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from ringstead.commands.cloud.client import SIZE, Controller, F, cloud_command, finish, project_option, wait_option
-from ringstead.commands.cloud.first_boot import first_boot_options, with_first_boot
+from ringstead.commands.cloud.client import (
+    SIZE,
+    Controller,
+    F,
+    cloud_command,
+    disk_size,
+    finish,
+    given,
+    owner_option,
+    wait_option,
+)
+from ringstead.commands.cloud.first_boot import first_boot_options, take_first_boot
 from scheduler.records.types import Firmware
+
+if TYPE_CHECKING:
+    from scheduler.service.service import Request
 
 
 def firmware_option(function: F) -> F:
@@ -39,30 +52,33 @@ def _pairs(_context: click.Context, _option: click.Parameter, given: tuple[str, 
 
 
 def _of_server(function: F) -> F:
-    return click.argument("name")(project_option(wait_option(cloud_command(function))))
+    return click.argument("name")(owner_option(wait_option(cloud_command(function))))
 
 
-def _run(operation: str, *, data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
+def _run(request: Request[Any], data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
     controller = Controller(data, config)
-    message = with_first_boot(controller, wanted) if "ssh_keys" in wanted else wanted
-    finish(controller, controller.ask(operation, **message), "server", wait=wait, as_json=as_json)
+    finish(controller, controller.send(request), "server", wait=wait, as_json=as_json)
 
 
 @click.command()
 @click.option("--flavor", metavar="NAME", help="Its new size.")
 @click.option("--disk", "disk_bytes", type=SIZE, metavar="SIZE", help="Its root disk.  [the flavor's, if larger]")
 @_of_server
-def resize(**options: Any) -> None:
+def resize(name: str, project: str, flavor: str | None, disk_bytes: int | None, **options: Any) -> None:
     """Change a server's flavor, or grow its root disk. A running server is shut down and started again."""
-    _run("server.resize", **options)
+    from scheduler.service.changes import ResizeServer
+
+    _run(ResizeServer(name, project, **given(flavor=flavor), disk_bytes=disk_size(disk_bytes)), **options)
 
 
 @click.command()
 @_of_server
 @click.argument("new_name")
-def rename(**options: Any) -> None:
+def rename(name: str, project: str, new_name: str, **options: Any) -> None:
     """Rename a server. Its guest keeps its host name."""
-    _run("server.rename", **options)
+    from scheduler.service.changes import RenameServer
+
+    _run(RenameServer(name, project, new_name), **options)
 
 
 @click.command()
@@ -70,32 +86,42 @@ def rename(**options: Any) -> None:
 @first_boot_options
 @firmware_option
 @_of_server
-def rebuild(**options: Any) -> None:
+def rebuild(name: str, project: str, image: str | None, firmware: str | None, **options: Any) -> None:
     """Reinstall a server. Everything on its root disk is lost; addresses, volumes, keys and user data stay."""
-    _run("server.rebuild", **options)
+    from scheduler.service.changes import RebuildServer
+
+    first_boot = take_first_boot(Controller(options["data"], options["config"]), project, options)
+    _run(RebuildServer(name, project, image or "", first_boot, Firmware(firmware or "")), **options)
 
 
 @click.command()
 @click.option("--image", metavar="NAME", help="Image or ISO.  [the one it was made from]")
 @first_boot_options
 @_of_server
-def rescue(**options: Any) -> None:
+def rescue(name: str, project: str, image: str | None, **options: Any) -> None:
     """Boot a server from a fresh system, with its own disks attached for repair."""
-    _run("server.rescue", **options)
+    from scheduler.service.changes import RescueServer
+
+    first_boot = take_first_boot(Controller(options["data"], options["config"]), project, options)
+    _run(RescueServer(name, project, image or "", first_boot), **options)
 
 
 @click.command()
 @_of_server
-def unrescue(**options: Any) -> None:
+def unrescue(name: str, project: str, **options: Any) -> None:
     """End a rescue: the server boots from its own disk again."""
-    _run("server.unrescue", **options)
+    from scheduler.service.changes import UnrescueServer
+
+    _run(UnrescueServer(name, project), **options)
 
 
 @click.command()
 @_of_server
-def eject(**options: Any) -> None:
+def eject(name: str, project: str, **options: Any) -> None:
     """Take the installation ISO out of a server."""
-    _run("server.eject", **options)
+    from scheduler.service.changes import EjectIso
+
+    _run(EjectIso(name, project), **options)
 
 
 CHANGE_COMMANDS: Final = (resize, rename, rebuild, rescue, unrescue, eject)

@@ -16,8 +16,10 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
+from functools import wraps
+from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import click
 
@@ -28,6 +30,7 @@ from ringstead.commands.sizes import BinarySize as BinarySize
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
 from ringstead.processes.control import ask, control_path
 from ringstead.settings.sizes import short_size_text
+from scheduler.errors import RequestError
 
 if TYPE_CHECKING:
     from scheduler.service.service import Request
@@ -59,10 +62,21 @@ class Controller:
         self._path: Path | None = None
 
     def send(self, request: Request[Any]) -> dict[str, Any]:
-        """The answer as the JSON that `--json` prints. Raises RingsteadError with what the controller refuses."""
+        """The answer as the JSON that `--json` prints. Raises RingsteadError with what the controller refuses.
+
+        A controller of an earlier release gets the old message, if one says all that the request says.
+        """
         from ringstead.services.controller import wire
 
-        return self.ask(wire.OPERATION, **wire.encode_request(request))
+        try:
+            return self.ask(wire.OPERATION, **wire.encode_request(request))
+        except OldController:
+            from ringstead.services.controller.old_messages.writing import old_message
+
+            if (found := old_message(request)) is None:
+                raise
+        operation, arguments = found
+        return self.ask(operation, **arguments)
 
     def call(self, request: Request[A]) -> A:
         """The answer as `CloudService.ask` gives it. Raises RingsteadError with what the controller refuses."""
@@ -131,10 +145,12 @@ class Controller:
     def follow(self, task: int, *, quiet: bool) -> dict[str, Any]:
         """Wait for a task, showing how far it is; its last state. Raises RingsteadError if it failed, or if it cannot go on
         before somebody does something."""
+        from scheduler.service.tasks import WaitForTask
+
         shown, started = "", time.monotonic()
         terminal = sys.stderr.isatty() and not quiet
         while True:
-            state: dict[str, Any] = self.ask("task.wait", task=task, within_s=WAIT_STEP_S)["task"]
+            state: dict[str, Any] = self.send(WaitForTask(task, WAIT_STEP_S))["task"]
             line = _progress_line(state)
             if terminal:
                 click.echo(f"\r\x1b[K{line}  {time.monotonic() - started:.0f} s", nl=False, err=True)
@@ -175,7 +191,15 @@ def _progress_line(task: dict[str, Any]) -> str:
 
 def cloud_command(function: F) -> F:
     """`--data`, `--config`, `--json` for a command on servers and what belongs to them."""
-    return data_option(config_option(json_option(function)))
+
+    @wraps(function)
+    def command(*arguments: Any, **options: Any) -> Any:
+        try:
+            return function(*arguments, **options)
+        except RequestError as error:  # a value that is refused while its request is built
+            raise UsageError(str(error)) from None
+
+    return data_option(config_option(json_option(cast(F, command))))
 
 
 def wait_option(function: F) -> F:
@@ -212,6 +236,13 @@ def given(**options: Any) -> dict[str, Any]:
     return {name: value for name, value in options.items() if value is not None}
 
 
+def disk_size(size_bytes: int | None) -> int:
+    """A size option as a request has it. There 0 means "not given", so a size of 0 is refused here. RequestError."""
+    from scheduler.drivers.limits import check_disk_bytes
+
+    return 0 if size_bytes is None else size_bytes or check_disk_bytes(0)
+
+
 def storage_option(function: F) -> F:
     """`--storage local|shared`."""
     return click.option(
@@ -232,7 +263,7 @@ def finish(
 ) -> None:
     """Print what became of a request: at once, or once its task is done, and then as the thing (`noun`) is by then.
 
-    `again` asks for the thing anew where `NOUN.show` does not.
+    `again` asks for the thing anew where `_show_request` does not.
     """
     task = answer.get("task")
     if "deletes" in answer:
@@ -242,7 +273,7 @@ def finish(
             answer, task = {**answer, noun: {**answer[noun], "state": "deleted"}, "task": state}, None
     if wait and task is not None:
         state = controller.follow(int(task), quiet=as_json)
-        anew = again() if again is not None else controller.ask(f"{noun}.show", name=answer[noun]["id"])
+        anew = again() if again is not None else controller.send(_show_request(noun, answer[noun]["id"]))
         answer = {**answer, **anew, "task": state}
     if as_json:
         click.echo(json.dumps(answer))
@@ -253,6 +284,12 @@ def finish(
         click.echo(f"{noun} {name}: {thing.get('state', 'done')}" if thing else "done")
     else:
         click.echo(f"{noun} {name}: task {task} is at work; --wait waits, `ringstead task wait {task}`, too")
+
+
+def _show_request(noun: str, key: str) -> Request[Any]:
+    """`ShowServer` for a server, and so on. Only that one module of the service is imported."""
+    request: Request[Any] = getattr(import_module(f"scheduler.service.{noun}s"), f"Show{noun.title()}")(key)
+    return request
 
 
 def say(answer: dict[str, Any], text: str, *, as_json: bool) -> None:

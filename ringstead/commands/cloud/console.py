@@ -8,7 +8,12 @@ from pathlib import Path
 
 import click
 
-from ringstead.commands.cloud.client import Controller, cloud_command, project_option, say
+from ringstead.commands.cloud.client import (
+    Controller,
+    cloud_command,
+    owner_option,
+    say,
+)
 from ringstead.errors import UsageError
 
 
@@ -18,24 +23,28 @@ from ringstead.errors import UsageError
 @click.option(
     "--url", "only_url", is_flag=True, help="Print a WebSocket URL for noVNC; it works once, for two minutes."
 )
-@project_option
+@owner_option
 @cloud_command
 def console(
-    name: str, port: int | None, only_url: bool, project: str | None, data: Path, config: Path | None, as_json: bool
+    name: str, port: int | None, only_url: bool, project: str, data: Path, config: Path | None, as_json: bool
 ) -> None:
     """Serve a server's console at a local port for a VNC viewer, until Ctrl-C.
 
     The pool's password is not needed. With --json or in a pipe, and without --port and --url, it only prints the
     console's address in the pool.
     """
+    from scheduler.service.consoles import CreateConsoleToken
+    from scheduler.service.servers import FindConsole
+
     if only_url and port is not None:
         raise UsageError("give --port or --url, not both")
-    ask = partial(Controller(data, config).ask, name=name, project=project)
+    controller = Controller(data, config)
+    new_token = partial(controller.send, CreateConsoleToken(name, project))
     if only_url:
-        answer = ask("server.console-token")
+        answer = new_token()
         say(answer, answer["url"], as_json=as_json)
         return
-    answer = ask("server.console")
+    answer = controller.send(FindConsole(name, project))
     if port is None and (as_json or not sys.stdout.isatty()):  # scripts read this address
         say(answer, answer["url"], as_json=as_json)
         if not as_json:
@@ -46,7 +55,7 @@ def console(
 
     from ringstead.commands.cloud.vnc_port import VncPort
 
-    server = VncPort(lambda: ask("server.console-token")["local_url"], partial(click.echo, err=True))
+    server = VncPort(lambda: new_token()["local_url"], partial(click.echo, err=True))
 
     def ready(port: int) -> None:
         text = f"vncviewer 127.0.0.1::{port}\npassword: {server.password}\nCtrl-C closes the console of {name}"

@@ -5,17 +5,29 @@ Files are read and checked here, so that a message names the file, and a private
 
 from __future__ import annotations
 
-import base64
 import os
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO
 
 import click
 
-from ringstead.commands.cloud.client import Controller, F, cloud_command, project_option, say, show_list
+from old_imports import renamed_in
+from ringstead.commands.cloud.client import (
+    Controller,
+    F,
+    cloud_command,
+    given,
+    owner_option,
+    project_option,
+    say,
+    show_list,
+)
 from ringstead.commands.cloud.when import when_text
 from ringstead.errors import RingsteadError, UsageError
 from scheduler.errors import RequestError
+
+if TYPE_CHECKING:
+    from scheduler.first_boot.servers import FirstBoot
 
 _OPTIONS = (
     click.option(
@@ -39,29 +51,33 @@ def first_boot_options(function: F) -> F:
     return function
 
 
-def with_first_boot(controller: Controller, options: dict[str, Any]) -> dict[str, Any]:
-    """A command's options as a message, with the content of the files that they name. UsageError."""
-    message = dict(options)
-    if given := message.pop("ssh_keys"):
-        pairs = controller.ask("keypair.list", project=options["project"] or "default")["keypairs"]
-        names = {pair[field] for pair in pairs for field in ("name", "id")}
-        message["key_pairs"] = [each for each in given if each in names]
-        message["public_keys"] = [_keys_of(each) for each in given if each not in names]
-    if (file := message.pop("user_data")) is not None:
-        message["user_data"] = base64.b64encode(_user_data(file)).decode()
-    return message
+def take_first_boot(controller: Controller, project: str, options: dict[str, Any]) -> FirstBoot:
+    """Remove `first_boot_options` from a command's options, and read the files that they name. UsageError."""
+    from scheduler.first_boot.servers import FirstBoot
+    from scheduler.service.key_pairs import ListKeyPairs
+
+    ssh_keys, user_data = options.pop("ssh_keys"), options.pop("user_data")
+    # A key pair comes before a file of its name. Only the service knows the pairs, and only this process the files.
+    pairs = controller.send(ListKeyPairs(project))["keypairs"] if ssh_keys else ()
+    names = {pair[field] for pair in pairs for field in ("name", "id")}
+    return FirstBoot(
+        hostname=options.pop("hostname") or "",
+        key_pairs=tuple(each for each in ssh_keys if each in names),
+        public_keys=tuple(_keys_of(each) for each in ssh_keys if each not in names),
+        user_data=b"" if user_data is None else _user_data(user_data),
+    )
 
 
-def _keys_of(given: str) -> str:
+def _keys_of(written: str) -> str:
     """The keys in a file of that name, or in the text itself."""
     try:
-        with open(os.path.expanduser(given), "rb") as file:
+        with open(os.path.expanduser(written), "rb") as file:
             return _keys_in(file)
     except OSError as error:
-        if "AAAA" in given or "\n" in given:  # the base64 of every SSH key begins so
-            return _checked_keys(os.fsencode(given), "--ssh-key")
+        if "AAAA" in written or "\n" in written:  # the base64 of every SSH key begins so
+            return _checked_keys(os.fsencode(written), "--ssh-key")
         raise UsageError(
-            f"--ssh-key {given[:200]!r} is neither a key pair (`ringstead keypair list`) nor a file: {error.strerror}"
+            f"--ssh-key {written[:200]!r} is neither a key pair (`ringstead keypair list`) nor a file: {error.strerror}"
         ) from None
 
 
@@ -96,6 +112,9 @@ def _user_data(file: BinaryIO) -> bytes:
     return data
 
 
+__getattr__ = renamed_in(__name__)
+
+
 @click.group()
 def keypair() -> None:
     """SSH keys for logging in to servers."""
@@ -110,18 +129,20 @@ def keypair() -> None:
     metavar="FILE",
     help="Generate an Ed25519 key, and write its private half to this new file.",
 )
-@project_option
+@owner_option
 @cloud_command
 def create(
     name: str,
     public_key: BinaryIO | None,
     private_key: Path | None,
-    project: str | None,
+    project: str,
     data: Path,
     config: Path | None,
     as_json: bool,
 ) -> None:
     """Store a public key as NAME, for `server create --ssh-key NAME`."""
+    from scheduler.service.key_pairs import CreateKeyPair
+
     if public_key is not None and private_key is None:
         line = _keys_in(public_key)
     elif private_key is not None and public_key is None:
@@ -129,7 +150,7 @@ def create(
     else:
         raise UsageError("give either --public-key FILE to store your key, or --private-key FILE to generate one")
     try:
-        answer = Controller(data, config).ask("keypair.create", name=name, project=project, public_key=line)
+        answer = Controller(data, config).send(CreateKeyPair(name, project, line))
     except RingsteadError:
         if private_key is not None:
             private_key.unlink()
@@ -155,8 +176,10 @@ def _generate(path: Path) -> str:
 @cloud_command
 def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """List key pairs."""
+    from scheduler.service.key_pairs import ListKeyPairs
+
     show_list(
-        Controller(data, config).ask("keypair.list", project=project)["keypairs"],
+        Controller(data, config).send(ListKeyPairs(**given(project=project)))["keypairs"],
         {
             "NAME": "name",
             "PROJECT": "project",
@@ -169,19 +192,23 @@ def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -
 
 @keypair.command()
 @click.argument("name")
-@project_option
+@owner_option
 @cloud_command
-def show(name: str, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+def show(name: str, project: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Print a key pair's public key."""
-    pair = Controller(data, config).ask("keypair.show", name=name, project=project)["keypair"]
+    from scheduler.service.key_pairs import ShowKeyPair
+
+    pair = Controller(data, config).send(ShowKeyPair(name, project))["keypair"]
     say(pair, pair["public_key"], as_json=as_json)
 
 
 @keypair.command()
 @click.argument("name")
-@project_option
+@owner_option
 @cloud_command
-def delete(name: str, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+def delete(name: str, project: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Delete a key pair. Servers that were given the key keep it."""
-    answer = Controller(data, config).ask("keypair.delete", name=name, project=project)
+    from scheduler.service.key_pairs import DeleteKeyPair
+
+    answer = Controller(data, config).send(DeleteKeyPair(name, project))
     say(answer, f"key pair {name} is deleted", as_json=as_json)

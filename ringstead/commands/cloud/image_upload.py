@@ -11,7 +11,7 @@ import sys
 import tempfile
 import uuid
 from collections.abc import AsyncIterator, Callable
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -32,6 +32,8 @@ from scheduler.images.library import ImageUnreadable
 from scheduler.images.prepare import Prepared, Progress, prepare
 from scheduler.lifecycle.operations import check_name
 from scheduler.records.templates import DataDisk
+from scheduler.records.types import Firmware
+from scheduler.service.images import ListImages, RegisterImage
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +50,8 @@ class Upload:
 def upload(wanted: Upload, data: Path, config: Path | None, *, quiet: bool) -> dict[str, Any]:
     """The controller's answer. RingsteadError."""
     controller, checksum = Controller(data, config), _check(wanted)
-    if any(each["name"] == wanted.name and not each.get("project") for each in controller.ask("image.list")["images"]):
+    images = controller.send(ListImages())["images"]  # the service checks the name too, but only after the upload
+    if any(each["name"] == wanted.name and not each.get("project") for each in images):
         raise RingsteadError(f"there is an image {wanted.name!r} already")
     settings, progress = cluster_settings(data, config), _Steps(quiet)
     shown = public_part(wanted.source) if is_url(wanted.source) else wanted.source
@@ -110,16 +113,17 @@ def _store(
     try:
         run_command(save)
         (root, md5), further = stored[0], tuple(disk for disk, _ in stored[1:])
-        return controller.ask(
-            "image.register",
-            name=wanted.name,
-            format=prepared.format,
-            size_bytes=root.size_bytes,
-            disk_bytes=root.disk_bytes,
-            object=root.object_name,
-            checksum=md5,
-            firmware=wanted.firmware or prepared.firmware.value,
-            template=prepared.template and asdict(replace(prepared.template, data_disks=further)),
+        return controller.send(
+            RegisterImage(
+                wanted.name,
+                prepared.format,
+                root.size_bytes,
+                root.disk_bytes,
+                root.object_name,
+                md5,
+                Firmware(wanted.firmware) or prepared.firmware,
+                prepared.template and replace(prepared.template, data_disks=further),
+            )
         )
     except ClusterDown:
         raise  # the image may be registered

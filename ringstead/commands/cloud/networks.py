@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -12,6 +13,8 @@ from ringstead.commands.cloud.client import (
     Controller,
     cloud_command,
     finish,
+    given,
+    owner_option,
     project_option,
     say,
     short,
@@ -20,6 +23,9 @@ from ringstead.commands.cloud.client import (
     table,
 )
 from ringstead.errors import UsageError
+
+if TYPE_CHECKING:
+    from scheduler.lifecycle.networking.subnets import NewSubnet
 
 
 def _range(context: click.Context, parameter: click.Parameter, value: str | None) -> list[str] | None:
@@ -43,6 +49,14 @@ def _subnet_options(function: Any) -> Any:
     return function
 
 
+def _new_subnet(cidr: str, options: Mapping[str, Any]) -> NewSubnet:
+    """The subnet that `_subnet_options` describe."""
+    from scheduler.lifecycle.networking.subnets import NewSubnet
+
+    start, end = options["range"] or ("", "")
+    return NewSubnet(cidr, options["gateway"], start, end, options["dns"])
+
+
 _wait_option = click.option("--wait/--no-wait", default=True, help="Stay until it is done.  [wait]")
 
 
@@ -61,32 +75,49 @@ def network() -> None:
 @click.option(
     "--protection",
     type=click.Choice(["anti-spoofing", "security-groups", "none"], case_sensitive=False),
-    default="anti-spoofing",
-    show_default=True,
-    help="What the hosts enforce.",
+    help="What the hosts enforce.  [default: anti-spoofing]",
 )
 @click.option("--shared", is_flag=True, help="All projects may put servers on it.")
 @click.option("--external", is_flag=True, help="Routers and floating addresses may use it.")
-@project_option
+@owner_option
 @_wait_option
 @cloud_command
-def create(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
+def create(
+    name: str,
+    project: str,
+    cidr: str | None,
+    protection: str | None,
+    data: Path,
+    config: Path | None,
+    as_json: bool,
+    wait: bool,
+    **wanted: Any,
+) -> None:
     """Create a network."""
-    if wanted["cidr"] is None and (wanted["gateway"] is not None or wanted["range"] or wanted["dns"]):
+    from scheduler.lifecycle.networking.subnets import NewNetwork
+    from scheduler.records.networks import Protection
+    from scheduler.service.networks import CreateNetwork
+
+    if cidr is None and (wanted["gateway"] is not None or wanted["range"] or wanted["dns"]):
         raise UsageError("--gateway, --range and --dns describe a subnet: give --subnet too")
+    fields = {option: wanted[option] for option in ("pool_network", "vlan", "device", "shared", "external")}
+    new = NewNetwork(**given(**fields, protection=protection and Protection(protection)))
+    request = CreateNetwork(name, project, new, None if cidr is None else _new_subnet(cidr, wanted))
     controller = Controller(data, config)
-    finish(controller, controller.ask("network.create", **wanted), "network", wait=wait, as_json=as_json)
+    finish(controller, controller.send(request), "network", wait=wait, as_json=as_json)
 
 
 @network.command()
 @click.argument("name")
-@project_option
+@owner_option
 @_wait_option
 @cloud_command
 def extend(data: Path, config: Path | None, as_json: bool, wait: bool, **which: Any) -> None:
     """Create a network's VLAN in pools that were added later."""
+    from scheduler.service.networks import ExtendNetwork
+
     controller = Controller(data, config)
-    finish(controller, controller.ask("network.extend", **which), "network", wait=wait, as_json=as_json)
+    finish(controller, controller.send(ExtendNetwork(**which)), "network", wait=wait, as_json=as_json)
 
 
 def _scope(found: dict[str, Any]) -> str:
@@ -98,8 +129,10 @@ def _scope(found: dict[str, Any]) -> str:
 @cloud_command
 def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """List networks."""
+    from scheduler.service.networks import ListNetworks
+
     show_list(
-        Controller(data, config).ask("network.list", project=project)["networks"],
+        Controller(data, config).send(ListNetworks(**given(project=project)))["networks"],
         {
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
@@ -119,7 +152,9 @@ def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -
 @cloud_command
 def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
     """Show a network, the addresses in use, and the hosts that cannot use it."""
-    found = Controller(data, config).ask("network.show", **which)["network"]
+    from scheduler.service.networks import ShowNetwork
+
+    found = Controller(data, config).send(ShowNetwork(**given(**which)))["network"]
     if as_json:
         click.echo(json.dumps(found))
         return
@@ -143,13 +178,15 @@ def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
 
 @network.command()
 @click.argument("name")
-@project_option
+@owner_option
 @_wait_option
 @cloud_command
 def delete(data: Path, config: Path | None, as_json: bool, wait: bool, **which: Any) -> None:
     """Delete an unused network with its subnets, and its VLAN if Ringstead created it."""
+    from scheduler.service.networks import DeleteNetwork
+
     controller = Controller(data, config)
-    answer = controller.ask("network.delete", **which)
+    answer = controller.send(DeleteNetwork(**which))
     answer["network"]["state"] = "deleted" if wait or answer["task"] is None else "deleting"
     finish(controller, answer, "network", wait=wait, as_json=as_json, again=dict)
 
@@ -164,11 +201,15 @@ def subnet() -> None:
 @click.argument("cidr")
 @click.option("--network", required=True, metavar="NAME", help="The network that it is on.")
 @_subnet_options
-@project_option
+@owner_option
 @cloud_command
-def subnet_create(data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+def subnet_create(
+    name: str, project: str, network: str, cidr: str, data: Path, config: Path | None, as_json: bool, **wanted: Any
+) -> None:
     """Create an IPv4 or IPv6 subnet, such as 10.0.0.0/24."""
-    answer = Controller(data, config).ask("subnet.create", **wanted)
+    from scheduler.service.networks import CreateSubnet
+
+    answer = Controller(data, config).send(CreateSubnet(name, project, network, _new_subnet(cidr, wanted)))
     say(answer, "subnet {name}: {cidr}, {free_count:,} free".format(**answer["subnet"]), as_json=as_json)
 
 
@@ -177,8 +218,10 @@ def subnet_create(data: Path, config: Path | None, as_json: bool, **wanted: Any)
 @cloud_command
 def subnet_list(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """List subnets."""
+    from scheduler.service.networks import ListSubnets
+
     show_list(
-        Controller(data, config).ask("subnet.list", project=project)["subnets"],
+        Controller(data, config).send(ListSubnets(**given(project=project)))["subnets"],
         {
             "NAME": "name",
             "PROJECT": "project",
@@ -196,8 +239,10 @@ def subnet_list(project: str | None, data: Path, config: Path | None, as_json: b
 
 @subnet.command(name="delete")
 @click.argument("name")
-@project_option
+@owner_option
 @cloud_command
 def subnet_delete(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
     """Delete an unused subnet."""
-    say(Controller(data, config).ask("subnet.delete", **which), f"subnet {which['name']} is deleted", as_json=as_json)
+    from scheduler.service.networks import DeleteSubnet
+
+    say(Controller(data, config).send(DeleteSubnet(**which)), f"subnet {which['name']} is deleted", as_json=as_json)

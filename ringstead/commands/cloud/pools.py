@@ -15,7 +15,8 @@ from ringstead.commands.cloud.client import (
     Controller,
     OldController,
     cloud_command,
-    project_option,
+    given,
+    owner_option,
     say,
     short,
     show_list,
@@ -72,6 +73,8 @@ def pool_add(
     as_json: bool,
 ) -> None:
     """Add the pool at URL (https://HOST of any of its hosts). Its hosts and SRs enter the topology."""
+    from scheduler.service.pools import AddPool
+
     if sum((bool(pins), ca_file is not None, insecure)) > 1:
         raise UsageError("--fingerprint, --ca-file and --insecure: one of them")
     verify = "system"
@@ -82,9 +85,7 @@ def pool_add(
     elif insecure:
         verify = "off"
     password = _password(name, password_file)
-    answer = Controller(data, config).ask(
-        "pool.add", name=name, url=url, zone=zone, user=user, password=password, verify=verify
-    )
+    answer = Controller(data, config).send(AddPool(name, url, user, password, zone, verify))
     found = answer["pool"]
     say(answer, f"pool {name}: {found['hosts']} hosts in {found['zone']}, {found['vms']} VMs", as_json=as_json)
 
@@ -116,8 +117,10 @@ def _password(name: str, file: Path | None) -> str:
 @cloud_command
 def pool_list(data: Path, config: Path | None, as_json: bool) -> None:
     """List pools."""
+    from scheduler.service.pools import ListPools
+
     show_list(
-        Controller(data, config).ask("pool.list")["pools"],
+        Controller(data, config).send(ListPools())["pools"],
         {
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
@@ -148,13 +151,15 @@ def pool_list(data: Path, config: Path | None, as_json: bool) -> None:
 @cloud_command
 def pool_set(name: str, pairs: tuple[str, ...], data: Path, config: Path | None, as_json: bool) -> None:
     """Say what networks are called in a pool, so that servers that move there join the right ones."""
+    from scheduler.service.pools import SetPool
+
     networks = {}
     for pair in pairs:
         known, sign, there = pair.partition("=")
         if not known or not sign:
             raise UsageError(f"--network {pair!r}: write NAME=THERE")
         networks[known] = there
-    answer = Controller(data, config).ask("pool.set", name=name, networks=networks)
+    answer = Controller(data, config).send(SetPool(name, networks))
     say(answer, f"pool {name} is set", as_json=as_json)
 
 
@@ -163,7 +168,9 @@ def pool_set(name: str, pairs: tuple[str, ...], data: Path, config: Path | None,
 @cloud_command
 def pool_remove(name: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Forget a pool that holds nothing of ours. What runs in it is not touched."""
-    answer = Controller(data, config).ask("pool.remove", name=name)
+    from scheduler.service.pools import RemovePool
+
+    answer = Controller(data, config).send(RemovePool(name))
     say(answer, f"pool {name} is forgotten", as_json=as_json)
 
 
@@ -183,7 +190,9 @@ def host() -> None:
 @cloud_command
 def host_set(name: str, vcpu_ratio: float, data: Path, config: Path | None, as_json: bool) -> None:
     """Say how many vCPUs a host gives out."""
-    answer = Controller(data, config).ask("host.set", name=name, vcpu_ratio=vcpu_ratio)
+    from scheduler.service.hosts import SetHost
+
+    answer = Controller(data, config).send(SetHost(name, vcpu_ratio))
     say(answer, f"host {name} is set", as_json=as_json)
 
 
@@ -192,8 +201,10 @@ def host_set(name: str, vcpu_ratio: float, data: Path, config: Path | None, as_j
 @cloud_command
 def host_list(zone: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """List hosts with what is claimed of them."""
+    from scheduler.service.hosts import ListHosts
+
     show_list(
-        Controller(data, config).ask("host.list", zone=zone)["hosts"],
+        Controller(data, config).send(ListHosts(**given(zone=zone)))["hosts"],
         {
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
@@ -209,9 +220,11 @@ def host_list(zone: str | None, data: Path, config: Path | None, as_json: bool) 
     )
 
 
-def _host_switch(verb: str, operation: str, help_text: str, done: str) -> None:
+def _host_switch(verb: str, help_text: str, done: str) -> None:
     def run(name: str, data: Path, config: Path | None, as_json: bool) -> None:
-        answer = Controller(data, config).ask(operation, name=name)
+        from scheduler.service.hosts import DisableHost, EnableHost
+
+        answer = Controller(data, config).send(EnableHost(name) if verb == "enable" else DisableHost(name))
         if answer["warning"]:
             click.echo(f"ringstead: {answer['warning']}", err=True)
         say(answer, f"host {answer['host']['name']} {done}", as_json=as_json)
@@ -221,8 +234,8 @@ def _host_switch(verb: str, operation: str, help_text: str, done: str) -> None:
     host.command(name=verb)(click.argument("name")(command))
 
 
-_host_switch("disable", "host.disable", "Let no new server come to a host.", "takes no new servers")
-_host_switch("enable", "host.enable", "Let a host take servers (again).", "takes servers")
+_host_switch("disable", "Let no new server come to a host.", "takes no new servers")
+_host_switch("enable", "Let a host take servers (again).", "takes servers")
 
 
 @host.command()
@@ -231,8 +244,10 @@ _host_switch("enable", "host.enable", "Let a host take servers (again).", "takes
 @cloud_command
 def evacuate(name: str, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
     """Empty a host. Servers of a live one move while they run; those of a dead one are started elsewhere."""
+    from scheduler.service.hosts import EvacuateHost
+
     controller = Controller(data, config)
-    report_drain(controller, controller.ask("host.evacuate", name=name), f"host {name}", wait=wait, as_json=as_json)
+    report_drain(controller, controller.send(EvacuateHost(name)), f"host {name}", wait=wait, as_json=as_json)
 
 
 @host.command()
@@ -245,8 +260,10 @@ def rebalance(zone: str | None, dry_run: bool, data: Path, config: Path | None, 
 
     Servers that asked for a zone stay in it; those with snapshots or in an affinity group stay where they are.
     """
+    from scheduler.service.hosts import Rebalance
+
     controller = Controller(data, config)
-    answer = controller.ask("host.rebalance", zone=zone, dry_run=dry_run)
+    answer = controller.send(Rebalance(**given(zone=zone), dry_run=dry_run))
     task = answer["task"]
     if not as_json:
         _show_plan(answer)
@@ -293,8 +310,10 @@ def az() -> None:
 @cloud_command
 def az_list(data: Path, config: Path | None, as_json: bool) -> None:
     """List availability zones with their room."""
+    from scheduler.service.hosts import ListZones
+
     show_list(
-        Controller(data, config).ask("az.list")["zones"],
+        Controller(data, config).send(ListZones())["zones"],
         {
             "ZONE": "zone",
             "POOLS": lambda each: ", ".join(each["pools"]),
@@ -320,7 +339,9 @@ def reconcile(fix: bool, data: Path, config: Path | None, as_json: bool) -> None
     Each difference is seen twice, a moment apart, before it is reported. What is not this cluster's is listed as
     foreign and never touched, copies of its servers included. Exit code 1 if differences are left.
     """
-    answer = Controller(data, config).ask("reconcile", fix=fix)
+    from scheduler.service.pools import Reconcile
+
+    answer = Controller(data, config).send(Reconcile(fix))
     found = answer["differences"]
     left = [each for each in found if not each["mended"]]
     if as_json:
@@ -348,7 +369,7 @@ def _prospect(remedy: str) -> str:
 
 
 @click.command()
-@project_option
+@owner_option
 @click.option("--servers", type=int, help="Servers; -1 is no limit.")
 @click.option("--vcpus", type=int, help="vCPUs of all servers.")
 @click.option("--memory", type=LIMIT, metavar="SIZE", help="Memory of all servers, such as 64G.")
@@ -363,7 +384,7 @@ def _prospect(remedy: str) -> str:
 @click.option("--rules", type=int, help="Number of rules in all security groups.")
 @cloud_command
 def quota(
-    project: str | None,
+    project: str,
     servers: int | None,
     vcpus: int | None,
     memory: int | None,
@@ -375,6 +396,9 @@ def quota(
     **networking: int | None,
 ) -> None:
     """Show what a project may hold and holds; with options, set it."""
+    from scheduler.service.network_quotas import SetNetworkQuota, ShowNetworkQuota
+    from scheduler.service.quotas import SetQuota, ShowQuota
+
     wanted = {
         "servers": servers,
         "vcpus": vcpus,
@@ -382,21 +406,20 @@ def quota(
         "volumes": volumes,
         "disk_bytes": disk,
     }
-    operation = "quota.show" if all(value is None for value in wanted.values()) else "quota.set"
-    limits = {kind: limit for kind, limit in networking.items() if limit is not None}
+    limits = given(**networking)
     for kind, limit in limits.items():
         if limit < -1:  # before the other limits are set
             raise UsageError(f"{kind} {limit}: a quota is a number, or -1 for none")
     controller = Controller(data, config)
     try:
-        network = controller.ask("quota.network-show", project=project)
+        network = controller.send(ShowNetworkQuota(project))
     except OldController:
         if limits:
             raise
         network = {"used": {}}
-    answer = controller.ask(operation, project=project, **wanted)
+    answer = controller.send(SetQuota(project, **wanted) if given(**wanted) else ShowQuota(project))
     if limits:
-        network = controller.ask("quota.network-set", project=project, limits=limits)
+        network = controller.send(SetNetworkQuota(project, limits))
     answer["usage"] |= network["used"]
     answer["quota"] |= {kind: network["limits"].get(kind) for kind in network["used"]}
     if as_json:
@@ -433,8 +456,10 @@ def task() -> None:
 @cloud_command
 def task_list(ended: bool, data: Path, config: Path | None, as_json: bool) -> None:
     """List open work."""
+    from scheduler.service.tasks import ListTasks
+
     show_list(
-        Controller(data, config).ask("task.list", all=ended)["tasks"],
+        Controller(data, config).send(ListTasks(ended))["tasks"],
         {
             "ID": "id",
             "WORK": "verb",
@@ -464,8 +489,10 @@ def task_wait(number: int, data: Path, config: Path | None, as_json: bool) -> No
 @cloud_command
 def task_run(number: int, wait: bool, data: Path, config: Path | None, as_json: bool) -> None:
     """Continue a held task. If it has run already, it runs again, and may destroy what was written since."""
+    from scheduler.service.tasks import RunTask
+
     controller = Controller(data, config)
-    state = controller.ask("task.run", task=number)["task"]
+    state = controller.send(RunTask(number))["task"]
     if wait:
         state = controller.follow(number, quiet=as_json)
     say(state, f"task {number}, {state['verb']}: {state['state'] if wait else 'continues'}", as_json=as_json)
@@ -476,6 +503,8 @@ def task_run(number: int, wait: bool, data: Path, config: Path | None, as_json: 
 @cloud_command
 def task_drop(number: int, data: Path, config: Path | None, as_json: bool) -> None:
     """End a held task without changing any pool."""
-    state = Controller(data, config).ask("task.drop", task=number)["task"]
+    from scheduler.service.tasks import DropTask
+
+    state = Controller(data, config).send(DropTask(number))["task"]
     text = f"task {number}, {state['verb']}: dropped; `ringstead reconcile` compares the records with the pools"
     say(state, text, as_json=as_json)

@@ -59,11 +59,11 @@ def list_(data: Path, config: Path | None, as_json: bool) -> None:
 @click.option("--enable/--disable", "enabled", default=None, help="Whether its tokens and access keys work.")
 @data_option
 @config_option
-def set_(name: str, data: Path, config: Path | None, **given: Any) -> None:
+def set_(name: str, data: Path, config: Path | None, **options: Any) -> None:
     """Describe, disable or enable a project. Its data stays and its servers keep running."""
     from proxy.identity.projects import Projects
 
-    changes = {key: value for key, value in given.items() if value is not None}
+    changes = {key: value for key, value in options.items() if value is not None}
     if not changes:
         raise UsageError("give --description, --enable or --disable")
     with_identity(data, config, lambda identity: Projects(identity).update(name, **changes))
@@ -82,6 +82,8 @@ def remove(name: str, data: Path, config: Path | None) -> None:
     with_identity(data, config, lambda identity: Projects(identity).check_deletable(name))
     beside = config.with_name(f"{CONTROLLER}.toml") if config else None
     if beside.exists() if beside else load_shape(DataDirectory(data.absolute())).xen:
-        Controller(data, beside).ask("project.clear", project=name)
+        from scheduler.service.projects import ClearProject
+
+        Controller(data, beside).send(ClearProject(name))
     with_identity(data, config, lambda identity: Projects(identity).delete(name))
     click.echo(f"removed project {name}")

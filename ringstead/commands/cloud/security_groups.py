@@ -9,7 +9,17 @@ from typing import Any
 
 import click
 
-from ringstead.commands.cloud.client import Controller, cloud_command, project_option, say, short, show_list, show_pairs
+from ringstead.commands.cloud.client import (
+    Controller,
+    cloud_command,
+    given,
+    owner_option,
+    project_option,
+    say,
+    short,
+    show_list,
+    show_pairs,
+)
 
 
 def _ports(context: click.Context, parameter: click.Parameter, value: str | None) -> tuple[int, int] | None:
@@ -45,11 +55,13 @@ def security_group() -> None:
 
 @security_group.command()
 @click.argument("name")
-@project_option
+@owner_option
 @cloud_command
 def create(data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
     """Create a security group."""
-    answer = Controller(data, config).ask("security-group.create", **wanted)
+    from scheduler.service.security_groups import CreateSecurityGroup
+
+    answer = Controller(data, config).send(CreateSecurityGroup(**wanted))
     say(answer, f"security group {wanted['name']} is created; it allows nothing yet", as_json=as_json)
 
 
@@ -58,8 +70,10 @@ def create(data: Path, config: Path | None, as_json: bool, **wanted: Any) -> Non
 @cloud_command
 def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """List security groups."""
+    from scheduler.service.security_groups import ListSecurityGroups
+
     show_list(
-        Controller(data, config).ask("security-group.list", project=project)["security_groups"],
+        Controller(data, config).send(ListSecurityGroups(**given(project=project)))["security_groups"],
         {
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
@@ -78,7 +92,9 @@ def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -
 @cloud_command
 def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
     """Show a security group with its rules."""
-    found = Controller(data, config).ask("security-group.show", **which)["security_group"]
+    from scheduler.service.security_groups import ShowSecurityGroup
+
+    found = Controller(data, config).send(ShowSecurityGroup(**given(**which)))["security_group"]
     if as_json:
         click.echo(json.dumps(found))
         return
@@ -92,18 +108,25 @@ def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
 @click.argument("name")
 @click.argument("protocol", type=click.Choice(["tcp", "udp", "icmp", "any"], case_sensitive=False))
 @click.argument("ports", required=False, callback=_ports)
-@click.option("--remote", callback=_not_empty, metavar="CIDR", help="Only these remote addresses.  [all]")
+@click.option(
+    "--remote", "remote_cidr", callback=_not_empty, metavar="CIDR", help="Only these remote addresses.  [all]"
+)
 @click.option(
     "--remote-group", callback=_not_empty, metavar="NAME", help="Only this group's servers on the same network."
 )
 @click.option("--egress", is_flag=True, help="For connections that the server opens; PORTS are the remote end's.")
-@project_option
+@owner_option
 @cloud_command
-def allow(data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+def allow(name: str, project: str, egress: bool, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
     """Add a rule. PORTS is 22 or 8000-8010; icmp and any have none and apply in both directions."""
-    answer = Controller(data, config).ask("security-group.allow", **wanted)
+    from scheduler.lifecycle.networking.security_groups import NewRule
+    from scheduler.records.networks import Direction
+    from scheduler.service.security_groups import AddRule
+
+    rule = NewRule(Direction.EGRESS if egress else Direction.INGRESS, **given(**wanted))
+    answer = Controller(data, config).send(AddRule(name, project, rule))
     say(answer, f"rule {short(answer['rule']['id'])}: {_rule_text(answer['rule'])}", as_json=as_json)
-    if wanted["egress"]:
+    if egress:
         click.echo(
             "note: the filter is stateless, so those addresses can reach every port of the server by sending from this port;"
             " keep --remote narrow",
@@ -114,41 +137,49 @@ def allow(data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None
 @security_group.command()
 @click.argument("name")
 @click.argument("rule")
-@project_option
+@owner_option
 @cloud_command
 def revoke(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
     """Remove a rule, by the id that `show` prints."""
-    answer = Controller(data, config).ask("security-group.revoke", **which)
+    from scheduler.service.security_groups import RemoveRule
+
+    answer = Controller(data, config).send(RemoveRule(**which))
     say(answer, f"revoked: {_rule_text(answer['rule'])}", as_json=as_json)
 
 
 @security_group.command()
 @click.argument("name")
 @click.argument("server")
-@project_option
+@owner_option
 @cloud_command
-def attach(name: str, server: str, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+def attach(name: str, server: str, project: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Put a server into a security group."""
-    answer = Controller(data, config).ask("server.security-groups", name=server, project=project, add=[name])
+    from scheduler.service.security_groups import ChangeServerGroups
+
+    answer = Controller(data, config).send(ChangeServerGroups(server, project, add=(name,)))
     say(answer, f"server {server} is in security group {name}", as_json=as_json)
 
 
 @security_group.command()
 @click.argument("name")
 @click.argument("server")
-@project_option
+@owner_option
 @cloud_command
-def detach(name: str, server: str, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+def detach(name: str, server: str, project: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Take a server out of a security group."""
-    answer = Controller(data, config).ask("server.security-groups", name=server, project=project, remove=[name])
+    from scheduler.service.security_groups import ChangeServerGroups
+
+    answer = Controller(data, config).send(ChangeServerGroups(server, project, remove=(name,)))
     say(answer, f"server {server} has left security group {name}", as_json=as_json)
 
 
 @security_group.command()
 @click.argument("name")
-@project_option
+@owner_option
 @cloud_command
 def delete(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
     """Delete an unused security group."""
-    answer = Controller(data, config).ask("security-group.delete", **which)
+    from scheduler.service.security_groups import DeleteSecurityGroup
+
+    answer = Controller(data, config).send(DeleteSecurityGroup(**which))
     say(answer, f"security group {which['name']} is deleted", as_json=as_json)

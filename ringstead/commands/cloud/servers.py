@@ -5,18 +5,28 @@ from __future__ import annotations
 import json
 import uuid
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from ringstead.commands.cloud.adoption import adopt, disown
-from ringstead.commands.cloud.cards import network_option, nic, security_group_option, status_pairs, with_cards
+from ringstead.commands.cloud.cards import (
+    network_option,
+    new_card,
+    nic,
+    security_group_option,
+    status_pairs,
+    with_cards,
+)
 from ringstead.commands.cloud.changes import CHANGE_COMMANDS, firmware_option, label_options
 from ringstead.commands.cloud.client import (
     SIZE,
     Controller,
     cloud_command,
+    disk_size,
     finish,
+    given,
+    owner_option,
     project_option,
     say,
     short,
@@ -29,11 +39,14 @@ from ringstead.commands.cloud.client import (
     wait_option,
 )
 from ringstead.commands.cloud.console import console
-from ringstead.commands.cloud.first_boot import first_boot_options, with_first_boot
+from ringstead.commands.cloud.first_boot import first_boot_options, take_first_boot
 from ringstead.commands.cloud.when import when_text
 from ringstead.errors import UsageError
 from scheduler.placement.request import Policy
-from scheduler.records.types import Restart
+from scheduler.records.types import Firmware, Restart
+
+if TYPE_CHECKING:
+    from scheduler.lifecycle.operations import NewServer
 
 _SPEC_OPTIONS = (
     click.option("--flavor", required=True, metavar="NAME", help="Its size; `ringstead flavor list`."),
@@ -68,6 +81,16 @@ def spec_options(function: Any) -> Any:
     return function
 
 
+def _new_server(options: dict[str, Any], **more: Any) -> NewServer:
+    """The server that `spec_options` describe. RequestError."""
+    from scheduler.lifecycle.operations import NewServer
+
+    wanted = with_cards(options)
+    wanted["cards"] = tuple(new_card(each) for each in wanted.get("cards", ()))
+    wanted["disk_bytes"] = disk_size(wanted["disk_bytes"])
+    return NewServer(**given(**wanted), **more)
+
+
 @click.group()
 def server() -> None:
     """Virtual machines."""
@@ -90,16 +113,34 @@ server.add_command(nic)
 @first_boot_options
 @firmware_option
 @label_options
-@project_option
+@owner_option
 @click.option("--stopped", is_flag=True, help="Do not start it.")
 @wait_option
 @cloud_command
-def create(name: str, data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
+def create(
+    tags: tuple[str, ...],
+    metadata: dict[str, str],
+    firmware: str | None,
+    data: Path,
+    config: Path | None,
+    as_json: bool,
+    wait: bool,
+    **options: Any,
+) -> None:
     """Create a server."""
+    from scheduler.lifecycle.labels import Labels
+    from scheduler.service.servers import CreateServer
+
     controller = Controller(data, config)
-    answer = controller.ask(
-        "server.create", id=str(uuid.uuid4()), name=name, **with_first_boot(controller, with_cards(wanted))
+    first_boot = take_first_boot(controller, options["project"], options)
+    wanted = _new_server(
+        options,
+        id=str(uuid.uuid4()),
+        first_boot=first_boot,
+        firmware=Firmware(firmware or ""),
+        labels=Labels(tags, metadata),
     )
+    answer = controller.send(CreateServer(wanted))
     finish(controller, answer, "server", wait=wait, as_json=as_json)
 
 
@@ -111,8 +152,10 @@ def create(name: str, data: Path, config: Path | None, as_json: bool, wait: bool
 @cloud_command
 def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
     """List servers."""
+    from scheduler.service.servers import ListServers
+
     show_list(
-        Controller(data, config).ask("server.list", **where)["servers"],
+        Controller(data, config).send(ListServers(**given(**where)))["servers"],
         {
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
@@ -142,7 +185,9 @@ def _host_text(server: dict[str, Any]) -> str:
 @cloud_command
 def show(name: str, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """Show a server."""
-    found = Controller(data, config).ask("server.show", name=name, project=project)["server"]
+    from scheduler.service.servers import ShowServer
+
+    found = Controller(data, config).send(ShowServer(name, **given(project=project)))["server"]
     if as_json:
         click.echo(json.dumps(found))
         return
@@ -186,15 +231,15 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
 
 @server.command()
 @click.argument("names", nargs=-1, required=True, metavar="NAME...")
-@project_option
+@owner_option
 @wait_option
 @cloud_command
-def delete(
-    names: tuple[str, ...], project: str | None, data: Path, config: Path | None, as_json: bool, wait: bool
-) -> None:
+def delete(names: tuple[str, ...], project: str, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
     """Delete servers with their own disks. Volumes stay."""
+    from scheduler.service.servers import DeleteServer
+
     controller = Controller(data, config)
-    answers = [controller.ask("server.delete", name=name, project=project) for name in names]
+    answers = [controller.send(DeleteServer(name, project)) for name in names]
     for answer in answers:
         if wait:
             controller.follow(answer["task"], quiet=as_json)
@@ -206,15 +251,18 @@ def _power_command(verb: str, action: str, help_text: str, hard: str = "") -> No
     """A command that changes the power state; with `hard` it has `--hard`."""
 
     def run(
-        name: str, project: str | None, data: Path, config: Path | None, as_json: bool, wait: bool, force: bool = False
+        name: str, project: str, data: Path, config: Path | None, as_json: bool, wait: bool, force: bool = False
     ) -> None:
+        from scheduler.drivers.hypervisor import PowerAction
+        from scheduler.service.servers import SwitchServer
+
         controller = Controller(data, config)
         chosen = hard if force else action
-        answer = controller.ask("server.power", name=name, project=project, action=chosen)
+        answer = controller.send(SwitchServer(name, project, PowerAction[chosen]))
         finish(controller, answer, "server", wait=wait, as_json=as_json)
 
     run.__doc__ = help_text
-    command: Any = cloud_command(wait_option(project_option(run)))
+    command: Any = cloud_command(wait_option(owner_option(run)))
     if hard:
         command = click.option("--hard", "force", is_flag=True, help="Do not ask the guest.")(command)
     server.command(name=verb)(click.argument("name")(command))
@@ -239,13 +287,25 @@ _power_command("resume", "RESUME", "Let a paused or suspended server run on.")
 @label_options
 @click.option("--remove-tag", "remove_tags", multiple=True, metavar="TAG", help="May be repeated.")
 @click.option("--remove-property", "remove_keys", multiple=True, metavar="KEY", help="May be repeated.")
-@project_option
+@owner_option
 @cloud_command
-def set_(name: str, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+def set_(
+    name: str,
+    project: str,
+    restart: str | None,
+    start_order: int | None,
+    data: Path,
+    config: Path | None,
+    as_json: bool,
+    **labels: Any,
+) -> None:
     """Set a server's tags and metadata, and whether and when it returns by itself."""
-    if all(value in (None, (), {}) for option, value in wanted.items() if option != "project"):
+    from scheduler.lifecycle.labels import Labels
+    from scheduler.service.servers import SetServer
+
+    if restart is None and start_order is None and not any(labels.values()):
         raise UsageError("give --restart or --start-order, or a tag or property to set or remove")
-    answer = Controller(data, config).ask("server.set", name=name, **wanted)
+    answer = Controller(data, config).send(SetServer(name, project, restart or "", start_order, Labels(**labels)))
     say(answer, f"server {name} is set", as_json=as_json)
 
 
@@ -253,22 +313,24 @@ def set_(name: str, data: Path, config: Path | None, as_json: bool, **wanted: An
 @click.argument("name")
 @click.option("--host", metavar="HOST", help="To this host.")
 @click.option("--zone", metavar="ZONE", help="To this zone.")
-@project_option
+@owner_option
 @wait_option
 @cloud_command
 def migrate(
     name: str,
     host: str | None,
     zone: str | None,
-    project: str | None,
+    project: str,
     data: Path,
     config: Path | None,
     as_json: bool,
     wait: bool,
 ) -> None:
     """Move a server while it runs, with its disks where the new host does not reach them."""
+    from scheduler.service.servers import MigrateServer
+
     controller = Controller(data, config)
-    answer = controller.ask("server.migrate", name=name, project=project, host=host, zone=zone)
+    answer = controller.send(MigrateServer(name, project, **given(host=host, zone=zone)))
     finish(controller, answer, "server", wait=wait, as_json=as_json)
 
 
@@ -276,50 +338,54 @@ def migrate(
 @click.argument("name")
 @click.argument("snapshot")
 @click.option("--delete", "remove", is_flag=True, help="Delete that snapshot instead.")
-@project_option
+@owner_option
 @wait_option
 @cloud_command
 def snapshot(
     name: str,
     snapshot: str,
     remove: bool,
-    project: str | None,
+    project: str,
     data: Path,
     config: Path | None,
     as_json: bool,
     wait: bool,
 ) -> None:
     """Keep a server's disks as they are now, as SNAPSHOT."""
+    from scheduler.service.servers import DeleteServerSnapshot, SnapshotServer
+
     controller = Controller(data, config)
-    operation = "server.snapshot-delete" if remove else "server.snapshot"
-    answer = controller.ask(operation, name=name, project=project, snapshot=snapshot)
+    request = DeleteServerSnapshot if remove else SnapshotServer
+    answer = controller.send(request(name, project, snapshot))
     finish(controller, answer, "server", wait=wait, as_json=as_json)
 
 
 @server.command()
 @click.argument("name")
 @click.argument("snapshot")
-@project_option
+@owner_option
 @wait_option
 @cloud_command
-def revert(
-    name: str, snapshot: str, project: str | None, data: Path, config: Path | None, as_json: bool, wait: bool
-) -> None:
+def revert(name: str, snapshot: str, project: str, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
     """Bring a server's disks back to SNAPSHOT. What was written since is lost."""
+    from scheduler.service.servers import RevertServer
+
     controller = Controller(data, config)
-    answer = controller.ask("server.revert", name=name, project=project, snapshot=snapshot)
+    answer = controller.send(RevertServer(name, project, snapshot))
     finish(controller, answer, "server", wait=wait, as_json=as_json)
 
 
 @server.command()
 @click.option("--name", default="what-if", hidden=True)
 @spec_options
-@project_option
+@owner_option
 @click.option("--explain", is_flag=True, help="For each host that was not chosen, the reason.")
 @cloud_command
 def place(data: Path, config: Path | None, as_json: bool, explain: bool, **wanted: Any) -> None:
     """Say where a server would go. Nothing is created or claimed."""
-    answer = Controller(data, config).ask("server.place", **with_cards(wanted))
+    from scheduler.service.servers import ExplainPlacement
+
+    answer = Controller(data, config).send(ExplainPlacement(_new_server(wanted)))
     if as_json:
         click.echo(json.dumps(answer))
     elif answer["chosen"] is None:
@@ -357,24 +423,26 @@ def group() -> None:
 @click.option(
     "--policy",
     type=click.Choice([policy.value for policy in Policy]),
-    default=Policy.ANTI_AFFINITY.value,
-    show_default=True,
-    help="Together or apart; `soft`: if possible.",
+    help="Together or apart; `soft`: if possible.  [default: anti-affinity]",
 )
-@project_option
+@owner_option
 @cloud_command
-def group_create(name: str, policy: str, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+def group_create(name: str, policy: str | None, project: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Create a server group; servers join it when they are created."""
-    answer = Controller(data, config).ask("group.create", name=name, policy=policy, project=project)
-    say(answer, f"server group {name}: {policy}", as_json=as_json)
+    from scheduler.service.servers import CreateGroup
+
+    answer = Controller(data, config).send(CreateGroup(name, project, **given(policy=policy)))
+    say(answer, f"server group {name}: {answer['group']['policy']}", as_json=as_json)
 
 
 @group.command(name="list")
 @cloud_command
 def group_list(data: Path, config: Path | None, as_json: bool) -> None:
     """List server groups with their servers."""
+    from scheduler.service.servers import ListGroups
+
     show_list(
-        Controller(data, config).ask("group.list")["groups"],
+        Controller(data, config).send(ListGroups())["groups"],
         {
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
@@ -390,9 +458,11 @@ def group_list(data: Path, config: Path | None, as_json: bool) -> None:
 
 @group.command(name="delete")
 @click.argument("name")
-@project_option
+@owner_option
 @cloud_command
-def group_delete(name: str, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+def group_delete(name: str, project: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Delete an empty server group."""
-    answer = Controller(data, config).ask("group.delete", name=name, project=project)
+    from scheduler.service.servers import DeleteGroup
+
+    answer = Controller(data, config).send(DeleteGroup(name, project))
     say(answer, f"server group {name} is deleted", as_json=as_json)

@@ -11,7 +11,8 @@ from ringstead.commands.cloud.client import (
     Controller,
     cloud_command,
     finish,
-    project_option,
+    given,
+    owner_option,
     say,
     short,
     show_list,
@@ -27,21 +28,25 @@ from ringstead.commands.cloud.client import (
 @click.option("--sr", metavar="SR", help="Onto this storage repository.")
 @click.option("--near", metavar="SERVER", help="Where this server's host can reach it.")
 @click.option("--type", metavar="TYPE", help="Give it this type; an empty one means any storage.")
-@project_option
+@owner_option
 @wait_option
 @cloud_command
 def move(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
     """Move a detached volume to other storage, also in another pool."""
+    from scheduler.service.volumes import MoveVolume
+
     controller = Controller(data, config)
-    finish(controller, controller.ask("volume.move", **wanted), "volume", wait=wait, as_json=as_json)
+    finish(controller, controller.send(MoveVolume(**given(**wanted))), "volume", wait=wait, as_json=as_json)
 
 
 @click.command()
 @cloud_command
 def storage(data: Path, config: Path | None, as_json: bool) -> None:
     """List the storage repositories (SRs) of all pools."""
+    from scheduler.service.volume_types import ListStorage
+
     show_list(
-        Controller(data, config).ask("storage.list")["srs"],
+        Controller(data, config).send(ListStorage())["srs"],
         {
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
@@ -69,9 +74,11 @@ def _defining_command(verb: str, help_text: str) -> None:
     @click.option("--tag", "tags", multiple=True, metavar="TAG", help="Every SR with this tag; may be repeated.")
     @cloud_command
     def run(data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+        from scheduler.service.volume_types import ListStorage, SetVolumeType
+
         controller = Controller(data, config)
-        answer = controller.ask("volume-type.set", existing=verb == "set", **wanted)
-        where = _where(answer["type"], controller.ask("storage.list")["srs"])
+        answer = controller.send(SetVolumeType(existing=verb == "set", **wanted))
+        where = _where(answer["type"], controller.send(ListStorage())["srs"])
         say(answer, f"volume type {wanted['name']}: {where}", as_json=as_json)
 
 
@@ -90,10 +97,12 @@ def _where(volume_type: dict[str, Any], srs: list[dict[str, Any]]) -> str:
 @cloud_command
 def type_list(data: Path, config: Path | None, as_json: bool) -> None:
     """List volume types."""
+    from scheduler.service.volume_types import ListStorage, ListVolumeTypes
+
     controller = Controller(data, config)
-    srs = controller.ask("storage.list")["srs"]
+    srs = controller.send(ListStorage())["srs"]
     show_list(
-        controller.ask("volume-type.list")["types"],
+        controller.send(ListVolumeTypes())["types"],
         {"NAME": "name", "TAGS": lambda each: ", ".join(each["tags"]), "STORAGE": lambda each: _where(each, srs)},
         as_json=as_json,
     )
@@ -104,7 +113,9 @@ def type_list(data: Path, config: Path | None, as_json: bool) -> None:
 @cloud_command
 def type_delete(name: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Delete a volume type that no volume has."""
-    answer = Controller(data, config).ask("volume-type.delete", name=name)
+    from scheduler.service.volume_types import DeleteVolumeType
+
+    answer = Controller(data, config).send(DeleteVolumeType(name))
     say(answer, f"volume type {name} is deleted", as_json=as_json)
 
 

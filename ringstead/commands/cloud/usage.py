@@ -49,7 +49,9 @@ def usage(
     settings = cluster_settings(data, config)
     cloud = {}
     if not objects_only and (config or (data / "config" / "controller.toml").exists()):
-        cloud = Controller(data, config).ask("usage.show", project=project, **period._asdict())["projects"]
+        from scheduler.service.usage import ShowUsage
+
+        cloud = Controller(data, config).send(ShowUsage(period.start_s, period.end_s, project))["projects"]
     elif not objects_only:
         click.echo("ringstead: no controller runs on this machine, so servers and volumes are left out", err=True)
 

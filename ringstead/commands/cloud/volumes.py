@@ -15,7 +15,10 @@ from ringstead.commands.cloud.client import (
     SIZE,
     Controller,
     cloud_command,
+    disk_size,
     finish,
+    given,
+    owner_option,
     project_option,
     say,
     short,
@@ -48,17 +51,20 @@ for _command in storage.COMMANDS:
 @storage_option
 @click.option("--image", metavar="NAME", help="With the content of an image.")
 @click.option("--source", metavar="VOLUME", help="A copy of this volume, which is detached; in its pool.")
-@project_option
+@owner_option
 @wait_option
 @cloud_command
 def volume_create(
     name: str, volume_type: str | None, data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any
 ) -> None:
     """Create a volume."""
+    from scheduler.service.volumes import CreateVolume
+
     if wanted["size_bytes"] is None and not wanted["image"] and not wanted["source"]:
         raise UsageError("a volume needs a --size, or an --image or --source whose size it takes")
     controller = Controller(data, config)
-    answer = controller.ask("volume.create", id=str(uuid.uuid4()), name=name, type=volume_type, **wanted)
+    wanted["size_bytes"] = disk_size(wanted["size_bytes"])
+    answer = controller.send(CreateVolume(name, id=str(uuid.uuid4()), **given(type=volume_type, **wanted)))
     finish(controller, answer, "volume", wait=wait, as_json=as_json)
 
 
@@ -68,8 +74,10 @@ def volume_create(
 @cloud_command
 def volume_list(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
     """List volumes."""
+    from scheduler.service.volumes import ListVolumes
+
     show_list(
-        Controller(data, config).ask("volume.list", **where)["volumes"],
+        Controller(data, config).send(ListVolumes(**given(**where)))["volumes"],
         {
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
@@ -91,7 +99,9 @@ def volume_list(data: Path, config: Path | None, as_json: bool, **where: Any) ->
 @cloud_command
 def volume_show(name: str, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """Show a volume."""
-    found = Controller(data, config).ask("volume.show", name=name, project=project)["volume"]
+    from scheduler.service.volumes import ShowVolume
+
+    found = Controller(data, config).send(ShowVolume(name, **given(project=project)))["volume"]
     if as_json:
         click.echo(json.dumps(found))
         return
@@ -118,73 +128,85 @@ def volume_show(name: str, project: str | None, data: Path, config: Path | None,
 @click.argument("name")
 @click.argument("server")
 @click.option("--read-only", is_flag=True, help="The server may not write to it.")
-@project_option
+@owner_option
 @wait_option
 @cloud_command
 def attach(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
     """Attach a volume to SERVER, running or not."""
+    from scheduler.service.volumes import AttachVolume
+
     controller = Controller(data, config)
-    finish(controller, controller.ask("volume.attach", **wanted), "volume", wait=wait, as_json=as_json)
+    finish(controller, controller.send(AttachVolume(**wanted)), "volume", wait=wait, as_json=as_json)
 
 
 @volume.command()
 @click.argument("name")
-@project_option
+@owner_option
 @wait_option
 @cloud_command
 def detach(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
     """Detach a volume from the server that has it."""
+    from scheduler.service.volumes import DetachVolume
+
     controller = Controller(data, config)
-    finish(controller, controller.ask("volume.detach", **wanted), "volume", wait=wait, as_json=as_json)
+    finish(controller, controller.send(DetachVolume(**wanted)), "volume", wait=wait, as_json=as_json)
 
 
 @volume.command()
 @click.argument("name")
 @click.argument("size_bytes", type=SIZE, metavar="SIZE")
-@project_option
+@owner_option
 @wait_option
 @cloud_command
 def extend(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
     """Make a detached volume SIZE large."""
+    from scheduler.service.volumes import ExtendVolume
+
     controller = Controller(data, config)
-    finish(controller, controller.ask("volume.extend", **wanted), "volume", wait=wait, as_json=as_json)
+    finish(controller, controller.send(ExtendVolume(**wanted)), "volume", wait=wait, as_json=as_json)
 
 
 @volume.command(name="snapshot")
 @click.argument("name")
 @click.argument("snapshot")
 @click.option("--delete", "remove", is_flag=True, help="Delete that snapshot instead.")
-@project_option
+@owner_option
 @wait_option
 @cloud_command
 def volume_snapshot(remove: bool, data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
     """Keep a volume as it is now, as SNAPSHOT, or delete that snapshot."""
+    from scheduler.service.volumes import DeleteVolumeSnapshot, SnapshotVolume
+
     controller = Controller(data, config)
-    operation = "volume.snapshot-delete" if remove else "volume.snapshot"
-    finish(controller, controller.ask(operation, **wanted), "volume", wait=wait, as_json=as_json)
+    request = DeleteVolumeSnapshot if remove else SnapshotVolume
+    finish(controller, controller.send(request(**wanted)), "volume", wait=wait, as_json=as_json)
 
 
 @volume.command(name="adopt")
 @click.argument("name")
 @click.argument("disk", metavar="DISK")
-@project_option
+@owner_option
 @wait_option
 @cloud_command
 def volume_adopt(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
     """Take over DISK, a UUID or name in a pool, as volume NAME: one whose own disk is gone, or a new one."""
+    from scheduler.service.volumes import AdoptVolume
+
     controller = Controller(data, config)
-    finish(controller, controller.ask("volume.adopt", **wanted), "volume", wait=wait, as_json=as_json)
+    finish(controller, controller.send(AdoptVolume(**wanted)), "volume", wait=wait, as_json=as_json)
 
 
 @volume.command(name="delete")
 @click.argument("name")
-@project_option
+@owner_option
 @wait_option
 @cloud_command
 def volume_delete(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
     """Delete a detached volume with its snapshots."""
+    from scheduler.service.volumes import DeleteVolume
+
     controller = Controller(data, config)
-    answer = controller.ask("volume.delete", **wanted)
+    answer = controller.send(DeleteVolume(**wanted))
     if wait:
         answer = {
             "volume": {**answer["volume"], "state": "deleted"},
@@ -215,7 +237,7 @@ def image() -> None:
 )
 @click.option("--checksum", metavar="sha256:HEX", help="Of FILE as it is published; required with a URL.")
 @firmware_option
-@project_option
+@owner_option
 @wait_option
 @cloud_command
 def image_create(
@@ -223,7 +245,7 @@ def image_create(
     file: str | None,
     server: str | None,
     image_format: str,
-    project: str | None,
+    project: str,
     data: Path,
     config: Path | None,
     as_json: bool,
@@ -241,8 +263,10 @@ def image_create(
     if server is not None:
         if checksum or firmware or image_format not in ("auto", "raw", "vhd"):
             raise UsageError("a server's disk is saved as raw or vhd, without --checksum and --firmware")
-        wanted = "vhd" if image_format == "auto" else image_format
-        answer = controller.ask("image.capture", name=name, server=server, project=project, format=wanted)
+        from scheduler.service.images import CaptureImage
+
+        wanted = given(format=None if image_format == "auto" else image_format)
+        answer = controller.send(CaptureImage(name, project, server, public=True, **wanted))
         finish(controller, answer, "image", wait=wait, as_json=as_json)
         return
     from ringstead.commands.cloud.image_upload import Upload, upload
@@ -257,7 +281,9 @@ def image_create(
 @cloud_command
 def image_show(name: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Show an image, and the storage that has a copy to clone from."""
-    found = Controller(data, config).ask("image.show", name=name)["image"]
+    from scheduler.service.images import ShowImage
+
+    found = Controller(data, config).send(ShowImage(name))["image"]
     if as_json:
         click.echo(json.dumps(found))
         return
@@ -281,8 +307,10 @@ def _format_text(image: dict[str, Any]) -> str:
 @cloud_command
 def image_list(data: Path, config: Path | None, as_json: bool) -> None:
     """List images."""
+    from scheduler.service.images import ListImages
+
     show_list(
-        Controller(data, config).ask("image.list")["images"],
+        Controller(data, config).send(ListImages())["images"],
         {
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
@@ -302,7 +330,9 @@ def image_list(data: Path, config: Path | None, as_json: bool) -> None:
 @cloud_command
 def image_delete(name: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Delete an image; servers made from it keep their disks."""
-    answer = Controller(data, config).ask("image.delete", name=name)
+    from scheduler.service.images import DeleteImage
+
+    answer = Controller(data, config).send(DeleteImage(name))
     say(answer, f"image {name} is deleted", as_json=as_json)
 
 
@@ -324,9 +354,11 @@ def flavor() -> None:
 @cloud_command
 def flavor_create(name: str, memory_bytes: int, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
     """Create a flavor."""
+    from scheduler.service.images import CreateFlavor
+
     if memory_bytes % (1 << 20):
         raise UsageError(f"memory of {memory_bytes} bytes is no whole number of MiB; write 512M or 2G")
-    answer = Controller(data, config).ask("flavor.create", name=name, memory_mib=memory_bytes >> 20, **wanted)
+    answer = Controller(data, config).send(CreateFlavor(name, memory_bytes >> 20, **wanted))
     say(answer, f"flavor {name} is there", as_json=as_json)
 
 
@@ -334,7 +366,9 @@ def flavor_create(name: str, memory_bytes: int, data: Path, config: Path | None,
 @cloud_command
 def flavor_list(data: Path, config: Path | None, as_json: bool) -> None:
     """List flavors."""
-    flavors = Controller(data, config).ask("flavor.list")["flavors"]
+    from scheduler.service.images import ListFlavors
+
+    flavors = Controller(data, config).send(ListFlavors())["flavors"]
     show_list(
         sorted(flavors, key=lambda each: (each["memory_mib"], each["vcpus"], each["name"])),
         {
@@ -356,5 +390,7 @@ def flavor_list(data: Path, config: Path | None, as_json: bool) -> None:
 @cloud_command
 def flavor_delete(name: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Delete a flavor; servers keep the sizes that they were made with."""
-    answer = Controller(data, config).ask("flavor.delete", name=name)
+    from scheduler.service.images import DeleteFlavor
+
+    answer = Controller(data, config).send(DeleteFlavor(name))
     say(answer, f"flavor {name} is deleted", as_json=as_json)

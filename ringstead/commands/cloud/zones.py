@@ -16,7 +16,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringstead.commands.cloud.client import Controller, cloud_command, say, size_text, table, wait_option
+from ringstead.commands.cloud.client import (
+    Controller,
+    cloud_command,
+    say,
+    size_text,
+    table,
+    wait_option,
+)
 from ringstead.commands.cloud.pools import report_drain
 from ringstead.commands.now import Now, cluster_now
 from ringstead.errors import RingsteadError, UsageError
@@ -125,8 +132,10 @@ def zone_lose(name: str, data: Path, config: Path | None, as_json: bool) -> None
 @cloud_command
 def drain(name: str, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
     """Move all servers out of a zone, with their disks. Its hosts take none until `zone enable`."""
+    from scheduler.service.hosts import DrainZone
+
     controller = Controller(data, config)
-    report_drain(controller, controller.ask("zone.drain", name=name), f"zone {name}", wait=wait, as_json=as_json)
+    report_drain(controller, controller.send(DrainZone(name)), f"zone {name}", wait=wait, as_json=as_json)
 
 
 @zone.command()
@@ -134,7 +143,9 @@ def drain(name: str, data: Path, config: Path | None, as_json: bool, wait: bool)
 @cloud_command
 def enable(name: str, data: Path, config: Path | None, as_json: bool) -> None:
     """Let the hosts of a zone take servers again."""
-    answer = Controller(data, config).ask("zone.enable", name=name)
+    from scheduler.service.hosts import EnableZone
+
+    answer = Controller(data, config).send(EnableZone(name))
     say(answer, f"{len(answer['hosts'])} hosts in zone {name} take servers", as_json=as_json)
 
 
@@ -146,6 +157,7 @@ def _gather(name: str, data: Path, config: Path | None) -> dict[str, Any]:
     from scheduler.errors import RequestError
     from scheduler.lifecycle.requests import parse_zone
     from scheduler.placement.resources import zone_name
+    from scheduler.service.hosts import ShowZone
 
     try:
         wanted = parse_zone(name)
@@ -156,7 +168,7 @@ def _gather(name: str, data: Path, config: Path | None) -> dict[str, Any]:
     stored = _data_of(wanted, data, config)
     compute, problem = None, ""
     try:
-        compute = Controller(data, config).ask("zone.show", name=name)
+        compute = Controller(data, config).send(ShowZone(name))
     except UsageError as error:
         problem = str(error)
         if not stored["devices"]:

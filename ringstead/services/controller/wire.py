@@ -26,6 +26,8 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar, get_args, get_origin, get
 from cattrs import Converter
 from cattrs.errors import ClassValidationError, ForbiddenExtraKeysError, IterableValidationError
 
+from scheduler.records.json_fields import JsonFields
+
 if TYPE_CHECKING:
     from scheduler.service.service import Request
 
@@ -147,6 +149,8 @@ def _converter(*, strict: bool) -> Converter:
     converter.register_unstructure_hook(bytes, lambda data: base64.b64encode(data).decode())
     converter.register_structure_hook(bytes, lambda text, _: base64.b64decode(text, validate=True))
     converter.register_structure_hook(type(None), lambda value, _: None)
+    converter.register_unstructure_hook_func(_is_stored, dict)
+    converter.register_structure_hook_func(_is_stored, lambda stored, kind: kind.of(stored))
     if strict:
         # By itself cattrs takes null for "None", "false" for True, and a string for the list of its letters.
         for wanted, kinds, words in (
@@ -162,6 +166,10 @@ def _converter(*, strict: bool) -> Converter:
             partial(_checked, (list, tuple), "a list", partial(_items, converter)),
         )
     return converter
+
+
+def _is_stored(annotation: object) -> bool:
+    return isinstance(annotation, type) and issubclass(annotation, JsonFields)
 
 
 def _items(converter: Converter, values: Sequence[Any], annotation: Any) -> tuple[Any, ...]:

@@ -3,18 +3,35 @@
 from __future__ import annotations
 
 import json
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 import click
 import pytest
 import trio
 from click.testing import CliRunner
 
-from ringstead.commands.cloud.client import LIMIT, REFUSALS_MAX, SIZE, Controller, say, show_list, state_text
+from ringstead.cli import cli
+from ringstead.commands.cloud.client import (
+    LIMIT,
+    REFUSALS_MAX,
+    SIZE,
+    Controller,
+    OldController,
+    say,
+    show_list,
+    state_text,
+)
 from ringstead.commands.cloud.pools import quota
-from ringstead.errors import RingsteadError
+from ringstead.errors import RingsteadError, UsageError
 from ringstead.processes.control import serve_control
+from ringstead.services.controller.control_api import OPERATOR, control_operations
+from scheduler.service.aggregates import ListAggregates
+from scheduler.service.changes import ResizeServer
+from scheduler.service.images import ListFlavors
+from scheduler.service.service import InProject
+from tests.scheduler.lifecycle.world import World
 
 POOLS = [{"id": "0123456789", "name": "west", "hosts": 3}, {"id": "9876543210", "name": "east", "hosts": 12}]
 
@@ -86,3 +103,49 @@ async def test_quotas_at_a_controller_of_the_last_release(memory_path, monkeypat
     assert json.loads(result.stdout) == shown
     result = await trio.to_thread.run_sync(CliRunner().invoke, quota, ["--routers", "1"])
     assert "restart it" in f"{result.exception} {result.output}"
+
+
+async def test_a_field_that_an_old_controller_would_ignore_is_not_sent(memory_path, monkeypatch, nursery) -> None:
+    """The same request without that field goes as the old message."""
+    got = []
+
+    async def resize(message):
+        got.append(message["flavor"])
+        return {}
+
+    await nursery.start(serve_control, memory_path / "old", {"server.resize": resize})
+    monkeypatch.setattr(Controller, "_find", lambda _: memory_path / "old")
+    send = Controller(Path(), None).send
+    await trio.to_thread.run_sync(send, ResizeServer("web", "demo", "large"))
+    with pytest.raises(OldController, match="restart it"):
+        await trio.to_thread.run_sync(send, ResizeServer("web", "demo", "small", revertible=True))
+    assert got == ["large"]
+
+
+async def test_requests_and_typed_answers_cross_the_socket(memory_path, monkeypatch, nursery) -> None:
+    """`call` gives what the service gives; a request without released JSON needs no code; a newer one says what to do."""
+
+    @dataclass(frozen=True)
+    class Teleport(InProject[None]):
+        action: ClassVar[str] = "server.teleport"
+
+    world = World()
+    running = world.controller()
+    await nursery.start(running.run)
+    service = world.service(running)
+    await nursery.start(serve_control, memory_path / "new", control_operations(service))
+    monkeypatch.setattr(Controller, "_find", lambda _: memory_path / "new")
+    controller = Controller(Path(), None)
+    flavors = await trio.to_thread.run_sync(controller.call, ListFlavors())
+    assert flavors
+    assert flavors == await service.ask(OPERATOR, ListFlavors())
+    assert await trio.to_thread.run_sync(controller.send, ListAggregates()) == {"answer": []}
+    with pytest.raises(OldController, match="no request 'Teleport': it runs an earlier release; restart it"):
+        await trio.to_thread.run_sync(controller.send, Teleport("web", "demo"))
+
+
+def test_a_disk_of_no_size_is_refused_before_anything_is_sent() -> None:
+    """In a request 0 means the flavor's size."""
+    result = CliRunner().invoke(cli, ["server", "create", "web", "--flavor", "small", "--disk", "0"])
+    assert isinstance(result.exception, UsageError)
+    assert "a disk of 0 bytes" in str(result.exception)

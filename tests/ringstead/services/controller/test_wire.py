@@ -30,7 +30,7 @@ def example(annotation: Any, *, full: bool) -> Any:
     if is_dataclass(annotation):
         hints = get_type_hints(annotation)
         wanted = [f for f in fields(annotation) if f.init and (full or f.default is f.default_factory is MISSING)]
-        values = {f.name: example(hints[f.name], full=full) for f in wanted}
+        values = {f.name: example(hints[f.name], full=full) for f in wanted if f.name != "stored"}
         return annotation(**values | CHECKED.get(annotation.__name__, {}))
     if origin in (Union, types.UnionType):
         return example(parts[0], full=full) if full or type(None) not in parts else None
