@@ -38,7 +38,8 @@ def dump(url: str) -> bytes:
         with _transaction(open_engine, url) as source, _transaction(open_database, sqlite_url(file.path)) as target:
             if source.scalar(_VERSION) != target.scalar(_VERSION):
                 raise RingsteadError("the controller runs another version than this command; finish the upgrade first")
-            _copy(source, target, inspect(target).get_table_names())
+            # A controller of the previous release lacks the tables that were added without a revision.
+            _copy(source, target, [*{*inspect(target).get_table_names()} & {*inspect(source).get_table_names()}])
         return file.image()
 
 

@@ -250,6 +250,8 @@ class PoolInventory:
     """Names of the templates that a server can be made from."""
     task_marks: tuple[str, ...] = field(default=(), compare=False)
     """See `scheduler.drivers.capabilities.MarkVerbs`."""
+    blank_templates: tuple[str, ...] = ()
+    """Those of `templates` that came with the hypervisor and have no disks, so that they hold nobody's data."""
 
 
 # ---------------------------------------------------------------------------------------------------------- what is asked

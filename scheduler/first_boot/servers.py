@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 
 from sqlalchemy import Connection
 
+from scheduler import references
 from scheduler.disk_ids import Companion
 from scheduler.drivers.hypervisor import DiskSpec
 from scheduler.errors import RequestError
@@ -58,7 +59,7 @@ def first_boot_with(connection: Connection, server: ServerRecord, wanted: FirstB
     if wanted.user_data:
         record = replace(record, user_data=check_user_data(wanted.user_data))
     if wanted.key_pairs or wanted.public_keys:
-        pairs = [store.named(connection, KeyPairRecord, name, server.project) for name in set(wanted.key_pairs)]
+        pairs = [references.owned(connection, KeyPairRecord, name, server.project) for name in set(wanted.key_pairs)]
         pairs.sort(key=lambda pair: pair.name)
         lines = _distinct_keys([*(pair.public_key for pair in pairs), *wanted.public_keys])
         record = replace(record, key_pairs=tuple(pair.name for pair in pairs), public_keys=lines)

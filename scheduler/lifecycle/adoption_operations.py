@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from scheduler import references
 from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, VmFacts
 from scheduler.first_boot.drive import DRIVE_BYTES
 from scheduler.lifecycle.backups.description import config_drive_id
@@ -102,7 +103,7 @@ def adopt_vm(
         )
     data = {
         "addresses": [str(parse_address(each)) for each in addresses],
-        "groups": [store.named(connection, SecurityGroupRecord, each, project).id for each in groups],
+        "groups": [references.owned(connection, SecurityGroupRecord, each, project).id for each in groups],
     }
     return server, desk.submit("adopt-vm", server.id, project, own=own, scratch=desk.new_id(), **data)
 

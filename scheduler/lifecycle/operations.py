@@ -15,10 +15,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
+from enum import StrEnum
 from typing import Any, Final
 
 from sqlalchemy import Connection, func, select
 
+from scheduler import references
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.drivers.limits import DISK_BYTES_MAX as DISK_BYTES_MAX
 from scheduler.drivers.limits import check_disk_bytes as check_disk_bytes
@@ -26,7 +28,7 @@ from scheduler.errors import RequestError, SchedulerError
 from scheduler.first_boot.servers import FirstBoot, forget_first_boot, record_first_boot
 from scheduler.lifecycle import holds, tasks
 from scheduler.lifecycle.display_names import names_for
-from scheduler.lifecycle.image_catalog import check_minimums, find_image
+from scheduler.lifecycle.image_catalog import check_minimums
 from scheduler.lifecycle.labels import Labels, check_description, labelled
 from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.pools import UUID
@@ -56,6 +58,7 @@ from scheduler.records.types import (
     VolumeState,
 )
 from scheduler.records.volume_types import VolumeTypeRecord
+from scheduler.references import find_image, volume_snapshot
 
 NAME_CHARACTERS_MAX: Final = 63
 START_ORDER_MAX: Final = 1_000_000
@@ -174,6 +177,15 @@ class BlockDevice:
     delete_with_server: bool = False
 
 
+class DefaultNetwork(StrEnum):
+    """Where a server that names no network gets its card. A member's server never gets one on a pool's own network."""
+
+    POOL = "pool"
+    """The pool's first network; for a member, as `PROJECT`."""
+    PROJECT = "project"
+    """The project's only network, else the only shared one, else the pool's first."""
+
+
 @dataclass(frozen=True)
 class NewServer:
     """What a server is asked with; names or ids where something is referred to."""
@@ -214,7 +226,12 @@ class NewServer:
     host: str = ""
     """The only host that it may be built on."""
     no_network: bool = False
-    """Without `cards`, it gets no card on the pool's first network either."""
+    """It gets no card but those that it names."""
+    default_network: DefaultNetwork = DefaultNetwork.POOL
+    no_security_group: bool = False
+    """Its new cards are not even in the project's default group."""
+    config_drive: bool = False
+    """It gets a config drive, with a host name after `name`, also if there is nothing else to tell it."""
 
     @property
     def all_volumes(self) -> Sequence[str]:
@@ -242,10 +259,10 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
     group, index = _group(desk, wanted)
     options = ServerOptions(
         same_host_as=tuple(
-            store.named(connection, ServerRecord, name, wanted.project).id for name in wanted.same_host_as
+            references.owned(connection, ServerRecord, name, wanted.project).id for name in wanted.same_host_as
         ),
         different_host_from=tuple(
-            store.named(connection, ServerRecord, name, wanted.project).id for name in wanted.different_host_from
+            references.owned(connection, ServerRecord, name, wanted.project).id for name in wanted.different_host_from
         ),
         required_traits=tuple(sorted({*flavor.required_traits, *wanted.required_traits})),
         forbidden_traits=tuple(sorted({*flavor.forbidden_traits, *wanted.forbidden_traits})),
@@ -287,7 +304,7 @@ def _boot_volume(connection: Connection, wanted: NewServer) -> VolumeRecord | No
         return None
     if wanted.image or wanted.template or wanted.disk_bytes or wanted.storage:
         raise RequestError("a server that boots from a volume takes no image, template, disk size or kind of storage")
-    return store.named(connection, VolumeRecord, wanted.boot_volume, wanted.project)
+    return references.owned(connection, VolumeRecord, wanted.boot_volume, wanted.project)
 
 
 def check_own_root(server: ServerRecord, advice: str) -> None:
@@ -307,7 +324,7 @@ def create_server(desk: TransactionContext, wanted: NewServer) -> tuple[ServerRe
     boot = next((key for key, device in devices.items() if device.boot), wanted.boot_volume)
     server = replace(new_server(desk, replace(wanted, boot_volume=boot)), **names)
     existing = [*wanted.all_volumes, *(key for key, device in devices.items() if device.volume)]
-    volumes = [store.named(desk.connection, VolumeRecord, name, wanted.project, lock=True) for name in existing]
+    volumes = [references.owned(desk.connection, VolumeRecord, name, wanted.project, lock=True) for name in existing]
     store.add(desk.connection, server)
     record_first_boot(desk.connection, server, wanted.first_boot)
     for volume in volumes:
@@ -337,7 +354,7 @@ def _block_devices(desk: TransactionContext, wanted: NewServer) -> dict[str, Blo
     found = {}
     for index, device in enumerate(wanted.block_devices):
         if device.volume:
-            volume = store.named(desk.connection, VolumeRecord, device.volume, wanted.project)
+            volume = references.owned(desk.connection, VolumeRecord, device.volume, wanted.project)
         else:
             volume = _new_volume(desk, f"{wanted.name}-{'root' if device.boot else index}", wanted.project, device)
             store.add(desk.connection, volume)
@@ -371,19 +388,10 @@ def _new_volume(desk: TransactionContext, name: str, project: str, device: Block
     )
 
 
-def volume_snapshot(connection: Connection, snapshot_id: str, project: str) -> tuple[SnapshotRecord, VolumeRecord]:
-    """A snapshot of one of the project's volumes, and that volume. NoSuchRecord."""
-    snapshot = store.find(connection, SnapshotRecord, snapshot_id) if snapshot_id.isprintable() else None
-    volume = store.find(connection, VolumeRecord, snapshot.volume_id, lock=True) if snapshot else None
-    if snapshot is None or volume is None or volume.project != project:
-        raise store.NoSuchRecord(f"there is no snapshot {snapshot_id[:60]!r}")
-    return snapshot, volume
-
-
 def _only_hosts(desk: TransactionContext, wanted: NewServer) -> list[str]:
     """The named host, or those in the pool of the snapshots that are copied; empty for any."""
     snapshots = [each.snapshot for each in wanted.block_devices if each.snapshot]
-    pools = {store.named(desk.connection, SnapshotRecord, each).pool_id for each in snapshots}
+    pools = {store.get(desk.connection, SnapshotRecord, each).pool_id for each in snapshots}
     hosts = [store.named(desk.connection, HostRecord, wanted.host)] if wanted.host else []
     if len(pools | {host.pool_id for host in hosts}) > 1:
         raise RequestError("a server's host and the snapshots that it is made from must be in one pool")
@@ -408,9 +416,9 @@ def check_id(text: str) -> str:
 
 def first_task(desk: TransactionContext, subject: str) -> TaskRecord | None:
     """The task that created a server or volume, as it is now: what a repeated request for it is answered with."""
-    query = select(tables.TASKS).where(tables.TASKS.c.subject == subject).order_by(tables.TASKS.c.id).limit(1)
-    row = desk.connection.execute(query).one_or_none()
-    return None if row is None else store.from_row(TaskRecord, row)
+    found = store.all_of(desk.connection, TaskRecord, subject=subject)
+    # The last one: an earlier request with this id may have found no room.
+    return next((task for task in reversed(found) if task.kind in ("build", "volume-create")), None)
 
 
 def withdraw(desk: TransactionContext, task: TaskRecord) -> None:
@@ -441,7 +449,7 @@ def _group(desk: TransactionContext, wanted: NewServer) -> tuple[GroupRecord | N
     """The server group and the lowest member number that nobody has."""
     if not wanted.group:
         return None, 0
-    group = store.named(desk.connection, GroupRecord, wanted.group, wanted.project, lock=True)
+    group = references.owned(desk.connection, GroupRecord, wanted.group, wanted.project, lock=True)
     taken = {server.member_index for server in store.all_of(desk.connection, ServerRecord, group_id=group.id)}
     return group, next(index for index in range(len(taken) + 1) if index not in taken)
 
@@ -467,7 +475,7 @@ def idle_server(
     desk: TransactionContext, name: str, project: str, states: Sequence[ServerState] = (), *, rescued_too: bool = False
 ) -> ServerRecord:
     """The server of that name, if nobody works on it and it is in one of these states. Busy, WrongStateForThis."""
-    server = store.named(desk.connection, ServerRecord, name, project, lock=True)
+    server = references.owned(desk.connection, ServerRecord, name, project, lock=True)
     desk.not_locked(server)
     desk.not_busy("server", server.name, server.id)
     if server.rescue_image and not rescued_too:
@@ -484,7 +492,7 @@ def power(
 ) -> tuple[ServerRecord, TaskRecord]:
     """Start, stop, reboot, pause, suspend, resume. A hard stop or reboot replaces a clean one that waits for the guest."""
     if action in (PowerAction.CUT, PowerAction.RESET):
-        server = store.named(desk.connection, ServerRecord, name, project, lock=True)
+        server = references.owned(desk.connection, ServerRecord, name, project, lock=True)
         task = tasks.open_task(desk.connection, server.id)
         if (
             task
@@ -506,7 +514,7 @@ def set_server(
     desk: TransactionContext, name: str, project: str, restart: str, start_order: int | None
 ) -> ServerRecord:
     """When it is started without being asked to, and in which order; what is empty or None stays. RequestError."""
-    server = store.named(desk.connection, ServerRecord, name, project, lock=True)
+    server = references.owned(desk.connection, ServerRecord, name, project, lock=True)
     desk.not_locked(server)
     changes: dict[str, Any] = {}
     if restart:
@@ -524,7 +532,7 @@ def set_server(
 
 def delete_server(desk: TransactionContext, name: str, project: str) -> tuple[ServerRecord, TaskRecord]:
     """Whatever is being done with it is given up first."""
-    server = store.named(desk.connection, ServerRecord, name, project, lock=True)
+    server = references.owned(desk.connection, ServerRecord, name, project, lock=True)
     desk.not_locked(server)
     task = tasks.open_task(desk.connection, server.id)
     if task is not None and task.kind == "delete":
@@ -557,7 +565,7 @@ def adopt_server(desk: TransactionContext, name: str, project: str, vm: Found) -
     A deletion that waits for somebody to say which VM is the server goes on with this one, and its task is the answer.
     """
     try:
-        server = store.named(desk.connection, ServerRecord, name, project, lock=True)
+        server = references.owned(desk.connection, ServerRecord, name, project, lock=True)
     except store.NoSuchRecord:
         check_name("server", name)
         check_name("project", project)
@@ -588,7 +596,7 @@ def adopt_volume(desk: TransactionContext, name: str, project: str, disk: Found)
     """Make a disk the volume's whose own is gone, or a volume of its own where none is called that. As `adopt_server`, if
     the volume is being deleted."""
     try:
-        volume = store.named(desk.connection, VolumeRecord, name, project, lock=True)
+        volume = references.owned(desk.connection, VolumeRecord, name, project, lock=True)
     except store.NoSuchRecord:
         check_name("volume", name)
         check_name("project", project)
@@ -741,7 +749,7 @@ def create_group(desk: TransactionContext, name: str, project: str, policy: str)
 
 def delete_group(desk: TransactionContext, name: str, project: str) -> GroupRecord:
     """An empty server group. InUse."""
-    group = store.named(desk.connection, GroupRecord, name, project, lock=True)
+    group = references.owned(desk.connection, GroupRecord, name, project, lock=True)
     members = store.count_of(desk.connection, ServerRecord, group_id=group.id)
     if members:
         raise InUse(f"server group {group.name} has {members} servers; delete them first")

@@ -7,11 +7,12 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any, Final
 
+from scheduler import references
 from scheduler.drivers.limits import check_disk_bytes
 from scheduler.errors import RequestError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.display_names import names_for
-from scheduler.lifecycle.image_catalog import check_minimums, find_image
+from scheduler.lifecycle.image_catalog import check_minimums
 from scheduler.lifecycle.labels import Labels, changed_metadata, check_description
 from scheduler.lifecycle.operations import (
     InUse,
@@ -21,7 +22,6 @@ from scheduler.lifecycle.operations import (
     check_storage,
     check_zone,
     idle_server,
-    volume_snapshot,
 )
 from scheduler.placement.request import MEMORY_MIB_MAX, VCPUS_MAX
 from scheduler.placement.resources import Sr, zone_name
@@ -43,6 +43,7 @@ from scheduler.records.types import (
     VolumeState,
 )
 from scheduler.records.volume_types import VolumeTypeRecord
+from scheduler.references import find_image, volume_snapshot
 
 FLAVOR_VCPUS_MAX: Final = 128
 """More than any guest of Xen can have."""
@@ -111,7 +112,7 @@ def create_volume(
                 f"image {source.name} holds a disk of {source.disk_bytes} bytes; {size_bytes} are too few"
             )
     check_disk_bytes(size_bytes)
-    host = store.named(desk.connection, ServerRecord, near, project).host_id if near else ""
+    host = references.owned(desk.connection, ServerRecord, near, project).host_id if near else ""
     volume = VolumeRecord(
         id_ or desk.new_id(),
         name,
@@ -144,7 +145,7 @@ def type_id_of(desk: TransactionContext, name: str) -> str:
 
 def idle_volume(desk: TransactionContext, name: str, project: str, *states: VolumeState) -> VolumeRecord:
     """The volume of that name, if nobody works on it and it is in one of these states. Busy, WrongStateForThis."""
-    volume = store.named(desk.connection, VolumeRecord, name, project, lock=True)
+    volume = references.owned(desk.connection, VolumeRecord, name, project, lock=True)
     desk.not_busy("volume", volume.name, volume.id)
     if volume.state not in states:
         may = " or ".join(state.value for state in states)
@@ -156,7 +157,7 @@ def delete_volume(
     desk: TransactionContext, name: str, project: str, *, with_snapshots: bool = True
 ) -> tuple[VolumeRecord, TaskRecord]:
     """One that is attached to nothing."""
-    volume = store.named(desk.connection, VolumeRecord, name, project, lock=True)
+    volume = references.owned(desk.connection, VolumeRecord, name, project, lock=True)
     task = tasks.open_task(desk.connection, volume.id)
     if task is not None and task.kind == "volume-delete":
         return volume, task

@@ -140,14 +140,14 @@ def read_ports(connection: Connection, server_id: str) -> list[Port]:
     return [
         Port(
             record,
-            store.named(connection, NetworkRecord, record.network_id),
+            store.get(connection, NetworkRecord, record.network_id),
             tuple(
-                FixedIp(each.address, store.named(connection, SubnetRecord, each.subnet_id))
+                FixedIp(each.address, store.get(connection, SubnetRecord, each.subnet_id))
                 for each in sorted(
                     store.all_of(connection, AddressRecord, owner_id=record.id), key=lambda each: ":" in each.address
                 )
             ),
-            tuple(store.named(connection, SecurityGroupRecord, each) for each in record.group_ids),
+            tuple(store.get(connection, SecurityGroupRecord, each) for each in record.group_ids),
             tuple(store.all_of(connection, FloatingIpRecord, port_id=record.id)),
         )
         for record in ports_of(connection, server_id)

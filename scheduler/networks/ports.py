@@ -20,6 +20,7 @@ from typing import Final
 
 from sqlalchemy import Connection, select, text
 
+from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.networks import quotas
 from scheduler.networks.addresses import first_free, host_address, mac_of_port, parse_address, version_of
@@ -40,6 +41,7 @@ from scheduler.records.networks import (
     SubnetRecord,
 )
 from scheduler.records.types import ServerRecord
+from scheduler.references import joinable_network
 
 CARDS_MAX: Final = 7
 """What a pool gives one VM."""
@@ -53,7 +55,8 @@ class NewCard:
     """A network by name or id, and fixed addresses on it: at most one of each IP version.
 
     port            a standalone port instead, which brings its network, addresses and security groups
-    default_group   if the network filters and no security group is named, the card is in the project's default group
+    default_group   if the network filters and no security group is named, the card is in the project's default group;
+                    `scheduler.service.defaults` sets it
     """
 
     network: str
@@ -76,31 +79,9 @@ def lock(connection: Connection) -> None:
         connection.execute(text("SELECT pg_advisory_xact_lock(:number)"), {"number": ADVISORY_LOCK})
 
 
-def find_network(connection: Connection, name: str, project: str) -> NetworkRecord:
-    """The project's own network of that name or id, or else a shared or external one. NoSuchRecord, AmbiguousName."""
-    try:
-        return store.named(connection, NetworkRecord, name, project)
-    except store.NoSuchRecord:
-        public = [each for each in store.all_of(connection, NetworkRecord) if each.shared or each.external]
-    found = [each for each in public if name in (each.name, each.id)]
-    if not found:
-        raise store.NoSuchRecord(f"there is no network {name[:60]!r}; `ringstead network create` makes one")
-    if len(found) > 1:
-        raise store.AmbiguousName(f"several networks are called {name!r}; use the id: {', '.join(n.id for n in found)}")
-    return found[0]
-
-
-def joinable_network(connection: Connection, name: str, project: str) -> NetworkRecord:
-    """A network that the project may put servers on. RequestError, and as `find_network`."""
-    network = find_network(connection, name, project)
-    if network.project != project and not network.shared:
-        raise RequestError(f"network {network.name} is not shared: reach it through a router and a floating address")
-    return network
-
-
 def network_of(connection: Connection, card: NewCard, project: str) -> NetworkRecord:
     """The network that a card would be on. As `joinable_network`."""
-    name = store.named(connection, PortRecord, card.port, project).network_id if card.port else card.network
+    name = references.owned(connection, PortRecord, card.port, project).network_id if card.port else card.network
     return joinable_network(connection, name, project)
 
 
@@ -108,11 +89,7 @@ def wanted_cards(connection: Connection, project: str, network: str, cards: Sequ
     """The cards of a new server. None if `network` alone is given and names a pool's network that has no record."""
     if not network:
         return tuple(cards)
-    try:
-        find_network(connection, network, project)
-    except store.NoSuchRecord:
-        if cards:
-            raise
+    if references.named_network(connection, network, project, pools_too=not cards) is None:
         return ()
     return (NewCard(network), *cards)
 
@@ -149,7 +126,7 @@ def add_cards(
 
 
 def _attach(connection: Connection, server: ServerRecord, card: NewCard) -> PortRecord:
-    port = store.named(connection, PortRecord, card.port, server.project)
+    port = references.owned(connection, PortRecord, card.port, server.project)
     if card.addresses:
         raise RequestError("a port has its addresses already: name a port or an address, not both")
     if port.server_id:
@@ -180,7 +157,7 @@ def find_group(connection: Connection, name: str, project: str) -> SecurityGroup
             group, rule = (str(uuid.uuid5(uuid.NAMESPACE_OID, f"{kind}/{project}")) for kind in ("group", "rule"))
             store.add(connection, SecurityGroupRecord(group, name, project, "Default security group"))
             store.add(connection, RuleRecord(rule, group, Direction.INGRESS, "any", 0, 0, "", group))
-    return store.named(connection, SecurityGroupRecord, name, project)
+    return references.owned(connection, SecurityGroupRecord, name, project)
 
 
 def checked_groups(

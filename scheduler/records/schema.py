@@ -2,7 +2,8 @@
 
 The migrations are part of the package (`scheduler/migrations`) and run when a controller starts, in one transaction, one
 controller at a time: SQLite's write lock keeps others out, on PostgreSQL an advisory lock does. A database written by a
-later version of Ringstead is refused rather than guessed at.
+later version of Ringstead is refused rather than guessed at. So a table that the previous release can do without is
+added without a new revision: a controller of that release can then still take over during an upgrade.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from sqlalchemy.exc import DBAPIError
 
 from scheduler.database import open_engine
 from scheduler.errors import SchedulerError
+from scheduler.records.pool_templates import POOL_TEMPLATES
 
 _MIGRATIONS = str(Path(__file__).resolve().parent.parent / "migrations")
 ADVISORY_LOCK = 0x52494E47
@@ -87,3 +89,4 @@ def migrate(connection: Connection) -> None:
     config.set_main_option("script_location", _MIGRATIONS)
     config.attributes["connection"] = connection
     command.upgrade(config, "head")
+    POOL_TEMPLATES.create(connection, checkfirst=True)

@@ -40,6 +40,7 @@ from scheduler.records import first_boot, networks, tables
 from scheduler.records.aggregates import AGGREGATES, AggregateRecord
 from scheduler.records.backups import BACKUPS, SCHEDULES, BackupRecord, ScheduleRecord
 from scheduler.records.console_tokens import CONSOLE_TOKENS, ConsoleTokenRecord
+from scheduler.records.pool_templates import POOL_TEMPLATES, PoolTemplateRecord
 from scheduler.records.types import (
     FlavorRecord,
     GroupRecord,
@@ -64,6 +65,7 @@ TABLES: Final[Mapping[type[Any], Table]] = {
     HostRecord: tables.HOSTS,
     ImageRecord: tables.IMAGES,
     PoolRecord: tables.POOLS,
+    PoolTemplateRecord: POOL_TEMPLATES,
     ServerRecord: tables.SERVERS,
     SnapshotRecord: tables.SNAPSHOTS,
     SrRecord: tables.SRS,
@@ -84,6 +86,7 @@ NOUNS: Final[Mapping[type[Any], str]] = {
     HostRecord: "host",
     ImageRecord: "image",
     PoolRecord: "pool",
+    PoolTemplateRecord: "template",
     ServerRecord: "server",
     SnapshotRecord: "snapshot",
     SrRecord: "SR",
@@ -165,23 +168,38 @@ def count_of(connection: Connection, kind: type[R], **where: Any) -> int:
     return int(connection.execute(_count(TABLES[kind], *where), values).scalar_one())
 
 
+def get(connection: Connection, kind: type[R], record_id: str, *, lock: bool = False) -> R:
+    """The record of an id that another record has. NoSuchRecord."""
+    found = find(connection, kind, record_id, lock=lock)
+    if found is None:
+        raise NoSuchRecord(f"there is no {NOUNS[kind]} {record_id!r}")
+    return found
+
+
+def matching(connection: Connection, kind: type[R], name: str, project: str = "", *, lock: bool = False) -> list[R]:
+    """The records that are called so, or have that id, or whose id begins so."""
+    if not name or len(name) > 255 or not name.isprintable():
+        return []
+    query = _select_named(
+        TABLES[kind], by_prefix=len(name) >= PREFIX_CHARACTERS_MIN, in_project=bool(project), lock=lock
+    )
+    rows = connection.execute(query, {"name": name, "length": len(name), "project": project})
+    return [from_row(kind, row) for row in rows]
+
+
 def named(connection: Connection, kind: type[R], name: str, project: str = "", *, lock: bool = False) -> R:
-    """The record that is called so, or has that id, or whose id begins so. NoSuchRecord, AmbiguousName."""
-    table, noun = TABLES[kind], NOUNS[kind]
-    if not name or len(name) > 255 or "\x00" in name or not name.isprintable():
-        raise NoSuchRecord(f"there is no {noun} {name[:60]!r}")
-    query = _select_named(table, by_prefix=len(name) >= PREFIX_CHARACTERS_MIN, in_project=bool(project), lock=lock)
-    rows = [
-        from_row(kind, row)
-        for row in connection.execute(query, {"name": name, "length": len(name), "project": project})
-    ]
-    exact = [row for row in rows if name in (getattr(row, "id", None), getattr(row, "name", None))]
-    found = exact or rows
+    """The record that has that id, or else is called so, or else whose id begins so. NoSuchRecord, AmbiguousName.
+
+    What belongs to a project is looked up through `scheduler.references`.
+    """
+    rows = matching(connection, kind, name, project, lock=lock)
+    by_id, by_name = ([row for row in rows if getattr(row, key, None) == name] for key in ("id", "name"))
+    found = by_id or by_name or rows
     if not found:
-        raise NoSuchRecord(f"there is no {noun} {name!r}")
+        raise NoSuchRecord(f"there is no {NOUNS[kind]} {name[:80]!r}")
     if len(found) > 1:
         ids = ", ".join(str(getattr(row, "id", "")) for row in found)
-        raise AmbiguousName(f"{len(found)} {noun}s are called {name!r}; use the id: {ids}")
+        raise AmbiguousName(f"{len(found)} {NOUNS[kind]}s are called {name!r}; use the id: {ids}")
     return found[0]
 
 

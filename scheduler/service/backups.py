@@ -11,6 +11,7 @@ from typing import ClassVar
 
 from sqlalchemy import Connection
 
+from scheduler import references
 from scheduler.backups import policy
 from scheduler.backups.repository import Repository, stored_backups
 from scheduler.errors import RequestError, SchedulerError
@@ -18,6 +19,7 @@ from scheduler.lifecycle.backups import operations, planner, restores, schedules
 from scheduler.lifecycle.backups.description import RestoredServer
 from scheduler.lifecycle.backups.operations import Source
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
+from scheduler.lifecycle.networking.hosts import check_unmanaged
 from scheduler.lifecycle.operations import TransactionContext, check_id, check_zone, first_task
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord, SourceKind
@@ -62,18 +64,19 @@ class CreateBackup(InProject[BackupWork]):
         if bool(self.server) == bool(self.volume):
             raise RequestError("a backup is of a server or of a volume: name one of the two")
         context.require("server" if self.server else "volume", self.server or self.volume, self.project)
+        pools = context.inventories()
 
         def create(desk: TransactionContext) -> tuple[BackupRecord, TaskRecord]:
             connection = desk.connection
-            for known in store.all_of(connection, BackupRecord, id=check_id(self.id), project=self.project):
+            if known := references.repeated(connection, BackupRecord, check_id(self.id), self.project, pools):
                 for task in store.all_of(connection, TaskRecord, subject=operations.queue_of(known.source_id)):
                     if task.data.get("backup") == known.id:
                         return known, task
             source: Source
             if self.server:
-                source = store.named(connection, ServerRecord, self.server, self.project)
+                source = references.owned(connection, ServerRecord, self.server, self.project)
             else:
-                source = store.named(connection, VolumeRecord, self.volume, self.project)
+                source = references.owned(connection, VolumeRecord, self.volume, self.project)
             return operations.create_backup(
                 desk, source, name=self.name, lock_s=self.lock_s, full=self.full, id_=self.id
             )
@@ -111,7 +114,8 @@ class ShowBackup(Request[BackupRecord]):
     project: str = ""
 
     async def perform(self, context: Context) -> BackupRecord:
-        backup = await context.controller.read(lambda c: operations.named_backup(c, self.name, self.project))
+        project = context.searched(self.project)
+        backup = await context.controller.read(lambda c: operations.named_backup(c, self.name, project))
         context.require("backup", backup.name, backup.project)
         return backup
 
@@ -260,22 +264,29 @@ class RestoreNewServer(InProject[ServerWork]):
     async def perform(self, context: Context) -> ServerWork:
         context.require("server", self.server, self.project)
         controller = context.controller
-        wanted = RestoredServer(self.server, self.zone, self.network, self.disks, self.stopped, check_id(self.id))
+        wanted = RestoredServer(
+            self.server, self.zone, self.network, self.disks, self.stopped, check_id(self.id), context.is_operator
+        )
         backup = await controller.read(lambda c: operations.complete_backup(c, self.name, self.project))
         manifest = await operations.repository_of(controller.tools, backup).read_manifest(backup.id, certain=False)
         await controller.refresher.look()
-        seen = [link.inventory for link in controller.tools.pools.links.values() if link.inventory is not None]
+        seen = context.inventories()
         macs = {mac for inventory in seen for vm in inventory.vms for mac, _ in vm.cards}
 
         def create(desk: TransactionContext) -> tuple[int, ServerWork]:
-            begun = store.all_of(desk.connection, TaskRecord, subject=self.id, project=self.project)
-            if len(begun) > 1:
-                server, build, last = store.named(desk.connection, ServerRecord, self.id), begun[0], begun[1]
-            else:
-                server, build, last = restores.to_new_server(desk, manifest, wanted, macs)
-            return build.id, ServerWork(server_details(desk.connection, server), last.id)
+            connection = desk.connection
+            if known := references.repeated(connection, ServerRecord, self.id, self.project, seen):
+                begun = {task.kind: task.id for task in store.all_of(connection, TaskRecord, subject=known.id)}
+                if {"build", "restore-new"} <= begun.keys():
+                    return begun["build"], ServerWork(server_details(connection, known), begun["restore-new"])
+            if self.network and not references.named_network(
+                connection, self.network, self.project, pools_too=wanted.pool_networks
+            ):
+                check_unmanaged(connection, controller.tools.pools, self.network, self.project)
+            server, build, last = restores.to_new_server(desk, manifest, wanted, macs)
+            return build.id, ServerWork(server_details(connection, server), last.id)
 
-        build_id, answer = await controller.request(create)
+        build_id, answer = await context.request(create)
         await await_claim(controller, build_id, f"server {self.server} is not created")
         return answer
 
@@ -296,7 +307,7 @@ class RestoreIntoServer(InProject[ServerWork]):
             server, task = restores.into_server(desk, backup, self.server, self.disks)
             return ServerWork(server_details(desk.connection, server), task.id)
 
-        return await context.controller.request(begin)
+        return await context.request(begin)
 
 
 @dataclass(frozen=True)
@@ -313,24 +324,26 @@ class RestoreNewVolume(InProject[VolumeWork]):
 
     async def perform(self, context: Context) -> VolumeWork:
         context.require("volume", self.volume, self.project)
+        pools = context.inventories()
 
         def create(desk: TransactionContext) -> VolumeWork:
             connection, volume_id = desk.connection, check_id(self.id) or desk.new_id()
-            task = first_task(desk, volume_id)
+            known = references.repeated(connection, VolumeRecord, self.id, self.project, pools)
+            task = first_task(desk, known.id) if known else None
             if task is None:
                 backup = operations.complete_backup(connection, self.name, self.project)
                 index = restores.one_disk(backup, self.disk)
-                host = store.named(connection, ServerRecord, self.near, self.project).host_id if self.near else ""
+                host = references.owned(connection, ServerRecord, self.near, self.project).host_id if self.near else ""
                 size_bytes, zone = backup.disks[index].size_bytes, check_zone(desk, self.zone)
                 volume = VolumeRecord(
                     volume_id, self.volume, self.project, VolumeState.CREATING, size_bytes, desk.now_s, self.type, zone
                 )
                 task = restores.to_new_volume(desk, backup, index, volume, host)
             return VolumeWork(
-                volume_details(connection, store.named(connection, VolumeRecord, volume_id, self.project)), task.id
+                volume_details(connection, references.owned(connection, VolumeRecord, volume_id, self.project)), task.id
             )
 
-        answer = await context.controller.request(create)
+        answer = await context.request(create)
         await await_claim(context.controller, answer.task_id, f"volume {self.volume} is not created")
         return answer
 
@@ -351,7 +364,7 @@ class RestoreIntoVolume(InProject[VolumeWork]):
             volume, task = restores.into_volume(desk, backup, self.volume, self.disk)
             return VolumeWork(volume_details(desk.connection, volume), task.id)
 
-        return await context.controller.request(begin)
+        return await context.request(begin)
 
 
 # -------------------------------------------------------------------------------------------------------------- schedules
@@ -423,7 +436,7 @@ class DeleteSchedule(InProject[ScheduleDetails]):
 
     async def perform(self, context: Context) -> ScheduleDetails:
         def delete(desk: TransactionContext) -> ScheduleDetails:
-            schedule = store.named(desk.connection, ScheduleRecord, self.name, self.project, lock=True)
+            schedule = references.owned(desk.connection, ScheduleRecord, self.name, self.project, lock=True)
             store.remove(desk.connection, ScheduleRecord, schedule.id)
             return _details(desk, schedule)
 

@@ -15,6 +15,7 @@ import structlog
 import trio
 from sqlalchemy import Connection, delete
 
+from scheduler import references
 from scheduler.drivers.capabilities import console_verbs
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis
 from scheduler.lifecycle.tools import Tools
@@ -45,7 +46,7 @@ class CreateConsoleToken(InProject[ConsoleToken]):
 
     async def perform(self, context: Context) -> ConsoleToken:
         def create(desk: TransactionContext) -> ConsoleToken:
-            server = store.named(desk.connection, ServerRecord, self.name, self.project)
+            server = references.owned(desk.connection, ServerRecord, self.name, self.project)
             if server.state in (ServerState.STOPPED, ServerState.SUSPENDED) or not server.pool_id:
                 raise WrongStateForThis(f"server {server.name} is {server.state.value}: it has no console")
             desk.connection.execute(delete(CONSOLE_TOKENS).where(CONSOLE_TOKENS.c.expires_s < desk.now_s))
@@ -66,7 +67,7 @@ async def open_console(tools: Tools, token: str) -> trio.abc.Stream:
         if found is None or found.expires_s <= tools.now_s():
             raise ServiceError(ErrorKind.FORBIDDEN, "the token is unknown, used or expired; ask for a new one")
         store.remove(connection, ConsoleTokenRecord, found.id)
-        return store.named(connection, ServerRecord, found.server_id), found.user
+        return store.get(connection, ServerRecord, found.server_id), found.user
 
     server, user = await tools.database.transact(spend)
     stream = await console_verbs(tools.pools.hypervisor(server.pool_id)).connect(server.id)

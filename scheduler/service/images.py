@@ -9,11 +9,12 @@ from typing import ClassVar
 from sqlalchemy import Connection
 
 from scheduler.lifecycle import operations, volume_operations
-from scheduler.lifecycle.image_catalog import check_labels, find_image
+from scheduler.lifecycle.image_catalog import check_labels
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.records import store
 from scheduler.records.templates import Template, data_images
 from scheduler.records.types import Firmware, FlavorRecord, ImageRecord, Visibility
+from scheduler.references import find_image
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.service import Context, InProject, Request
 
@@ -76,7 +77,7 @@ class DeleteFlavor(Request[FlavorRecord]):
 
 def visible_image(context: Context, connection: Connection, name: str, project: str) -> ImageRecord:
     """An image that the project can use; without a project, any that the caller may see."""
-    image = find_image(connection, name, project or None)
+    image = find_image(connection, name, context.searched(project) or None)
     if not _sees(context, image):
         raise store.NoSuchRecord(f"there is no image {name!r}")
     return image
@@ -90,7 +91,7 @@ def _sees(context: Context, image: ImageRecord) -> bool:
 
 def own_image(context: Context, connection: Connection, name: str, project: str) -> ImageRecord:
     """An image that the caller may change, locked."""
-    image = find_image(connection, name, project or None, lock=True)
+    image = find_image(connection, name, context.searched(project) or None, lock=True)
     context.require("image", image.name, image.project)
     return image
 

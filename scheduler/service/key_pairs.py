@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import ClassVar
 
+from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.first_boot import keys
 from scheduler.lifecycle.operations import TransactionContext, check_name
@@ -60,7 +61,7 @@ class ShowKeyPair(InProject[KeyPairRecord]):
     action: ClassVar[str] = "keypair.show"
 
     async def perform(self, context: Context) -> KeyPairRecord:
-        return await context.controller.read(lambda c: store.named(c, KeyPairRecord, self.name, self.project))
+        return await context.controller.read(lambda c: references.owned(c, KeyPairRecord, self.name, self.project))
 
 
 @dataclass(frozen=True)
@@ -71,7 +72,7 @@ class DeleteKeyPair(InProject[KeyPairRecord]):
 
     async def perform(self, context: Context) -> KeyPairRecord:
         def work(transaction: TransactionContext) -> KeyPairRecord:
-            pair = store.named(transaction.connection, KeyPairRecord, self.name, self.project)
+            pair = references.owned(transaction.connection, KeyPairRecord, self.name, self.project)
             store.remove(transaction.connection, KeyPairRecord, pair.id)
             return pair
 

@@ -8,6 +8,7 @@ from typing import ClassVar
 
 from sqlalchemy import Connection
 
+from scheduler import references
 from scheduler.drivers.hypervisor import Unreachable
 from scheduler.errors import RequestError
 from scheduler.lifecycle.display_names import names_for
@@ -32,6 +33,7 @@ from scheduler.records.networks import (
     SubnetRecord,
 )
 from scheduler.records.types import ServerRecord, ServerState
+from scheduler.service.defaults import with_default_group
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.server_details import ServerDetails, server_details
 from scheduler.service.service import Context, InProject, Request
@@ -213,7 +215,7 @@ class ExtendNetwork(InProject[NetworkDetails]):
 
         def extend(transaction: TransactionContext) -> NetworkDetails:
             ports.lock(transaction.connection)
-            network = store.named(transaction.connection, NetworkRecord, self.name, self.project)
+            network = references.owned(transaction.connection, NetworkRecord, self.name, self.project)
             transaction.not_busy("network", network.name, network.id)
             if not network.vlan:
                 raise RequestError(
@@ -249,7 +251,7 @@ class ShowNetwork(Request[NetworkDetails]):
 
     async def perform(self, context: Context) -> NetworkDetails:
         def read(connection: Connection) -> NetworkDetails:
-            network = ports.find_network(connection, self.name, self.project)
+            network = references.find_network(connection, self.name, context.searched(self.project))
             if not (network.shared or network.external):
                 context.require("network", network.name, network.project)
             users = (each for each in _users(connection, network) if context.sees("server", each.server, each.project))
@@ -286,7 +288,7 @@ class UpdateNetwork(InProject[NetworkRecord]):
         def update(transaction: TransactionContext) -> NetworkRecord:
             connection = transaction.connection
             ports.lock(connection)
-            network = store.named(connection, NetworkRecord, self.name, self.project)
+            network = references.owned(connection, NetworkRecord, self.name, self.project)
             if self.shared not in (None, network.shared) or self.external not in (None, network.external):
                 context.require_operator("change whether a network is shared or external")
                 network = subnets.set_access(connection, network, self.shared, self.external)
@@ -321,7 +323,7 @@ class CreateSubnet(InProject[SubnetDetails]):
     async def perform(self, context: Context) -> SubnetDetails:
         def create(transaction: TransactionContext) -> SubnetDetails:
             ports.lock(transaction.connection)
-            network = store.named(transaction.connection, NetworkRecord, self.network, self.project)
+            network = references.owned(transaction.connection, NetworkRecord, self.network, self.project)
             name = transaction.new_id() if self.any_name else self.name
             subnet = subnets.create_subnet(transaction, name, network, self.wanted)
             subnet = rename(transaction.connection, subnet, self.name if self.any_name else None)
@@ -357,7 +359,9 @@ class UpdateSubnet(InProject[SubnetRecord]):
         def update(transaction: TransactionContext) -> SubnetRecord:
             connection = transaction.connection
             ports.lock(connection)
-            subnet = rename(connection, store.named(connection, SubnetRecord, self.name, self.project), self.new_name)
+            subnet = rename(
+                connection, references.owned(connection, SubnetRecord, self.name, self.project), self.new_name
+            )
             return annotate(connection, subnets.change_subnet(connection, subnet, self.change), self.notes)
 
         return await context.request(update)
@@ -416,18 +420,19 @@ class AddCard(InProject[CardWork]):
     action: ClassVar[str] = "server.nic-add"
     card: ports.NewCard
     security_groups: tuple[str, ...] = ()
+    no_security_group: bool = False
+    """The card is not even in the project's default group."""
 
     async def perform(self, context: Context) -> CardWork:
         controller = context.controller
+        cards = with_default_group([self.card], self.security_groups, none=self.no_security_group)
         network = await controller.read(lambda c: ports.network_of(c, self.card, self.project))
         unfit = await hosts.unfit_hosts(controller.tools.pools, [network])
 
         def add(transaction: TransactionContext) -> CardWork:
             server = _plain_server(transaction, self.name, self.project)
             require_fit(server, unfit)
-            [port] = ports.add_cards(
-                transaction.connection, transaction.new_id, server, [self.card], self.security_groups
-            )
+            [port] = ports.add_cards(transaction.connection, transaction.new_id, server, cards, self.security_groups)
             return card_task(transaction, "nic-add", server, port.mac)
 
         return await context.request(add)

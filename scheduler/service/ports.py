@@ -9,6 +9,7 @@ from typing import ClassVar
 
 from sqlalchemy import Connection
 
+from scheduler import references
 from scheduler.drivers.networking import GuestFacts
 from scheduler.errors import RequestError
 from scheduler.lifecycle.networking import keeper, security_groups
@@ -102,7 +103,7 @@ class CreatePort(InProject[PortRecord]):
         def create(transaction: TransactionContext) -> PortRecord:
             connection = transaction.connection
             ports.lock(connection)
-            network = ports.joinable_network(connection, self.network, self.project)
+            network = references.joinable_network(connection, self.network, self.project)
             if self.protected == (network.protection is Protection.NONE):
                 raise Unenforceable(
                     f"all ports of network {network.name} have the protection {network.protection.value}:"
@@ -131,8 +132,8 @@ class UpdatePort(InProject[PortRecord]):
         def update(transaction: TransactionContext) -> tuple[PortRecord, set[str]]:
             connection, concerned = transaction.connection, set[str]()
             ports.lock(connection)
-            port = store.named(connection, PortRecord, self.name, self.project)
-            network = store.named(connection, NetworkRecord, port.network_id)
+            port = references.owned(connection, PortRecord, self.name, self.project)
+            network = store.get(connection, NetworkRecord, port.network_id)
             if self.addresses is not None:
                 _readdress(connection, port, network, self.addresses)
             if self.security_groups is not None:
@@ -169,7 +170,7 @@ class DeletePort(InProject[PortRecord]):
     async def perform(self, context: Context) -> PortRecord:
         def delete(transaction: TransactionContext) -> PortRecord:
             ports.lock(transaction.connection)
-            port = store.named(transaction.connection, PortRecord, self.name, self.project)
+            port = references.owned(transaction.connection, PortRecord, self.name, self.project)
             if port.server_id:
                 raise InUse(f"port {port.name or port.id} is in server or router {port.server_id}; detach it first")
             ports.remove_port(transaction.connection, port.id)

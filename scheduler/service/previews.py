@@ -8,13 +8,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar, Final
 
+from scheduler import references
 from scheduler.errors import NoValidSr
 from scheduler.lifecycle import operations
 from scheduler.lifecycle.requests import volume_request_of
 from scheduler.placement import reasons
 from scheduler.placement.request import VolumeRequest
 from scheduler.placement.resources import zone_name
-from scheduler.records import store
 from scheduler.records.types import ServerRecord, VolumeRecord, VolumeState
 from scheduler.service.servers import placement_report
 from scheduler.service.service import Context, InProject, Request, Resource
@@ -76,7 +76,7 @@ class PreviewVolume(InProject[Preview]):
 
     async def perform(self, context: Context) -> Preview:
         def read(desk: operations.TransactionContext) -> VolumeRequest:
-            host = store.named(desk.connection, ServerRecord, self.near, self.project).host_id if self.near else ""
+            host = references.owned(desk.connection, ServerRecord, self.near, self.project).host_id if self.near else ""
             size_bytes, zone = operations.check_disk_bytes(self.size_bytes), operations.check_zone(desk, self.zone)
             volume = VolumeRecord(
                 desk.new_id(), self.name, self.project, VolumeState.CREATING, size_bytes, 0, self.type, zone

@@ -13,6 +13,7 @@ from scheduler.records.networks import SecurityGroupRecord
 from scheduler.records.types import TaskRecord
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.service import Context, Request, Resource
+from scheduler.service.templates import forget_project
 
 
 @dataclass(frozen=True)
@@ -36,5 +37,6 @@ class ClearProject(Request[None]):
         counts[SecurityGroupRecord] -= defaults
         if left := ", ".join(f"{store.NOUNS[kind]}s ({count})" for kind, count in counts.items() if count):
             raise ServiceError(ErrorKind.CONFLICT, f"project {self.project} still has {left}; delete them first")
+        forget_project(connection, self.project)
         if defaults:
             delete_group(connection, "default", self.project)

@@ -11,12 +11,12 @@ from typing import ClassVar
 
 from sqlalchemy import Connection
 
+from scheduler import references
 from scheduler.drivers.networking import GuestFacts
 from scheduler.errors import RequestError
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle import change_operations, operations
 from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.image_catalog import find_image
 from scheduler.lifecycle.networking import hosts, keeper, routers
 from scheduler.lifecycle.networking.notes import Notes, annotate
 from scheduler.lifecycle.networking.status import guests_of
@@ -25,7 +25,8 @@ from scheduler.networks import ports, router_config
 from scheduler.networks.layout import read_layout
 from scheduler.records import store
 from scheduler.records.networks import FloatingIpRecord, NetworkRecord, RouterRecord, SubnetRecord
-from scheduler.records.types import Restart, ServerRecord, ServerState, TaskRecord
+from scheduler.records.types import Restart, ServerRecord, ServerState
+from scheduler.references import find_image
 from scheduler.service.networks import card_task, pluggable_server, require_fit
 from scheduler.service.server_details import server_details, with_silence
 from scheduler.service.service import Context, InProject, Request
@@ -75,7 +76,7 @@ async def _routers(context: Context) -> dict[str, RouterDetails]:
     def read(connection: Connection) -> dict[str, RouterDetails]:
         layout, found = read_layout(connection), {}
         for key, router in layout.routers.items():
-            server = with_silence(server_details(connection, store.named(connection, ServerRecord, key)), pools.links)
+            server = with_silence(server_details(connection, store.get(connection, ServerRecord, key)), pools.links)
             if server.silence:
                 problem = "its VM is missing" if server.silence == "VM missing" else "its host does not answer"
             elif server.record.state is not ServerState.ACTIVE:
@@ -124,14 +125,13 @@ class CreateRouter(InProject[RouterWork]):
             zone=self.zone,
             any_name=self.any_name,
             first_boot=first_boot,
+            no_network=True,
         )
 
         def create(transaction: TransactionContext) -> RouterWork:
             connection = transaction.connection
             server, task = operations.create_server(transaction, _with_image(connection, wanted, offer.router_image))
             store.change(connection, ServerRecord, server.id, restart=Restart.ALWAYS, start_order=-1)
-            # A server without ports would join its pool's first network.
-            store.change(connection, TaskRecord, task.id, data={**task.data, "plain_cards": []})
             address = ports.WantedAddress(self.external_subnet_id, self.address)
             router = routers.make_router(transaction, server, self.external, address)
             for subnet in self.subnets:
@@ -174,12 +174,12 @@ class UpdateRouter(InProject[tuple[int, ...]]):
     async def perform(self, context: Context) -> tuple[int, ...]:
         gateway, unfit = self.gateway, dict[str, str]()
         if gateway and gateway.network:
-            network = await context.controller.read(lambda c: ports.find_network(c, gateway.network, self.project))
+            network = await context.controller.read(lambda c: references.find_network(c, gateway.network, self.project))
             unfit = await hosts.unfit_hosts(context.controller.tools.pools, [network])
 
         def update(transaction: TransactionContext) -> tuple[int, ...]:
             connection, begun = transaction.connection, []
-            router = store.named(connection, RouterRecord, self.name, self.project)
+            router = references.owned(connection, RouterRecord, self.name, self.project)
             server = pluggable_server(transaction, router.id, self.project) if gateway else None
             if self.new_name is not None and self.new_name != displayed(router):
                 _, task = change_operations.rename_server(
@@ -194,7 +194,7 @@ class UpdateRouter(InProject[tuple[int, ...]]):
                 port = routers.removable_gateway(connection, router)
                 begun.append(card_task(transaction, "nic-remove", server, port.mac).task_id)
             ports.lock(connection)
-            annotate(connection, store.named(connection, RouterRecord, router.id), self.notes)
+            annotate(connection, store.get(connection, RouterRecord, router.id), self.notes)
             return tuple(begun)
 
         return await context.request(update)
@@ -221,13 +221,13 @@ class AddRouterSubnet(InProject[RouterWork]):
 
     async def perform(self, context: Context) -> RouterWork:
         def network(connection: Connection) -> NetworkRecord:
-            subnet = store.named(connection, SubnetRecord, self.subnet, self.project)
-            return store.named(connection, NetworkRecord, subnet.network_id)
+            subnet = references.owned(connection, SubnetRecord, self.subnet, self.project)
+            return store.get(connection, NetworkRecord, subnet.network_id)
 
         unfit = await hosts.unfit_hosts(context.controller.tools.pools, [await context.controller.read(network)])
 
         def add(transaction: TransactionContext) -> RouterWork:
-            router = store.named(transaction.connection, RouterRecord, self.name, self.project)
+            router = references.owned(transaction.connection, RouterRecord, self.name, self.project)
             server = pluggable_server(transaction, router.id, self.project)
             require_fit(server, unfit)
             port = routers.add_subnet(transaction, server, self.subnet)
@@ -245,7 +245,7 @@ class RemoveRouterSubnet(InProject[RouterWork]):
 
     async def perform(self, context: Context) -> RouterWork:
         def remove(transaction: TransactionContext) -> RouterWork:
-            router = store.named(transaction.connection, RouterRecord, self.name, self.project)
+            router = references.owned(transaction.connection, RouterRecord, self.name, self.project)
             server = pluggable_server(transaction, router.id, self.project)
             port = routers.removable_port(transaction.connection, router, self.subnet)
             return RouterWork(router, card_task(transaction, "nic-remove", server, port.mac).task_id)
@@ -261,7 +261,7 @@ class DeleteRouter(InProject[RouterWork]):
 
     async def perform(self, context: Context) -> RouterWork:
         def delete(transaction: TransactionContext) -> RouterWork:
-            router = store.named(transaction.connection, RouterRecord, self.name, self.project)
+            router = references.owned(transaction.connection, RouterRecord, self.name, self.project)
             routers.check_no_floating(transaction.connection, router)
             return RouterWork(router, operations.delete_server(transaction, router.id, self.project)[1].id)
 
@@ -277,7 +277,7 @@ async def _floating(context: Context, **where: str) -> tuple[FloatingIpDetails, 
     def read(connection: Connection) -> tuple[FloatingIpDetails, ...]:
         by_id, found = {port.record.id: port for port in read_layout(connection).all_ports()}, []
         for each in context.visible("floating-ip", store.all_of(connection, FloatingIpRecord, **where)):
-            network = store.named(connection, NetworkRecord, each.network_id).name
+            network = store.get(connection, NetworkRecord, each.network_id).name
             port, router = by_id.get(each.port_id), known.get(each.router_id)
             if port is None or router is None:
                 found.append(FloatingIpDetails(each, network))
@@ -297,7 +297,7 @@ async def _change(
 
     def work(transaction: TransactionContext) -> tuple[FloatingIpRecord, FloatingIpRecord]:
         ports.lock(transaction.connection)
-        before = store.named(transaction.connection, FloatingIpRecord, name.strip(), project)
+        before = references.owned(transaction.connection, FloatingIpRecord, name.strip(), project)
         change(transaction, before)
         return before, store.find(transaction.connection, FloatingIpRecord, before.id) or before
 
@@ -323,7 +323,7 @@ class CreateFloatingIp(InProject[FloatingIpRecord]):
             floating = routers.create_floating(transaction, self.network, self.project, address)
             if self.port:
                 routers.attach_to_port(transaction, floating, self.port, self.fixed_address)
-            return annotate(connection, store.named(connection, FloatingIpRecord, floating.id), self.notes)
+            return annotate(connection, store.get(connection, FloatingIpRecord, floating.id), self.notes)
 
         floating = await context.request(create)
         await keeper.apply_for(context.controller.tools, {floating.router_id})
@@ -373,7 +373,7 @@ class AttachFloatingIp(InProject[FloatingIpRecord]):
         context.require("server", self.server, self.project)
 
         def attach(transaction: TransactionContext, floating: FloatingIpRecord) -> None:
-            server = store.named(transaction.connection, ServerRecord, self.server, self.project)
+            server = references.owned(transaction.connection, ServerRecord, self.server, self.project)
             routers.attach_floating(transaction, floating, server, self.fixed_address)
 
         return await _change(context, self.name, self.project, attach)

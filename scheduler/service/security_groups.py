@@ -8,6 +8,7 @@ from typing import ClassVar
 
 from sqlalchemy import Connection
 
+from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.lifecycle.networking import keeper, security_groups
 from scheduler.lifecycle.networking.notes import Notes, annotate, changed
@@ -85,7 +86,7 @@ class UpdateSecurityGroup(InProject[SecurityGroupRecord]):
         def update(transaction: TransactionContext) -> SecurityGroupRecord:
             connection = transaction.connection
             ports.lock(connection)
-            group = store.named(connection, SecurityGroupRecord, self.name, self.project)
+            group = references.owned(connection, SecurityGroupRecord, self.name, self.project)
             if self.new_name is not None and self.new_name != group.name:
                 if ports.DEFAULT_GROUP in (group.name, check_name("security group", self.new_name)):
                     raise RequestError("the default security group keeps its name, and no other can have it")
@@ -130,7 +131,7 @@ class ShowSecurityGroup(Request[SecurityGroupDetails]):
 
     async def perform(self, context: Context) -> SecurityGroupDetails:
         def read(connection: Connection) -> SecurityGroupDetails:
-            group = store.named(connection, SecurityGroupRecord, self.name, self.project)
+            group = references.owned(connection, SecurityGroupRecord, self.name, context.searched(self.project))
             context.require("security-group", group.name, group.project)
             return _details(connection, group)
 
@@ -167,7 +168,7 @@ class AddRules(InProject[tuple[RuleRecord, ...]]):
 
     async def perform(self, context: Context) -> tuple[RuleRecord, ...]:
         def work(transaction: TransactionContext) -> tuple[tuple[RuleRecord, ...], set[str]]:
-            group = store.named(transaction.connection, SecurityGroupRecord, self.name, self.project)
+            group = references.owned(transaction.connection, SecurityGroupRecord, self.name, self.project)
             rules = tuple(security_groups.add_rule(transaction, group.id, self.project, each) for each in self.wanted)
             return rules, security_groups.servers_in(transaction.connection, group.id)
 
@@ -200,7 +201,7 @@ class ChangeServerGroups(InProject[ServerRecord]):
     async def perform(self, context: Context) -> ServerRecord:
         def work(transaction: TransactionContext) -> tuple[ServerRecord, set[str]]:
             connection = transaction.connection
-            server = store.named(connection, ServerRecord, self.name, self.project, lock=True)
+            server = references.owned(connection, ServerRecord, self.name, self.project, lock=True)
             security_groups.change_groups(connection, server, self.add, self.remove)
             ids = [ports.find_group(connection, name, self.project).id for name in (*self.add, *self.remove)]
             return server, {server.id} | security_groups.referring_servers(connection, ids)

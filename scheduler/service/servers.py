@@ -12,6 +12,7 @@ from typing import ClassVar
 
 from sqlalchemy import Connection
 
+from scheduler import references
 from scheduler.drivers.hypervisor import PowerAction, VmFacts
 from scheduler.drivers.networking import GuestFacts
 from scheduler.errors import RequestError
@@ -31,12 +32,12 @@ from scheduler.records import store
 from scheduler.records.types import (
     GroupRecord,
     HostRecord,
-    ImageRecord,
     ServerRecord,
     SnapshotRecord,
     TaskRecord,
     VolumeRecord,
 )
+from scheduler.service.defaults import with_defaults
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.server_details import ServerDetails, details_of_servers, server_details, silence_of
 from scheduler.service.service import Context, InProject, Request, Resource
@@ -94,13 +95,12 @@ class CreateServer(Request[ServerWork]):
     async def perform(self, context: Context) -> ServerWork:
         wanted = await _checked(context, self.wanted)
         await _offering(context, wanted)
+        pools = context.inventories()
 
         def create(transaction: TransactionContext) -> tuple[ServerRecord, TaskRecord]:
-            known = store.find(transaction.connection, ServerRecord, wanted.id) if wanted.id else None
-            if known is not None and known.project == wanted.project:
-                begun = operations.first_task(transaction, wanted.id)
-                if begun is not None:
-                    return known, begun
+            known = references.repeated(transaction.connection, ServerRecord, wanted.id, wanted.project, pools)
+            if known is not None and (begun := operations.first_task(transaction, known.id)):
+                return known, begun
             return operations.create_server(transaction, wanted)
 
         answer = await begin_work(context, create)
@@ -117,17 +117,25 @@ async def _offering(context: Context, wanted: NewServer) -> frozenset[str]:
 
 
 async def _checked(context: Context, wanted: NewServer) -> NewServer:
-    """An imported template is an image, and comes before a pool's template of its name."""
+    """With its defaults. An imported template is an image, and comes before a pool's template of its name."""
     if not wanted.flavor:
         raise RequestError("a server needs a flavor")
     operations.check_id(wanted.id)
+    operations.check_name("project", wanted.project)
     if wanted.host:
         context.require("host", wanted.host)
-    if wanted.template and not wanted.image:
-        for image in await context.controller.read(lambda c: store.all_of(c, ImageRecord)):
-            if image.template and wanted.template in (image.name, image.id):
-                return replace(wanted, image=image.id, template="")
-    return wanted
+    pools = context.inventories()
+
+    def read(connection: Connection) -> NewServer:
+        whole = with_defaults(connection, wanted, operator=context.is_operator)
+        if wanted.template and not wanted.image:
+            if image := references.imported_template(connection, wanted.template, wanted.project):
+                return replace(whole, image=image.id, template="")
+            if not context.is_operator:
+                references.check_pool_template(connection, wanted.template, wanted.project, pools)
+        return whole
+
+    return await context.controller.read(read)
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,7 +173,7 @@ async def placement_report(context: Context, wanted: NewServer) -> PlacementRepo
         server = operations.new_server(transaction, wanted)
         group = store.find(transaction.connection, GroupRecord, server.group_id) if server.group_id else None
         volumes = [
-            store.named(transaction.connection, VolumeRecord, name, wanted.project) for name in wanted.all_volumes
+            references.owned(transaction.connection, VolumeRecord, name, wanted.project) for name in wanted.all_volumes
         ]
         return request_of(server, volumes, group, hosts=offering)
 
@@ -239,8 +247,7 @@ class SummarizeServers(Request[tuple[ServerSummary, ...]]):
     id: str = ""
 
     async def perform(self, context: Context) -> tuple[ServerSummary, ...]:
-        controller = context.controller
-        pools = [link.inventory for link in controller.tools.pools.links.values() if link.inventory]
+        controller, pools = context.controller, context.inventories()
         found = await controller.read(lambda c: controller.summaries.read(c, pools, self.project, self.id))
         allowed = {name for name in {each.record.project for each in found} if context.sees("server", self.id, name)}
         return tuple(each for each in found if each.record.project in allowed)
@@ -258,7 +265,7 @@ class ShowServer(Request[tuple[ServerDetails, tuple[SnapshotRecord, ...]]]):
         guests = guests_of(context.controller.tools.pools)
 
         def read(connection: Connection) -> tuple[ServerDetails, tuple[SnapshotRecord, ...]]:
-            server = store.named(connection, ServerRecord, self.name, self.project)
+            server = references.owned(connection, ServerRecord, self.name, context.searched(self.project))
             context.require("server", server.name, server.project)
             snapshots = store.all_of(connection, SnapshotRecord, server_id=server.id)
             layout = read_own_layout(connection, server.id)
@@ -274,7 +281,7 @@ class FindConsole(InProject[str]):
     action: ClassVar[str] = "server.console"
 
     async def perform(self, context: Context) -> str:
-        server = await context.controller.read(lambda c: store.named(c, ServerRecord, self.name, self.project))
+        server = await context.controller.read(lambda c: references.owned(c, ServerRecord, self.name, self.project))
         if not server.pool_id:
             raise operations.WrongStateForThis(f"server {server.name} is {server.state.value}: it has no console")
         return await context.controller.tools.pools.hypervisor(server.pool_id).console_url(server.id)
@@ -325,7 +332,7 @@ class LockServer(InProject[None]):
         changes = {"locked_by": who if self.locked else "", "locked_reason": check_description(self.reason)}
 
         def work(transaction: TransactionContext) -> None:
-            server = store.named(transaction.connection, ServerRecord, self.name, self.project, lock=True)
+            server = references.owned(transaction.connection, ServerRecord, self.name, self.project, lock=True)
             if server.locked_by == "admin" and who != "admin":
                 raise ServiceError(ErrorKind.FORBIDDEN, f"an administrator has locked server {server.name}")
             store.change(transaction.connection, ServerRecord, server.id, **changes, updated_s=transaction.now_s)

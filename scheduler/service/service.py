@@ -11,7 +11,8 @@ requests into these values, and answers and kinds into its own words, and has no
 Rejected: a method for each operation that calls `may` itself. One that forgets looks like all others.
 
 What changes something names its project, and the thing is looked for there. To look, a request may leave the project out: it
-means any, `may` is asked just that, and asked again about the project of each thing that is found.
+means any, `may` is asked just that, and asked again about the project of each thing that is found. `scheduler.references`
+resolves what a request refers to, and `defaults.py` fills in what it leaves out.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from typing import ClassVar, Final, Generic, Protocol, TypeVar
 
-from scheduler.drivers.hypervisor import Hypervisor
+from scheduler.drivers.hypervisor import Hypervisor, PoolInventory
 from scheduler.images.library import ImageLibrary
 from scheduler.lifecycle.controller import Controller
 from scheduler.lifecycle.operations import TransactionContext
@@ -104,9 +105,22 @@ class Context:
             what = " ".join(word for word in (kind, name) if word)
             raise ServiceError(ErrorKind.FORBIDDEN, f"{self.caller.user} may not do {self.action} with {what}{where}")
 
+    @property
+    def is_operator(self) -> bool:
+        """Whether the caller has the right to the pools, and so may use their own names."""
+        return self.sees("pool", "")
+
+    def searched(self, project: str) -> str:
+        """Where a request looks that may leave its project out: in every project only for the operator."""
+        return project or ("" if self.is_operator else self.caller.project)
+
+    def inventories(self) -> list[PoolInventory]:
+        """The pools as they were last seen."""
+        return [link.inventory for link in self.controller.tools.pools.links.values() if link.inventory is not None]
+
     def require_operator(self, deed: str) -> None:
         """The same for what concerns all projects: it needs the right to the pools. ServiceError."""
-        if not self.sees("pool", ""):
+        if not self.is_operator:
             raise ServiceError(ErrorKind.FORBIDDEN, f"only administrators may {deed}")
 
     def sees(self, kind: str, name: str, project: str = "") -> bool:

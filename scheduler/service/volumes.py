@@ -8,6 +8,7 @@ from typing import ClassVar, Final
 
 from sqlalchemy import Connection, select
 
+from scheduler import references
 from scheduler.disk_ids import cached_image
 from scheduler.drivers.capabilities import is_temporary
 from scheduler.drivers.hypervisor import DiskFacts
@@ -115,14 +116,12 @@ class CreateVolume(InProject[VolumeWork]):
     notes: Notes | None = None
 
     async def perform(self, context: Context) -> VolumeWork:
-        operations.check_id(self.id)
+        chosen, pools = operations.check_id(self.id), context.inventories()
 
         def create(transaction: TransactionContext) -> tuple[VolumeRecord, TaskRecord]:
-            known = store.find(transaction.connection, VolumeRecord, self.id) if self.id else None
-            if known is not None and known.project == self.project:
-                begun = operations.first_task(transaction, self.id)
-                if begun is not None:
-                    return known, begun
+            known = references.repeated(transaction.connection, VolumeRecord, chosen, self.project, pools)
+            if known is not None and (begun := operations.first_task(transaction, known.id)):
+                return known, begun
             return volume_operations.create_volume(
                 transaction,
                 self.name,
@@ -173,7 +172,7 @@ class ShowVolume(Request[VolumeDetails]):
 
     async def perform(self, context: Context) -> VolumeDetails:
         def read(connection: Connection) -> VolumeDetails:
-            volume = store.named(connection, VolumeRecord, self.name, self.project)
+            volume = references.owned(connection, VolumeRecord, self.name, context.searched(self.project))
             context.require("volume", volume.name, volume.project)
             return volume_details(connection, volume)
 
@@ -190,11 +189,11 @@ class SetVolume(InProject[VolumeDetails]):
 
     async def perform(self, context: Context) -> VolumeDetails:
         def work(desk: TransactionContext) -> VolumeDetails:
-            volume = store.named(desk.connection, VolumeRecord, self.name, self.project, lock=True)
+            volume = references.owned(desk.connection, VolumeRecord, self.name, self.project, lock=True)
             changes = self.notes.fields_for(desk, volume)
             changes["bootable"] = volume.bootable if self.bootable is None else self.bootable
             store.change(desk.connection, VolumeRecord, volume.id, **changes)
-            return volume_details(desk.connection, store.named(desk.connection, VolumeRecord, volume.id))
+            return volume_details(desk.connection, store.get(desk.connection, VolumeRecord, volume.id))
 
         return await context.request(work)
 
@@ -208,10 +207,10 @@ class SetVolumeSnapshot(InProject[SnapshotRecord]):
 
     async def perform(self, context: Context) -> SnapshotRecord:
         def work(desk: TransactionContext) -> SnapshotRecord:
-            operations.volume_snapshot(desk.connection, self.name, self.project)
-            snapshot = store.named(desk.connection, SnapshotRecord, self.name, lock=True)
+            references.volume_snapshot(desk.connection, self.name, self.project)
+            snapshot = store.get(desk.connection, SnapshotRecord, self.name, lock=True)
             store.change(desk.connection, SnapshotRecord, snapshot.id, **self.notes.fields_for(desk, snapshot))
-            return store.named(desk.connection, SnapshotRecord, snapshot.id)
+            return store.get(desk.connection, SnapshotRecord, snapshot.id)
 
         return await context.request(work)
 

@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 import trio
+from sqlalchemy import event
 
 from ringstead.services.controller.backup_store import StoreBackups
 from scheduler.claims.sql import SqlClaims
@@ -35,7 +36,7 @@ from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord, ServerRecord, TaskRecord, TaskState, VolumeRecord
 from scheduler.service import backups, images, servers, volumes
 from scheduler.service.errors import ServiceError
-from scheduler.service.service import Caller, CloudService, Request
+from scheduler.service.service import Caller, CloudService, May, Request
 from scheduler.xensim.model import storage
 from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.pool import Account
@@ -50,9 +51,11 @@ long = pytest.mark.skipif(not os.environ.get("RINGSTEAD_BACKUP_TESTS"), reason="
 class Site:
     """Pools p1 and p2 in zones z1 and z2. `xe` has an operator's calls to each."""
 
-    def __init__(self, sim: Simulation, objects: StoreBackups) -> None:
+    def __init__(self, sim: Simulation, objects: StoreBackups, may: May) -> None:
         self.sim, self.objects, self.ahead_s = sim, objects, 0.0
         self.engine, self._random = memory_engine(), random.Random(1)
+        # Without it, sqlite3 commits a savepoint that is the first write of a transaction.
+        event.listen(self.engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
         links = {}
         for index, name in enumerate(("p1", "p2")):
             sim.pool(index).account = Account()
@@ -77,7 +80,7 @@ class Site:
         )
         settings = ControllerSettings(executor=ExecutorSettings(lease_s=600))
         self.controller = Controller("one", self.tools, chooser, pools.link, settings)
-        self.service = CloudService(self.controller, shelf, PoolSecrets(bytes(32)), pools.link, lambda *question: True)
+        self.service = CloudService(self.controller, shelf, PoolSecrets(bytes(32)), pools.link, may)
 
     async def ask(self, request: Request[Any]) -> Any:
         """As an administrator."""
@@ -180,10 +183,10 @@ class Site:
 
 
 @asynccontextmanager
-async def running_site(folder: Path) -> AsyncIterator[Site]:
+async def running_site(folder: Path, may: May = lambda *question: True) -> AsyncIterator[Site]:
     """With the flavor `small` and the image `debian`."""
     async with simulation(folder, pools=2) as sim, small_cluster(1) as cluster, trio.open_nursery() as nursery:
-        site = Site(sim, StoreBackups(cluster.store))
+        site = Site(sim, StoreBackups(cluster.store), may)
         await site.controller.refresher.look()
         await nursery.start(site.controller.executor.run)
         await site.ask(images.CreateFlavor("small", 256, 1, 8 * MIB))

@@ -19,13 +19,11 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.storage import stored_type
-from scheduler.first_boot.guest import hostname_for
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.operations import BlockDevice, NewServer
+from scheduler.lifecycle.operations import BlockDevice, DefaultNetwork, NewServer
 from scheduler.networks.ports import NewCard
 from scheduler.service.errors import ErrorKind, ServiceError
-from scheduler.service.networks import ListNetworks
 from scheduler.service.servers import (
     CreateServer,
     DeleteServer,
@@ -64,13 +62,10 @@ async def _create(call: Call) -> Response:
     body.only(*_FIELDS, *later, **UNUSED, return_reservation_id=False, block_device_mapping=[])
     least = body.integer("min_count", 1, minimum=1, maximum=COUNT_MAX)
     most = body.integer("max_count", least, minimum=least, maximum=COUNT_MAX)
-    wanted = _with_hints(whole, _new_server(call, body, await _cards(call, body)))
+    wanted = _with_hints(whole, _new_server(call, body))
     names = [wanted.name] if most == 1 else [f"{wanted.name}-{number + 1}" for number in range(most)]
-    drive = wanted.labels.metadata or (body.values.get("config_drive") and body.flag("config_drive"))
-    told = drive or wanted.first_boot != FirstBoot()
-    boots = {name: replace(wanted.first_boot, hostname=hostname_for(name) if told else "") for name in names}
     with references():
-        first = await create_all(call, [replace(wanted, name=name, first_boot=boots[name]) for name in names], least)
+        first = await create_all(call, [replace(wanted, name=name) for name in names], least)
     own = links(call, f"servers/{first}")
     return json_response(
         {"server": {"id": first, "links": own, DISK_CONFIG: "MANUAL"}}, 202, {"location": own[0]["href"]}
@@ -94,11 +89,13 @@ async def create_all(call: Call, servers: Sequence[NewServer], least: int) -> st
     return made[0]
 
 
-def _new_server(call: Call, body: Fields, cards: list[NewCard]) -> NewServer:
+def _new_server(call: Call, body: Fields) -> NewServer:
     if not body.text("name").strip():
         raise body.wrong("name", "must not be empty")
     image, devices = _disks(call, body)
     zone, _, host = wanted_zone(body).partition(":")
+    boot, metadata = first_boot(body), body.text_map("metadata")
+    asks_for_drive = bool(body.values.get("config_drive")) and body.flag("config_drive")
     return NewServer(
         body.text("name"),
         call.project,
@@ -106,9 +103,11 @@ def _new_server(call: Call, body: Fields, cards: list[NewCard]) -> NewServer:
         image=image,
         zone=zone,
         host=body.text("host", body.text("hypervisor_hostname", host.rpartition(":")[2])),
-        first_boot=first_boot(body),
-        labels=Labels(body.texts("tags"), body.text_map("metadata")),
-        cards=cards,
+        first_boot=boot,
+        config_drive=asks_for_drive or bool(metadata) or boot != FirstBoot(),
+        labels=Labels(body.texts("tags"), metadata),
+        cards=_cards(call, body),
+        default_network=DefaultNetwork.PROJECT,
         no_network=body.values.get("networks") == "none",
         security_groups=[group.text("name") for group in body.parts("security_groups")],
         block_devices=devices,
@@ -177,26 +176,16 @@ def _volume(entry: Fields, source: str, *, boot: bool) -> BlockDevice:
     )
 
 
-async def _cards(call: Call, body: Fields) -> list[NewCard]:
-    word = body.values.get("networks")
-    if word in ("auto", "none"):
+def _cards(call: Call, body: Fields) -> list[NewCard]:
+    if body.values.get("networks") in ("auto", "none"):
         offered(call, body, networks=37)
-    elif entries := [entry.only("uuid", "port", "fixed_ip") for entry in body.parts("networks")]:
-        return [new_card(each.text("uuid", ""), each.text("port", ""), [each.text("fixed_ip", "")]) for each in entries]
-    return [] if word == "none" else await usual_cards(call)
-
-
-async def usual_cards(call: Call) -> list[NewCard]:
-    """If none is named: on the project's only network, else on the only shared one, else none that is managed."""
-    networks = [each.record for each in await call.ask(ListNetworks(call.project))]
-    usable = [each for each in networks if each.project == call.project] or [each for each in networks if each.shared]
-    if len(usable) > 1:
-        raise ApiError(409, f"several networks are possible; name one: {', '.join(each.name for each in usable[:10])}")
-    return [new_card(each.id) for each in usable]
+        return []
+    entries = [entry.only("uuid", "port", "fixed_ip") for entry in body.parts("networks")]
+    return [new_card(each.text("uuid", ""), each.text("port", ""), [each.text("fixed_ip", "")]) for each in entries]
 
 
 def new_card(network: str, port: str = "", addresses: Iterable[str] = ()) -> NewCard:
     """For an existing port, or with a new one."""
     if not network and not port:
         raise ApiError(400, "an interface needs a network or a port")
-    return NewCard("" if port else network, tuple(filter(None, addresses)), port=port, default_group=True)
+    return NewCard("" if port else network, tuple(filter(None, addresses)), port=port)

@@ -22,7 +22,7 @@ from scheduler.service.service import Caller, Resource
 
 _READS: Final = (".list", "-list", ".show", "-show", ".status", ".download")
 _FOR_ADMINS: Final = frozenset(("quota.set", "zone.show"))
-_SHARED: Final = frozenset(("flavor", "image", "volume-type", "zone"))
+_SHARED: Final = frozenset(("flavor", "image", "template", "volume-type", "zone"))
 """Every project may read those of these that belong to none."""
 _ALWAYS_OWNED: Final = frozenset(
     (

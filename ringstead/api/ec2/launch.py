@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from ringstead.api.compute.creation import COUNT_MAX, USER_DATA_CHARS_MAX, create_all, new_card, usual_cards
+from ringstead.api.compute.creation import COUNT_MAX, USER_DATA_CHARS_MAX, create_all, new_card
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.cloud import GIB
 from ringstead.api.core.errors import ApiError
@@ -19,7 +19,7 @@ from ringstead.api.ec2.security_groups import GROUPS
 from ringstead.api.ec2.volumes import PLAIN_TYPE, wanted_snapshot, wanted_type
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.labels import Labels
-from scheduler.lifecycle.operations import BlockDevice, NewServer
+from scheduler.lifecycle.operations import BlockDevice, DefaultNetwork, NewServer
 from scheduler.networks.ports import NewCard
 
 actions = Actions()
@@ -77,6 +77,7 @@ async def _new_server(call: Call, given: Fields) -> NewServer:
         first_boot=FirstBoot(key_pairs=tuple(keys), user_data=given.binary("UserData", USER_DATA_CHARS_MAX)),
         labels=Labels(metadata=tags),
         cards=await _cards(call, given),
+        default_network=DefaultNetwork.PROJECT,
         security_groups=[group.record.id for group, _ in groups],
         any_name=True,
     )
@@ -85,7 +86,7 @@ async def _new_server(call: Call, given: Fields) -> NewServer:
 async def _cards(call: Call, given: Fields) -> list[NewCard]:
     address = given.text("PrivateIpAddress", "")
     if not address and "SubnetId" not in given:
-        return await usual_cards(call)
+        return []
     subnets = await SUBNETS.load(call)
     [(subnet, _)] = SUBNETS.chosen(subnets, [given.text("SubnetId")])
     if not address and sum(each.network_id == subnet.network_id for each, _ in subnets) > 1:

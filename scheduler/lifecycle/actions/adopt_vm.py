@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from sqlalchemy import Connection
 
+from scheduler import references
 from scheduler.drivers.capabilities import backup_verbs, disown_verbs
 from scheduler.drivers.hypervisor import Adoption, HypervisorError, TryAgain, Unreachable
 from scheduler.errors import RequestError, SchedulerError
@@ -96,7 +97,7 @@ def _add_port(
 ) -> set[str]:
     """The addresses and group ids that it has got. SchedulerError."""
     ports.lock(connection)
-    ports.joinable_network(connection, network.id, server.project)
+    references.joinable_network(connection, network.id, server.project)
     subnets = [ip_network(each.cidr) for each in store.all_of(connection, SubnetRecord, network_id=network.id)]
     addresses = [each for each in job.task.data["addresses"] if any(ip_address(each) in subnet for subnet in subnets)]
     if subnets and not addresses:

@@ -28,7 +28,7 @@ async def unfit_for(tools: Tools, server_ids: Iterable[str]) -> dict[str, dict[s
     def networks_of(connection: Connection) -> dict[str, list[NetworkRecord]]:
         ports.lock(connection)
         return {
-            each: [store.named(connection, NetworkRecord, port.network_id) for port in ports.ports_of(connection, each)]
+            each: [store.get(connection, NetworkRecord, port.network_id) for port in ports.ports_of(connection, each)]
             for each in server_ids
         }
 
@@ -59,7 +59,7 @@ async def enforce_after_move(job: Job) -> dict[str, list[str]]:
 
 
 async def _pool_of(job: Job) -> str:
-    return (await job.tools.database.transact(lambda c: store.named(c, ServerRecord, job.task.subject))).pool_id
+    return (await job.tools.database.transact(lambda c: store.get(c, ServerRecord, job.task.subject))).pool_id
 
 
 async def add_card(job: Job) -> Outcome:
@@ -86,7 +86,7 @@ async def remove_card(job: Job) -> Outcome:
 async def create_vlan(job: Job) -> Outcome:
     """Create a network's VLAN in the task's pools."""
     pools = job.tools.pools
-    network = await job.tools.database.transact(lambda c: store.named(c, NetworkRecord, job.task.subject))
+    network = await job.tools.database.transact(lambda c: store.get(c, NetworkRecord, job.task.subject))
     for pool_id in job.task.data["pools"]:
         await pools.look(pool_id)
         backend = hosts.networking(pools.links[pool_id])

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from sqlalchemy import Connection
 
+from scheduler import references
 from scheduler.backups.manifest import Manifest
 from scheduler.disk_ids import Companion, is_companion
 from scheduler.drivers.hypervisor import Gone, PoolInventory, VmFacts
@@ -29,7 +30,7 @@ from scheduler.networks.layout import read_ports
 from scheduler.networks.ports import NewCard
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
-from scheduler.records.networks import PortRecord, Protection
+from scheduler.records.networks import PortRecord
 from scheduler.records.types import PoolRecord, Restart, ServerOptions, ServerRecord, ServerState, TaskRecord, TaskState
 
 _FIELDS: Final = ("memory_mib", "vcpus", "flavor", "firmware", "start_order", "tags", "metadata")
@@ -50,8 +51,9 @@ class SavedCard:
 class RestoredServer:
     """A new server from a backup.
 
-    network   its only network, instead of those that it was on
-    disks     names of the disks that are restored beside the root disk; empty for all
+    network         its only network, instead of those that it was on
+    disks           names of the disks that are restored beside the root disk; empty for all
+    pool_networks   it may have cards on the pools' own networks; otherwise those are left out, with a notice
     """
 
     name: str
@@ -60,6 +62,7 @@ class RestoredServer:
     disks: tuple[str, ...] = ()
     stopped: bool = False
     id: str = ""
+    pool_networks: bool = True
 
 
 def vm_of(server: ServerRecord, inventory: PoolInventory) -> VmFacts:
@@ -117,6 +120,8 @@ def add_server(
     )
     if wanted.network:
         cards = [_card_on(connection, wanted.network, backup.project, cards)]
+    left_out = [card for card in cards if not (card.has_port or wanted.pool_networks)]
+    cards = [card for card in cards if card not in left_out]
     plain = [(card.network, card.mac if replaces else "") for card in cards if not card.has_port]
     server = ServerRecord(
         wanted.id or desk.new_id(),
@@ -138,6 +143,11 @@ def add_server(
         if notices or not replaces:
             first_boot = replace(first_boot, instance_id=server.id, hostname=hostname_for(server.name), user_data=b"")
         store.add(connection, first_boot)
+    if left_out:
+        notices.append(
+            f"server {server.name} lacks its card on a network that is not offered to project {server.project};"
+            " add a card on one of the project's networks"
+        )
     if cards and not replaces:
         notices.append(f"server {server.name} is a copy of {backup.source_name}, with new MAC and IP addresses")
     return server, plain, notices
@@ -152,11 +162,14 @@ def saved_first_boot(manifest: Manifest, server_id: str) -> FirstBootRecord | No
 
 
 def _card_on(connection: Connection, network: str, project: str, old: Sequence[SavedCard]) -> SavedCard:
-    """One card instead of the old ones, with their security groups if the network enforces any."""
-    if not ports.wanted_cards(connection, project, network, ()):
+    """One card instead of the old ones. If the network filters, it has their security groups, or else the default one."""
+    managed = references.named_network(connection, network, project, pools_too=True)
+    if managed is None:
         return SavedCard("", network)
-    filtered = ports.find_network(connection, network, project).protection is Protection.SECURITY_GROUPS
-    return SavedCard("", network, True, groups=[group for card in old for group in card.groups if filtered])
+    default = ports.default_groups(managed)
+    return SavedCard(
+        "", managed.id, True, groups=default and ([group for card in old for group in card.groups] or default)
+    )
 
 
 def _is_gone(connection: Connection, server_id: str, macs: set[str], macs_in_pools: Collection[str]) -> bool:

@@ -15,6 +15,7 @@ from typing import Final, TypeAlias
 
 from sqlalchemy import Connection
 
+from scheduler import references
 from scheduler.backups import policy
 from scheduler.backups.repository import BackupStore, Repository
 from scheduler.drivers.capabilities import BACKUP_DISK, SCRATCH_DISK
@@ -113,7 +114,7 @@ def with_free_name(connection: Connection, backup: BackupRecord) -> BackupRecord
 
 def named_backup(connection: Connection, name: str, project: str) -> BackupRecord:
     """Locked for this transaction. NoSuchRecord."""
-    backup = store.named(connection, BackupRecord, name, project, lock=True)
+    backup = references.owned(connection, BackupRecord, name, project, lock=True)
     if backup.state is BackupState.DELETED:
         raise store.NoSuchRecord(f"there is no backup {name!r}")
     return backup

@@ -7,6 +7,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
+from scheduler import references
 from scheduler.backups.policy import DAY_S
 from scheduler.errors import RequestError
 from scheduler.lifecycle.backups.operations import Source, check_lock
@@ -49,7 +50,9 @@ def create_schedule(desk: TransactionContext, name: str, project: str, wanted: S
 
 def set_schedule(desk: TransactionContext, name: str, project: str, wanted: ScheduleSettings) -> ScheduleRecord:
     """RequestError, NoSuchRecord."""
-    schedule = _changed(desk.connection, store.named(desk.connection, ScheduleRecord, name, project, lock=True), wanted)
+    schedule = _changed(
+        desk.connection, references.owned(desk.connection, ScheduleRecord, name, project, lock=True), wanted
+    )
     store.change(desk.connection, ScheduleRecord, schedule.id, **asdict(schedule))
     return schedule
 
@@ -58,10 +61,10 @@ def _changed(connection: Connection, schedule: ScheduleRecord, wanted: ScheduleS
     after = replace(schedule, **{name: value for name, value in asdict(wanted).items() if value is not None})
     _check(after)
     if wanted.servers is not None:
-        ids = {store.named(connection, ServerRecord, name, schedule.project).id for name in wanted.servers}
+        ids = {references.owned(connection, ServerRecord, name, schedule.project).id for name in wanted.servers}
         after = replace(after, servers=tuple(sorted(ids)))
     if wanted.volumes is not None:
-        ids = {store.named(connection, VolumeRecord, name, schedule.project).id for name in wanted.volumes}
+        ids = {references.owned(connection, VolumeRecord, name, schedule.project).id for name in wanted.volumes}
         after = replace(after, volumes=tuple(sorted(ids)))
     return after
 

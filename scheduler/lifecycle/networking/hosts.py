@@ -116,13 +116,18 @@ def offering(pools: Pools, template: str, network: str, zone: str, unfit: Mappin
     return frozenset(wanted).difference(unfit) or found
 
 
-def networks_wanted(connection: Connection, pools: Pools, wanted: NewServer) -> list[NetworkRecord]:
-    """The managed networks of a new server. RequestError if it names one by its name in a pool, which would bypass it."""
-    cards = ports.wanted_cards(connection, wanted.project, wanted.network, wanted.cards)
-    managed = store.all_of(connection, NetworkRecord) if wanted.network and not cards else []
-    if any(same_network(pools, wanted.network, each.pool_network) for each in managed):
+def check_unmanaged(connection: Connection, pools: Pools, name: str, project: str) -> None:
+    """RequestError if this is a pool's name or uuid for a managed network: a card there would bypass its protection."""
+    if any(same_network(pools, name, each.pool_network) for each in store.all_of(connection, NetworkRecord)):
         raise RequestError(
-            f"the pools' network {wanted.network!r} is managed by Ringstead: name one from"
-            f" `ringstead network list --project {wanted.project}`"
+            f"the pools' network {name!r} is managed by Ringstead: name one from"
+            f" `ringstead network list --project {project}`"
         )
+
+
+def networks_wanted(connection: Connection, pools: Pools, wanted: NewServer) -> list[NetworkRecord]:
+    """The managed networks of a new server. RequestError, as `check_unmanaged`."""
+    cards = ports.wanted_cards(connection, wanted.project, wanted.network, wanted.cards)
+    if wanted.network and not cards:
+        check_unmanaged(connection, pools, wanted.network, wanted.project)
     return [ports.network_of(connection, card, wanted.project) for card in cards]

@@ -13,6 +13,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
+from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
@@ -37,7 +38,7 @@ FLOATING_MAX: Final = 250
 
 def _external(connection: Connection, name: str, project: str) -> NetworkRecord:
     ports.lock(connection)
-    network = ports.find_network(connection, name, project)
+    network = references.find_network(connection, name, project)
     if not network.external:
         raise RequestError(f"network {network.name} is not external; name one that was created with --external")
     return network
@@ -76,7 +77,7 @@ def add_gateway(
         raise InUse(f"router {server.name} has an external gateway already; remove that first")
     port = ports.add_port(connection, transaction.new_id(), server, network)
     subnet_id = _allocate(connection, network, port.id, address).subnet_id
-    _check_apart(store.named(connection, SubnetRecord, subnet_id), layout.inside(server.id))
+    _check_apart(store.get(connection, SubnetRecord, subnet_id), layout.inside(server.id))
     store.change(connection, RouterRecord, server.id, network_id=network.id)
     return port
 
@@ -108,11 +109,11 @@ def add_subnet(transaction: TransactionContext, server: ServerRecord, name: str)
     """Give a router's server a port with the subnet's gateway address. RequestError, InUse."""
     connection = transaction.connection
     own = read_layout(connection).ports.get(server.id, ())
-    subnet = store.named(connection, SubnetRecord, name, server.project)
+    subnet = references.owned(connection, SubnetRecord, name, server.project)
     if version_of(subnet) != 4 or not subnet.gateway:
         raise RequestError(f"a router needs an IPv4 subnet with a gateway, and {subnet.name} is none")
     _check_apart(subnet, own)
-    network = store.named(connection, NetworkRecord, subnet.network_id)
+    network = store.get(connection, NetworkRecord, subnet.network_id)
     if network.external:
         raise RequestError(f"subnet {subnet.name} is on an external network, whose gateway is not Ringstead's")
     port = ports.add_port(connection, transaction.new_id(), server, network)
@@ -126,7 +127,7 @@ def add_subnet(transaction: TransactionContext, server: ServerRecord, name: str)
 def removable_port(connection: Connection, router: RouterRecord, subnet_name: str) -> PortRecord:
     """The router's port on a subnet, if no floating address needs it. RequestError, InUse."""
     layout = read_layout(connection)
-    subnet = store.named(connection, SubnetRecord, subnet_name, router.project)
+    subnet = references.owned(connection, SubnetRecord, subnet_name, router.project)
     port = next((each for each in layout.inside(router.id) if each.fixed[0].subnet == subnet), None)
     if port is None:
         raise RequestError(f"router {router.name} is not the gateway of subnet {subnet.name}")
@@ -164,7 +165,7 @@ def attach_floating(
 def attach_to_port(transaction: TransactionContext, floating: FloatingIpRecord, name: str, fixed: str) -> None:
     """Point a floating address at a port of its project, with or without a server."""
     layout = read_layout(transaction.connection)
-    record = store.named(transaction.connection, PortRecord, name, floating.project)
+    record = references.owned(transaction.connection, PortRecord, name, floating.project)
     owner = f"port {record.name or record.id}"
     if record.server_id in layout.routers:
         raise RequestError(f"{owner} is a router's; attach the address to a server behind it")

@@ -13,6 +13,7 @@ from typing import Final
 
 from sqlalchemy import Connection
 
+from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.lifecycle.networking.notes import check_text
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
@@ -58,12 +59,12 @@ def create_group(transaction: TransactionContext, name: str, project: str) -> Se
 def delete_group(connection: Connection, name: str, project: str) -> SecurityGroupRecord:
     """Delete a group that no server and no other group refers to. InUse."""
     lock(connection)
-    group = store.named(connection, SecurityGroupRecord, name, project)
+    group = references.owned(connection, SecurityGroupRecord, name, project)
     if members(connection, group):
         raise InUse(f"security group {group.name} has servers; `ringstead security-group detach` takes them out")
     for rule in store.all_of(connection, RuleRecord, remote_group_id=group.id):
         if rule.group_id != group.id:
-            other = store.named(connection, SecurityGroupRecord, rule.group_id)
+            other = store.get(connection, SecurityGroupRecord, rule.group_id)
             raise InUse(f"a rule of security group {other.name} refers to {group.name}; revoke it first")
     for rule in store.all_of(connection, RuleRecord, group_id=group.id):
         store.remove(connection, RuleRecord, rule.id)
@@ -78,7 +79,7 @@ def members(connection: Connection, group: SecurityGroupRecord) -> list[PortReco
 
 def servers_in(connection: Connection, group_id: str) -> set[str]:
     """The ids of the servers with a port in a group."""
-    return {port.server_id for port in members(connection, store.named(connection, SecurityGroupRecord, group_id))}
+    return {port.server_id for port in members(connection, store.get(connection, SecurityGroupRecord, group_id))}
 
 
 def referring_servers(connection: Connection, group_ids: Iterable[str]) -> set[str]:
@@ -91,7 +92,7 @@ def add_rule(transaction: TransactionContext, name: str, project: str, wanted: N
     """Allow more traffic. RequestError, NameTaken, Unenforceable."""
     connection = transaction.connection
     lock(connection)
-    group = store.named(connection, SecurityGroupRecord, name, project)
+    group = references.owned(connection, SecurityGroupRecord, name, project)
     ports, remote = _ports(wanted), _remote(connection, project, wanted)
     description = check_text("description", wanted.description)
     rule = RuleRecord(transaction.new_id(), group.id, wanted.direction, wanted.protocol, *ports, *remote, description)
@@ -109,7 +110,7 @@ def add_rule(transaction: TransactionContext, name: str, project: str, wanted: N
 def remove_rule(connection: Connection, name: str, project: str, rule_id: str) -> RuleRecord:
     """Revoke a rule. NoSuchRecord, Unenforceable."""
     lock(connection)
-    group = store.named(connection, SecurityGroupRecord, name, project)
+    group = references.owned(connection, SecurityGroupRecord, name, project)
     rule = store.named(connection, RuleRecord, rule_id)
     if rule.group_id != group.id:
         raise store.NoSuchRecord(f"there is no rule {rule_id!r}")
@@ -123,7 +124,7 @@ def change_groups(connection: Connection, server: ServerRecord, add: Sequence[st
     layout = read_layout(connection)
     ports = [each for each in layout.ports.get(server.id, ()) if layout.protection(each) is Protection.SECURITY_GROUPS]
     added = checked_groups(connection, server.project, add, [port.network for port in ports])
-    removed = [store.named(connection, SecurityGroupRecord, name, server.project) for name in remove]
+    removed = [references.owned(connection, SecurityGroupRecord, name, server.project) for name in remove]
     for group in removed:
         if all(group not in port.groups for port in ports):
             raise RequestError(f"server {server.name} is not in security group {group.name}")
@@ -162,7 +163,7 @@ def _remote(connection: Connection, project: str, wanted: NewRule) -> tuple[str,
     if wanted.remote_group:
         if wanted.remote_cidr:
             raise RequestError("the remote end is a CIDR or a group: name one of the two")
-        return "", store.named(connection, SecurityGroupRecord, wanted.remote_group, project).id
+        return "", references.owned(connection, SecurityGroupRecord, wanted.remote_group, project).id
     block = parse_cidr(wanted.remote_cidr or ANYWHERE)
     if block.version == 6:
         raise Unenforceable("XCP-ng cannot enforce rules for IPv6")

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from sqlalchemy import Connection
 
+from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.lifecycle.networking.notes import changed
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
@@ -129,7 +130,7 @@ def delete_network(transaction: TransactionContext, name: str, project: str) -> 
     """Delete an unused network with its subnets. A VLAN needs a task, whose number is returned. InUse, Busy."""
     connection = transaction.connection
     lock(connection)
-    network = store.named(connection, NetworkRecord, name, project)
+    network = references.owned(connection, NetworkRecord, name, project)
     transaction.not_busy("network", network.name, network.id)
     if any(store.count_of(connection, kind, network_id=network.id) for kind in (PortRecord, FloatingIpRecord)):
         raise InUse(f"network {network.name} is in use; `ringstead network show` lists what to remove first")
@@ -209,7 +210,7 @@ def _checked_block(connection: Connection, network: NetworkRecord, cidr: str) ->
 def delete_subnet(connection: Connection, name: str, project: str) -> SubnetRecord:
     """Delete a subnet none of whose addresses is in use. InUse."""
     lock(connection)
-    subnet = store.named(connection, SubnetRecord, name, project)
+    subnet = references.owned(connection, SubnetRecord, name, project)
     if store.count_of(connection, AddressRecord, subnet_id=subnet.id):
         raise InUse(f"subnet {subnet.name} is in use; `ringstead network show` lists what to remove first")
     store.remove(connection, SubnetRecord, subnet.id)

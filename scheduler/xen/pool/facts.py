@@ -268,6 +268,8 @@ def inventory(picture: Picture, cluster: str, hosts: tuple[HostFacts, ...]) -> P
     master = picture.record("host", text(pool, "master"))
     vms = picture.table("VM")
     srs = [sr for sr in picture.table("SR").values() if text(sr, "type") not in DISKLESS_SR_TYPES]
+    templates = [vm for vm in vms.values() if is_template(vm, cluster)]
+    custom = {text(vm, "name_label") for vm in templates if not vm.get("is_default_template") or vm.get("VBDs")}
     return PoolInventory(
         pool=text(pool, "uuid"),
         name=text(pool, "name_label"),
@@ -285,6 +287,7 @@ def inventory(picture: Picture, cluster: str, hosts: tuple[HostFacts, ...]) -> P
             for ref, vm in vms.items()
             if is_server(vm) or tags.snapshot_of_server(vm, cluster)
         ),
-        templates=tuple(sorted(text(vm, "name_label") for vm in vms.values() if is_template(vm, cluster))),
+        templates=tuple(sorted(text(vm, "name_label") for vm in templates)),
+        blank_templates=tuple(sorted({text(vm, "name_label") for vm in templates} - custom)),
         task_marks=tags.task_marks(pool, cluster),
     )

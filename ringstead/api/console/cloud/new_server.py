@@ -22,6 +22,7 @@ from scheduler.service.key_pairs import ListKeyPairs
 from scheduler.service.previews import PreviewServer
 from scheduler.service.security_groups import ListSecurityGroups
 from scheduler.service.servers import CreateServer, ListGroups
+from scheduler.service.templates import ListTemplates
 
 routes = Routes()
 
@@ -45,6 +46,13 @@ def first_boot(visit: Visit) -> FirstBoot:
     return FirstBoot(key_pairs=tuple(visit.all("keys")), user_data=f"{text}\n".encode() if text else b"")
 
 
+def _unnamed_network(visit: Visit, networks: things.Choices) -> things.Choices:
+    """What a server gets that names no network, where that is not one of `networks`."""
+    if visit.admin:
+        return {"": "The pool's default"}
+    return {} if networks else {"": "None: this project has no network yet"}
+
+
 async def _form(visit: Visit) -> Form:
     if not (flavors := await things.flavor_choices(visit)):
         raise Refused("There is no flavor (size of server) yet. An administrator creates one on the tab Flavors.", 409)
@@ -56,18 +64,20 @@ async def _form(visit: Visit) -> Form:
         one.record.id: one.record.name for one in await visit.ask(ListSecurityGroups(visit.project, with_servers=False))
     }
     volumes = await things.volume_choices(visit)
+    templates = {one.name: one.name for one in await visit.ask(ListTemplates("" if visit.admin else visit.project))}
+    blank = _BLANK if _BLANK in templates and not images else ""
     fields = [
         things.new_id_field(),
         things.name_field(things.free_name("server", (await things.server_choices(visit)).values())),
         select("image", "Image", images | {"": "None"}, visit.exact("name", next(iter(images), ""))),
         select("flavor", "Flavor", flavors),
-        select("network", "Network", networks | {"": "The pool's default"}, next(iter(networks), "")),
+        select("network", "Network", networks | _unnamed_network(visit, networks), next(iter(networks), "")),
         *await first_boot_fields(visit, preselect=True),
         select("zone", "Zone", await things.zone_choices(visit), advanced=True),
         Field("disk", "Root disk", help="Such as 40 GiB. Empty means the flavor's size.", advanced=True),
         select("storage", "Storage", STORAGES, advanced=True),
         select("boot_volume", "Boot from a volume instead", {"": "No"} | volumes, advanced=True),
-        Field("template", "Clone a pool's template instead", value="" if images else _BLANK, advanced=bool(images)),
+        select("template", "Clone a pool's template instead", {"": "No"} | templates, blank, advanced=bool(images)),
         Field("volumes", "Volumes to attach", "checkboxes", choices=volumes, advanced=True),
         Field("addresses", "Fixed address", advanced=True),
         Field("security_groups", "Security groups", "checkboxes", choices=filters, advanced=True),
@@ -101,7 +111,7 @@ def _wanted(visit: Visit) -> NewServer:
         first_boot=first_boot(visit),
         firmware=things.member_of(visit, "firmware", Firmware),
         labels=Labels(words(visit, "tags")),
-        cards=(NewCard(network, addresses, default_group=True),) if network else (),
+        cards=(NewCard(network, addresses),) if network else (),
         security_groups=tuple(visit.all("security_groups")),
         any_name=True,
     )

@@ -1,0 +1,190 @@
+"""What a name or id in a request refers to, and whether the request's project may use that.
+
+Problem: a request names networks, volumes, snapshots, images, templates, groups, keys and backups, and may choose the id
+of what it creates. One look-up that forgets the project gives away another project's data.
+
+Idea: every such look-up is a function here, and runs in the transaction that acts on its result. What a project may not
+use does not exist for it: the error is the one for a name that nothing has.
+
+Invariants:
+- An id comes before any name, so no project can catch another's references by the names that it chooses.
+- A pool's own names are for the operator. A project reaches a pool's network or template only if it was offered.
+- A chosen id never is, and never was, that of something else.
+
+Rejected: checking all references before the request is carried out. The answer could be out of date by then.
+
+`tests/scheduler/service/test_isolation.py` tries every field of every request with another project's objects.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import Final, TypeVar
+
+from sqlalchemy import ColumnElement, Connection, String, cast, exists, or_, select
+
+from scheduler.claims.tables import SPANS
+from scheduler.drivers.hypervisor import PoolInventory
+from scheduler.errors import RequestError
+from scheduler.metadata import METADATA
+from scheduler.records import store
+from scheduler.records.backups import BACKUPS
+from scheduler.records.networks import NetworkRecord
+from scheduler.records.pool_templates import PoolTemplateRecord
+from scheduler.records.tables import SERVERS, TASKS
+from scheduler.records.types import ImageRecord, SnapshotRecord, TaskState, Visibility, VolumeRecord
+
+R = TypeVar("R")
+
+_HISTORY: Final = (TASKS.c.subject, BACKUPS.c.source_id, SPANS.c.owner)
+"""Where the id of a server or volume outlives its record."""
+
+
+def owned(connection: Connection, kind: type[R], name: str, project: str, *, lock: bool = False) -> R:
+    """The project's record of that name or id; with an empty project, anybody's. NoSuchRecord, AmbiguousName."""
+    assert "project" in store.TABLES[kind].c, f"a {store.NOUNS[kind]} has no project"
+    return store.named(connection, kind, name, project, lock=lock)
+
+
+def volume_snapshot(connection: Connection, snapshot_id: str, project: str) -> tuple[SnapshotRecord, VolumeRecord]:
+    """A snapshot of one of the project's volumes, and that volume. NoSuchRecord."""
+    snapshot = store.find(connection, SnapshotRecord, snapshot_id) if snapshot_id.isprintable() else None
+    volume = store.find(connection, VolumeRecord, snapshot.volume_id, lock=True) if snapshot else None
+    if snapshot is None or volume is None or volume.project != project:
+        raise store.NoSuchRecord(f"there is no snapshot {snapshot_id[:60]!r}")
+    return snapshot, volume
+
+
+# ---------------------------------------------------------------------------------------------------- images and templates
+
+
+def usable(image: ImageRecord, project: str) -> bool:
+    """Whether the project can see the image and make disks from it."""
+    return image.visibility is Visibility.PUBLIC or image.project == project
+
+
+def find_image(connection: Connection, name: str, project: str | None, *, lock: bool = False) -> ImageRecord:
+    """The image of that name or id that a project can use; with None, anybody's. NoSuchRecord, AmbiguousName.
+
+    A name means the project's own image before the cloud's, and that before another project's public one.
+    """
+    found = [each for each in store.matching(connection, ImageRecord, name) if project is None or usable(each, project)]
+    if not found:
+        raise store.NoSuchRecord(f"there is no image {name[:60]!r}")
+    ranks = [(each.id != name, each.name != name, each.project != project, each.project != "") for each in found]
+    best = [each for each, rank in zip(found, ranks, strict=True) if rank == min(ranks)]
+    if len(best) > 1:
+        raise store.AmbiguousName(
+            f"{len(best)} images are called {name!r}; use the id: {', '.join(i.id for i in best)}"
+        )
+    image = store.find(connection, ImageRecord, best[0].id, lock=True) if lock else best[0]
+    if image is None:
+        raise store.NoSuchRecord(f"there is no image {name!r}")
+    return image
+
+
+def imported_template(connection: Connection, name: str, project: str) -> ImageRecord | None:
+    """The image of that name or id, if it is a template that the project can use."""
+    found = [each for each in store.matching(connection, ImageRecord, name) if name in (each.id, each.name)]
+    return next((each for each in found if each.template and usable(each, project)), None)
+
+
+def pool_templates(connection: Connection, pools: Collection[PoolInventory]) -> dict[str, PoolTemplateRecord]:
+    """Who may use each template of the pools, by its name.
+
+    Unless the operator says otherwise, a template is public only if it is a blank one in every pool that has it.
+    """
+    custom = {name for pool in pools for name in {*pool.templates} - {*pool.blank_templates}}
+    found = {
+        name: PoolTemplateRecord(name, Visibility.PRIVATE if name in custom else Visibility.PUBLIC)
+        for pool in pools
+        for name in pool.templates
+    }
+    return found | {each.id: each for each in store.all_of(connection, PoolTemplateRecord)}
+
+
+def check_pool_template(connection: Connection, name: str, project: str, pools: Collection[PoolInventory]) -> None:
+    """NoSuchRecord unless a template of the pools is offered to the project under this name. A uuid never is."""
+    template = pool_templates(connection, pools).get(name)
+    if template is None or not template.is_offered_to(project):
+        raise store.NoSuchRecord(
+            f"there is no template {name[:60]!r} for project {project}; an administrator offers one with"
+            " `ringstead template set`"
+        )
+
+
+# ---------------------------------------------------------------------------------------------------------------- networks
+
+
+def find_network(connection: Connection, name: str, project: str) -> NetworkRecord:
+    """The project's own network of that name or id, or else a shared or external one. NoSuchRecord, AmbiguousName."""
+    matches = store.matching(connection, NetworkRecord, name)
+    public = [each for each in matches if (each.shared or each.external) and name in (each.name, each.id)]
+    if by_id := [each for each in public if each.id == name]:
+        return by_id[0]
+    if any(project in ("", each.project) for each in matches):
+        return owned(connection, NetworkRecord, name, project)
+    if not public:
+        raise store.NoSuchRecord(f"there is no network {name[:60]!r}; `ringstead network create` makes one")
+    if len(public) > 1:
+        raise store.AmbiguousName(
+            f"several networks are called {name!r}; use the id: {', '.join(n.id for n in public)}"
+        )
+    return public[0]
+
+
+def named_network(connection: Connection, name: str, project: str, *, pools_too: bool) -> NetworkRecord | None:
+    """As `find_network`. With `pools_too`, which is for the operator, None stands for a pool's own network of that name."""
+    try:
+        return find_network(connection, name, project)
+    except store.NoSuchRecord:
+        if pools_too:
+            return None
+        raise
+
+
+def joinable_network(connection: Connection, name: str, project: str) -> NetworkRecord:
+    """A network that the project may put servers on. RequestError, and as `find_network`."""
+    network = find_network(connection, name, project)
+    if network.project != project and not network.shared:
+        raise RequestError(f"network {network.name} is not shared: reach it through a router and a floating address")
+    return network
+
+
+# -------------------------------------------------------------------------------------------------------------- chosen ids
+
+
+def repeated(
+    connection: Connection, kind: type[R], chosen: str, project: str, pools: Iterable[PoolInventory]
+) -> R | None:
+    """What an earlier request of the project has created under this id; None if the id is free. NameTaken.
+
+    The driver finds VMs and disks by their ids, so a new record with an id in use would take over what has it.
+    """
+    if not chosen:
+        return None
+    store.lock_name(connection, chosen)
+    for known in store.all_of(connection, kind, id=chosen, project=project):
+        return known
+    if connection.scalar(select(or_(*_uses(chosen, project)))) or any(chosen in _ids_in(pool) for pool in pools):
+        raise store.NameTaken(f"the id {chosen} is in use; send the request with a new one")
+    return None
+
+
+def _uses(chosen: str, project: str) -> list[ColumnElement[bool]]:
+    keys = [table.c.id for table in METADATA.tables.values() if "id" in table.c and isinstance(table.c.id.type, String)]
+    is_open = TASKS.c.state == TaskState.OPEN.value
+    return [
+        *(exists().where(column == chosen) for column in (*keys, SERVERS.c.disk_id)),
+        # A project may try its own id again, after a request that found no room.
+        *(exists().where(column == chosen, column.table.c.project != project) for column in _HISTORY),
+        # Snapshots and scratch disks have no record while a task makes them.
+        exists().where(is_open, or_(TASKS.c.subject == chosen, cast(TASKS.c.data, String).contains(chosen))),
+    ]
+
+
+def _ids_in(pool: PoolInventory) -> set[str]:
+    """Also those of copies, and of what has lost its record."""
+    of_vms = (each for vm in pool.vms for each in (vm.server_id, vm.snapshot_id, vm.copy_of))
+    of_disks = (each for disk in pool.disks for each in (disk.disk_id, disk.server_id, disk.snapshot_of, disk.copy_of))
+    return {*of_vms, *of_disks}

@@ -1,0 +1,104 @@
+"""The templates that the pools have themselves, and which projects may create servers from them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import ClassVar, Final
+
+from sqlalchemy import Connection
+
+from scheduler import references
+from scheduler.errors import RequestError
+from scheduler.lifecycle.operations import TransactionContext, check_name
+from scheduler.records import store
+from scheduler.records.pool_templates import PoolTemplateRecord
+from scheduler.records.types import Visibility
+from scheduler.service.service import Context, Request
+
+PROJECTS_MAX: Final = 1000
+
+
+@dataclass(frozen=True, slots=True)
+class TemplateDetails:
+    """A template. Only the operator learns the `pools` that have it, and the `projects` that a private one is offered to."""
+
+    name: str
+    visibility: Visibility
+    projects: tuple[str, ...] = ()
+    pools: tuple[str, ...] = ()
+
+
+def _details(context: Context, record: PoolTemplateRecord) -> TemplateDetails:
+    if not context.is_operator:
+        return TemplateDetails(record.id, record.visibility)
+    links = context.controller.tools.pools.links.values()
+    pools = sorted(link.record.name for link in links if link.inventory and record.id in link.inventory.templates)
+    return TemplateDetails(record.id, record.visibility, record.projects, tuple(pools))
+
+
+@dataclass(frozen=True)
+class ListTemplates(Request[tuple[TemplateDetails, ...]]):
+    """All, or those that are offered to a project."""
+
+    action: ClassVar[str] = "template.list"
+    project: str = ""
+
+    async def perform(self, context: Context) -> tuple[TemplateDetails, ...]:
+        project, pools = context.searched(self.project), context.inventories()
+        found = await context.controller.read(lambda c: references.pool_templates(c, pools))
+        return tuple(
+            _details(context, each) for _, each in sorted(found.items()) if not project or each.is_offered_to(project)
+        )
+
+
+@dataclass(frozen=True)
+class SetTemplate(Request[TemplateDetails]):
+    """Who may use the templates of this name, in all pools. Servers that were made from them stay.
+
+    visibility   None stays as it is
+    add, remove  projects that may use it while it is private
+    """
+
+    action: ClassVar[str] = "template.set"
+    name: str
+    visibility: Visibility | None = None
+    add: tuple[str, ...] = ()
+    remove: tuple[str, ...] = ()
+
+    async def perform(self, context: Context) -> TemplateDetails:
+        context.require_operator("offer templates")
+        if not (self.visibility or self.add or self.remove):
+            raise RequestError("say who may use the template: make it public or private, or add or remove a project")
+        pools = context.inventories()
+
+        def work(transaction: TransactionContext) -> PoolTemplateRecord:
+            store.lock_name(transaction.connection, "templates")
+            before = references.pool_templates(transaction.connection, pools).get(self.name)
+            if before is None:
+                raise store.NoSuchRecord(
+                    f"no pool has a template {self.name[:80]!r}; `ringstead template list` has their names"
+                )
+            after = self._changed(before)
+            store.remove(transaction.connection, PoolTemplateRecord, after.id)
+            store.add(transaction.connection, after)
+            return after
+
+        return _details(context, await context.request(work))
+
+    def _changed(self, before: PoolTemplateRecord) -> PoolTemplateRecord:
+        if len(before.id) > 255:
+            raise RequestError("this template's name is longer than 255 characters; rename it in the pool")
+        if unknown := {*self.remove} - {*before.projects}:
+            raise RequestError(f"template {before.id} is not offered to project {min(unknown)[:63]!r} by name")
+        projects = {*before.projects, *(check_name("project", each) for each in self.add)} - {*self.remove}
+        if len(projects) > PROJECTS_MAX:
+            raise RequestError(f"a template is offered to at most {PROJECTS_MAX} projects; make it public")
+        return replace(before, visibility=self.visibility or before.visibility, projects=tuple(sorted(projects)))
+
+
+def forget_project(connection: Connection, project: str) -> None:
+    """Take back what was offered to a project that ends."""
+    store.lock_name(connection, "templates")
+    for each in store.all_of(connection, PoolTemplateRecord):
+        if project in each.projects:
+            store.change(connection, PoolTemplateRecord, each.id, projects=sorted({*each.projects} - {project}))

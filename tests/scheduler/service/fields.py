@@ -1,0 +1,96 @@
+"""Every text field of every request, and what it refers to. A new field fails the tests until it is listed here."""
+
+from __future__ import annotations
+
+import dataclasses
+import types
+import typing
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+Path = tuple[str, ...]
+
+REFERENCES = {
+    "server": "server near same_host_as different_host_from server_id vm subject ListBackups.source ScheduleSettings.servers"
+    " SummarizeServers.id",
+    "volume": "volume volumes boot_volume source AdoptVolume.disk",
+    "snapshot": "snapshot SetVolumeSnapshot.name",
+    "image": "image",
+    "template": "template",
+    "network": "network external pool_network",
+    "subnet": "subnet subnets subnet_id external_subnet_id",
+    "port": "port ListPorts.id RemoveCard.card",
+    "security-group": "security_groups remote_group ChangeServerGroups.add ChangeServerGroups.remove",
+    "rule": "rule",
+    "group": "group",
+    "keypair": "key_pairs",
+    "project": "project default_of SetTemplate.add SetTemplate.remove",
+    "id": "id",
+}
+"""By kind: the names of the fields that refer to it. `Class.field` comes before a bare name."""
+PLAIN = """
+    add_tags address addresses checksum cidr description object_name
+    device dns fixed_address forbidden_traits format gateway hostname new_name policy
+    protocol public_key public_keys range_end range_start reason remote_cidr remove_keys remove_tags required_traits restart
+    state storage tags upload_format
+    flavor host pool sr type zone
+    disk disks
+    Notes.name ImageSettings.name NewServer.name SnapshotServer.snapshot SnapshotVolume.snapshot RestoreNewServer.server
+    RestoreNewVolume.volume QueueImage.name CaptureImage.name
+    PreviewVolume.name AdoptVm.name AdoptServer.name AdoptVolume.name
+""".split()  # noqa: SIM905
+"""Values; then what belongs to no project; then the disks of a backup; then the names of new things."""
+KIND_OF = {name: kind for kind, names in REFERENCES.items() for name in names.split()} | dict.fromkeys(PLAIN, "")
+
+
+def inner(hint: Any) -> Any:
+    """The type without None and without the sequence around it."""
+    if typing.get_origin(hint) in (types.UnionType, tuple, Sequence):
+        return inner(typing.get_args(hint)[0])
+    return hint
+
+
+def is_sequence(hint: Any) -> bool:
+    """Whether the field holds several values."""
+    return any(typing.get_origin(each) in (tuple, Sequence) for each in (hint, *typing.get_args(hint)))
+
+
+def kind_of(owner: type, field: str) -> str:
+    """What a text field refers to; empty for nothing that a project has."""
+    qualified = f"{owner.__name__}.{field}"
+    if qualified not in KIND_OF and field == "name":
+        return "" if owner.__name__.startswith("Create") else owner.action.partition(".")[0]
+    assert qualified in KIND_OF or field in KIND_OF, f"say in {__name__} what {qualified} refers to"
+    return KIND_OF.get(qualified, KIND_OF.get(field, ""))
+
+
+def references_of(owner: type) -> Iterator[tuple[Path, str]]:
+    """The fields that refer to something, at any depth, each with its kind."""
+    hints = typing.get_type_hints(owner)
+    for field in dataclasses.fields(owner):
+        value = inner(hints[field.name])
+        if value is str and (kind := kind_of(owner, field.name)):
+            yield (field.name,), kind
+        elif dataclasses.is_dataclass(value):
+            yield from (((field.name, *path), kind) for path, kind in references_of(value))
+
+
+def build(owner: type, given: Mapping[Path, Any], own: Mapping[str, str]) -> Any:
+    """A request with these values. Its other required fields name the caller's `own` things, by kind."""
+    hints, values = typing.get_type_hints(owner), {}
+    for field in dataclasses.fields(owner):
+        name, value = field.name, inner(hints[field.name])
+        below = {path[1:]: each for path, each in given.items() if path[0] == name}
+        required = field.default is field.default_factory is dataclasses.MISSING
+        if not below and not required and name != "project":
+            continue
+        if () in below:
+            made = below[()]
+        elif dataclasses.is_dataclass(value):
+            made = build(value, below, own)
+        elif value is str:
+            made = own.get(kind_of(owner, name) or name, "new")
+        else:
+            made = own.get(value)
+        values[name] = (made,) if is_sequence(hints[name]) else made
+    return owner(**values)

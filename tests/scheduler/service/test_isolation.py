@@ -1,0 +1,376 @@
+"""A member tries every request with another project's objects: by id, by name, and by the pool's own names."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from sqlalchemy import select
+
+from ringstead.api.core.rights import may
+from scheduler.drivers.hypervisor import PowerAction
+from scheduler.first_boot.keys import generate
+from scheduler.lifecycle.backups.schedules import ScheduleSettings
+from scheduler.lifecycle.networking.security_groups import NewRule
+from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
+from scheduler.lifecycle.operations import DefaultNetwork, NewServer
+from scheduler.lifecycle.self_service import SelfService
+from scheduler.metadata import METADATA
+from scheduler.networks.ports import NewCard
+from scheduler.records import store
+from scheduler.records.backups import BackupRecord, ScheduleRecord
+from scheduler.records.first_boot import KeyPairRecord
+from scheduler.records.networks import (
+    FloatingIpRecord,
+    NetworkRecord,
+    PortRecord,
+    Protection,
+    RouterRecord,
+    RuleRecord,
+    SecurityGroupRecord,
+    SubnetRecord,
+)
+from scheduler.records.types import (
+    GroupRecord,
+    ImageRecord,
+    ServerRecord,
+    SnapshotRecord,
+    TaskRecord,
+    Visibility,
+    VolumeRecord,
+)
+from scheduler.service import (
+    backups,
+    images,
+    key_pairs,
+    networks,
+    ports,
+    projects,
+    routers,
+    servers,
+    templates,
+    volumes,
+)
+from scheduler.service import security_groups as groups
+from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.service.previews import PreviewServer
+from scheduler.service.service import Caller, InProject, Request, Resource
+from tests.scheduler.service.fields import build, references_of
+from tests.scheduler.service.test_service import REQUESTS
+from tests.scheduler.site import MIB, Site, running_site
+
+pytestmark = pytest.mark.slow
+
+BOB = Caller("bob", "bob")
+ETH0 = "Pool-wide network associated with eth0"
+NOTHING = str(uuid.UUID(int=404))
+OPERATORS = ("aggregate", "cloud", "flavor", "host", "pool", "pool-network", "storage", "volume-type", "zone")
+"""Kinds that belong to no project."""
+KINDS = {
+    "server": ServerRecord,
+    "volume": VolumeRecord,
+    "image": ImageRecord,
+    "network": NetworkRecord,
+    "subnet": SubnetRecord,
+    "port": PortRecord,
+    "security-group": SecurityGroupRecord,
+    "group": GroupRecord,
+    "keypair": KeyPairRecord,
+    "backup": BackupRecord,
+    "backup-schedule": ScheduleRecord,
+    "router": RouterRecord,
+    "floating-ip": FloatingIpRecord,
+}
+FILLED: dict[str, dict[str, Any]] = {
+    "AddRule": {"wanted.protocol": "any"},
+    "AddRules": {"wanted.protocol": "any"},
+    "CreateBackup.id": {"server": "bob-server"},
+    "CreateFloatingIp": {"name": "", "network": "public"},
+    "CreateRouter": {"external": "public"},
+    "CreateVolume": {"size_bytes": MIB},
+    "MoveVolume": {"name": "bob-spare", "zone": "z2"},
+    "UpdateRouter.gateway.address.subnet_id": {"gateway.network": "public"},
+    **{
+        f"{request}{field}": filled
+        for request in ("CreateServer", "PreviewServer")
+        for field, filled in (
+            ("", {"wanted.image": "debian"}),
+            (".wanted.template", {"wanted.image": ""}),
+            (".wanted.boot_volume", {"wanted.image": ""}),
+        )
+    },
+}
+"""By request, or by request and field: what else it needs to get as far as looking that field up."""
+NOT_PREVIEWED = {"id", "first_boot", "security_groups", "block_devices"}
+"""Fields of a new server that a preview does not read."""
+
+
+@pytest.fixture
+async def site(tmp_path: Path) -> AsyncIterator[Site]:
+    """With the rights of the HTTP APIs."""
+    async with running_site(tmp_path, may) as made:
+        made.controller.self_service = SelfService(range(100, 110))
+        yield made
+
+
+async def as_bob(site: Site, request: Request[Any]) -> Any:
+    """The answer to a member of the project `bob`, once its work is done."""
+    answer = await site.service.ask(BOB, request)
+    await site.settle()
+    return answer
+
+
+async def add_network(site: Site, name: str, project: str, tag: int, **wanted: Any) -> None:
+    """A VLAN with a subnet of the same name."""
+    await site.do(networks.CreateNetwork(name, project, NewNetwork(vlan=tag, **wanted), NewSubnet(f"10.{tag}.0.0/24")))
+    await site.controller.refresher.look()
+
+
+async def add_template(site: Site, name: str) -> str:
+    """A template of the operator's own in the first pool; its uuid."""
+    [blank] = [vm for vm in site.sim.rows("VM") if vm["name_label"] == "Other install media"]
+    made = site.xe[0]("VM.clone", blank.ref, name)
+    await site.tools.pools.look("p1", fresh=True)
+    return site.xe[0]("VM.get_uuid", made)
+
+
+async def furnish(site: Site, project: str, tag: int) -> None:
+    """One object of each kind, called PROJECT-KIND."""
+    name = {kind: f"{project}-{kind}" for kind in (*KINDS, "snapshot")}
+    await site.do(
+        networks.CreateNetwork(name["network"], project, NewNetwork(vlan=tag, protection=Protection.SECURITY_GROUPS))
+    )
+    await site.controller.refresher.look()
+    for request in (
+        networks.CreateSubnet(name["subnet"], project, name["network"], NewSubnet(f"10.{tag}.0.0/24")),
+        ports.CreatePort(name["port"], project, name["network"]),
+        groups.CreateSecurityGroup(name["security-group"], project),
+        groups.AddRule(name["security-group"], project, NewRule(ports=(22, 22))),
+        servers.CreateGroup(name["group"], project, "soft-affinity"),
+        key_pairs.CreateKeyPair(name["keypair"], project, generate(project)[0].line),
+        volumes.CreateVolume(name["volume"], project, MIB, "z1"),
+        volumes.SnapshotVolume(name["volume"], project, name["snapshot"]),
+        servers.CreateServer(NewServer(name["server"], project, "small", "debian", zone="z1", network=name["network"])),
+        images.CaptureImage(name["image"], project, name["server"], "raw"),
+        backups.CreateBackup(name["backup"], project, name["server"]),
+        backups.CreateSchedule(name["backup-schedule"], project, ScheduleSettings(tags=("none",))),
+        routers.CreateRouter(name["router"], project, "public", "small", "debian", zone="z1"),
+        routers.CreateFloatingIp("", project, "public"),
+    ):
+        await site.ask(request)
+        await site.settle()
+
+
+def record_of(site: Site, project: str, kind: str) -> Any:
+    """The one that `furnish` has made."""
+    [found] = site.records(
+        KINDS[kind], project=project, **({} if kind == "floating-ip" else {"name": f"{project}-{kind}"})
+    )
+    return found
+
+
+async def names_of_ann(site: Site) -> dict[str, list[str]]:
+    """By kind, all that her objects are called, here and in the pools."""
+    await site.do(servers.SnapshotServer("ann-server", "ann", "ann-state"))
+    records = {kind: [record_of(site, "ann", kind)] for kind in KINDS}
+    records["snapshot"] = [each for each in site.records(SnapshotRecord) if each.name.startswith("ann")]
+    found = {kind: [n for one in each for n in (one.id, one.id[:8], one.name)] for kind, each in records.items()}
+    found["rule"] = [each.id for each in site.records(RuleRecord, group_id=records["security-group"][0].id)]
+    found["template"] = ["ann-template", await add_template(site, "ann-template"), *found["image"]]
+    await site.ask(templates.SetTemplate("ann-template", add=("ann",)))
+    found["server"].append(site.vm("ann-server")["uuid"])
+    found["volume"] += [site.vdi("ann-volume")["uuid"], records["server"][0].disk_id]
+    found["snapshot"] += [each.disk_uuid for each in records["snapshot"] if each.disk_uuid]
+    in_pool = [row for row in site.sim.rows("network") if row["name_label"].startswith(("ann", ETH0))]
+    assert len(in_pool) == 2
+    found["network"] += [row[key] for row in in_pool for key in ("uuid", "name_label", "bridge")]
+    ids = [one.id for each in records.values() for one in each]
+    return found | {"project": ["ann"], "id": [*ids, *found["rule"], records["server"][0].disk_id]}
+
+
+def tables(site: Site) -> dict[str, list[Any]]:
+    """All rows."""
+    with site.engine.begin() as connection:
+        return {table.name: connection.execute(select(table)).all() for table in METADATA.sorted_tables}
+
+
+async def outcome(
+    site: Site, own: dict[Any, Any], kind: type[Request[Any]], path: tuple[str, ...], name: str
+) -> tuple[Any, str]:
+    """The kind and message of the refusal, with the name left out; None and the answer if there is one."""
+    filled = FILLED.get(kind.__name__, {}) | FILLED.get(".".join((kind.__name__, *path)), {})
+    given = {tuple(field.split(".")): value for field, value in filled.items()}
+    try:
+        return None, repr(await site.service.ask(BOB, build(kind, given | {path: name}, own)))
+    except ServiceError as error:
+        return error.kind, str(error).replace(name, "NAME")
+
+
+async def test_no_field_of_any_request_reaches_another_project(site: Site) -> None:
+    """The refusal is about that field and is the one for a name that nothing has; a list is empty; nothing changes."""
+    await add_network(site, "public", "admin", 9, external=True)
+    await furnish(site, "ann", 1)
+    await furnish(site, "bob", 2)
+    await site.ask(routers.UpdateRouter("bob-router", "bob", gateway=routers.Gateway()))
+    await site.settle()
+    await site.do(volumes.CreateVolume("bob-spare", "bob", MIB, "z1"))
+    foreign = await names_of_ann(site)
+    own: dict[Any, Any] = {each: record_of(site, "bob", each).id for each in KINDS}
+    own |= {"project": "bob", "snapshot": "bob-snapshot", "flavor": "small", "format": "raw", "cidr": "10.99.0.0/24"}
+    own |= {int: MIB, float: 1.0, PowerAction: PowerAction.RESET}
+    await site.controller.refresher.look()
+    before, wrong, tried = tables(site), [], 0
+    for request in REQUESTS:
+        if (noun := request.action.partition(".")[0]) in OPERATORS:
+            assert request.action.endswith(".list") or not may(BOB, request.action, Resource(noun, "any"))
+            continue
+        for path, kind in references_of(request):
+            if request is PreviewServer and path[1] in NOT_PREVIEWED:
+                continue
+            usual = (
+                None
+                if kind == "id" and request is not servers.ExplainPlacement
+                else await outcome(site, own, request, path, NOTHING)
+            )
+            for name in foreign[kind]:
+                found, tried = await outcome(site, own, request, path, name), tried + 1
+                if usual is None:
+                    right = found == (ErrorKind.CONFLICT, "the id NAME is in use; send the request with a new one")
+                elif found[0] is ErrorKind.FORBIDDEN:
+                    right = usual[0] is ErrorKind.FORBIDDEN
+                else:
+                    right = found == usual and (found == (None, "()") or (found[0] is not None and "NAME" in found[1]))
+                if not right:
+                    wrong.append(f"{request.__name__}.{'.'.join(path)} = {name}: {found}, but usually {usual}"[:400])
+                    break
+    assert not wrong, "\n".join(wrong)
+    assert tables(site) == before
+    assert tried > 900
+
+    for request in (each for each in REQUESTS if each.action.endswith(".show") and not issubclass(each, InProject)):
+        kind = request.action.partition(".")[0]
+        for name in foreign[kind] if kind in KINDS else ():  # these may leave the project out
+            with pytest.raises(ServiceError, match="there is no"):
+                await site.service.ask(BOB, request(name))
+
+
+async def test_a_name_does_not_catch_an_id(site: Site) -> None:
+    """A network that is called like the id of a shared one takes nobody's cards, and breaks nobody's lists."""
+    await add_network(site, "lan", "admin", 1, shared=True)
+    [lan] = site.records(NetworkRecord)
+    await site.server("web", network="lan")
+    await as_bob(site, networks.CreateProjectNetwork(lan.id, "bob"))
+    await as_bob(site, servers.CreateServer(NewServer("web", "bob", "small", "debian", network=lan.id)))
+    assert [port.network_id for port in site.records(PortRecord)] == [lan.id] * 2
+    assert [each.status.cards[0].network for each in await site.ask(servers.ListServers())] == ["lan"] * 2
+
+
+async def test_an_id_stays_taken_while_anything_has_it(site: Site) -> None:
+    """A disk whose record was lost, and a deleted volume that has backups; but a request without room may be repeated."""
+    await site.volume("lost")
+    await site.volume("deleted")
+    await site.backup("kept", volume="deleted")
+    ids = [each.id for each in site.records(VolumeRecord)]
+    await site.do(volumes.DeleteVolume("deleted", "demo"))
+    with site.engine.begin() as connection:
+        connection.execute(store.TABLES[VolumeRecord].delete())
+        connection.execute(store.TABLES[TaskRecord].delete())
+        connection.execute(METADATA.tables["claim_spans"].delete())
+    await site.tools.pools.look("p1", fresh=True)
+    for taken in ids:
+        with pytest.raises(ServiceError, match="is in use"):
+            await as_bob(site, volumes.CreateVolume("mine", "bob", MIB, id=taken))
+    with pytest.raises(ServiceError) as refused:
+        await as_bob(site, volumes.CreateVolume("mine", "bob", 2000 << 30, type="none", id=NOTHING))
+    assert refused.value.kind is ErrorKind.CAPACITY
+    again = volumes.CreateVolume("mine", "bob", MIB, id=NOTHING)
+    assert (await as_bob(site, again)).task_id == (await as_bob(site, again)).task_id
+
+
+def networks_of(site: Site, name: str) -> list[str]:
+    """What the pool calls the networks of a VM's cards."""
+    names = {row.ref: row["name_label"] for row in site.rows("network")}
+    return [names[vif["network"]] for vif in site.rows("VIF") if vif["VM"] == site.vm(name).ref]
+
+
+@pytest.mark.parametrize("default", DefaultNetwork)
+async def test_a_server_that_names_no_network(site: Site, default: DefaultNetwork) -> None:
+    """A member's gets a network that was offered to the project, or none. The operator's gets what its request states."""
+
+    async def cards(name: str, caller: Caller = BOB) -> list[str]:
+        wanted = NewServer(name, "bob", "small", "debian", stopped=True, default_network=default)
+        await site.service.ask(caller, servers.CreateServer(wanted))
+        await site.settle()
+        return networks_of(site, name)
+
+    root = Caller("root", admin=True)
+    await add_network(site, "foreign", "ann", 1)
+    assert (await cards("alone"), await cards("root", root)) == ([], [ETH0])
+    await add_network(site, "shared", "admin", 2, shared=True)
+    assert await cards("on-shared") == ["shared (VLAN 2)"]
+    await add_network(site, "own", "bob", 3)
+    assert await cards("on-own") == ["own (VLAN 3)"]
+    assert await cards("root2", root) == [ETH0 if default is DefaultNetwork.POOL else "own (VLAN 3)"]
+    await add_network(site, "second", "bob", 4)
+    with pytest.raises(ServiceError, match="several networks are possible; name one: own, second"):
+        await cards("undecided")
+
+
+async def test_new_cards_are_in_the_default_group_unless_told_otherwise(site: Site) -> None:
+    """At creation, when a card is added, and when a restore names another network."""
+    await add_network(site, "dmz", "demo", 1, protection=Protection.SECURITY_GROUPS)
+    await site.server("usual", network="dmz")
+    await site.server("closed", network="dmz", no_security_group=True)
+    await site.server("plain", stopped=True)
+    await site.backup("night", server="plain")
+    await site.do(backups.RestoreNewServer("night", "demo", "restored", network="dmz"))
+    await site.do(networks.AddCard("plain", "demo", NewCard("dmz")))
+    [default] = site.records(SecurityGroupRecord)
+    names = {each.id: each.name for each in site.records(ServerRecord)}
+    found = {names[port.server_id]: port.group_ids for port in site.records(PortRecord)}
+    assert found == {"closed": (), **dict.fromkeys(("usual", "restored", "plain"), (default.id,))}
+    assert "not both" in await site.refused(networks.AddCard("plain", "demo", NewCard("dmz"), ("default",), True))
+
+
+async def test_a_restore_gives_a_member_no_network_of_the_pool(site: Site) -> None:
+    """The operator's restore keeps such a card, but cannot bypass a managed network by its name in the pool either."""
+    await add_network(site, "private", "ann", 1)
+    await site.do(servers.CreateServer(NewServer("web", "bob", "small", "debian", zone="z1")))
+    await site.do(backups.CreateBackup("night", "bob", "web"))
+    work = await as_bob(site, backups.RestoreNewServer("night", "bob", "by-bob"))
+    await site.do(backups.RestoreNewServer("night", "bob", "by-root"))
+    assert (networks_of(site, "by-bob"), networks_of(site, "by-root")) == ([], [ETH0])
+    assert "not offered to project bob" in str(site.records(TaskRecord, id=work.task_id)[0].data)
+    bypass = backups.RestoreNewServer("night", "bob", "third", network="private (VLAN 1)")
+    assert "is managed by Ringstead" in await site.refused(bypass)
+    await site.ask(servers.LockServer("web", "bob"))
+    with pytest.raises(ServiceError, match="is locked"):
+        await as_bob(site, backups.RestoreIntoServer("night", "bob", "web"))
+
+
+async def test_templates_are_private_until_they_are_offered(site: Site) -> None:
+    """Blank ones are public until they are made private. An offer ends with its project."""
+
+    async def offered() -> set[str]:
+        return {each.name for each in await as_bob(site, templates.ListTemplates())} & {"golden", "Other install media"}
+
+    await add_template(site, "golden")
+    create = servers.CreateServer(NewServer("web", "bob", "small", template="golden"))
+    assert await offered() == {"Other install media"}
+    with pytest.raises(ServiceError, match="no template 'golden' for project bob"):
+        await as_bob(site, create)
+    shown = await site.ask(templates.SetTemplate("golden", add=("bob", "ann")))
+    assert shown == templates.TemplateDetails("golden", Visibility.PRIVATE, ("ann", "bob"), ("p1",))
+    await site.ask(templates.SetTemplate("Other install media", Visibility.PRIVATE))
+    assert await offered() == {"golden"}
+    assert templates.TemplateDetails("golden", Visibility.PRIVATE) in await as_bob(site, templates.ListTemplates("bob"))
+    await as_bob(site, create)
+    await site.do(servers.DeleteServer("web", "bob"))
+    await site.ask(projects.ClearProject("bob"))
+    assert await offered() == set()
+    await site.ask(templates.SetTemplate("golden", Visibility.PUBLIC))
+    assert await offered() == {"golden"}
+    assert "no pool has" in await site.refused(templates.SetTemplate("silver", Visibility.PUBLIC))
