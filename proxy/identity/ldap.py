@@ -8,14 +8,15 @@ and access keys without logging in again.
 
 Invariants:
 - An empty password is never sent: servers take it for an anonymous bind and answer "success" (RFC 4513, section 5.1.2).
-- Only a successful search without a result marks a user as missing. A server that fails changes nothing.
+- Only a successful search without a result marks a user as missing. A search that fails changes nothing, and holds up no
+  other user.
 - Certificates are verified, and referrals are not followed.
 """
 
 from __future__ import annotations
 
 import ssl
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -28,6 +29,7 @@ from ldap3.core.exceptions import LDAPException
 from ldap3.utils.conv import escape_filter_chars
 
 from proxy.identity.identity import Identity
+from proxy.identity.ldap_search import TIMEOUT_S, GroupFinder, search, values
 from proxy.identity.members import Members
 from proxy.identity.passwords import PASSWORD_WAITERS_MAX
 from proxy.identity.profiles import LDAP_DOMAIN, Profile
@@ -48,7 +50,6 @@ log = structlog.get_logger("proxy.identity.ldap")
 
 T = TypeVar("T")
 SYNC_S: Final = 60.0
-TIMEOUT_S: Final = 10
 _CONNECTIONS_MAX: Final = 4
 _PREFIX: Final = f"{domain_home(LDAP_DOMAIN)}:"
 
@@ -75,38 +76,57 @@ class LdapServer:
     name_attribute: str
     group_base: str
 
-    def authenticate(self, name: str, password: str) -> Entry | None:
-        """The user, if the password is theirs."""
-        entry = self.look_up([name])[name] if password else None
+    def authenticate(self, name: str, password: str, groups: Collection[str] | None = None) -> Entry | None:
+        """The user, if the password is theirs. `groups` is as in `look_up`."""
+        entry = self.look_up([name], groups)[name] if password else None
         if entry is None:
             return None
         with self._connect(entry.dn, password) as connection:
             return entry if connection.bind() else None
 
-    def look_up(self, names: list[str]) -> dict[str, Entry | None]:
-        """Users by their names in lower case."""
+    def look_up(self, names: list[str], groups: Collection[str] | None = None) -> dict[str, Entry | None]:
+        """Users by their names in lower case. `groups` are the DNs and short names to ask about; None: every `cn`."""
+        entries, failures = self.look_up_each(names, groups)
+        if failures:
+            raise failures[0]
+        return entries
+
+    def look_up_each(
+        self, names: list[str], groups: Collection[str] | None
+    ) -> tuple[dict[str, Entry | None], list[Exception]]:
+        """As `look_up`, but a user whose search fails is only left out. Also returns these failures."""
+        entries: dict[str, Entry | None] = {}
+        failures: list[Exception] = []
         with self._connect(self.bind_dn, self.bind_password) as connection:
             if not connection.bind():
                 raise LDAPException(f"the bind as ldap_bind_dn was refused: {connection.result['description']}")
-            return {name: self._entry(connection, name) for name in names}
+            users = {}
+            for name in names:  # all users first: a search for groups that breaks the connection must hide no departure
+                with _noting(failures):
+                    if user := self._user(connection, name):
+                        users[name] = user
+                    else:
+                        entries[name] = None
+            finder = GroupFinder(connection, self.group_base, groups)
+            for name, (user, spelling) in users.items():
+                with _noting(failures):
+                    email = min(values(user, "mail"), default="")
+                    entries[name] = Entry(user["dn"], email, finder.groups_of(user["dn"], spelling))
+        return entries, failures
 
-    def _entry(self, connection: Any, name: str) -> Entry | None:
+    def _user(self, connection: Any, name: str) -> tuple[Any, str] | None:
+        """The user's entry, and their name as the server spells it."""
         condition = f"(&{self.user_filter}({self.name_attribute}={escape_filter_chars(name)}))"
-        found = _search(connection, self.user_base, condition, [self.name_attribute, "mail"])
+        found = search(connection, self.user_base, condition, [self.name_attribute, "mail"])
         # Servers also match other Unicode spellings. Each would get a record of its own, which nobody has disabled.
-        spelling = min(_values(found[0], self.name_attribute), key=str.lower, default="") if len(found) == 1 else ""
-        if spelling.lower() != name:
-            return None
-        dn, uid = escape_filter_chars(found[0]["dn"]), escape_filter_chars(spelling)
-        condition = f"(|(member={dn})(uniqueMember={dn})(memberUid={uid}))"
-        groups = _search(connection, self.group_base, condition, ["cn"]) if self.group_base else []
-        names = tuple(value for group in groups for value in _values(group, "cn"))
-        return Entry(found[0]["dn"], min(_values(found[0], "mail"), default=""), names)
+        spelling = min(values(found[0], self.name_attribute), key=str.lower, default="") if len(found) == 1 else ""
+        return (found[0], spelling) if spelling.lower() == name else None
 
     @contextmanager
     def _connect(self, dn: str, password: str) -> Iterator[Any]:
         tls = ldap3.Tls(validate=ssl.CERT_REQUIRED, ca_certs_file=self.ca_file and str(self.ca_file))
         server = ldap3.Server(self.url, tls=tls, get_info=ldap3.NONE, connect_timeout=TIMEOUT_S)
+        tls.sni = server.host  # a load balancer chooses the certificate by it; `ssl` sends none for an IP address
         secret = password.encode(errors="replace") or None  # ldap3 would normalize text
         connection = ldap3.Connection(server, dn or None, secret, auto_referrals=False, receive_timeout=TIMEOUT_S)
         try:
@@ -119,15 +139,12 @@ class LdapServer:
                 connection.unbind()
 
 
-def _search(connection: Any, base: str, condition: str, attributes: list[str]) -> list[Any]:
-    connection.search(base, condition, attributes=attributes, time_limit=TIMEOUT_S)
-    if connection.result["result"]:
-        raise LDAPException(f"the search in {base} failed: {connection.result['description']}")
-    return [one for one in connection.response if one["type"] == "searchResEntry"]
-
-
-def _values(found: Any, attribute: str) -> list[str]:
-    return [value.decode(errors="replace") for value in found["raw_attributes"].get(attribute) or ()]
+@contextmanager
+def _noting(failures: list[Exception]) -> Iterator[None]:
+    try:
+        yield
+    except (LDAPException, OSError) as error:
+        failures.append(error)
 
 
 class LdapUsers:
@@ -141,7 +158,10 @@ class LdapUsers:
     async def authenticate(self, name: str, password: str) -> UserRecord | None:
         """See `logins.ExternalUsers`. Raises IdentityBusy, Unavailable."""
         name = name.lower()
-        entry = await self._ask(lambda: self._server.authenticate(name, password)) if is_name(name) else None
+        if not is_name(name):
+            return None
+        groups = await self._group_names()
+        entry = await self._ask(lambda: self._server.authenticate(name, password, groups))
         if entry is None:
             return None
         if await self._identity.users.find(_PREFIX + name) is None:
@@ -163,10 +183,18 @@ class LdapUsers:
         """Update the groups of all known users, and shut out those who are gone."""
         await self._create_domain()
         records = await self._identity.users.all(_PREFIX)
-        entries = await self._ask(lambda: self._server.look_up([record.user.name for record in records]))
+        names, groups = [record.user.name for record in records], await self._group_names()
+        entries, failures = await self._ask(lambda: self._server.look_up_each(names, groups))
         for record in records:
-            with suppress(UnknownUser):
-                await self._update(record, entries[record.user.name])
+            if record.user.name in entries:
+                with suppress(UnknownUser):
+                    await self._update(record, entries[record.user.name])
+        if failures:
+            raise self._unavailable(failures[0]) from failures[0]
+
+    async def _group_names(self) -> list[str]:
+        registry = await self._identity.registry(fresh=True)
+        return [group.name for group in registry.groups.values() if group.domain == LDAP_DOMAIN]
 
     async def _create_domain(self) -> None:
         with suppress(Conflict):
@@ -193,5 +221,8 @@ class LdapUsers:
         try:
             return await trio.to_thread.run_sync(question, limiter=self._threads, abandon_on_cancel=True)
         except (LDAPException, OSError) as error:
-            log.error("the LDAP server can't be used", url=self._server.url, reason=str(error))
-            raise Unavailable("the LDAP server can't be used; the service's log says why") from error
+            raise self._unavailable(error) from error
+
+    def _unavailable(self, error: Exception) -> Unavailable:
+        log.error("the LDAP server can't be used", url=self._server.url, reason=str(error))
+        return Unavailable("the LDAP server can't be used; the service's log says why")

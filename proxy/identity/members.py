@@ -108,7 +108,7 @@ class Members:
         await self._identity.remove_user(user_id)
 
     async def create_group(self, name: str, description: str = "", domain: str = DEFAULT_DOMAIN) -> Group:
-        """Create a group. One in the domain `ldap` has the members of the LDAP group of its name."""
+        """Create a group. One in the domain `ldap` has the members of the LDAP group whose DN or `cn` is its name."""
         key = self._identity.random_bytes(16).hex()
         return await self._save(key, lambda registry: Group(key, name, description, registry.domain(domain).id))
 

@@ -27,7 +27,7 @@ def _assignment_options(command: Callable[..., None]) -> Callable[..., None]:
     for option in (
         config_option,
         data_option,
-        click.option("--ldap-group", help="A group of the LDAP server."),
+        click.option("--ldap-group", help="A group of the LDAP server: its DN, or its cn."),
         click.option("--group", help="A group's name in the default domain, or its ID."),
         click.option("--user", help="NAME or PROJECT:NAME."),
         click.option("--project", required=True, help="Where the role holds."),

@@ -4,19 +4,25 @@ from __future__ import annotations
 
 import shutil
 import socket
+import ssl
 import subprocess
 from collections.abc import AsyncIterator, Iterator
+from contextlib import suppress
 from dataclasses import asdict, replace
+from functools import partial
 
 import httpx
 import ldap3
 import pytest
+import trio
 import trustme
+from structlog.testing import capture_logs
 
 from proxy.identity.identity import Identity
+from proxy.identity.ldap_search import GroupFinder
 from proxy.identity.logins import Logins
 from proxy.identity.members import Members
-from proxy.identity.profiles import ProjectRole
+from proxy.identity.profiles import Profile, ProjectRole
 from proxy.identity.users import BadCredentials, InvalidUser, UnknownAccessKey
 from proxy.store.model import Unavailable
 from ringstead.api.identity.ldap import ldap_users
@@ -47,6 +53,8 @@ directory .
 suffix {BASE}
 rootdn {ROOT}
 rootpw root
+limits dn.exact=cn=pager,{BASE} size.prtotal=unlimited
+limits dn.exact=cn=unpaged,{BASE} size.prtotal=disabled
 """
 
 
@@ -60,6 +68,11 @@ class Slapd:
         person = {"sn": "C", "uid": "Carol", "mail": "carol@example.org", "userPassword": PASSWORD.encode()}
         self.root.add(CAROL, "inetOrgPerson", person)
         self.root.add(DEVS, "groupOfNames", {"member": [CAROL]})
+
+    def add_user(self, name: str) -> str:
+        """Returns the DN. The password is that of ROOT, whom the server's limits spare."""
+        self.root.add(f"cn={name},{BASE}", "inetOrgPerson", {"sn": name, "uid": name, "userPassword": "root"})
+        return f"cn={name},{BASE}"
 
 
 def listens(port):
@@ -145,6 +158,91 @@ async def test_a_failing_server_shuts_nobody_out(slapd: Slapd, identity: Identit
         with pytest.raises(Unavailable):
             await ldap_users(replace(slapd.config, **wrong), identity).sync()
     assert (await identity.login(token, fresh=True)).record.user.name == "carol"
+
+
+async def groups_of(identity: Identity, name: str) -> set[str]:
+    """The names of an LDAP user's groups, as recorded."""
+    record, registry = await identity.users.read(f"@ldap:{name}"), await identity.registry(fresh=True)
+    return {registry.group(one).name for one in record.profile.groups}
+
+
+async def known(identity: Identity, config: ApiConfig, users: list[str], groups: list[str]):
+    """The LDAP users of a cluster that has records of these users and groups."""
+    ldap = ldap_users(config, identity)
+    await ldap.sync()
+    for name in users:
+        await Members(identity).create_user(name, Profile(domain="ldap"))
+    for name in groups:
+        await Members(identity).create_group(name, domain="ldap")
+    return ldap
+
+
+async def test_a_user_in_501_groups(slapd: Slapd, identity: Identity) -> None:
+    """She gets her groups whether the server pages, limits the total or refuses to page, and who has left is locked out."""
+    dave = slapd.add_user("dave")
+    for number in range(500):
+        slapd.root.add(f"cn=g{number},{BASE}", "groupOfNames", {"member": [CAROL]})
+    slapd.root.add(f"cn=others,{BASE}", "groupOfNames", {"member": [dave]})
+    hers = ["g0", "g499", f"CN=G498, {BASE}"]
+    await known(identity, slapd.config, ["dave"], [*hers, "others", f"cn=others,{BASE}", f"cn=none,{BASE}", "cn=a,o=b"])
+    slapd.root.delete(dave)
+    for account in ("limited", "unpaged", "pager"):
+        config = replace(slapd.config, ldap_bind_dn=slapd.add_user(account))
+        await Logins(identity, ldap_users(config, identity)).by_password("carol", PASSWORD, client=None)
+        assert await groups_of(identity, "carol") == set(hers)
+        await ldap_users(config, identity).sync()
+        assert (await identity.users.read("@ldap:dave")).profile.missing
+    with ldap3.Connection(ldap3.Server(config.ldap_url, get_info=ldap3.NONE), config.ldap_bind_dn, "root") as paging:
+        assert len(GroupFinder(paging, BASE, None).groups_of(CAROL, "carol")) == 501
+
+
+async def test_a_failing_search_for_groups_hides_no_departure(slapd: Slapd, identity: Identity) -> None:
+    """The user whose search failed keeps her groups."""
+    dave = slapd.add_user("dave")
+    await (await known(identity, slapd.config, ["carol", "dave"], ["devs"])).sync()
+    slapd.root.delete(dave)
+    with pytest.raises(Unavailable):
+        await ldap_users(replace(slapd.config, ldap_group_base=f"ou=gone,{BASE}"), identity).sync()
+    assert (await identity.users.read("@ldap:dave")).profile.missing
+    assert await groups_of(identity, "carol") == {"devs"}
+
+
+async def test_groups_of_one_name_are_told_apart(slapd: Slapd, identity: Identity) -> None:
+    """A second group with the `cn`, or with the DN as its `cn`, gives no role; a DN matches in any spelling."""
+    dave, own = slapd.add_user("dave"), f"ou=own,{BASE}"
+    slapd.root.add(own, "organizationalUnit")
+    slapd.root.add(f"cn=R\\2C D ü,{own}", "groupOfNames", {"member": [dave]})
+    comma = "CN=r\\, d \\c3\\bc, OU=Own, O=example"
+    ldap = await known(identity, slapd.config, ["carol", "dave"], ["devs", DEVS, comma, "a=b,,"])
+    await ldap.sync()
+    assert (await groups_of(identity, "carol"), await groups_of(identity, "dave")) == ({"devs", DEVS}, {comma})
+    slapd.root.add(f"cn=devs,{own}", "groupOfNames", {"cn": ["devs", DEVS], "member": [dave]})
+    with capture_logs() as logs:
+        await ldap.sync()
+    assert (await groups_of(identity, "carol"), await groups_of(identity, "dave")) == ({DEVS}, {comma})
+    assert [one["groups"] for one in logs if "--ldap-group" in one["event"]] == [[DEVS, f"cn=devs,{own}"]]
+    slapd.root.modify(f"cn=devs,{own}", {"member": [(ldap3.MODIFY_ADD, [CAROL])]})
+    await ldap.sync()
+    assert await groups_of(identity, "carol") == {"devs", DEVS}
+
+
+async def test_the_host_name_is_sent_in_the_handshake(identity: Identity) -> None:
+    """As SNI, which slapd itself does not look at."""
+    names, context = [], ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    trustme.CA().issue_cert("localhost").configure_cert(context)
+    context.sni_callback = lambda _socket, name, _context: names.append(name)
+
+    async def greet(stream: trio.SocketStream) -> None:
+        with suppress(trio.BrokenResourceError):
+            await trio.SSLStream(stream, context, server_side=True).do_handshake()
+
+    async with trio.open_nursery() as nursery:
+        [listener] = await nursery.start(partial(trio.serve_tcp, greet, 0, host="127.0.0.1"))
+        config = ApiConfig(ldap_url=f"ldaps://localhost:{listener.socket.getsockname()[1]}", ldap_user_base=BASE)
+        with pytest.raises(Unavailable):
+            await ldap_users(config, identity).sync()
+        nursery.cancel_scope.cancel()
+    assert set(names) == {"localhost"}
 
 
 def test_settings_and_commands(slapd: Slapd, make_cluster) -> None:
