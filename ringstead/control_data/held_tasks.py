@@ -15,7 +15,8 @@ from contextlib import closing
 from typing import Final
 
 from ringstead.errors import RingsteadError
-from scheduler.lifecycle.holds import DESTRUCTIVE, HELD, NEVER_S, hold_text
+from scheduler.lifecycle.holds import DESTRUCTIVE, NEVER_S, hold_text
+from scheduler.records.types import TaskData
 
 RESTORED: Final = "the controller's database was restored from a backup"
 TAKEN_OVER: Final = "the controller continues with a copy of its database that may lack the last changes"
@@ -44,7 +45,7 @@ def _hold(database: sqlite3.Connection, cause: str) -> bool:
         return False
     found = database.execute("SELECT id, kind, data FROM tasks WHERE state = 'open' AND NOT cancelled").fetchall()
     changes = [
-        (json.dumps({**json.loads(data), HELD: cause}), NEVER_S, hold_text(number, cause), number)
+        (json.dumps({**json.loads(data), **TaskData(held=cause)}), NEVER_S, hold_text(number, cause), number)
         for number, kind, data in found
         if kind in DESTRUCTIVE
     ]

@@ -14,6 +14,7 @@ from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, VmFacts
 from scheduler.first_boot.drive import DRIVE_BYTES
 from scheduler.lifecycle.backups.description import config_drive_id
 from scheduler.lifecycle.operations import NAME_CHARACTERS_MAX, InUse, TransactionContext, check_name, idle_server
+from scheduler.lifecycle.task_data import AdoptVmData
 from scheduler.networks.addresses import parse_address
 from scheduler.networks.layout import read_layout
 from scheduler.records import store
@@ -101,11 +102,13 @@ def adopt_vm(
                 **place,
             ),
         )
-    data = {
-        "addresses": [str(parse_address(each)) for each in addresses],
-        "groups": [references.owned(connection, SecurityGroupRecord, each, project).id for each in groups],
-    }
-    return server, desk.submit("adopt-vm", server.id, project, own=own, scratch=desk.new_id(), **data)
+    data = AdoptVmData(
+        own=own,
+        addresses=tuple(str(parse_address(each)) for each in addresses),
+        groups=tuple(references.owned(connection, SecurityGroupRecord, each, project).id for each in groups),
+        scratch=desk.new_id(),
+    )
+    return server, desk.submit("adopt-vm", server.id, project, **data)
 
 
 def disown_server(

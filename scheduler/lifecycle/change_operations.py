@@ -6,7 +6,7 @@ A server's record changes when its task has succeeded. Only a new name is record
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from sqlalchemy.exc import IntegrityError
 
@@ -26,6 +26,7 @@ from scheduler.lifecycle.operations import (
     idle_server,
     ready_image,
 )
+from scheduler.lifecycle.task_data import ImageData, PowerData, RebuildData, ResizeData, ServerSize, StartData
 from scheduler.records import store
 from scheduler.records.networks import RouterRecord
 from scheduler.records.templates import data_images
@@ -36,6 +37,7 @@ from scheduler.records.types import (
     ServerRecord,
     ServerState,
     SnapshotRecord,
+    TaskData,
     TaskRecord,
 )
 
@@ -58,16 +60,15 @@ def resize_server(
     server = idle_server(desk, name, project, _ON_OR_OFF)
     if not flavor_name and not disk_bytes:
         raise RequestError("a resize needs a flavor or a disk size")
-    wanted = _of_flavor(desk, server, flavor_name) if flavor_name else {}
+    wanted = _of_flavor(desk, server, flavor_name) if flavor_name else ServerSize()
     if disk_bytes:
         check_own_root(server, "delete the server, extend the volume, and create the server again")
         if check_disk_bytes(disk_bytes) < server.disk_bytes:
             raise RequestError(f"the root disk of {server.name} has {server.disk_bytes >> 20:,} MiB and cannot shrink")
-        wanted["disk_bytes"] = disk_bytes
-    before = {"flavor": server.flavor, "memory_mib": server.memory_mib, "vcpus": server.vcpus}
-    before = {**before, "options": dict(server.options)} if flavor_name else {}
-    wanted["resized_from"] = before if revertible else {}
-    return server, _submit(desk, "resize", server, wanted=wanted, or_hard=or_hard)
+        wanted = replace(wanted, disk_bytes=disk_bytes)
+    before = ServerSize(flavor=server.flavor, memory_mib=server.memory_mib, vcpus=server.vcpus, options=server.options)
+    wanted = replace(wanted, resized_from=before if revertible and flavor_name else ServerSize())
+    return _submit(desk, "resize", server, ResizeData(start=_runs(server), wanted=wanted, or_hard=or_hard))
 
 
 def _resized(desk: TransactionContext, name: str, project: str) -> ServerRecord:
@@ -85,17 +86,18 @@ def confirm_resize(desk: TransactionContext, name: str, project: str) -> None:
 def revert_resize(desk: TransactionContext, name: str, project: str) -> Work:
     """Go back to the flavor before the last resize. The root disk cannot shrink."""
     server = _resized(desk, name, project)
-    return server, _submit(desk, "resize", server, wanted={**server.resized_from, "resized_from": {}}, or_hard=True)
+    wanted = replace(ServerSize.of(server.resized_from), resized_from=ServerSize())
+    return _submit(desk, "resize", server, ResizeData(start=_runs(server), wanted=wanted, or_hard=True))
 
 
 def shelve_server(desk: TransactionContext, name: str, project: str) -> Work:
     """Stop it, and mark it as put away until its next start."""
     server = idle_server(desk, name, project)
     action = PowerAction.SHUT_DOWN if server.state is ServerState.ACTIVE else PowerAction.CUT
-    return server, desk.submit("power", server.id, server.project, action=action.name, or_hard=True, shelve=True)
+    return _submit(desk, "power", server, PowerData(action=action, or_hard=True, shelve=True))
 
 
-def _of_flavor(desk: TransactionContext, server: ServerRecord, name: str) -> dict[str, Any]:
+def _of_flavor(desk: TransactionContext, server: ServerRecord, name: str) -> ServerSize:
     """The fields of a server that a flavor sets. Traits that did not come from its old flavor stay."""
     flavor = store.named(desk.connection, FlavorRecord, name)
     old = next(iter(store.all_of(desk.connection, FlavorRecord, name=server.flavor)), None)
@@ -109,13 +111,13 @@ def _of_flavor(desk: TransactionContext, server: ServerRecord, name: str) -> dic
     )
     if both := {*options.required_traits} & {*options.forbidden_traits}:
         raise RequestError(f"trait {min(both)} would be both required and forbidden")
-    return {
-        "flavor": flavor.name,
-        "memory_mib": flavor.memory_mib,
-        "vcpus": flavor.vcpus,
-        "disk_bytes": server.disk_bytes if server.boots_from_volume else max(server.disk_bytes, flavor.disk_bytes),
-        "options": dict(options),
-    }
+    return ServerSize(
+        flavor=flavor.name,
+        memory_mib=flavor.memory_mib,
+        vcpus=flavor.vcpus,
+        disk_bytes=server.disk_bytes if server.boots_from_volume else max(server.disk_bytes, flavor.disk_bytes),
+        options=options,
+    )
 
 
 def _exchanged(present: tuple[str, ...], old: tuple[str, ...], new: tuple[str, ...]) -> tuple[str, ...]:
@@ -173,8 +175,8 @@ def rebuild_server(
     # Secure boot is never switched off because an image merely needs UEFI.
     suits = image.id == server.image_id or (server.firmware, image.firmware) == (Firmware.SECURE_BOOT, Firmware.UEFI)
     chosen = firmware or (server.firmware if suits else image.firmware or server.firmware)
-    data = {"image": image.id, "firmware": chosen.value, "drive": first_boot != FirstBoot()}
-    return server, _submit(desk, "rebuild", server, **data)
+    data = RebuildData(start=_runs(server), image=image.id, firmware=chosen, drive=first_boot != FirstBoot())
+    return _submit(desk, "rebuild", server, data)
 
 
 def rescue_server(desk: TransactionContext, name: str, project: str, image_name: str, first_boot: FirstBoot) -> Work:
@@ -184,7 +186,7 @@ def rescue_server(desk: TransactionContext, name: str, project: str, image_name:
     record = first_boot_with(desk.connection, server, first_boot)
     user_data = record.user_data if first_boot.user_data else b""
     record_pending(desk.connection, replace(record, instance_id=desk.new_id(), user_data=user_data))
-    return server, _submit(desk, "rescue", server, image=image.id)
+    return _submit(desk, "rescue", server, ImageData(start=_runs(server), image=image.id))
 
 
 def unrescue_server(desk: TransactionContext, name: str, project: str) -> Work:
@@ -192,7 +194,7 @@ def unrescue_server(desk: TransactionContext, name: str, project: str) -> Work:
     server = idle_server(desk, name, project, _ON_OR_OFF, rescued_too=True)
     if not server.rescue_image:
         raise WrongStateForThis(f"server {server.name} is not in rescue")
-    return server, _submit(desk, "unrescue", server)
+    return _submit(desk, "unrescue", server, StartData(start=_runs(server)))
 
 
 def eject_iso(desk: TransactionContext, name: str, project: str) -> Work:
@@ -209,6 +211,9 @@ def _image_for(desk: TransactionContext, server: ServerRecord, name: str) -> Ima
     return ready_image(desk.connection, name or server.image_id, server.project, lock=True)
 
 
-def _submit(desk: TransactionContext, kind: str, server: ServerRecord, **data: Any) -> TaskRecord:
-    """The task remembers whether the server ran."""
-    return desk.submit(kind, server.id, server.project, start=server.state is ServerState.ACTIVE, **data)
+def _runs(server: ServerRecord) -> bool:
+    return server.state is ServerState.ACTIVE
+
+
+def _submit(desk: TransactionContext, kind: str, server: ServerRecord, data: TaskData) -> Work:
+    return server, desk.submit(kind, server.id, server.project, **data)

@@ -173,7 +173,8 @@ class Executor:
             await self._store(task, cancel(task, self._tools.now_s()), Outcome())
             return None
         now_s = self._tools.now_s()
-        after = advance(tasks.with_data(task, outcome.data), outcome.event, outcome.reason, now_s)
+        # An action may return a changed copy of its data, which has the marks from before this stage.
+        after = advance(tasks.with_data(task, {**outcome.data, **guard.data}), outcome.event, outcome.reason, now_s)
         if outcome.event not in (Event.OK, Event.ARRIVED):
             log.info(
                 "stage did not work out",

@@ -11,7 +11,7 @@ not held. See docs/decisions/pools-witness-tasks.md.
 A database from the middle of a task's last stage knows all of that task's marks. So the last one is replaced by its *end
 mark*, which a database knows only if it shows the task as closed.
 
-A hold is a key in the task's data and a `not_before_s` that never comes. Earlier releases therefore respect it too.
+A hold is a field of the task's data and a `not_before_s` that never comes. Earlier releases therefore respect it too.
 
 Invariant: a mark is removed from a pool only after a newer one is there that covers at least the same tasks.
 """
@@ -24,6 +24,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from scheduler.drivers.hypervisor import PowerAction
+from scheduler.lifecycle.task_data import power_action
 from scheduler.records.types import TaskRecord, TaskState
 
 DESTRUCTIVE: Final = frozenset(
@@ -37,14 +38,6 @@ DESTRUCTIVE: Final = frozenset(
 )  # fmt: skip
 """The kinds of task that must not run twice."""
 
-HELD: Final = "held"
-"""In a task's data: it waits for the operator."""
-NONCES: Final = "marks"
-"""In a task's data: the nonces of its marks."""
-CLEARED: Final = "cleared_marks"
-"""In a task's data: unknown marks that the operator has answered for."""
-BEGUN: Final = "begun"
-"""In a task's data: a stage that is not `repeatable` has begun, and its result is not stored yet."""
 NEVER_S: Final = 1e18
 _END: Final = "-end"
 
@@ -100,22 +93,22 @@ def is_known(mark: Mark, writer: TaskRecord | None) -> bool:
     """Whether the database has recorded the mark. `writer` is its task of the mark's number."""
     if writer is None or (mark.is_end and writer.state is TaskState.OPEN):
         return False
-    return mark.nonce.removesuffix(_END) in writer.data.get(NONCES, ())
+    return mark.nonce.removesuffix(_END) in writer.data.marks
 
 
 def repeatable(task: TaskRecord) -> bool:
     """Whether its stages may run again after a crash. Others look at the pool first, but a reset leaves no trace there."""
-    return not (task.kind == "power" and task.data.get("action") == PowerAction.RESET.name)
+    return power_action(task) is not PowerAction.RESET
 
 
 def casts_doubt(unknown: Mark, task: TaskRecord) -> bool:
     """Whether a mark that the database does not know means that this task must be held."""
-    return task.kind in DESTRUCTIVE and unknown.covers(task) and str(unknown) not in task.data.get(CLEARED, ())
+    return task.kind in DESTRUCTIVE and unknown.covers(task) and str(unknown) not in task.data.cleared_marks
 
 
 def is_held(task: TaskRecord) -> bool:
     """Whether it waits for `ringstead task run` or `ringstead task drop`."""
-    return task.state is TaskState.OPEN and HELD in task.data and not task.cancelled
+    return task.state is TaskState.OPEN and task.data.held is not None and not task.cancelled
 
 
 def hold_text(task_id: int, cause: str) -> str:
@@ -128,18 +121,18 @@ def hold_text(task_id: int, cause: str) -> str:
 
 def held(task: TaskRecord, cause: str) -> TaskRecord:
     """The task, waiting for the operator."""
-    return replace(task, data={**task.data, HELD: cause}, not_before_s=NEVER_S, error=hold_text(task.id, cause))
+    return replace(task, data=replace(task.data, held=cause), not_before_s=NEVER_S, error=hold_text(task.id, cause))
 
 
 def with_cleared(task: TaskRecord, marks: Iterable[Mark]) -> TaskRecord:
     """The task, which these marks will not hold again."""
-    return replace(task, data={**task.data, CLEARED: sorted({*task.data.get(CLEARED, ()), *map(str, marks)})})
+    cleared = tuple(sorted({*task.data.cleared_marks, *map(str, marks)}))
+    return replace(task, data=replace(task.data, cleared_marks=cleared))
 
 
 def released(task: TaskRecord) -> TaskRecord:
     """The task, due at once."""
-    data = {key: value for key, value in task.data.items() if key not in (HELD, BEGUN)}
-    return replace(task, data=data, not_before_s=0.0, error="")
+    return replace(task, data=replace(task.data, held=None, begun=False), not_before_s=0.0, error="")
 
 
 def _created_ms(task: TaskRecord) -> int:

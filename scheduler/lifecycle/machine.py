@@ -94,7 +94,7 @@ DECIDE: Final = "decide"
 """Not a stage: begin anew if the failure lets another host be tried and rounds are left, else fail."""
 
 REFUSALS: Final = "refusals"
-"""In a task's data: how often in a row a stage that only success ends was refused. Somebody has to do something first."""
+"""The key of `TaskData.refusals`. A released name."""
 
 BACKOFF_FIRST_S: Final = 0.5
 BACKOFF_MAX_S: Final = 60.0
@@ -424,15 +424,13 @@ def advance(task: TaskRecord, event: Event, reason: str, now_s: float) -> TaskRe
     go = stage.next(event)
     if go.stage == "itself":
         return _again(task, reason, now_s, refused=event is Event.IMPOSSIBLE)
-    data = {key: value for key, value in task.data.items() if key != REFUSALS}
-    if go.again is not None:
-        data["again"] = go.again
+    data = dataclasses.replace(task.data, refusals=0, again=task.data.again if go.again is None else go.again)
     if event is not Event.OK and reason:
         # That no further host is left explains nothing: what went wrong on those that were tried does.
-        earlier = str(data.get("reason", "")) if event is Event.NO_ROOM and task.round else ""
-        data["reason"] = f"{earlier}; then {reason}"[:1000] if earlier else reason
-    if event is Event.NEXT and data.get("host"):
-        data["excluded"] = sorted({*data.get("excluded", ()), data["host"]})
+        earlier = data.reason if event is Event.NO_ROOM and task.round else ""
+        data = dataclasses.replace(data, reason=f"{earlier}; then {reason}"[:1000] if earlier else reason)
+    if event is Event.NEXT and data.host:
+        data = dataclasses.replace(data, excluded=tuple(sorted({*data.excluded, data.host})))
     task = dataclasses.replace(task, data=data, attempt=0, not_before_s=now_s, error="")
     if go.stage == DECIDE:
         return _decide(task, machine, now_s)
@@ -443,7 +441,7 @@ def advance(task: TaskRecord, event: Event, reason: str, now_s: float) -> TaskRe
 
 def cancel(task: TaskRecord, now_s: float) -> TaskRecord:
     """The task given up where it stands; whoever cancelled it tidies up."""
-    data = {**task.data, "reason": "cancelled"}
+    data = dataclasses.replace(task.data, reason="cancelled")
     return _close(dataclasses.replace(task, data=data), TaskState.FAILED, now_s)
 
 
@@ -453,17 +451,14 @@ def backoff_s(attempt: int) -> float:
 
 
 def _again(task: TaskRecord, reason: str, now_s: float, *, refused: bool = False) -> TaskRecord:
-    data = {key: value for key, value in task.data.items() if key != REFUSALS}
-    if refused:
-        data[REFUSALS] = int(task.data.get(REFUSALS, 0)) + 1
+    data = dataclasses.replace(task.data, refusals=task.data.refusals + 1 if refused else 0)
     return dataclasses.replace(
         task, data=data, attempt=task.attempt + 1, not_before_s=now_s + backoff_s(task.attempt), error=reason
     )
 
 
 def _decide(task: TaskRecord, machine: Machine, now_s: float) -> TaskRecord:
-    again = bool(task.data.get("again"))
-    if again and task.round + 1 < machine.rounds_max:
+    if task.data.again and task.round + 1 < machine.rounds_max:
         return dataclasses.replace(task, stage=machine.first, round=task.round + 1)
     return _close(task, TaskState.FAILED, now_s)
 
@@ -475,5 +470,5 @@ def _close(task: TaskRecord, state: TaskState, now_s: float) -> TaskRecord:
         state=state,
         finished_s=now_s,
         progress=task.progress if failed else 1.0,
-        error=str(task.data.get("reason", "")) if failed else "",
+        error=task.data.reason if failed else "",
     )

@@ -33,6 +33,19 @@ from scheduler.lifecycle.labels import Labels, check_description, labelled
 from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.pools import UUID
 from scheduler.lifecycle.requests import parse_zone
+from scheduler.lifecycle.task_data import (
+    AdoptData,
+    BuildData,
+    CaptureData,
+    DeleteData,
+    MoveData,
+    NewSnapshotData,
+    PowerData,
+    RevertData,
+    SnapshotData,
+    VolumeAdoptData,
+    power_action,
+)
 from scheduler.networks import ports
 from scheduler.placement.request import DISKS_MAX, LOCAL, SHARED, Policy
 from scheduler.placement.resources import Zone, zone_name
@@ -51,6 +64,7 @@ from scheduler.records.types import (
     ServerRecord,
     ServerState,
     SnapshotRecord,
+    TaskData,
     TaskRecord,
     TaskState,
     Visibility,
@@ -104,8 +118,8 @@ class TransactionContext:
     obeys_locks: bool = False
 
     def submit(self, kind: str, subject: str, project: str, **data: Any) -> TaskRecord:
-        """A new task."""
-        data |= {"user": self.user, "request": self.request_id} if self.user else {}
+        """A new task. Pass `**` a value of its class in `scheduler.lifecycle.task_data`."""
+        data |= TaskData(user=self.user, request=self.request_id) if self.user else {}
         return tasks.submit(self.connection, kind, subject, project, data, self.now_s)
 
     def not_locked(self, server: ServerRecord) -> None:
@@ -340,8 +354,12 @@ def create_server(desk: TransactionContext, wanted: NewServer) -> tuple[ServerRe
         )
     cards = ports.wanted_cards(desk.connection, wanted.project, wanted.network, wanted.cards)
     ports.add_cards(desk.connection, desk.new_id, server, cards, wanted.security_groups)
-    data = {"stopped": wanted.stopped, "volume_order": list(devices), "only_hosts": _only_hosts(desk, wanted)}
-    data = {key: value for key, value in data.items() if value} | ({"plain_cards": []} if wanted.no_network else {})
+    data = BuildData(
+        stopped=wanted.stopped,
+        volume_order=tuple(devices),
+        only_hosts=tuple(_only_hosts(desk, wanted)),
+        plain_cards=() if wanted.no_network else None,
+    )
     return server, desk.submit("build", server.id, server.project, **data)
 
 
@@ -494,20 +512,16 @@ def power(
     if action in (PowerAction.CUT, PowerAction.RESET):
         server = references.owned(desk.connection, ServerRecord, name, project, lock=True)
         task = tasks.open_task(desk.connection, server.id)
-        if (
-            task
-            and not task.cancelled
-            and task.data.get("action") in (PowerAction.SHUT_DOWN.name, PowerAction.REBOOT.name)
-        ):
+        if task and not task.cancelled and power_action(task) in (PowerAction.SHUT_DOWN, PowerAction.REBOOT):
             desk.not_locked(server)
             tasks.cancel_open(desk.connection, server.id)
-            return server, desk.submit("power", server.id, server.project, action=action.name)
+            return server, desk.submit("power", server.id, server.project, **PowerData(action=action))
     server = idle_server(
         desk, name, project, sorted(POWER_STATES[action], key=lambda state: state.value), rescued_too=True
     )
     if action is PowerAction.RESUME and server.state is ServerState.PAUSED:
         action = PowerAction.UNPAUSE
-    return server, desk.submit("power", server.id, server.project, action=action.name, or_hard=or_hard)
+    return server, desk.submit("power", server.id, server.project, **PowerData(action=action, or_hard=or_hard))
 
 
 def set_server(
@@ -539,8 +553,8 @@ def delete_server(desk: TransactionContext, name: str, project: str) -> tuple[Se
         return server, task
     tasks.cancel_open(desk.connection, server.id)
     store.change(desk.connection, ServerRecord, server.id, state=ServerState.DELETING)
-    pool = "" if task is None else str(task.data.get("pool", ""))
-    return server, desk.submit("delete", server.id, server.project, pool=pool, vm=server.vm_uuid)
+    pool = "" if task is None else task.data.pool
+    return server, desk.submit("delete", server.id, server.project, **DeleteData(pool=pool, vm=server.vm_uuid))
 
 
 @dataclass(frozen=True)
@@ -589,7 +603,7 @@ def adopt_server(desk: TransactionContext, name: str, project: str, vm: Found) -
         tasks.hurry(desk.connection, server.id)
         return server, deletion
     desk.not_busy("server", server.name, server.id)
-    return server, desk.submit("adopt", server.id, server.project, pool=vm.pool_id, vm=vm.uuid)
+    return server, desk.submit("adopt", server.id, server.project, **AdoptData(pool=vm.pool_id, vm=vm.uuid))
 
 
 def adopt_volume(desk: TransactionContext, name: str, project: str, disk: Found) -> tuple[VolumeRecord, TaskRecord]:
@@ -610,7 +624,8 @@ def adopt_volume(desk: TransactionContext, name: str, project: str, disk: Found)
         tasks.hurry(desk.connection, volume.id)
         return volume, deletion
     desk.not_busy("volume", volume.name, volume.id)
-    return volume, desk.submit("volume-adopt", volume.id, volume.project, pool=disk.pool_id, disk=disk.uuid)
+    data = VolumeAdoptData(pool=disk.pool_id, disk=disk.uuid)
+    return volume, desk.submit("volume-adopt", volume.id, volume.project, **data)
 
 
 def withdraw_adoption(desk: TransactionContext, task: TaskRecord) -> None:
@@ -634,7 +649,7 @@ def migrate_server(
         raise RequestError(f"server {server.name} is on that host already")
     zone = check_zone(desk, to_zone)
     _check_moves_alone(desk, server)
-    return server, desk.submit("migrate", server.id, server.project, to_hosts=list(to_hosts), to_zone=zone)
+    return server, desk.submit("migrate", server.id, server.project, **MoveData(to_hosts=tuple(to_hosts), to_zone=zone))
 
 
 def _check_moves_alone(desk: TransactionContext, server: ServerRecord) -> None:
@@ -660,8 +675,8 @@ def snapshot_server(
     check_name("snapshot", snapshot)
     if any(known.name == snapshot for known in store.all_of(desk.connection, SnapshotRecord, server_id=server.id)):
         raise store.NameTaken(f"server {server.name} has a snapshot {snapshot!r} already")
-    number = desk.new_id()
-    return server, desk.submit("snapshot", server.id, server.project, snapshot=number, name=snapshot), number
+    data = NewSnapshotData(snapshot=desk.new_id(), name=snapshot)
+    return server, desk.submit("snapshot", server.id, server.project, **data), data.snapshot
 
 
 def snapshot_of(desk: TransactionContext, server_id: str, name: str) -> SnapshotRecord:
@@ -679,7 +694,7 @@ def revert_server(desk: TransactionContext, name: str, project: str, snapshot: s
     if found.pool_id != server.pool_id:
         raise RequestError(f"snapshot {found.name} was left behind in another pool when the server moved")
     runs = server.state is ServerState.ACTIVE
-    return server, desk.submit("revert", server.id, server.project, snapshot=found.id, start=runs)
+    return server, desk.submit("revert", server.id, server.project, **RevertData(snapshot=found.id, start=runs))
 
 
 def delete_snapshot(
@@ -688,7 +703,7 @@ def delete_snapshot(
     """Remove a snapshot of a server."""
     server = idle_server(desk, name, project)
     found = snapshot_of(desk, server.id, snapshot)
-    return server, desk.submit("snapshot-delete", server.id, server.project, snapshot=found.id)
+    return server, desk.submit("snapshot-delete", server.id, server.project, **SnapshotData(snapshot=found.id))
 
 
 def capture_image(
@@ -721,16 +736,8 @@ def capture_image(
         image = replace(image, **names_for(desk.connection, ImageRecord, image.id, image_name, project=project))
     check_name("image", image.name)
     store.add(desk.connection, image)
-    task = desk.submit(
-        "capture",
-        server.id,
-        server.project,
-        image=image.id,
-        object=object_name,
-        frozen=desk.new_id(),
-        format=image_format,
-    )
-    return image, task
+    data = CaptureData(image=image.id, object_name=object_name, frozen=desk.new_id(), format=image_format)
+    return image, desk.submit("capture", server.id, server.project, **data)
 
 
 # ---------------------------------------------------------------------------------------------------------------- groups

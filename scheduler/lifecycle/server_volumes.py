@@ -15,6 +15,7 @@ from collections.abc import Iterable
 from sqlalchemy import Connection
 
 from scheduler.lifecycle import tasks
+from scheduler.lifecycle.task_data import VolumeDeleteData
 from scheduler.records import store
 from scheduler.records.types import SnapshotRecord, VolumeRecord, VolumeState
 
@@ -43,4 +44,6 @@ def delete_with_server(connection: Connection, server_id: str, now_s: float) -> 
         if store.count_of(connection, SnapshotRecord, volume_id=volume.id) or tasks.open_task(connection, volume.id):
             continue
         store.change(connection, VolumeRecord, volume.id, state=VolumeState.DELETING, server_id="", device="")
-        tasks.submit(connection, "volume-delete", volume.id, volume.project, {"disk": volume.disk_uuid}, now_s)
+        tasks.submit(
+            connection, "volume-delete", volume.id, volume.project, VolumeDeleteData(disk=volume.disk_uuid), now_s
+        )

@@ -23,7 +23,7 @@ from scheduler.drivers.hypervisor import PoolInventory
 from scheduler.placement.resources import zone_name
 from scheduler.records import networks, store
 from scheduler.records.first_boot import FIRST_BOOTS
-from scheduler.records.tables import FLAVORS, HOSTS, POOLS, SERVERS, TASKS, VOLUMES
+from scheduler.records.tables import FLAVORS, HOSTS, POOLS, SERVERS, TASK_ACTION, TASKS, VOLUMES
 from scheduler.records.types import ServerRecord, TaskState
 
 Row = tuple[Any, ...]
@@ -164,7 +164,7 @@ def _queries(*filters: str) -> tuple[Select[Any], ...]:
         .outerjoin(floating, floating.c.port_id == ports.c.id)
     )
     volumes = select(VOLUMES.c.server_id, VOLUMES.c.device, VOLUMES.c.id, VOLUMES.c.delete_with_server)
-    tasks = select(TASKS.c.subject, TASKS.c.id, TASKS.c.kind, TASKS.c.data["action"].as_string(), TASKS.c.progress)
+    tasks = select(TASKS.c.subject, TASKS.c.id, TASKS.c.kind, TASK_ACTION, TASKS.c.progress)
 
     def filtered(query: Any) -> Any:
         first = query.selected_columns[0]

@@ -15,22 +15,23 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import trio
 from sqlalchemy import Connection, select
 
 from scheduler.drivers.capabilities import MarkVerbs, mark_verbs
 from scheduler.drivers.hypervisor import HypervisorError
-from scheduler.lifecycle import holds, tasks
+from scheduler.lifecycle import holds
 from scheduler.lifecycle.holds import Mark
 from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.tools import Job, Tools
 from scheduler.records import store
 from scheduler.records.tables import TASKS
-from scheduler.records.types import ServerRecord, TaskRecord, TaskState, VolumeRecord
+from scheduler.records.types import ServerRecord, TaskData, TaskRecord, TaskState, VolumeRecord
 
 NONCES_KEPT: Final = 16
 """Beside those that a pool still shows. A stage that is retried for days must not grow its task."""
@@ -98,7 +99,7 @@ class TaskGuard:
     """Guards one stage. The executor stores `data` with the task, however the stage ends."""
 
     def __init__(self, job: Job) -> None:
-        self.data: dict[str, Any] = {}
+        self.data = TaskData()
         self._job = job
         self._pools: list[MarkVerbs] = []
         self._mark: Mark | None = None
@@ -106,8 +107,8 @@ class TaskGuard:
     async def before_stage(self) -> None:
         """Raises MayHaveRun, LostLease and HypervisorError."""
         job, task = self._job, self._job.task
-        if holds.HELD in task.data:
-            raise MayHaveRun(str(task.data[holds.HELD]))
+        if task.data.held is not None:
+            raise MayHaveRun(task.data.held)
         if task.kind not in holds.DESTRUCTIVE:
             return
         present = {pool: holds.parse_marks(await pool.read()) for pool in await self._own_pools()}
@@ -117,9 +118,9 @@ class TaskGuard:
         mark = holds.next_mark(task, job.tools.new_id(), set[Mark]().union(*present.values()))
         if present:
             shown = [each.nonce for each in sorted(marks) if each.task_id == task.id]
-            nonces: list[str] = list(task.data.get(holds.NONCES, ()))
+            nonces = task.data.marks
             kept = [nonce for nonce in nonces if nonce in shown or nonce in nonces[-NONCES_KEPT:]]
-            self.data = {holds.NONCES: [*kept, mark.nonce]}
+            self.data = TaskData(marks=(*kept, mark.nonce))
         needed = await job.tools.database.transact(lambda connection: self._commit(connection, marks))
         for pool, earlier in present.items():
             await pool.write(str(mark), [str(each) for each in sorted(earlier - needed)])
@@ -137,7 +138,7 @@ class TaskGuard:
         task, tools = self._job.task, self._job.tools
         if MACHINES[task.kind].stages[task.stage].action in _CHANGE_NO_POOL:
             return []
-        ids = [task.data.get("pool"), task.data.get("from_pool"), await tools.database.transact(self._recorded_pool)]
+        ids = [task.data.pool, task.data.from_pool, await tools.database.transact(self._recorded_pool)]
         links = [link for pool_id, link in tools.pools.links.items() if pool_id in ids]
         return [verbs for link in links if (verbs := mark_verbs(link.hypervisor)) is not None]
 
@@ -154,11 +155,12 @@ class TaskGuard:
         unknown = {each for each in marks if not holds.is_known(each, writers.get(each.task_id))}
         if doubts := [each for each in unknown if holds.casts_doubt(each, task)]:
             raise MayHaveRun("a pool has seen work that the controller's database does not know", doubts)
-        if holds.BEGUN in task.data:
+        if task.data.begun:
             raise MayHaveRun("its result was never recorded")
         if self.data:
-            begun = {} if holds.repeatable(task) else {holds.BEGUN: True}  # not in `data`, so any result removes it
-            store.change(connection, TaskRecord, task.id, data=tasks.with_data(task, self.data | begun).data)
+            # `begun` is not in `self.data`, so any result removes it.
+            data = replace(task.data, marks=self.data.marks, begun=not holds.repeatable(task))
+            store.change(connection, TaskRecord, task.id, data=data)
         others = store.all_of(connection, TaskRecord, state=TaskState.OPEN) if unknown else []
         unchecked = {
             each for each in unknown if any(holds.casts_doubt(each, t) and not holds.is_held(t) for t in others)

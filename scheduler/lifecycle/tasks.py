@@ -21,10 +21,11 @@ from typing import Any, Final
 from sqlalchemy import Connection, and_, bindparam, exists, select, text, update
 
 from scheduler.lifecycle.machine import MACHINES
+from scheduler.lifecycle.task_data import RestartData, Uses
 from scheduler.records import store
 from scheduler.records.backups import BACKUPS
-from scheduler.records.tables import TASKS
-from scheduler.records.types import TaskRecord, TaskState
+from scheduler.records.tables import TASK_BACKUP, TASKS
+from scheduler.records.types import TaskData, TaskRecord, TaskState
 
 # Every stage of every task runs these, so they are built once.
 _EARLIER: Final = TASKS.alias("earlier")
@@ -62,7 +63,7 @@ def submit(
     connection: Connection, kind: str, subject: str, project: str, data: Mapping[str, Any], now_s: float
 ) -> TaskRecord:
     """A new task at its first stage."""
-    record = TaskRecord(0, kind, MACHINES[kind].first, subject, project, TaskState.OPEN, data, now_s)
+    record = TaskRecord(0, kind, MACHINES[kind].first, subject, project, TaskState.OPEN, TaskData.of(data), now_s)
     return store.add_task(connection, record)
 
 
@@ -74,7 +75,7 @@ def open_task(connection: Connection, subject: str) -> TaskRecord | None:
 def open_subjects(connection: Connection) -> frozenset[str]:
     """What open tasks are about, the servers that volumes are put into or taken out of included."""
     query = select(TASKS.c.subject, TASKS.c.data).where(TASKS.c.state == TaskState.OPEN.value)
-    found = {name for subject, data in connection.execute(query) for name in (subject, str(data.get("server", "")))}
+    found = {name for subject, data in connection.execute(query) for name in (subject, Uses.of(data).server)}
     return frozenset(found) - {""}
 
 
@@ -83,8 +84,8 @@ def earlier_restarts(connection: Connection, task: TaskRecord) -> list[str]:
     query = select(TASKS.c.subject, TASKS.c.data).where(
         TASKS.c.kind == task.kind, TASKS.c.state == TaskState.OPEN.value
     )
-    order = int(task.data["order"])
-    return [subject for subject, data in connection.execute(query) if int(data.get("order", 0)) < order]
+    order = RestartData.of(task.data).order
+    return [subject for subject, data in connection.execute(query) if RestartData.of(data).order < order]
 
 
 def cancel_open(connection: Connection, subject: str) -> None:
@@ -164,13 +165,13 @@ def forget_closed(connection: Connection, before_s: float) -> int:
     from sqlalchemy import delete
 
     closed = and_(TASKS.c.state != TaskState.OPEN.value, TASKS.c.finished_s < before_s)
-    orders_backup = and_(TASKS.c.kind == "backup", TASKS.c.data["backup"].as_string().in_(select(BACKUPS.c.id)))
+    orders_backup = and_(TASKS.c.kind == "backup", TASK_BACKUP.in_(select(BACKUPS.c.id)))
     return connection.execute(delete(TASKS).where(closed, ~orders_backup)).rowcount
 
 
 def with_data(task: TaskRecord, data: Mapping[str, Any]) -> TaskRecord:
     """The task, remembering this as well."""
-    return dataclasses.replace(task, data={**task.data, **data}) if data else task
+    return dataclasses.replace(task, data=TaskData.of({**task.data, **data})) if data else task
 
 
 def _held(task: TaskRecord) -> dict[str, int]:

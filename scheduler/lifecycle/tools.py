@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, Protocol
+from typing import Final, Protocol, TypeVar
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
@@ -40,13 +40,15 @@ from scheduler.placement.moves import Move, MovePlan
 from scheduler.placement.placement import Explanation
 from scheduler.placement.request import ServerRequest, VolumeRequest
 from scheduler.placement.resources import Sr
-from scheduler.records.types import TaskRecord
+from scheduler.records.json_fields import JsonFields
+from scheduler.records.types import TaskData, TaskRecord
 
 LACKS: Final = "lacks"
-"""In a task's data: what there was not enough of when it was refused a place, CAPACITY or QUOTA."""
+"""The key of `TaskData.lacks`, which is CAPACITY or QUOTA. A released name."""
 CAPACITY: Final = "capacity"
 QUOTA: Final = "quota"
 
+D = TypeVar("D", bound=JsonFields)
 Change = Callable[[Connection], object]
 """A change of records, made in the transaction in which the task goes on."""
 
@@ -112,13 +114,13 @@ class Tools:
 class Outcome:
     """How an action ended.
 
-    data      what the task remembers from now on
+    data      the fields that are given in it replace those of the task
     changes   changes of records, committed together with the task's next stage
     """
 
     event: Event = Event.OK
     reason: str = ""
-    data: Mapping[str, Any] = field(default_factory=dict)
+    data: TaskData = field(default_factory=TaskData)
     changes: Sequence[Change] = ()
 
 
@@ -129,6 +131,10 @@ class Job:
     tools: Tools
     task: TaskRecord
     progress: Callable[[float], None]
+
+    def data(self, kind: type[D]) -> D:
+        """The task's data as one of the classes of `scheduler.lifecycle.task_data`. ValueError if it is no such task."""
+        return kind.of(self.task.data)
 
     @property
     def build(self) -> int:
@@ -183,7 +189,7 @@ def outcome_of(error: Exception) -> Outcome | LostLease | None:
         if isinstance(error, kind):
             text = str(error.orig) if isinstance(error, DBAPIError) else str(error)
             lacks = QUOTA if isinstance(error, QuotaExceeded) else CAPACITY if isinstance(error, NoValidHost) else ""
-            return Outcome(event, " ".join(text.split())[:1000], {LACKS: lacks} if lacks else {})
+            return Outcome(event, " ".join(text.split())[:1000], TaskData(lacks=lacks) if lacks else TaskData())
     return None
 
 

@@ -23,6 +23,16 @@ from scheduler.lifecycle.operations import (
     check_zone,
     idle_server,
 )
+from scheduler.lifecycle.task_data import (
+    AttachData,
+    ExtendData,
+    ImageData,
+    NewSnapshotData,
+    SnapshotData,
+    VolumeCreateData,
+    VolumeDeleteData,
+    VolumeMoveData,
+)
 from scheduler.placement.request import MEMORY_MIB_MAX, VCPUS_MAX
 from scheduler.placement.resources import Sr, zone_name
 from scheduler.records import store
@@ -132,10 +142,10 @@ def create_volume(
     volume = replace(volume, **notes.fields_for(desk, volume)) if notes else volume
     check_name("volume", volume.name)
     store.add(desk.connection, volume)
-    copy = {} if original is None else {"copy_of": original.id, "copy_pool": original.pool_id}
-    return volume, desk.submit(
-        "volume-create", volume.id, project, near_host=host, storage=check_storage(storage), **copy
-    )
+    data = VolumeCreateData(near_host=host, storage=check_storage(storage))
+    if original is not None:
+        data = replace(data, copy_of=original.id, copy_pool=original.pool_id)
+    return volume, desk.submit("volume-create", volume.id, project, **data)
 
 
 def type_id_of(desk: TransactionContext, name: str) -> str:
@@ -167,8 +177,8 @@ def delete_volume(
         raise InUse(f"volume {volume.name} has snapshots; delete them first, or together with it")
     tasks.cancel_open(desk.connection, volume.id)
     store.change(desk.connection, VolumeRecord, volume.id, state=VolumeState.DELETING)
-    pool = "" if task is None else str(task.data.get("pool", ""))
-    return volume, desk.submit("volume-delete", volume.id, volume.project, pool=pool, disk=volume.disk_uuid)
+    data = VolumeDeleteData(pool="" if task is None else task.data.pool, disk=volume.disk_uuid)
+    return volume, desk.submit("volume-delete", volume.id, volume.project, **data)
 
 
 def attach_volume(
@@ -191,8 +201,8 @@ def attach_volume(
                 f"volume {volume.name} was asked to be in zone {volume.zone}, and server {server.name} is not there"
             )
         _, move = move_volume(desk, volume.id, project, zone="", pool="", sr="", near=server.id, volume_type=None)
-        store.change(desk.connection, TaskRecord, move.id, data={**move.data, "to_attach": True})
-    data = {"server": server.id, "read_only": read_only, "delete_with_server": delete_with_server}
+        store.change(desk.connection, TaskRecord, move.id, data=replace(VolumeMoveData.of(move.data), to_attach=True))
+    data = AttachData(server=server.id, read_only=read_only, delete_with_server=delete_with_server)
     return volume, desk.submit("attach", volume.id, volume.project, **data)
 
 
@@ -214,7 +224,7 @@ def extend_volume(
     volume = idle_volume(desk, name, project, VolumeState.AVAILABLE)
     if check_disk_bytes(size_bytes) <= volume.size_bytes:
         raise RequestError(f"volume {volume.name} has {volume.size_bytes} bytes; it can only grow")
-    return volume, desk.submit("extend", volume.id, volume.project, size_bytes=size_bytes)
+    return volume, desk.submit("extend", volume.id, volume.project, **ExtendData(size_bytes=size_bytes))
 
 
 def move_volume(
@@ -238,15 +248,16 @@ def move_volume(
     if store.count_of(connection, SnapshotRecord, volume_id=volume.id):
         raise InUse(f"volume {volume.name} has snapshots, which cannot move with it; delete them first")
     kind = volume.type if volume_type is None else volume_type
-    data = {
-        "to_zone": check_zone(desk, zone),
-        "to_pool": store.named(connection, PoolRecord, pool).id if pool else "",
-        "to_sr": store.named(connection, SrRecord, sr).id if sr else "",
-        "near_host": idle_server(desk, near, project).host_id if near else "",
-        "type": kind,
-        "type_id": type_id_of(desk, kind),
-    }
-    return volume, desk.submit("volume-move", volume.id, volume.project, scratch=desk.new_id(), **data)
+    data = VolumeMoveData(
+        to_zone=check_zone(desk, zone),
+        to_pool=store.named(connection, PoolRecord, pool).id if pool else "",
+        to_sr=store.named(connection, SrRecord, sr).id if sr else "",
+        near_host=idle_server(desk, near, project).host_id if near else "",
+        volume_type=kind,
+        type_id=type_id_of(desk, kind),
+        scratch=desk.new_id(),
+    )
+    return volume, desk.submit("volume-move", volume.id, volume.project, **data)
 
 
 def snapshot_volume(
@@ -259,7 +270,7 @@ def snapshot_volume(
     snapshot = check_name("snapshot", fields.pop("name", snapshot))
     if any(known.name == snapshot for known in store.all_of(desk.connection, SnapshotRecord, volume_id=volume.id)):
         raise store.NameTaken(f"volume {volume.name} has a snapshot {snapshot!r} already")
-    data = {"snapshot": record.id, "name": snapshot, "fields": fields}
+    data = NewSnapshotData(snapshot=record.id, name=snapshot, fields=fields)
     return volume, desk.submit("volume-snapshot", volume.id, volume.project, **data)
 
 
@@ -272,7 +283,7 @@ def delete_snapshot(
         if snapshot in (known.name, known.id):
             if store.count_of(desk.connection, VolumeRecord, source_snapshot_id=known.id, state=VolumeState.CREATING):
                 raise InUse(f"snapshot {known.name} is being copied to a new volume; wait until that is done")
-            return volume, desk.submit("snapshot-delete", volume.id, volume.project, snapshot=known.id)
+            return volume, desk.submit("snapshot-delete", volume.id, volume.project, **SnapshotData(snapshot=known.id))
     raise store.NoSuchRecord(f"volume {volume.name} has no snapshot {snapshot!r}")
 
 
@@ -358,7 +369,9 @@ def remove_image(desk: TransactionContext, name: str) -> ImageRecord:
     building = store.count_of(desk.connection, ServerRecord, image_id=image.id, state=ServerState.BUILDING)
     building += store.count_of(desk.connection, VolumeRecord, image_id=image.id, state=VolumeState.CREATING)
     open_tasks = store.all_of(desk.connection, TaskRecord, state=TaskState.OPEN)
-    building += sum(task.kind in ("rebuild", "rescue") and task.data["image"] == image.id for task in open_tasks)
+    building += sum(
+        task.kind in ("rebuild", "rescue") and ImageData.of(task.data).image == image.id for task in open_tasks
+    )
     if building or image.state is ImageState.SAVING:
         raise InUse(f"image {image.name} is being used; wait until that is done")
     store.remove(desk.connection, ImageRecord, image.id)

@@ -236,3 +236,7 @@ TASKS = Table(
     Index("ix_tasks_subject_state", "subject", "state"),
     sqlite_autoincrement=True,
 )
+TASK_ACTION = TASKS.c.data["action"].as_string()
+"""The name of a `power` task's action, for queries that do not read whole tasks."""
+TASK_BACKUP = TASKS.c.data["backup"].as_string()
+"""The id of the backup that a task reads or writes."""

@@ -352,6 +352,39 @@ class VolumeRecord:
     source_snapshot_id: str = ""
 
 
+@dataclass(frozen=True, kw_only=True, eq=False)
+class TaskData(JsonFields):
+    """What a task of any kind can remember. `scheduler.lifecycle.task_data` has a subclass for each kind."""
+
+    user: str = ""
+    """Who asked for it, and in `request` the id of that request."""
+    request: str = ""
+    notices: tuple[str, ...] = ()
+    host: str = ""
+    """The host that this round has claimed."""
+    excluded: tuple[str, ...] = ()
+    """The hosts that failed in earlier rounds."""
+    pool: str = ""
+    """The pool that the task changes. A move changes `from_pool` as well."""
+    from_pool: str = ""
+    reason: str = ""
+    """Why a stage failed."""
+    again: bool | None = None
+    """Whether another round follows the rollback."""
+    lacks: str = ""
+    """`capacity` or `quota`, if it was refused a place."""
+    refusals: int = field(default=0, metadata=OMIT_DEFAULT)
+    """How often in a row a stage that only success ends was refused. Somebody has to do something first."""
+    held: str | None = None
+    """Why it waits for the operator. This and the fields below belong to `scheduler.lifecycle.holds`."""
+    marks: tuple[str, ...] = ()
+    """The nonces of its marks."""
+    cleared_marks: tuple[str, ...] = ()
+    """Unknown marks that the operator has answered for."""
+    begun: bool = field(default=False, metadata=OMIT_DEFAULT)
+    """A stage that is not repeatable has begun, and its result is not stored yet."""
+
+
 @dataclass(frozen=True, slots=True)
 class TaskRecord:
     """A piece of work on one subject.
@@ -374,7 +407,7 @@ class TaskRecord:
     subject: str
     project: str
     state: TaskState
-    data: Mapping[str, Any]
+    data: TaskData
     created_s: float
     attempt: int = 0
     round: int = 0
@@ -386,3 +419,7 @@ class TaskRecord:
     progress: float = 0.0
     error: str = ""
     finished_s: float = 0.0
+
+    def __post_init__(self) -> None:
+        # The database passes JSON, and so do callers of released versions.
+        object.__setattr__(self, "data", TaskData.of(self.data))

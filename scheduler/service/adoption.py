@@ -10,7 +10,6 @@ from typing import ClassVar
 
 from scheduler.lifecycle.adoption_operations import adopt_vm, disown_server, find_vm
 from scheduler.lifecycle.operations import NoPlace, TransactionContext
-from scheduler.lifecycle.tools import LACKS
 from scheduler.records import store
 from scheduler.records.types import PoolRecord, TaskState
 from scheduler.service.server_details import server_details
@@ -54,7 +53,7 @@ class AdoptVm(InProject[ServerWork]):
         answer = await controller.request(begin)
         task = await controller.await_task(answer.task_id, PLACE_S_MAX)
         if task.state is TaskState.FAILED:
-            raise NoPlace(f"VM {vm.name!r} is not adopted: {task.error}", str(task.data.get(LACKS, "")))
+            raise NoPlace(f"VM {vm.name!r} is not adopted: {task.error}", task.data.lacks)
         return answer
 
 

@@ -21,6 +21,7 @@ from scheduler.lifecycle.backups.operations import Source
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
 from scheduler.lifecycle.networking.hosts import check_unmanaged
 from scheduler.lifecycle.operations import TransactionContext, check_id, check_zone, first_task
+from scheduler.lifecycle.task_data import Uses
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord, SourceKind
 from scheduler.records.types import ServerRecord, TaskRecord, VolumeRecord, VolumeState
@@ -70,7 +71,7 @@ class CreateBackup(InProject[BackupWork]):
             connection = desk.connection
             if known := references.repeated(connection, BackupRecord, check_id(self.id), self.project, pools):
                 for task in store.all_of(connection, TaskRecord, subject=operations.queue_of(known.source_id)):
-                    if task.data.get("backup") == known.id:
+                    if Uses.of(task.data).backup == known.id:
                         return known, task
             source: Source
             if self.server:

@@ -15,6 +15,7 @@ from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions import level
 from scheduler.lifecycle.operations import Busy, TransactionContext, known_zone
 from scheduler.lifecycle.pools import PoolLink
+from scheduler.lifecycle.task_data import HostsData
 from scheduler.placement.moves import MovePlan
 from scheduler.placement.resources import OVERCOMMIT_MAX, Host, zone_name
 from scheduler.records import store
@@ -225,7 +226,7 @@ async def _drain(context: Context, subject: str, hosts: list[HostRecord], *, any
             raise Busy("it is being emptied already")
         for host in hosts:
             store.change(transaction.connection, HostRecord, host.id, maintenance=True)
-        data = {"hosts": [host.id for host in hosts], "any_zone": any_zone}
+        data = HostsData(hosts=tuple(host.id for host in hosts), any_zone=any_zone)
         return transaction.submit("drain", subject, CLOUD_PROJECT, **data).id
 
     await context.controller.refresher.look(fresh=True)
@@ -280,7 +281,8 @@ class Rebalance(Request[Levelling]):
                 return levelling
             if tasks.open_task(transaction.connection, "level") is not None:
                 raise Busy("load is being levelled already; `ringstead task list` shows it")
-            return replace(levelling, task_id=transaction.submit("level", "level", CLOUD_PROJECT, hosts=ids).id)
+            task = transaction.submit("level", "level", CLOUD_PROJECT, **HostsData(hosts=tuple(ids)))
+            return replace(levelling, task_id=task.id)
 
         return await controller.request(work)
 

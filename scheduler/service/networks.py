@@ -18,6 +18,7 @@ from scheduler.lifecycle.networking.status import guests_of, status_of
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.lifecycle.operations import InUse, TransactionContext, idle_server
 from scheduler.lifecycle.pools import Pools
+from scheduler.lifecycle.task_data import CardData, VlanData
 from scheduler.networks import ports, quotas
 from scheduler.networks.addresses import free_count
 from scheduler.networks.errors import Unenforceable
@@ -86,16 +87,14 @@ def _visible(context: Context, connection: Connection, project: str) -> list[Net
     ]
 
 
-def _vlan_task(pools: Pools) -> dict[str, list[str]]:
+def _vlan_task(pools: Pools) -> VlanData:
     """A VLAN is created in the pools that answer. Unreachable if none does."""
     up = [pool_id for pool_id, link in pools.links.items() if not link.problem]
     if not up:
         raise Unreachable("no pool answers; `ringstead pool list` says why")
     down = [link.record.name for link in pools.links.values() if link.problem]
-    return {
-        "pools": up,
-        "notices": [f"pool {name} does not answer: run `ringstead network extend` later" for name in down],
-    }
+    notices = tuple(f"pool {name} does not answer: run `ringstead network extend` later" for name in down)
+    return VlanData(pools=tuple(up), notices=notices)
 
 
 @dataclass(frozen=True)
@@ -391,7 +390,7 @@ class CardWork:
 
 def card_task(transaction: TransactionContext, kind: str, server: ServerRecord, mac: str) -> CardWork:
     """Submit `nic-add` or `nic-remove`."""
-    task = transaction.submit(kind, server.id, server.project, mac=mac)
+    task = transaction.submit(kind, server.id, server.project, **CardData(mac=mac))
     return CardWork(server_details(transaction.connection, server), task.id, mac)
 
 

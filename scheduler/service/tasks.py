@@ -8,7 +8,6 @@ from typing import ClassVar, Final
 from scheduler.lifecycle import held_operations, operations
 from scheduler.lifecycle.controller import Controller
 from scheduler.lifecycle.task_guard import seen_marks
-from scheduler.lifecycle.tools import LACKS
 from scheduler.records import store
 from scheduler.records.types import TaskRecord, TaskState
 from scheduler.service.service import Context, Request
@@ -80,7 +79,7 @@ async def await_claim(controller: Controller, task_id: int, complaint: str, with
     task = await controller.await_place(task_id, within_s)
     if task.state is TaskState.FAILED:
         await controller.request(lambda transaction: operations.withdraw(transaction, task))
-        raise operations.NoPlace(f"{complaint}: {task.error}", str(task.data.get(LACKS, "")))
+        raise operations.NoPlace(f"{complaint}: {task.error}", task.data.lacks)
 
 
 async def await_adoption(controller: Controller, task_id: int, what: str) -> bool:
@@ -93,5 +92,5 @@ async def await_adoption(controller: Controller, task_id: int, what: str) -> boo
         return True
     if task.state is TaskState.FAILED:
         await controller.request(lambda transaction: operations.withdraw_adoption(transaction, task))
-        raise operations.NoPlace(f"{what} is not taken over: {task.error}", str(task.data.get(LACKS, "")))
+        raise operations.NoPlace(f"{what} is not taken over: {task.error}", task.data.lacks)
     return False

@@ -17,6 +17,7 @@ from ringstead.api.core.cloud import (
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import listing
 from ringstead.api.core.routes import Routes, Rule
+from scheduler.lifecycle.task_data import PowerData
 from scheduler.records.types import (
     TaskRecord,
     TaskState,
@@ -37,12 +38,15 @@ async def _tasks(call: Call) -> Sequence[TaskRecord]:
 
 
 def _view(call: Call, task: TaskRecord) -> Json:
-    kind = "shelve" if task.data.get("shelve") else task.data.get("action", task.kind)
+    kind = task.kind
+    if kind == "power":
+        power = PowerData.of(task.data)
+        kind = "shelve" if power.shelve else power.action.name
     return {
         "action": WORK[kind].action if kind in WORK else kind,
         "instance_uuid": task.subject,
-        "request_id": task.data.get("request") or f"req-{uuid.UUID(int=task.id)}",
-        "user_id": task.data.get("user"),
+        "request_id": task.data.request or f"req-{uuid.UUID(int=task.id)}",
+        "user_id": task.data.user or None,
         "project_id": task.project,
         "start_time": time_us(task.created_s),
         "message": task.error or None,

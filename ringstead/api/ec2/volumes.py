@@ -16,6 +16,7 @@ from ringstead.api.volume.storage import find_type, stored_type
 from ringstead.api.volume.volumes import device_path
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import Labels
+from scheduler.lifecycle.task_data import SnapshotData, Uses
 from scheduler.lifecycle.volume_operations import Notes
 from scheduler.records.types import SnapshotRecord, VolumeRecord, VolumeState
 from scheduler.service import volumes
@@ -59,7 +60,7 @@ async def _load_snapshots(call: Call) -> list[tuple[SnapshotRecord, Json]]:
 
 
 def _snapshot_view(volume: volumes.VolumeDetails, record: SnapshotRecord) -> Json:
-    is_pending = volume.task is not None and volume.task.data.get("snapshot") == record.id
+    is_pending = volume.task is not None and Uses.of(volume.task.data).snapshot == record.id
     return {
         "snapshotId": ec2_id("snap", record.id),
         "volumeId": ec2_id("vol", record.volume_id),
@@ -185,7 +186,7 @@ async def _create_snapshot(call: Call, given: Fields) -> Json:
     work = await call.ask(volumes.SnapshotVolume(record.id, call.project, "", _notes(given, "snapshot")))
     await finish(call, work.task_id, call.project)
     assert work.volume.task is not None
-    snapshot_id = ec2_id("snap", work.volume.task.data["snapshot"])
+    snapshot_id = ec2_id("snap", SnapshotData.of(work.volume.task.data).snapshot)
     made = (view for _, view in await _load_snapshots(call) if view["snapshotId"] == snapshot_id)
     return next(made, {"snapshotId": snapshot_id, "status": "pending"})
 

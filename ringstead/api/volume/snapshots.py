@@ -20,6 +20,7 @@ from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.forms import NOTES, listed, new_notes, notes_of
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import Labels
+from scheduler.lifecycle.task_data import NewSnapshotData, SnapshotData, Uses
 from scheduler.lifecycle.volume_operations import Notes
 from scheduler.records.types import (
     SnapshotRecord,
@@ -46,19 +47,20 @@ def _snapshots(volumes: tuple[VolumeDetails, ...]) -> Iterator[_Snapshot]:
     for details in volumes:
         volume, task = details.record, details.task
         for record in details.snapshots:
-            deleting = task is not None and task.kind == "snapshot-delete" and task.data["snapshot"] == record.id
+            deleting = task is not None and task.kind == "snapshot-delete" and Uses.of(task.data).snapshot == record.id
             yield _Snapshot(record, volume.project, "deleting" if deleting else "available")
         if task is not None and task.kind == "volume-snapshot":
+            data = NewSnapshotData.of(task.data)
             record = SnapshotRecord(
-                task.data["snapshot"],
-                task.data["name"],
+                data.snapshot,
+                data.name,
                 "",
                 volume.id,
                 volume.size_bytes,
                 volume.pool_id,
                 task.created_s,
             )
-            yield _Snapshot(replace(record, **task.data.get("fields", {})), volume.project, "creating")
+            yield _Snapshot(replace(record, **data.fields), volume.project, "creating")
 
 
 def _view(snapshot: _Snapshot) -> Json:
@@ -105,7 +107,7 @@ async def _create(call: Call) -> Json:
     work = await ask_when_idle(call, SnapshotVolume(volume.id, volume.project, "", new_notes(body)))
     await finish(call, work.task_id, volume.project)
     assert work.volume.task is not None
-    return {"snapshot": _view(await _find(call, work.volume.task.data["snapshot"]))}
+    return {"snapshot": _view(await _find(call, SnapshotData.of(work.volume.task.data).snapshot))}
 
 
 @routes.put("/{snapshot}", Rule.MEMBER)

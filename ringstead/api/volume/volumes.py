@@ -26,6 +26,7 @@ from ringstead.api.volume.storage import DEFAULT_TYPE, find_type, stored_type
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.pools import UUID
+from scheduler.lifecycle.task_data import VolumeMoveData
 from scheduler.lifecycle.volume_operations import Notes
 from scheduler.records.types import (
     VolumeRecord,
@@ -59,7 +60,9 @@ def device_path(volume: VolumeRecord) -> str | None:
 
 def _view(call: Call, volume: VolumeDetails) -> Json:
     record, task = volume.record, volume.task
-    work = "" if task is None else "attach" if task.data.get("to_attach") else task.kind
+    work = "" if task is None else task.kind
+    if task is not None and work == "volume-move" and VolumeMoveData.of(task.data).to_attach:
+        work = "attach"
     attachment = {
         **dict.fromkeys(("id", "attachment_id", "volume_id"), record.id),
         "server_id": record.server_id,

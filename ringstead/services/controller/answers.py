@@ -13,7 +13,8 @@ from typing import Any, Final
 
 from ringstead.processes.control import Answer
 from scheduler.lifecycle.holds import is_held
-from scheduler.lifecycle.machine import MACHINES, REFUSALS
+from scheduler.lifecycle.machine import MACHINES
+from scheduler.lifecycle.task_data import MovesProgress
 from scheduler.records.json_fields import JsonFields
 from scheduler.records.templates import data_images
 from scheduler.records.types import ImageRecord, SnapshotRecord, TaskRecord
@@ -72,8 +73,8 @@ def task(record: TaskRecord) -> Answer:
         "round": record.round,
         "progress": round(record.progress, 3),
         "error": record.error,
-        "notices": list(record.data.get("notices", ())),
-        "refusals": int(record.data.get(REFUSALS, 0)),
+        "notices": list(record.data.notices),
+        "refusals": record.data.refusals,
         "created_s": record.created_s,
         "finished_s": record.finished_s,
     }
@@ -81,8 +82,8 @@ def task(record: TaskRecord) -> Answer:
 
 def awaited_task(record: TaskRecord) -> Answer:
     """A task, with what has come of emptying or levelling hosts."""
-    stranded = record.data.get("stranded") or {}
-    return {"task": {**task(record), "moved": record.data.get("moved", 0), "stranded": stranded}}
+    moves = MovesProgress.of(record.data)
+    return {"task": {**task(record), "moved": moves.moved, "stranded": dict(moves.stranded)}}
 
 
 # ------------------------------------------------------------------------------------------------------- servers, volumes

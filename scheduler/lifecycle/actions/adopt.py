@@ -19,6 +19,7 @@ from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.observed.adoption import adoption_of
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.observed.repair import claim_where_it_is
+from scheduler.lifecycle.task_data import AdoptData, VolumeAdoptData
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.networks.ports import ports_of
 from scheduler.records import store
@@ -31,7 +32,7 @@ LOOKS_MAX: Final = 5
 async def adopt_server(job: Job) -> Outcome:
     """The VM that the task names is the server's."""
     server, volumes, _ = await read_server(job)
-    pool_id, uuid = str(job.task.data["pool"]), str(job.task.data["vm"])
+    pool_id, uuid = job.task.data.pool, job.data(AdoptData).vm
     inventory = await job.tools.pools.look(pool_id, fresh=True)
     found = next((vm for vm in inventory.vms if vm.uuid == uuid), None)
     if found is None:
@@ -48,7 +49,7 @@ async def adopt_server(job: Job) -> Outcome:
 async def adopt_volume(job: Job) -> Outcome:
     """The disk that the task names is the volume's."""
     volume = await read_volume(job)
-    pool_id, uuid = str(job.task.data["pool"]), str(job.task.data["disk"])
+    pool_id, uuid = job.task.data.pool, job.data(VolumeAdoptData).disk
     await job.tools.pools.hypervisor(pool_id).adopt_disk(uuid, volume.id)
     state = VolumeState.IN_USE if volume.server_id else VolumeState.AVAILABLE
 
@@ -66,5 +67,5 @@ async def claim_adopted(job: Job) -> Outcome:
         return Outcome(Event.AGAIN if job.task.attempt < LOOKS_MAX else Event.NO_ROOM, str(error))
     if await job.tools.database.transact(lambda c: ports_of(c, job.task.subject)):
         # A restored VM has other MACs than the server's ports, so their locks and flows would not apply to it.
-        await put_cards(job.tools, job.task.subject, str(job.task.data["pool"]))
+        await put_cards(job.tools, job.task.subject, job.task.data.pool)
     return Outcome()

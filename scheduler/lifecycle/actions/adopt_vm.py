@@ -25,18 +25,21 @@ from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.lifecycle.networking import hosts, keeper
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.observed.repair import claim_where_it_is
+from scheduler.lifecycle.task_data import AdoptVmData
 from scheduler.lifecycle.tools import Change, Job, Outcome
 from scheduler.networks import ports
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.networks import NetworkRecord, PortRecord, Protection, SubnetRecord
-from scheduler.records.types import Firmware, ServerRecord, SnapshotRecord, VolumeRecord
+from scheduler.records.types import Firmware, ServerRecord, SnapshotRecord, TaskData, VolumeRecord
 
 
 async def tag_vm(job: Job) -> Outcome:
     """Mark the VM and its disks as ours."""
     server, volumes, _ = await read_server(job)
-    adoption = Adoption(server.vm_uuid, server.id, job.task.data["own"], {each.disk_uuid: each.id for each in volumes})
+    adoption = Adoption(
+        server.vm_uuid, server.id, job.data(AdoptVmData).own, {each.disk_uuid: each.id for each in volumes}
+    )
     vm = await job.tools.pools.hypervisor(server.pool_id).adopt_server(adoption)
     return Outcome(
         changes=[lambda c: store.change(c, ServerRecord, server.id, state=STATES[vm.power], host_id=vm.host)]
@@ -78,7 +81,7 @@ async def adopt_cards(job: Job) -> Outcome:
                     used |= _add_port(job, connection, server, network, mac, reported.get(mac, ()))
             except SchedulerError as error:
                 notices.append(f"card {mac} on network {network.name} is not managed: {error}")
-        if not used.issuperset((*job.task.data["addresses"], *job.task.data["groups"])):
+        if not used.issuperset((*job.data(AdoptVmData).addresses, *job.data(AdoptVmData).groups)):
             raise RequestError(
                 notices[0] if notices else "no network of the VM has use for that address or security group"
             )
@@ -89,7 +92,7 @@ async def adopt_cards(job: Job) -> Outcome:
         await keeper.apply_for(job.tools, [server.id] if ours else [])
     except Unreachable as error:
         notices.append(f"protection of its cards: {error}")
-    return Outcome(data={"notices": notices})
+    return Outcome(data=TaskData(notices=tuple(notices)))
 
 
 def _add_port(
@@ -99,14 +102,16 @@ def _add_port(
     ports.lock(connection)
     references.joinable_network(connection, network.id, server.project)
     subnets = [ip_network(each.cidr) for each in store.all_of(connection, SubnetRecord, network_id=network.id)]
-    addresses = [each for each in job.task.data["addresses"] if any(ip_address(each) in subnet for subnet in subnets)]
+    addresses = [
+        each for each in job.data(AdoptVmData).addresses if any(ip_address(each) in subnet for subnet in subnets)
+    ]
     if subnets and not addresses:
         addresses = [each for each in reported if not ip_address(each).is_link_local]
     if not addresses and (subnets or network.protection is not Protection.NONE):
         raise RequestError("its address is not known; disown the server and adopt it with --address")
     groups: tuple[str, ...] = ()
     if network.protection is Protection.SECURITY_GROUPS:
-        groups = ports.checked_groups(connection, server.project, job.task.data["groups"], [network])
+        groups = ports.checked_groups(connection, server.project, job.data(AdoptVmData).groups, [network])
         if not groups:
             raise RequestError("it would be cut off; disown the server and adopt it with --security-group")
     port = ports.add_port(connection, job.tools.new_id(), server, network, groups)
@@ -120,7 +125,7 @@ async def adopt_boot_settings(job: Job) -> Outcome:
     server, _, _ = await read_server(job)
     firmware = _firmware(await backup_verbs(job.tools.pools.hypervisor(server.pool_id)).boot_settings(server.id))
     changes: list[Change] = [lambda c: store.change(c, ServerRecord, server.id, firmware=firmware)]
-    if config_drive_id(server) not in job.task.data["own"].values():
+    if config_drive_id(server) not in job.data(AdoptVmData).own.values():
         return Outcome(changes=changes)
     try:
         record = await _read_first_boot(job, server)
@@ -128,7 +133,7 @@ async def adopt_boot_settings(job: Job) -> Outcome:
         raise
     except (HypervisorError, RequestError) as error:
         notice = f"its config drive could not be read ({error}); give SSH keys when you rebuild or rescue it"
-        return Outcome(data={"notices": [*job.task.data["notices"], notice]}, changes=changes)
+        return Outcome(data=TaskData(notices=(*job.task.data.notices, notice)), changes=changes)
     return Outcome(changes=[*changes, lambda c: put_first_boot(c, record)])
 
 

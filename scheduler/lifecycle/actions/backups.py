@@ -36,10 +36,11 @@ from scheduler.lifecycle.backups import description
 from scheduler.lifecycle.backups.operations import Source, backup_store, repository_of, scratch_id, snapshot_id
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest
 from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.task_data import BackupData, BackupProgress, NewBackupData, PruneData
 from scheduler.lifecycle.tools import Change, Job, Outcome
 from scheduler.records import store
 from scheduler.records.backups import ROOT, BackupDisk, BackupRecord, BackupState
-from scheduler.records.types import ServerRecord, VolumeRecord
+from scheduler.records.types import ServerRecord, TaskData, VolumeRecord
 
 COPY_SHARE: Final = 0.7
 """Of an export's progress; the rest is verification."""
@@ -65,7 +66,7 @@ async def snapshot_for_backup(job: Job) -> Outcome:
     backup = await read_backup(job)
     source, volumes = await job.tools.database.transact(lambda c: _idle_source(c, backup))
     if await repository_of(job.tools, backup).has_manifest(backup.id):
-        return Outcome(data={"pool": source.pool_id})
+        return Outcome(data=TaskData(pool=source.pool_id))
     hypervisor = job.tools.pools.hypervisor(source.pool_id)
     verbs = backup_verbs(hypervisor)
     inventory = await job.tools.pools.look(source.pool_id, fresh=True)
@@ -84,7 +85,7 @@ async def snapshot_for_backup(job: Job) -> Outcome:
     for index, disk in enumerate(disks):
         await hypervisor.snapshot_disk(disk.disk_id, snapshot_id(backup.id, index), f"backup {backup.name} {disk.name}")
     return Outcome(
-        data={"pool": source.pool_id, "described": described, "untracked": untracked, "notices": notes},
+        data=BackupProgress(pool=source.pool_id, described=described, untracked=tuple(untracked), notices=tuple(notes)),
         changes=[_change(backup.id, contents=[asdict(disk) for disk in disks], created_s=taken_s)],
     )
 
@@ -133,13 +134,13 @@ async def export_backup(job: Job) -> Outcome:
         manifest, has_base = await _export(job, backup)
     await repository.write_manifest(manifest)  # one that was found may be on a single replica
     note = manifest.record.note
-    return Outcome(data={"described": {}, "has_base": has_base, "notices": [note] if note else []})
+    return Outcome(data=BackupProgress(described={}, has_base=has_base, notices=(note,) if note else ()))
 
 
 async def _export(job: Job, backup: BackupRecord) -> tuple[Manifest, bool]:
     """The manifest, and whether it was built on the newest backup."""
     newest = await _newest_manifest(job, backup)
-    if newest is not None and not job.task.data["full"]:
+    if newest is not None and not job.data(NewBackupData).full:
         with suppress(Damaged):  # a block that it shares with older backups is bad: storing it again repairs those too
             return await _Export(job, backup, newest).run(), True
     return await _Export(job, backup, None, newest.digests() if newest else ()).run(), False
@@ -162,9 +163,9 @@ class _Export:
         self._base = base
         self._reusable = reusable
         self._repository = repository_of(job.tools, backup)
-        self._hypervisor = job.tools.pools.hypervisor(str(job.task.data["pool"]))
+        self._hypervisor = job.tools.pools.hypervisor(job.task.data.pool)
         self._known = set() if base is None else base.digests()
-        self._notes: list[str] = list(job.task.data["notices"])
+        self._notes = list(job.task.data.notices)
         self._increments = 0
 
     async def run(self) -> Manifest:
@@ -174,11 +175,11 @@ class _Export:
         for index in range(count):
             progress = part_of(lambda done: job.progress(done * COPY_SHARE), index, count)
             written.append(await self._incremental(index, progress) or await self._whole(index, progress))
-        manifest = Manifest(backup, tuple(each.blocks for each in written), job.task.data["described"])
+        manifest = Manifest(backup, tuple(each.blocks for each in written), job.data(NewBackupData).described)
         await self._repository.verify(
             manifest.digests(), lambda done: job.progress(COPY_SHARE + done * (1 - COPY_SHARE))
         )
-        lock_s = int(job.task.data["lock_s"])
+        lock_s = job.data(NewBackupData).lock_s
         record = replace(
             backup,
             state=BackupState.AVAILABLE,
@@ -201,7 +202,11 @@ class _Export:
     async def _incremental(self, index: int, progress: Progress) -> Written | None:
         """None where the changes are not known."""
         base, disk = self._base, self._backup.disks[index]
-        if base is None or base.record.increments >= policy.INCREMENTS_MAX or index in self._job.task.data["untracked"]:
+        if (
+            base is None
+            or base.record.increments >= policy.INCREMENTS_MAX
+            or index in self._job.data(NewBackupData).untracked
+        ):
             return None
         earlier = {(each.uuid, each.size_bytes): position for position, each in enumerate(base.record.disks)}
         if (position := earlier.get((disk.uuid, disk.size_bytes))) is None:
@@ -233,7 +238,7 @@ async def seal_backup(job: Job) -> Outcome:
     manifest = await read_manifest(job, certain=True)
     record = manifest.record
     if record.locked_until_s:
-        base = await _newest_manifest(job, record) if job.task.data["has_base"] else None
+        base = await _newest_manifest(job, record) if job.data(NewBackupData).has_base else None
         await repository_of(job.tools, record).lock(manifest, base)
     return Outcome(changes=[_change(record.id, **asdict(record))])
 
@@ -241,7 +246,7 @@ async def seal_backup(job: Job) -> Outcome:
 async def tidy_backup(job: Job) -> Outcome:
     """Free the snapshots' space. The planner removes the change logs of earlier backups."""
     backup = await read_backup(job)
-    verbs = backup_verbs(job.tools.pools.hypervisor(str(job.task.data["pool"])))
+    verbs = backup_verbs(job.tools.pools.hypervisor(job.task.data.pool))
     for index in range(len(backup.disks)):
         await verbs.drop_data(snapshot_id(backup.id, index))
     return Outcome()
@@ -257,21 +262,21 @@ async def fail_backup(job: Job) -> Outcome:
         for each in failed[:-FAILURES_KEPT] if backup.schedule_id else ():
             store.change(connection, BackupRecord, each.id, state=BackupState.DELETING)
 
-    failure = _change(backup.id, state=BackupState.FAILED, fault=str(job.task.data.get("reason", "")))
-    return Outcome(data={"described": {}}, changes=[failure, forget_older_failures])
+    failure = _change(backup.id, state=BackupState.FAILED, fault=job.task.data.reason)
+    return Outcome(data=BackupProgress(described={}), changes=[failure, forget_older_failures])
 
 
 # -------------------------------------------------------------------------------------------------------------- checking
 
 
 def _damaged(job: Job, error: Damaged) -> Outcome:
-    change = _change(job.task.data["backup"], state=BackupState.DAMAGED, fault=str(error))
+    change = _change(job.data(BackupData).backup, state=BackupState.DAMAGED, fault=str(error))
     return Outcome(Event.IMPOSSIBLE, str(error), changes=[change])
 
 
 def _verified(job: Job, **more: Any) -> Outcome:
     values = {"state": BackupState.AVAILABLE, "verified_s": job.tools.now_s(), "fault": "", **more}
-    return Outcome(changes=[_change(job.task.data["backup"], **values)])
+    return Outcome(changes=[_change(job.data(BackupData).backup, **values)])
 
 
 async def verify_backup(job: Job) -> Outcome:
@@ -309,10 +314,8 @@ async def restore_for_test(job: Job) -> Outcome:
 
 async def fail_test(job: Job) -> Outcome:
     """Record why."""
-    data = job.task.data
-    return Outcome(
-        changes=[_change(data["backup"], tested_s=job.tools.now_s(), test_fault=data.get("reason", "failed"))]
-    )
+    data = job.data(BackupData)
+    return Outcome(changes=[_change(data.backup, tested_s=job.tools.now_s(), test_fault=data.reason or "failed")])
 
 
 async def room_by_sr(job: Job) -> dict[str, int]:
@@ -334,7 +337,7 @@ async def assert_content(hypervisor: Hypervisor, disk_id: str, expected: BlockMa
 
 async def prune_backups(job: Job) -> Outcome:
     """Delete the manifests of the backups that are marked, then the blocks that no other needs."""
-    source_id, later_s = str(job.task.data["source"]), job.tools.now_s() + PRUNE_AGAIN_S
+    source_id, later_s = job.data(PruneData).source, job.tools.now_s() + PRUNE_AGAIN_S
     repository = Repository(backup_store(job.tools), source_id)
     backups = await job.tools.database.transact(lambda c: store.all_of(c, BackupRecord, source_id=source_id))
     marked = [each for each in backups if each.state in (BackupState.DELETING, BackupState.DELETED)]
@@ -361,7 +364,7 @@ async def prune_backups(job: Job) -> Outcome:
     )
     if locked:
         return Outcome(Event.IMPOSSIBLE, f"the object store still locks backup {locked[0].name}", changes=[note])
-    return Outcome(data={"notices": notices}, changes=[note])
+    return Outcome(data=TaskData(notices=tuple(notices)), changes=[note])
 
 
 ACTIONS: Final = (

@@ -27,11 +27,12 @@ from scheduler.lifecycle import from_image
 from scheduler.lifecycle.actions.servers import read_server, start_again
 from scheduler.lifecycle.backups.description import saved_first_boot, vm_of
 from scheduler.lifecycle.backups.restores import read_manifest
+from scheduler.lifecycle.task_data import ImageData, RebuildData, RestoreData, StartData
 from scheduler.lifecycle.tools import Change, Job, Outcome
 from scheduler.networks.layout import read_layout
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
-from scheduler.records.types import Firmware, ServerRecord, ServerState
+from scheduler.records.types import ServerRecord, ServerState
 
 SHUTDOWN_S_MAX: Final = 60.0
 """A guest that needs a rescue or a rebuild may not react; then its power is cut."""
@@ -119,7 +120,7 @@ async def halt_server(job: Job) -> Outcome:
 
 async def start_if_it_ran(job: Job) -> Outcome:
     """After a change, or after its rollback."""
-    return await start_again(job) if job.task.data["start"] else Outcome()
+    return await start_again(job) if job.data(StartData).start else Outcome()
 
 
 async def discard_prepared(job: Job) -> Outcome:
@@ -134,9 +135,9 @@ async def discard_prepared(job: Job) -> Outcome:
 
 async def prepare_root(job: Job) -> Outcome:
     """Make the next root disk, and the CD if the image is an ISO."""
-    subject, image = await _Subject.of(job), await from_image.read_image(job, job.task.data["image"])
+    subject, image = await _Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
     server, sr = subject.server, await subject.sr()
-    await subject.verbs.check_hardware(from_image.hardware(Firmware(job.task.data["firmware"]), image))
+    await subject.verbs.check_hardware(from_image.hardware(job.data(RebuildData).firmware, image))
     root = from_image.root_disk(job.tools.images, server, image, sr)
     await subject.verbs.make_disk(server.id, replace(root, disk_id=subject.disk(Companion.NEXT_ROOT)), job.progress)
     if cd := from_image.cd(job.tools.images, server, image, sr):
@@ -146,7 +147,7 @@ async def prepare_root(job: Job) -> Outcome:
 
 async def swap_root(job: Job) -> Outcome:
     """The next root disk takes the old one's place."""
-    subject, image = await _Subject.of(job), await from_image.read_image(job, job.task.data["image"])
+    subject, image = await _Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
     server = subject.server
     await subject.verbs.replace_disk(server.id, server.disk_id, subject.disk(Companion.NEXT_ROOT))
     await subject.verbs.boot_from(server.id, server.disk_id)
@@ -155,12 +156,12 @@ async def swap_root(job: Job) -> Outcome:
 
 async def configure_rebuilt(job: Job) -> Outcome:
     """Firmware, CD and config drive for the new system."""
-    subject, image = await _Subject.of(job), await from_image.read_image(job, job.task.data["image"])
-    server, firmware = subject.server, Firmware(job.task.data["firmware"])
+    subject, image = await _Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
+    server, firmware = subject.server, job.data(RebuildData).firmware
     await subject.verbs.set_hardware(server.id, from_image.hardware(firmware, image))
     if image.is_iso:
         await subject.verbs.boot_from(server.id, server.disk_id, cd=subject.disk(Companion.ISO))
-    has_drive = job.task.data["drive"] or await subject.guest() is not None
+    has_drive = job.data(RebuildData).drive or await subject.guest() is not None
     await subject.write_drive(await subject.guest(pending=True) if has_drive else None)
     settle = first_boot.commit_pending if has_drive else first_boot.forget_pending
     return Outcome(changes=[subject.change(firmware=firmware), lambda connection: settle(connection, server.id)])
@@ -172,7 +173,7 @@ async def configure_restored(job: Job) -> Outcome:
     With the network cards of the backup, the server is that instance again. With other cards cloud-init has to see another
     instance, or it would not configure them; then the drive has no user data.
     """
-    if not job.task.data["fields"]:  # the root disk has stayed
+    if not job.data(RestoreData).fields:  # the root disk has stayed
         return Outcome()
     subject, manifest, transact = await _Subject.of(job), await read_manifest(job), job.tools.database.transact
     saved = saved_first_boot(manifest, subject.server.id)
@@ -198,7 +199,7 @@ async def configure_restored(job: Job) -> Outcome:
 
 async def prepare_rescue(job: Job) -> Outcome:
     """Make the disk or CD that it boots from."""
-    subject, image = await _Subject.of(job), await from_image.read_image(job, job.task.data["image"])
+    subject, image = await _Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
     server, sr, images = subject.server, await subject.sr(), job.tools.images
     disk = from_image.disk_from(images, image, subject.disk(Companion.RESCUE), f"{server.name} rescue", sr)
     await subject.verbs.make_disk(server.id, from_image.cd(images, server, image, sr) or disk, job.progress)
@@ -210,7 +211,7 @@ async def prepare_rescue(job: Job) -> Outcome:
 
 async def enter_rescue(job: Job) -> Outcome:
     """It boots the rescue system from now on."""
-    subject, image = await _Subject.of(job), await from_image.read_image(job, job.task.data["image"])
+    subject, image = await _Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
     server = subject.server
     if image.is_iso:
         await subject.verbs.boot_from(server.id, server.disk_id, cd=subject.disk(Companion.ISO), cd_first=True)

@@ -30,6 +30,7 @@ from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.networks import unfit_for
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.requests import move_request_of
+from scheduler.lifecycle.task_data import DrainProgress, HostsData, MoveData, MovesProgress
 from scheduler.lifecycle.tools import Job, Outcome, Tools
 from scheduler.placement import reasons
 from scheduler.placement.claim import Claim, Role
@@ -44,43 +45,40 @@ POLL_S: Final = 0.25
 
 async def plan_drain(job: Job) -> Outcome:
     """Submit the moves that can run now. ARRIVED when nothing is left to move."""
-    data = job.task.data
-    hosts = [str(host) for host in data["hosts"]]
-    stranded: dict[str, str] = dict(data.get("stranded", {}))
-    failed: list[str] = list(data.get("failed", ()))
-    for server, reason in (await failures_of(job, [int(child) for child in data.get("children", ())])).items():
+    data = job.data(DrainProgress)
+    hosts, any_zone = job.data(HostsData).hosts, job.data(HostsData).any_zone
+    stranded, failed = dict(data.stranded), list(data.failed)
+    for server, reason in (await failures_of(job, list(data.children))).items():
         if server in failed:
             stranded[server] = reason
         failed.append(server)
     for pool_id in {job.tools.pools.pool_of_host(host) for host in hosts}:
         await job.tools.pools.look(pool_id, fresh=True)  # whether a host lives decides how its servers leave it
-    requests = await requests_on(job.tools, set(hosts), any_zone=bool(data.get("any_zone")))
+    requests = await requests_on(job.tools, set(hosts), any_zone=any_zone)
     left = {server: request for server, request in requests.items() if server not in stranded}
-    moved = int(data.get("moved", 0)) + len(data.get("children", ())) - (len(failed) - len(data.get("failed", ())))
-    looks = int(data.get("looks", 0)) + 1
-    kept: dict[str, object] = {
-        "stranded": stranded,
-        "children": [],
-        "moved": moved,
-        "failed": failed,
-        "looks": looks,
-    }
+    moved = data.moved + len(data.children) - (len(failed) - len(data.failed))
+    kept = DrainProgress(stranded=stranded, children=(), moved=moved, failed=tuple(failed), looks=data.looks + 1)
     if not left:
-        return _end(requests, stranded, kept)
+        return _end(requests, kept)
     plan = await job.tools.database.block(lambda: job.tools.chooser.plan_evacuation(hosts, left))
-    stranded.update(plan.stranded)
-    groups, broken, stuck = await _claim_groups(job, plan, looks)
-    stranded.update(broken)
-    kept["stuck"] = stuck
+    groups, broken, stuck = await _claim_groups(job, plan, kept.looks)
     children = await job.tools.database.transact(lambda c: _submit(job, c, plan, failed, groups))
-    if not children and all(server in stranded for server in left):
-        return _end(requests, stranded, kept)
+    kept = DrainProgress(
+        stranded={**stranded, **plan.stranded, **broken},
+        children=tuple(children),
+        moved=moved,
+        failed=kept.failed,
+        looks=kept.looks,
+        stuck=tuple(stuck),
+    )
+    if not children and all(server in kept.stranded for server in left):
+        return _end(requests, kept)
     job.progress(moved / max(1, moved + len(left)))
-    return Outcome(data={**kept, "stranded": stranded, "children": children})
+    return Outcome(data=kept)
 
 
-def _end(requests: Mapping[str, ServerRequest], stranded: Mapping[str, str], kept: dict[str, object]) -> Outcome:
-    reasons = [f"{server}: {reason}" for server, reason in stranded.items() if server in requests]
+def _end(requests: Mapping[str, ServerRequest], kept: DrainProgress) -> Outcome:
+    reasons = [f"{server}: {reason}" for server, reason in kept.stranded.items() if server in requests]
     if reasons:
         return Outcome(Event.IMPOSSIBLE, f"{len(reasons)} servers cannot move; {'; '.join(reasons)}"[:1000], kept)
     return Outcome(Event.ARRIVED, data=kept)
@@ -184,7 +182,7 @@ async def _claim_groups(job: Job, plan: MovePlan, looks: int) -> tuple[list[Move
             continue
         except (ClaimStateError, KeySpent, KeyReused):  # one of them is moving already, or was until now
             stuck.append(group_id)
-            if group_id in job.task.data.get("stuck", ()):
+            if group_id in job.data(DrainProgress).stuck:
                 await _let_go(job, moves)
             continue
         ready += moves
@@ -209,8 +207,8 @@ def _submit(job: Job, connection: Connection, plan: MovePlan, failed: list[str],
         if tasks.open_task(connection, server_id) is not None:
             continue
         live = _is_live(job.tools, move.server.host_id)
-        to_hosts = [] if server_id in failed else [move.to.host_id]
-        data = {"to_hosts": to_hosts, "copy_disks": live, "any_zone": bool(job.task.data.get("any_zone"))}
+        to_hosts = () if server_id in failed else (move.to.host_id,)
+        data = MoveData(to_hosts=to_hosts, copy_disks=live, any_zone=job.data(HostsData).any_zone)
         kind = "migrate" if live else "evacuate"
         task = tasks.submit(connection, kind, server_id, job.task.project, data, job.tools.now_s())
         children.append(task.id)
@@ -229,7 +227,7 @@ async def failures_of(job: Job, children: list[int]) -> dict[str, str]:
 
 async def await_moves(job: Job) -> Outcome:
     """Until the moves that were submitted have ended; where there were none, until something else has changed."""
-    children = [int(child) for child in job.task.data.get("children", ())]
+    children = job.data(MovesProgress).children
     if not children:
         await trio.sleep(4 * POLL_S)
         return Outcome()

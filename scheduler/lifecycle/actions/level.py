@@ -18,6 +18,7 @@ from sqlalchemy import Connection
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.drain import failures_of, requests_on
 from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.task_data import HostsData, LevelProgress, MoveData
 from scheduler.lifecycle.tools import Job, Outcome, Tools
 from scheduler.placement.moves import MovePlan
 from scheduler.placement.request import Policy, ServerRequest
@@ -27,25 +28,24 @@ from scheduler.records.types import ServerRecord, ServerState, SnapshotRecord
 
 async def plan_level(job: Job) -> Outcome:
     """Submit the moves that can run now. ARRIVED when none is left that helps."""
-    data = job.task.data
-    failures = await failures_of(job, [int(child) for child in data.get("children", ())])
-    failed = {**data.get("failed", {}), **failures}
-    asked = [*data.get("asked", ())]
-    plan = await plan_moves(job.tools, [str(host) for host in data["hosts"]], asked)
+    data = job.data(LevelProgress)
+    failed, asked = {**data.failed, **await failures_of(job, list(data.children))}, data.asked
+    plan = await plan_moves(job.tools, job.data(HostsData).hosts, asked)
 
     def submit(connection: Connection) -> dict[str, int]:
         children = {}
         for move in plan.waves[0] if plan.waves else ():
             server_id = move.server.request.server_id
             if tasks.open_task(connection, server_id) is None:
-                there = {"to_hosts": [move.to.host_id]}
+                there = MoveData(to_hosts=(move.to.host_id,))
                 task = tasks.submit(connection, "migrate", server_id, job.task.project, there, job.tools.now_s())
                 children[server_id] = task.id
         return children
 
     children = await job.tools.database.transact(submit)
-    kept = {"failed": failed, "asked": [*asked, *children], "moved": len(asked) - len(failed)}
-    kept["children"] = list(children.values())
+    kept = LevelProgress(
+        failed=failed, asked=(*asked, *children), moved=len(asked) - len(failed), children=tuple(children.values())
+    )
     if children:
         job.progress(len(asked) / (len(asked) + len(plan.moves)))
         return Outcome(data=kept)

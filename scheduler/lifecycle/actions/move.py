@@ -24,7 +24,6 @@ from scheduler.drivers.hypervisor import (
     Migration,
     PoolInventory,
     PowerAction,
-    PowerState,
     Refused,
     VmFacts,
 )
@@ -35,6 +34,7 @@ from scheduler.lifecycle.networking.hosts import hosts_in, require_one
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.pools import networks_between as networks_between
 from scheduler.lifecycle.requests import move_request_of, parse_zone
+from scheduler.lifecycle.task_data import MoveData
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.placement.claim import Role
 from scheduler.placement.resources import Zone
@@ -52,28 +52,28 @@ async def claim_target(job: Job) -> Outcome:
     if held is None or held.host is None:
         raise Refused(f"server {server.name} has no claim to move; `ringstead reconcile` says why")
     if target is None:
-        data = job.task.data
+        data = job.data(MoveData)
         lying = {}
         for volume in volumes:
             holds, _ = await job.holds(volume.id)
             if holds is not None:
                 there = holds.disks[0]
                 lying[volume.id] = (replace(volume, size_bytes=there.size_bytes), there.sr_id)
-        to_zone = parse_zone(str(data.get("to_zone", "")))
+        to_zone = parse_zone(data.to_zone)
         unfit = (await unfit_for(job.tools, [server.id]))[server.id]
-        require_one(data.get("to_hosts") or hosts_in(job.tools.pools, to_zone), unfit)
-        cut_off = await _cut_off(job, server, held.host.host_id, data.get("to_hosts") or (), to_zone)
+        require_one(data.to_hosts or hosts_in(job.tools.pools, to_zone), unfit)
+        cut_off = await _cut_off(job, server, held.host.host_id, data.to_hosts or (), to_zone)
         request = move_request_of(
             server,
             held,
             lying,
             group,
-            to_hosts=data.get("to_hosts") or [],
+            to_hosts=data.to_hosts or (),
             to_zone=to_zone,
-            excluded={*data.get("excluded", ()), *cut_off, *unfit},
-            copy_disks=bool(data.get("copy_disks", True)),
+            excluded={*data.excluded, *cut_off, *unfit},
+            copy_disks=data.copy_disks,
             here=job.tools.pools.zone_of_host(held.host.host_id),
-            any_zone=bool(data.get("any_zone")),
+            any_zone=data.any_zone,
         )
         await job.tools.database.block(
             lambda: job.tools.chooser.book(request, job.claim_key, Role.TARGET, guard=job.fenced)
@@ -83,12 +83,12 @@ async def claim_target(job: Job) -> Outcome:
         return Outcome(Event.AGAIN, "the claim was released by somebody else")
     pools = job.tools.pools
     return Outcome(
-        data={
-            "host": target.host.host_id,
-            "pool": pools.pool_of_host(target.host.host_id),
-            "from": held.host.host_id,
-            "from_pool": pools.pool_of_host(held.host.host_id),
-        }
+        data=MoveData(
+            host=target.host.host_id,
+            pool=pools.pool_of_host(target.host.host_id),
+            from_host=held.host.host_id,
+            from_pool=pools.pool_of_host(held.host.host_id),
+        )
     )
 
 
@@ -126,24 +126,24 @@ async def _cut_off(
 async def move_server(job: Job) -> Outcome:
     """Move it, with the disks whose SR changes."""
     server, volumes, _ = await read_server(job)
-    data = job.task.data
+    data = job.data(MoveData)
     place = await locate(job, server.id)
     if place is None:
         raise Gone(f"server {server.name} is in none of the pools of its move")
     pool_id, inventory, vm = place
     moving = await disks_to_move(job, server, volumes, inventory, vm)
-    if pool_id == data["pool"] and not moving and vm.host in ("", data["host"]):
-        return Outcome(data={"power": vm.power.value})
+    if pool_id == data.pool and not moving and vm.host in ("", data.host):
+        return Outcome(data=MoveData(power=vm.power))
     ticket = None
     networks: dict[str, str] = {}
-    if moving or pool_id != data["pool"]:
-        ticket = await job.tools.pools.hypervisor(str(data["pool"])).prepare_receive(str(data["host"]))
-    if pool_id != data["pool"]:
-        networks = job.tools.pools.networks_between(pool_id, str(data["pool"]))
-    migration = Migration(str(data["host"]), moving, networks, ticket)
+    if moving or pool_id != data.pool:
+        ticket = await job.tools.pools.hypervisor(data.pool).prepare_receive(data.host)
+    if pool_id != data.pool:
+        networks = job.tools.pools.networks_between(pool_id, data.pool)
+    migration = Migration(data.host, moving, networks, ticket)
     notices = await _leave_iso(job, server, pool_id) if server.iso and ticket is not None else ()
     notices += await job.tools.pools.hypervisor(pool_id).migrate(server.id, migration, job.progress)
-    return Outcome(data={"power": vm.power.value, **({"notices": list(notices)} if notices else {})})
+    return Outcome(data=replace(MoveData(power=vm.power), notices=notices))
 
 
 async def _leave_iso(job: Job, server: ServerRecord, pool_id: str) -> tuple[str, ...]:
@@ -158,7 +158,7 @@ async def _leave_iso(job: Job, server: ServerRecord, pool_id: str) -> tuple[str,
 async def locate(job: Job, server_id: str) -> tuple[str, PoolInventory, VmFacts] | None:
     """The pool that the server is in now, of the two of its move; the target is asked first."""
     data = job.task.data
-    for pool_id in dict.fromkeys((str(data["pool"]), str(data["from_pool"]))):
+    for pool_id in dict.fromkeys((data.pool, data.from_pool)):
         inventory = await job.tools.pools.look(pool_id, fresh=True)
         for vm in inventory.vms:
             if vm.server_id == server_id and not vm.snapshot_id and not vm.unfinished:
@@ -196,20 +196,20 @@ async def settle_move(job: Job) -> Outcome:
     warning = await enforce_after_move(job)
     owners = [server.id, *[volume.id for volume in volumes if (await job.holds(volume.id))[0] is not None]]
     settled = await job.tools.database.block(lambda: job.tools.claims.finish_move(owners, guard=job.fenced))
-    data = job.task.data
+    data = job.data(MoveData)
     places = {claim.owner: claim.disks[0].sr_id for claim in settled.claims if claim.host is None and claim.disks}
-    changes: dict[str, object] = {"host_id": data["host"], "pool_id": data["pool"], "fault": ""}
-    if data.get("to_zone") and server.zone:
-        changes["zone"] = data["to_zone"]
-    if "power" in data:
-        changes["state"] = STATES[PowerState(data["power"])]
+    changes: dict[str, object] = {"host_id": data.host, "pool_id": data.pool, "fault": ""}
+    if data.to_zone and server.zone:
+        changes["zone"] = data.to_zone
+    if data.power is not None:
+        changes["state"] = STATES[data.power]
 
     def note(connection: Connection) -> None:
         store.change(connection, ServerRecord, server.id, **changes)
         for snapshot in store.all_of(connection, SnapshotRecord, server_id=server.id):
-            store.change(connection, SnapshotRecord, snapshot.id, pool_id=data["pool"])
+            store.change(connection, SnapshotRecord, snapshot.id, pool_id=data.pool)
         for volume_id, sr_id in places.items():
-            store.change(connection, VolumeRecord, volume_id, sr_id=sr_id, pool_id=data["pool"])
+            store.change(connection, VolumeRecord, volume_id, sr_id=sr_id, pool_id=data.pool)
 
     return Outcome(data=warning, changes=[note])
 
@@ -219,7 +219,7 @@ async def _has_arrived(job: Job) -> bool:
     pool. A pool that is silent now is not waited for: the move is over all the same."""
     data = job.task.data
     try:
-        inventory = await job.tools.pools.look(str(data["pool"]), fresh=data["pool"] != data["from_pool"])
+        inventory = await job.tools.pools.look(data.pool, fresh=data.pool != data.from_pool)
     except HypervisorError:
         return True
     return any(vm.server_id == job.task.subject and not vm.snapshot_id for vm in inventory.vms)
@@ -232,9 +232,9 @@ async def abort_move(job: Job) -> Outcome:
     if place is not None:
         pool_id, inventory, vm = place
         data = job.task.data
-        there = pool_id == data["pool"] and (pool_id != data["from_pool"] or vm.host == data["host"])
+        there = pool_id == data.pool and (pool_id != data.from_pool or vm.host == data.host)
         if there and not await disks_to_move(job, server, volumes, inventory, vm):
-            return Outcome(Event.ARRIVED, data={"power": vm.power.value})
+            return Outcome(Event.ARRIVED, data=MoveData(power=vm.power))
     owners = [server.id, *(volume.id for volume in volumes)]
     await job.tools.database.block(lambda: job.tools.claims.abort_move(owners, guard=job.fenced))
     return Outcome()
@@ -242,8 +242,8 @@ async def abort_move(job: Job) -> Outcome:
 
 async def declare_dead(job: Job) -> Outcome:
     """The host that it was on counts as dead, so that it may run elsewhere."""
-    data = job.task.data
-    await job.tools.pools.hypervisor(str(data["from_pool"])).declare_dead(str(data["from"]))
+    data = job.data(MoveData)
+    await job.tools.pools.hypervisor(data.from_pool).declare_dead(data.from_host)
     return Outcome()
 
 
@@ -251,10 +251,10 @@ async def restart_server(job: Job) -> Outcome:
     """Start it where it goes, if it ran."""
     server, _, _ = await read_server(job)
     data = job.task.data
-    if data["pool"] != data["from_pool"]:
+    if data.pool != data.from_pool:
         raise Refused("a server whose host is dead can only be started in the same pool: its disks are there")
     if server.state in (ServerState.STOPPED, ServerState.SUSPENDED):
         return Outcome()
-    hypervisor = job.tools.pools.hypervisor(str(data["pool"]))
-    vm = await hypervisor.power(server.id, PowerAction.START, str(data["host"]))
-    return Outcome(data={"power": vm.power.value})
+    hypervisor = job.tools.pools.hypervisor(data.pool)
+    vm = await hypervisor.power(server.id, PowerAction.START, data.host)
+    return Outcome(data=MoveData(power=vm.power))

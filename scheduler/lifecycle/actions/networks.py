@@ -14,12 +14,13 @@ from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.drivers.networking import networking_of
 from scheduler.lifecycle.networking import hosts
 from scheduler.lifecycle.networking.subnets import forget_network
+from scheduler.lifecycle.task_data import CardData, VlanData
 from scheduler.lifecycle.tools import Job, Outcome, Tools
 from scheduler.networks import ports
 from scheduler.networks.layout import read_layout_for
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord, NetworkState
-from scheduler.records.types import ServerRecord
+from scheduler.records.types import ServerRecord, TaskData
 
 
 async def unfit_for(tools: Tools, server_ids: Iterable[str]) -> dict[str, dict[str, str]]:
@@ -47,15 +48,15 @@ async def put_cards(tools: Tools, server_id: str, pool_id: str, remove: str = ""
         await hosts.networking(link).set_cards(server_id, cards, remove)
 
 
-async def enforce_after_move(job: Job) -> dict[str, list[str]]:
+async def enforce_after_move(job: Job) -> TaskData:
     """Give the new host its flows. The move is over either way, so a failure is a notice for the task's data."""
-    backend = networking_of(job.tools.pools.hypervisor(str(job.task.data["pool"])))
+    backend = networking_of(job.tools.pools.hypervisor(job.task.data.pool))
     try:
         if backend is not None:
             await backend.enforce()
     except HypervisorError as error:
-        return {"notices": [*job.task.data.get("notices", ()), f"{error}; the controller keeps trying"]}
-    return {}
+        return TaskData(notices=(*job.task.data.notices, f"{error}; the controller keeps trying"))
+    return TaskData()
 
 
 async def _pool_of(job: Job) -> str:
@@ -70,7 +71,7 @@ async def add_card(job: Job) -> Outcome:
 
 async def remove_card(job: Job) -> Outcome:
     """Remove a card, then release its port if it has one."""
-    mac, pool_id = str(job.task.data["mac"]), await _pool_of(job)
+    mac, pool_id = job.data(CardData).mac, await _pool_of(job)
     if await job.tools.pools.hypervisor(pool_id).find_server(job.task.subject) is not None:
         await put_cards(job.tools, job.task.subject, pool_id, remove=mac)
 
@@ -87,7 +88,7 @@ async def create_vlan(job: Job) -> Outcome:
     """Create a network's VLAN in the task's pools."""
     pools = job.tools.pools
     network = await job.tools.database.transact(lambda c: store.get(c, NetworkRecord, job.task.subject))
-    for pool_id in job.task.data["pools"]:
+    for pool_id in job.data(VlanData).pools or ():
         await pools.look(pool_id)
         backend = hosts.networking(pools.links[pool_id])
         await backend.create_vlan(network.id, network.pool_network, network.device, network.vlan)
@@ -97,9 +98,10 @@ async def create_vlan(job: Job) -> Outcome:
 
 async def delete_vlan(job: Job) -> Outcome:
     """Remove a network's VLAN from the task's pools, or from all; then its records."""
+    only = job.data(VlanData).pools
     for pool_id, link in list(job.tools.pools.links.items()):
         backend = networking_of(link.hypervisor)
-        if backend is not None and pool_id in job.task.data.get("pools", [pool_id]):
+        if backend is not None and (only is None or pool_id in only):
             await backend.delete_vlan(job.task.subject)
             await job.tools.pools.look(pool_id, fresh=True)
     return Outcome(changes=[lambda connection: forget_network(connection, job.task.subject)])

@@ -20,17 +20,18 @@ from scheduler.lifecycle.actions.servers import apply_size, read_server, switch
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.pools import MIB
 from scheduler.lifecycle.requests import memory_claim_mib, move_request_of
-from scheduler.lifecycle.tools import CAPACITY, LACKS, Job, Outcome
+from scheduler.lifecycle.task_data import MoveData, ResizeData
+from scheduler.lifecycle.tools import CAPACITY, Job, Outcome
 from scheduler.placement import reasons
 from scheduler.placement.claim import Size
 from scheduler.records import store
 from scheduler.records.aggregates import AggregateRecord, aggregate_tags
-from scheduler.records.types import ServerRecord, ServerState
+from scheduler.records.types import ServerRecord, ServerState, TaskData
 
 
 async def _before_and_after(job: Job) -> tuple[ServerRecord, ServerRecord]:
     server, _, _ = await read_server(job)
-    return server, replace(server, **job.task.data["wanted"])
+    return server, replace(server, **job.data(ResizeData).wanted)
 
 
 def _size(*servers: ServerRecord) -> Size:
@@ -62,7 +63,7 @@ async def claim_size(job: Job) -> Outcome:
             raise
         if error.resource == host.uuid:
             return await _elsewhere(job, wanted, str(error).replace(host.uuid, host.name))
-        return Outcome(Event.NO_ROOM, str(error), {LACKS: CAPACITY})
+        return Outcome(Event.NO_ROOM, str(error), TaskData(lacks=CAPACITY))
     return Outcome()
 
 
@@ -81,9 +82,11 @@ async def _elsewhere(job: Job, wanted: ServerRecord, why: str) -> Outcome:
     lying = {volume.id: (volume, volume.sr_id) for volume in volumes}
     request = move_request_of(wanted, held, lying, group, to_zone=job.tools.pools.zone_of_host(wanted.host_id))
     found = (await job.tools.database.block(lambda: job.tools.chooser.explain(request))).placement
-    if found is None or "to_hosts" in job.task.data:
-        return Outcome(Event.NO_ROOM, f"{why}, and no other host of its zone can take it", {LACKS: CAPACITY})
-    return Outcome(Event.NEXT, why, {"to_hosts": [each.host_id for each in (found.chosen, *found.alternates)]})
+    if found is None or job.data(ResizeData).to_hosts is not None:
+        return Outcome(Event.NO_ROOM, f"{why}, and no other host of its zone can take it", TaskData(lacks=CAPACITY))
+    return Outcome(
+        Event.NEXT, why, MoveData(to_hosts=tuple(each.host_id for each in (found.chosen, *found.alternates)))
+    )
 
 
 async def stop_for_resize(job: Job) -> Outcome:
@@ -99,7 +102,7 @@ async def resize_server(job: Job) -> Outcome:
     """Give the VM its new size, and record it."""
     server, wanted = await _before_and_after(job)
     await apply_size(job, wanted)
-    return Outcome(changes=[lambda c: store.change(c, ServerRecord, server.id, **job.task.data["wanted"])])
+    return Outcome(changes=[lambda c: store.change(c, ServerRecord, server.id, **job.data(ResizeData).wanted)])
 
 
 async def restore_size(job: Job) -> Outcome:

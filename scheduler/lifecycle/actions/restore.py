@@ -25,6 +25,7 @@ from scheduler.lifecycle.backups.description import config_drive_id
 from scheduler.lifecycle.backups.operations import repository_of, scratch_id
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest, to_new_volume
 from scheduler.lifecycle.operations import TransactionContext
+from scheduler.lifecycle.task_data import DeleteData, RestoreData, RestoreNewData, RestoreProgress, StartData
 from scheduler.lifecycle.tasks import open_task
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.lifecycle.volume_operations import delete_volume
@@ -35,10 +36,10 @@ from scheduler.records.types import ServerRecord, ServerState, VolumeRecord, Vol
 
 async def fill_disks(job: Job) -> Outcome:
     """A scratch disk with the backup's content beside each disk that is to be replaced, of that disk's size."""
-    manifest, pool_id = await read_manifest(job), str(job.task.data["pool"])
+    manifest, pool_id = await read_manifest(job), job.task.data.pool
     present = {disk.disk_id: disk for disk in (await job.tools.pools.look(pool_id, fresh=True)).disks}
     room, specs = Counter(await room_by_sr(job)), {}
-    for disk_id, index in job.task.data["targets"].items():
+    for disk_id, index in job.data(RestoreData).targets.items():
         disk, old = manifest.record.disks[index], present.get(disk_id)
         if old is None:
             raise Gone(f"the pool does not have disk {disk.name} any more; restore to a new server or volume")
@@ -55,37 +56,39 @@ async def fill_disks(job: Job) -> Outcome:
         await assert_content(hypervisor, spec.disk_id, manifest.blocks[index])
     with_root = manifest.record.source_kind is SourceKind.SERVER and 0 in specs
     if not with_root:
-        return Outcome(data={"boot": {}, "fields": {}})
+        return Outcome(data=RestoreProgress(boot={}, fields={}))
     return Outcome(
-        data={"boot": manifest.server["boot"], "fields": {"firmware": manifest.server["fields"]["firmware"]}}
+        data=RestoreProgress(boot=manifest.server["boot"], fields={"firmware": manifest.server["fields"]["firmware"]})
     )
 
 
 async def exchange_disks(job: Job) -> Outcome:
     """The scratch disks take the places of the old ones."""
-    verbs = backup_verbs(job.tools.pools.hypervisor(str(job.task.data["pool"])))
-    for disk_id, index in job.task.data["targets"].items():
+    verbs = backup_verbs(job.tools.pools.hypervisor(job.task.data.pool))
+    for disk_id, index in job.data(RestoreData).targets.items():
         await verbs.replace_disk(disk_id, scratch_id(job.task, index))
-    return Outcome(data={"boot": {}})
+    return Outcome(data=RestoreProgress(boot={}))
 
 
 async def exchange_server_disks(job: Job) -> Outcome:
     """The same, in a server that is switched off for it. Its guest is asked first: it may have disks that stay."""
-    hypervisor, server_id = job.tools.pools.hypervisor(str(job.task.data["pool"])), job.task.subject
+    hypervisor, server_id = job.tools.pools.hypervisor(job.task.data.pool), job.task.subject
     await hypervisor.power(server_id, PowerAction.CUT if job.task.attempt else PowerAction.SHUT_DOWN)
     done = await exchange_disks(job)
-    await backup_verbs(hypervisor).set_boot_settings(server_id, job.task.data["boot"])
+    await backup_verbs(hypervisor).set_boot_settings(server_id, job.data(RestoreData).boot)
     return Outcome(
         data=done.data,
         changes=[
-            lambda c: store.change(c, ServerRecord, server_id, state=ServerState.STOPPED, **job.task.data["fields"])
+            lambda c: store.change(
+                c, ServerRecord, server_id, state=ServerState.STOPPED, **job.data(RestoreData).fields
+            )
         ],
     )
 
 
 async def start_restored(job: Job) -> Outcome:
     """If it ran before, or is new and not asked to stay off."""
-    return await start_again(job) if job.task.data["start"] else Outcome()
+    return await start_again(job) if job.data(StartData).start else Outcome()
 
 
 async def restore_volumes(job: Job) -> Outcome:
@@ -93,7 +96,7 @@ async def restore_volumes(job: Job) -> Outcome:
     server, _, _ = await read_server(job)
     if server.state is ServerState.ERROR:
         raise Refused(server.fault)
-    backup, wanted = await read_backup(job), job.task.data["volumes"]
+    backup, wanted = await read_backup(job), job.data(RestoreNewData).volumes
     offered = {name for sr in job.tools.chooser.srs() if server.host_id in sr.host_ids for name in sr.volume_types}
 
     def submit(connection: Connection) -> None:
@@ -128,7 +131,7 @@ async def assemble_server(job: Job) -> Outcome:
     hypervisor = job.tools.pools.hypervisor(server.pool_id)
     saved, drive = (await read_manifest(job)).server, config_drive_id(server)
     await backup_verbs(hypervisor).set_boot_settings(server.id, saved["boot"])
-    order, place = [key for _, key, _ in job.task.data["volumes"]], saved.get("disks_before_drive", 0)
+    order, place = [key for _, key, _ in job.data(RestoreNewData).volumes], saved.get("disks_before_drive", 0)
     if place and any(disk.disk_id == drive for disk in (await job.tools.pools.look(server.pool_id, fresh=True)).disks):
         await hypervisor.detach_disk(server.id, drive)  # the build has given it a volume's device name
         order.insert(place, drive)
@@ -152,8 +155,8 @@ async def undo_restore(job: Job) -> Outcome:
         server = store.find(connection, ServerRecord, job.task.subject, lock=True)
         if server is not None and server.state not in (ServerState.ERROR, ServerState.DELETING):
             store.change(connection, ServerRecord, server.id, state=ServerState.DELETING)
-            desk.submit("delete", server.id, server.project, vm=server.vm_uuid)
-        for _, volume_id, _ in job.task.data["volumes"]:
+            desk.submit("delete", server.id, server.project, **DeleteData(vm=server.vm_uuid))
+        for _, volume_id, _ in job.data(RestoreNewData).volumes:
             if (volume := store.find(connection, VolumeRecord, volume_id)) is not None and not volume.server_id:
                 delete_volume(desk, volume.id, volume.project)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import trio
 from sqlalchemy import Connection
@@ -19,6 +19,7 @@ from scheduler.drivers.hypervisor import (
     DiskSpec,
     Gone,
     Hypervisor,
+    ImageFormat,
     NextHost,
     NicSpec,
     PoolInventory,
@@ -41,6 +42,16 @@ from scheduler.lifecycle.observed.adoption import identified
 from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.pools import MIB
 from scheduler.lifecycle.requests import request_of
+from scheduler.lifecycle.task_data import (
+    BuildData,
+    CaptureData,
+    DeleteData,
+    NewSnapshotData,
+    PowerData,
+    RevertData,
+    SnapshotData,
+    StopData,
+)
 from scheduler.lifecycle.tools import Job, Outcome, mac_of
 from scheduler.networks import ports
 from scheduler.networks.layout import read_ports
@@ -52,6 +63,7 @@ from scheduler.records.types import (
     ServerRecord,
     ServerState,
     SnapshotRecord,
+    TaskData,
     VolumeRecord,
     VolumeState,
 )
@@ -89,11 +101,11 @@ async def claim_server(job: Job) -> Outcome:
     if held is None:
         unfit = (await unfit_for(job.tools, [server.id]))[server.id]
         offering = hosts_offering(job.tools.pools, server.template, server.network, server.zone, unfit)
-        if only := frozenset(job.task.data.get("only_hosts", ())):
+        if only := frozenset(job.data(BuildData).only_hosts):
             offering = only & (offering or only)
             if not offering:
                 raise NoValidHost("the hosts that it is bound to lack its networks or its template", {})
-        excluded = job.task.data.get("excluded", ())
+        excluded = job.task.data.excluded
         request = request_of(server, volumes, group, excluded=excluded, hosts=offering)
         await job.tools.database.block(lambda: job.tools.chooser.book(request, job.claim_key, guard=job.fenced))
         held, _ = await job.holds(server.id)
@@ -109,7 +121,7 @@ async def claim_server(job: Job) -> Outcome:
         for claim in filter(None, claims):
             store.change(connection, VolumeRecord, claim.owner, sr_id=claim.disks[0].sr_id, pool_id=pool)
 
-    return Outcome(data={"host": host, "pool": pool}, changes=[note])
+    return Outcome(data=TaskData(host=host, pool=pool), changes=[note])
 
 
 async def create_server(job: Job) -> Outcome:
@@ -119,7 +131,7 @@ async def create_server(job: Job) -> Outcome:
     if held is None or held.host is None:
         return Outcome(Event.NEXT, f"server {server.id} has no claim")
     image = await from_image.read_image(job, server.image_id) if server.image_id else None
-    pool_id = str(job.task.data["pool"])
+    pool_id = job.task.data.pool
     managed = await job.tools.database.transact(lambda connection: read_ports(connection, server.id))
     nics = _unmanaged_nics(job, server, pool_id, held.host.host_id, has_ports=bool(managed))
     images, srs = job.tools.images, {share.disk_id: share.sr_id for share in held.disks}
@@ -162,7 +174,9 @@ async def _new_disk(job: Job, volume: VolumeRecord) -> DiskSpec:
 
 def _unmanaged_nics(job: Job, server: ServerRecord, pool_id: str, host: str, *, has_ports: bool) -> tuple[NicSpec, ...]:
     """The card of a server without ports: on the pool's network that it names, or on the first. A restore lists its own."""
-    pools, wanted = job.tools.pools, job.task.data.get("plain_cards", [] if has_ports else [(server.network, "")])
+    pools, wanted = job.tools.pools, job.data(BuildData).plain_cards
+    if wanted is None:
+        wanted = () if has_ports else ((server.network, ""),)
     return tuple(
         NicSpec(network, mac or mac_of(server.id, index))
         for index, (name, mac) in enumerate(wanted)
@@ -184,8 +198,8 @@ def network_of(inventory: PoolInventory, name: str, host: str) -> str:
 async def attach_volumes(job: Job) -> Outcome:
     """The volumes that the server was asked with."""
     server, volumes, _ = await read_server(job)
-    hypervisor = job.tools.pools.hypervisor(str(job.task.data["pool"]))
-    order = {volume_id: index for index, volume_id in enumerate(job.task.data.get("volume_order", ()))}
+    hypervisor = job.tools.pools.hypervisor(job.task.data.pool)
+    order = {volume_id: index for index, volume_id in enumerate(job.data(BuildData).volume_order)}
     volumes.sort(key=lambda volume: order.get(volume.id, 0))
     attached = {volume.id: await hypervisor.attach_disk(server.id, volume.id) for volume in volumes}
 
@@ -202,9 +216,9 @@ async def start_server(job: Job) -> Outcome:
     held, _ = await job.holds(server.id)
     if held is None or held.host is None:
         return Outcome(Event.NEXT, f"server {server.id} has no claim")
-    if job.task.data.get("stopped"):
+    if job.data(BuildData).stopped:
         return Outcome(changes=[_state(server.id, ServerState.STOPPED)])
-    hypervisor = job.tools.pools.hypervisor(str(job.task.data["pool"]))
+    hypervisor = job.tools.pools.hypervisor(job.task.data.pool)
     vm = await hypervisor.power(server.id, PowerAction.START, held.host.host_id)
     return Outcome(changes=[_state(server.id, STATES[vm.power])])
 
@@ -223,10 +237,10 @@ async def destroy_server(job: Job) -> Outcome:
     if server is not None and not server.vm_uuid:
         for hypervisor in hypervisors:
             assert_identified(await hypervisor.inventory(fresh=True), server.id, server.disk_id)
-    elif server is not None and job.task.kind == "delete" and not job.task.data.get("vm"):
+    elif server is not None and job.task.kind == "delete" and not job.data(DeleteData).vm:
         for hypervisor in hypervisors:
             await _take_named(job, hypervisor, server)
-    is_first_pass = server is not None and job.task.kind == "delete" and not job.task.data.get("spared")
+    is_first_pass = server is not None and job.task.kind == "delete" and not job.data(DeleteData).spared
     if is_first_pass and (spared := await _spare_detached_volumes(job, hypervisors)):
         return spared
     new_volumes = await _new_volume_ids(job)
@@ -253,7 +267,7 @@ async def _spare_detached_volumes(job: Job, hypervisors: list[Hypervisor]) -> Ou
         for volume in (each for each in doomed if each.id not in inside):
             store.change(connection, VolumeRecord, volume.id, delete_with_server=False)
 
-    return Outcome(Event.ARRIVED, data={"spared": True}, changes=[spare])
+    return Outcome(Event.ARRIVED, data=DeleteData(spared=True), changes=[spare])
 
 
 async def _new_volume_ids(job: Job) -> list[str]:
@@ -287,7 +301,7 @@ async def pools_of(job: Job) -> list[Hypervisor]:
     """The pools that may hold something of the server: those of its claims, and the one that its record names."""
     held, target = await job.holds(job.task.subject)
     server = await job.tools.database.transact(lambda c: store.find(c, ServerRecord, job.task.subject))
-    ids = [str(job.task.data.get("pool", "")), "" if server is None else server.pool_id]
+    ids = [job.task.data.pool, "" if server is None else server.pool_id]
     hosts = [claim.host.host_id for claim in (held, target) if claim is not None and claim.host is not None]
     ids.extend(job.tools.pools.pool_of_host(host) for host in hosts)
     return [job.tools.pools.hypervisor(pool_id) for pool_id in dict.fromkeys(ids) if pool_id]
@@ -297,7 +311,7 @@ async def release_server(job: Job) -> Outcome:
     """Let go of all that it holds."""
     new_volumes = await _new_volume_ids(job)
     await job.tools.database.block(lambda: job.tools.claims.release([job.task.subject, *new_volumes], guard=job.fenced))
-    host = str(job.task.data.get("host", ""))
+    host = job.task.data.host
     if job.task.kind == "build" and host:
         job.tools.chooser.note_failure(host)
 
@@ -347,18 +361,18 @@ def free_volumes(connection: Connection, server_id: str) -> None:
 async def power_server(job: Job) -> Outcome:
     """Change its power state."""
     server, _, _ = await read_server(job)
-    action = PowerAction[str(job.task.data["action"])]
+    action = job.data(PowerData).action
     held, _ = await job.holds(server.id)
     if held is None or held.host is None:
         raise RequestError(f"server {server.name} has no host; `ringstead reconcile` says why")
     vm = await switch(job, server, action, held.host.host_id)
-    return Outcome(changes=[_state(server.id, STATES[vm.power], shelved=bool(job.task.data.get("shelve")))])
+    return Outcome(changes=[_state(server.id, STATES[vm.power], shelved=job.data(PowerData).shelve)])
 
 
 async def switch(job: Job, server: ServerRecord, action: PowerAction, host: str = "") -> VmFacts:
     """If the task has `or_hard`, a guest that does not shut down or reboot in time has its power cut."""
     hypervisor = job.tools.pools.hypervisor(server.pool_id)
-    if job.task.data.get("or_hard") and action in _HARD:
+    if job.data(StopData).or_hard and action in _HARD:
         with trio.move_on_after(GRACE_S), contextlib.suppress(WrongState):
             try:
                 return await hypervisor.power(server.id, action, host)
@@ -392,10 +406,10 @@ async def start_again(job: Job) -> Outcome:
 async def snapshot_server(job: Job) -> Outcome:
     """Keep its disks as they are."""
     server, _, _ = await read_server(job)
-    data = job.task.data
-    await job.tools.pools.hypervisor(server.pool_id).snapshot_server(server.id, data["snapshot"], data["name"])
+    data = job.data(NewSnapshotData)
+    await job.tools.pools.hypervisor(server.pool_id).snapshot_server(server.id, data.snapshot, data.name)
     record = SnapshotRecord(
-        data["snapshot"], data["name"], server.id, "", server.disk_bytes, server.pool_id, job.tools.now_s()
+        data.snapshot, data.name, server.id, "", server.disk_bytes, server.pool_id, job.tools.now_s()
     )
     return Outcome(changes=[lambda connection: store.add(connection, record)])
 
@@ -407,15 +421,16 @@ async def revert_server(job: Job) -> Outcome:
     """
     server, _, _ = await read_server(job)
     hypervisor = job.tools.pools.hypervisor(server.pool_id)
-    if not job.task.data.get("reverted"):
-        await hypervisor.revert_server(server.id, job.task.data["snapshot"])
-        return Outcome(Event.ARRIVED, data={"reverted": True})
+    data = job.data(RevertData)
+    if not data.reverted:
+        await hypervisor.revert_server(server.id, data.snapshot)
+        return Outcome(Event.ARRIVED, data=replace(data, reverted=True))
     # The pool has brought back the snapshot's name and size, too.
     await hypervisor.set_name(server.id, server.name)
     await apply_size(job, server)
     await put_cards(job.tools, server.id, server.pool_id)  # the snapshot's addresses may be another server's by now
     held, _ = await job.holds(server.id)
-    if not job.task.data.get("start") or held is None or held.host is None:
+    if not data.start or held is None or held.host is None:
         return Outcome(changes=[_state(server.id, ServerState.STOPPED)])
     vm: VmFacts = await hypervisor.power(server.id, PowerAction.START, held.host.host_id)
     return Outcome(changes=[_state(server.id, STATES[vm.power])])
@@ -433,7 +448,7 @@ async def apply_size(job: Job, server: ServerRecord) -> None:
 
 async def delete_snapshot(job: Job) -> Outcome:
     """A snapshot of a server or of a volume."""
-    snapshot_id = str(job.task.data["snapshot"])
+    snapshot_id = job.data(SnapshotData).snapshot
     snapshot = await job.tools.database.transact(lambda c: store.find(c, SnapshotRecord, snapshot_id))
     if snapshot is not None:
         hypervisor = job.tools.pools.hypervisor(snapshot.pool_id)
@@ -450,28 +465,28 @@ async def delete_snapshot(job: Job) -> Outcome:
 async def freeze_disk(job: Job) -> Outcome:
     """A snapshot of the server's disk, that can be read while the server writes on."""
     server, _, _ = await read_server(job)
-    frozen = str(job.task.data["frozen"])
+    frozen = job.data(CaptureData).frozen
     await job.tools.pools.hypervisor(server.pool_id).snapshot_disk(server.disk_id, frozen, f"{server.name} image")
-    return Outcome(data={"pool": server.pool_id})
+    return Outcome(data=TaskData(pool=server.pool_id))
 
 
 async def export_image(job: Job) -> Outcome:
     """The snapshot's bytes into the object store."""
-    data = job.task.data
-    hypervisor = job.tools.pools.hypervisor(str(data["pool"]))
-    async with hypervisor.export_disk(str(data["frozen"]), data["format"]) as pieces:
-        size, checksum = await job.tools.images.save(str(data["object"]), pieces)
+    data = job.data(CaptureData)
+    hypervisor = job.tools.pools.hypervisor(data.pool)
+    async with hypervisor.export_disk(data.frozen, cast("ImageFormat", data.format)) as pieces:
+        size, checksum = await job.tools.images.save(data.object_name, pieces)
 
     def note(connection: Connection) -> None:
         values = {"state": ImageState.READY, "size_bytes": size, "checksum": checksum, "fault": ""}
-        store.change(connection, ImageRecord, str(data["image"]), **values)
+        store.change(connection, ImageRecord, data.image, **values)
 
     return Outcome(changes=[note])
 
 
 async def thaw_disk(job: Job) -> Outcome:
     """Remove the snapshot."""
-    pool_id = str(job.task.data.get("pool", ""))
+    pool_id = job.task.data.pool
     if pool_id:
-        await job.tools.pools.hypervisor(pool_id).delete_disk(str(job.task.data["frozen"]))
+        await job.tools.pools.hypervisor(pool_id).delete_disk(job.data(CaptureData).frozen)
     return Outcome()

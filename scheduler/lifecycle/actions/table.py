@@ -23,6 +23,7 @@ from scheduler.lifecycle.actions import (
     volume_move,
     volumes,
 )
+from scheduler.lifecycle.task_data import CaptureData
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord, NetworkState
@@ -140,7 +141,7 @@ def _note_failure(connection: Connection, task: TaskRecord) -> None:
         store.change(connection, NetworkRecord, task.subject, state=NetworkState.ACTIVE)
         return
     if task.kind == "capture":
-        store.change(connection, ImageRecord, task.data["image"], state=ImageState.ERROR, fault=task.error)
+        store.change(connection, ImageRecord, CaptureData.of(task.data).image, state=ImageState.ERROR, fault=task.error)
         return
     if task.kind in ("attach", "detach"):
         volume = store.find(connection, VolumeRecord, task.subject)

@@ -9,6 +9,7 @@ Rejected: a helper VM for `VM.migrate_send`. It needs a network between the pool
 from __future__ import annotations
 
 from contextlib import aclosing
+from dataclasses import replace
 from typing import Final
 
 from scheduler.backups.repository import digest_of
@@ -20,6 +21,7 @@ from scheduler.lifecycle.actions.backups import assert_content, room_by_sr
 from scheduler.lifecycle.actions.volumes import read_volume
 from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.task_data import VolumeMoveData
 from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.placement.claim import Batch, Claim, DiskShare, Role
 from scheduler.placement.resources import Sr, zone_name
@@ -28,26 +30,27 @@ from scheduler.records.types import VolumeRecord
 
 
 def _suits(job: Job, sr: Sr) -> bool:
-    data = job.task.data
+    data = job.data(VolumeMoveData)
     return (
-        data["to_sr"] in ("", sr.sr_id)
-        and data["to_pool"] in ("", sr.pool_id)
-        and data["to_zone"] in ("", zone_name(sr.zone))
-        and data["near_host"] in ("", *sr.host_ids)
-        and data["type"] in ("", *sr.volume_types)
+        data.to_sr in ("", sr.sr_id)
+        and data.to_pool in ("", sr.pool_id)
+        and data.to_zone in ("", zone_name(sr.zone))
+        and data.near_host in ("", *sr.host_ids)
+        and data.volume_type in ("", *sr.volume_types)
     )
 
 
 def _arrived(job: Job, volume: VolumeRecord, sr_id: str, event: Event = Event.OK) -> Outcome:
     pool = job.tools.pools.links[job.tools.pools.pool_of_sr(sr_id)].record
-    values = {"sr_id": sr_id, "pool_id": pool.id, "type": job.task.data["type"], "type_id": job.task.data["type_id"]}
+    data = job.data(VolumeMoveData)
+    values = {"sr_id": sr_id, "pool_id": pool.id, "type": data.volume_type, "type_id": data.type_id}
     values["zone"] = zone_name((pool.region, pool.zone)) if volume.zone else ""
     return Outcome(event, changes=[lambda connection: store.change(connection, VolumeRecord, volume.id, **values)])
 
 
 async def claim_volume_target(job: Job) -> Outcome:
     """Of the SRs that suit: one in the same pool, a shared one, the emptiest. ARRIVED if its own SR suits."""
-    volume = await read_volume(job)
+    volume, data = await read_volume(job), job.data(VolumeMoveData)
     held, target = await job.holds(volume.id)
     if held is None:
         raise Refused(f"volume {volume.name} has no claim to move; `ringstead reconcile` says why")
@@ -58,7 +61,7 @@ async def claim_volume_target(job: Job) -> Outcome:
             return _arrived(job, volume, share.sr_id, Event.ARRIVED)
         fitting = [sr for sr in suitable if room.get(sr.sr_id, 0) >= share.size_bytes]
         if not fitting:
-            kind = f" of type {job.task.data['type']}" if job.task.data["type"] else ""
+            kind = f" of type {data.volume_type}" if data.volume_type else ""
             raise NoValidSr(f"no SR{kind} there has room for it; see `ringstead volume storage`", {})
         best = max(fitting, key=lambda sr: (sr.pool_id == volume.pool_id, sr.shared, room[sr.sr_id]))
         target = Claim(
@@ -67,13 +70,13 @@ async def claim_volume_target(job: Job) -> Outcome:
         batch = Batch(job.claim_key, (target,))
         await job.tools.database.block(lambda: job.tools.claims.commit(batch, guard=job.fenced))
     sr_id = target.disks[0].sr_id
-    return Outcome(data={"sr": sr_id, "pool": job.tools.pools.pool_of_sr(sr_id)})
+    return Outcome(data=replace(data, sr=sr_id, pool=job.tools.pools.pool_of_sr(sr_id)))
 
 
 async def copy_volume(job: Job) -> Outcome:
     """Copy and compare."""
-    volume, data = await read_volume(job), job.task.data
-    source, target = (job.tools.pools.hypervisor(pool_id) for pool_id in (volume.pool_id, data["pool"]))
+    volume, data = await read_volume(job), job.data(VolumeMoveData)
+    source, target = (job.tools.pools.hypervisor(pool_id) for pool_id in (volume.pool_id, data.pool))
     await _assert_detached(job, volume)
     async with exported(source, volume.id) as table:  # an import has to say its length first
         size_bytes, indexes = table.size_bytes, list(table.offsets)
@@ -86,7 +89,7 @@ async def copy_volume(job: Job) -> Outcome:
                     digests[index] = await digest_of(block)
                 yield index, block
 
-    spec = DiskSpec(scratch_id(job.task, 0), volume.name, size_bytes, data["sr"], VhdImage(size_bytes, indexes, blocks))
+    spec = DiskSpec(scratch_id(job.task, 0), volume.name, size_bytes, data.sr, VhdImage(size_bytes, indexes, blocks))
     await target.delete_disk(spec.disk_id)
     await target.create_disk(spec, job.progress)
     await assert_content(target, spec.disk_id, digests)
@@ -102,12 +105,12 @@ async def _assert_detached(job: Job, volume: VolumeRecord) -> None:
 
 async def settle_volume_move(job: Job) -> Outcome:
     """The copy is the volume from now on."""
-    volume, data = await read_volume(job), job.task.data
-    await backup_verbs(job.tools.pools.hypervisor(data["pool"])).replace_disk(volume.id, scratch_id(job.task, 0))
-    if volume.pool_id != data["pool"]:
+    volume, data = await read_volume(job), job.data(VolumeMoveData)
+    await backup_verbs(job.tools.pools.hypervisor(data.pool)).replace_disk(volume.id, scratch_id(job.task, 0))
+    if volume.pool_id != data.pool:
         await job.tools.pools.hypervisor(volume.pool_id).delete_disk(volume.id)
     await job.tools.database.block(lambda: job.tools.claims.finish_move([volume.id], guard=job.fenced))
-    return _arrived(job, volume, data["sr"])
+    return _arrived(job, volume, data.sr)
 
 
 async def abort_volume_move(job: Job) -> Outcome:

@@ -12,10 +12,19 @@ from scheduler.lifecycle.actions.servers import assert_identified
 from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.requests import volume_request_of
-from scheduler.lifecycle.tools import CAPACITY, LACKS, Job, Outcome
+from scheduler.lifecycle.task_data import AttachData, ExtendData, NewSnapshotData, VolumeCreateData, VolumeDeleteData
+from scheduler.lifecycle.tools import CAPACITY, Job, Outcome
 from scheduler.placement import reasons
 from scheduler.records import store
-from scheduler.records.types import ImageRecord, ImageState, ServerRecord, SnapshotRecord, VolumeRecord, VolumeState
+from scheduler.records.types import (
+    ImageRecord,
+    ImageState,
+    ServerRecord,
+    SnapshotRecord,
+    TaskData,
+    VolumeRecord,
+    VolumeState,
+)
 
 
 async def read_volume(job: Job) -> VolumeRecord:
@@ -31,11 +40,11 @@ async def claim_volume(job: Job) -> Outcome:
     volume = await read_volume(job)
     held, _ = await job.holds(volume.id)
     if held is None:
-        data = job.task.data
-        near, excluded = str(data.get("near_host", "")), set(data.get("excluded", ()))
-        if data.get("copy_of"):  # a pool copies within itself
-            excluded |= job.tools.pools.srs_outside(str(data["copy_pool"]))
-        request = volume_request_of(volume, near, excluded, str(data.get("storage", "")))
+        data = job.data(VolumeCreateData)
+        near, excluded = data.near_host, set(data.excluded)
+        if data.copy_of:  # a pool copies within itself
+            excluded |= job.tools.pools.srs_outside(data.copy_pool)
+        request = volume_request_of(volume, near, excluded, data.storage)
         await job.tools.database.block(lambda: job.tools.chooser.book_volume(request, job.claim_key, guard=job.fenced))
         held, _ = await job.holds(volume.id)
     if held is None:
@@ -46,7 +55,7 @@ async def claim_volume(job: Job) -> Outcome:
     def note(connection: Connection) -> None:
         store.change(connection, VolumeRecord, volume.id, sr_id=sr, pool_id=pool)
 
-    return Outcome(data={"host": sr, "pool": pool}, changes=[note])
+    return Outcome(data=TaskData(host=sr, pool=pool), changes=[note])
 
 
 async def create_volume(job: Job) -> Outcome:
@@ -66,10 +75,10 @@ async def create_volume(job: Job) -> Outcome:
         volume.size_bytes,
         held.disks[0].sr_id,
         await restored_image(job) if image is None else job.tools.images.source(image),
-        copy_of=str(job.task.data.get("copy_of", "")),
+        copy_of=job.data(VolumeCreateData).copy_of,
         image_id=volume.image_id,
     )
-    disk = await job.tools.pools.hypervisor(str(job.task.data["pool"])).create_disk(spec, job.progress)
+    disk = await job.tools.pools.hypervisor(job.task.data.pool).create_disk(spec, job.progress)
 
     def note(connection: Connection) -> None:
         store.change(connection, VolumeRecord, volume.id, state=VolumeState.AVAILABLE, fault="", disk_uuid=disk.uuid)
@@ -83,14 +92,14 @@ async def delete_disk(job: Job) -> Outcome:
     volume = await job.tools.database.transact(lambda c: store.find(c, VolumeRecord, subject))
     snapshots = await job.tools.database.transact(lambda c: store.all_of(c, SnapshotRecord, volume_id=subject))
     held, target = await job.holds(subject)
-    pools = [str(job.task.data.get("pool", "")), "" if volume is None else volume.pool_id]
+    pools = [job.task.data.pool, "" if volume is None else volume.pool_id]
     pools += [job.tools.pools.pool_of_sr(claim.disks[0].sr_id) for claim in (held, target) if claim is not None]
     for pool_id in dict.fromkeys(pools):
         if pool_id:
             hypervisor = job.tools.pools.hypervisor(pool_id)
             if volume is not None and not volume.disk_uuid:
                 assert_identified(await hypervisor.inventory(fresh=True), volume.id)
-            elif volume is not None and job.task.kind == "volume-delete" and not job.task.data.get("disk"):
+            elif volume is not None and job.task.kind == "volume-delete" and not job.data(VolumeDeleteData).disk:
                 # An operator has named the disk while the deletion waited.
                 for disk in (await hypervisor.inventory(fresh=True)).disks:
                     if disk.uuid == volume.disk_uuid and disk.unnamed and disk.copy_of == volume.id:
@@ -126,7 +135,7 @@ async def forget_volume(job: Job) -> Outcome:
 async def attach_volume(job: Job) -> Outcome:
     """Into the server that the task names."""
     volume = await read_volume(job)
-    server_id = str(job.task.data["server"])
+    server_id = job.data(AttachData).server
     server = await job.tools.database.transact(lambda c: store.find(c, ServerRecord, server_id))
     if server is None:
         raise Gone(f"server {server_id} is not there any more")
@@ -136,11 +145,11 @@ async def attach_volume(job: Job) -> Outcome:
             "bring the volume with `ringstead volume move --near`"
         )
     hypervisor = job.tools.pools.hypervisor(volume.pool_id)
-    attached = await hypervisor.attach_disk(server.id, volume.id, read_only=bool(job.task.data.get("read_only")))
+    attached = await hypervisor.attach_disk(server.id, volume.id, read_only=job.data(AttachData).read_only)
 
     def note(connection: Connection) -> None:
         values = {"state": VolumeState.IN_USE, "server_id": server.id, "device": attached.device}
-        values["delete_with_server"] = bool(job.task.data.get("delete_with_server"))
+        values["delete_with_server"] = job.data(AttachData).delete_with_server
         store.change(connection, VolumeRecord, volume.id, **values)
 
     return Outcome(changes=[note])
@@ -170,13 +179,13 @@ async def detach_volume(job: Job) -> Outcome:
 async def extend_volume(job: Job) -> Outcome:
     """Claim the additional bytes, then grow the disk."""
     volume = await read_volume(job)
-    size = int(job.task.data["size_bytes"])
+    size = job.data(ExtendData).size_bytes
     try:
         await job.tools.database.block(lambda: job.tools.claims.grow(volume.id, volume.id, size, guard=job.fenced))
     except Conflict as error:  # it lies where it lies: no other SR could do
         if error.kind == reasons.CONTENDED:
             return Outcome(Event.AGAIN, str(error))
-        return Outcome(Event.NO_ROOM, str(error), {LACKS: CAPACITY})
+        return Outcome(Event.NO_ROOM, str(error), TaskData(lacks=CAPACITY))
     await job.tools.pools.hypervisor(volume.pool_id).resize_disk(volume.id, size)
 
     def note(connection: Connection) -> None:
@@ -188,10 +197,10 @@ async def extend_volume(job: Job) -> Outcome:
 async def snapshot_volume(job: Job) -> Outcome:
     """Keep the volume as it is now."""
     volume = await read_volume(job)
-    data = job.task.data
-    hypervisor, name = job.tools.pools.hypervisor(volume.pool_id), data["name"]
-    disk = await hypervisor.snapshot_disk(volume.id, data["snapshot"], name)
+    data = job.data(NewSnapshotData)
+    hypervisor, name = job.tools.pools.hypervisor(volume.pool_id), data.name
+    disk = await hypervisor.snapshot_disk(volume.id, data.snapshot, name)
     record = SnapshotRecord(
-        data["snapshot"], name, "", volume.id, volume.size_bytes, volume.pool_id, job.tools.now_s(), disk.uuid
+        data.snapshot, name, "", volume.id, volume.size_bytes, volume.pool_id, job.tools.now_s(), disk.uuid
     )
-    return Outcome(changes=[lambda connection: store.add(connection, replace(record, **data.get("fields", {})))])
+    return Outcome(changes=[lambda connection: store.add(connection, replace(record, **data.fields))])

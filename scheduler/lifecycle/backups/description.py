@@ -24,6 +24,7 @@ from scheduler.errors import RequestError
 from scheduler.first_boot.guest import hostname_for
 from scheduler.first_boot.servers import first_boot_of
 from scheduler.lifecycle.operations import TransactionContext, check_name, check_zone
+from scheduler.lifecycle.task_data import BuildData
 from scheduler.networks import ports
 from scheduler.networks.errors import AddressTaken
 from scheduler.networks.layout import read_ports
@@ -174,7 +175,7 @@ def _card_on(connection: Connection, network: str, project: str, old: Sequence[S
 
 def _is_gone(connection: Connection, server_id: str, macs: set[str], macs_in_pools: Collection[str]) -> bool:
     builds = store.all_of(connection, TaskRecord, state=TaskState.OPEN)
-    in_use = {mac for task in builds for _, mac in task.data.get("plain_cards", ())}
+    in_use = {mac for task in builds for _, mac in BuildData.of(task.data).plain_cards or ()}
     in_use.update(macs_in_pools, (port.mac for port in store.all_of(connection, PortRecord)))
     return store.find(connection, ServerRecord, server_id) is None and not macs & in_use
 

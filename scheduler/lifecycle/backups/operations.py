@@ -21,6 +21,7 @@ from scheduler.backups.repository import BackupStore, Repository
 from scheduler.drivers.capabilities import BACKUP_DISK, SCRATCH_DISK
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.lifecycle.operations import Busy, InUse, TransactionContext, WrongStateForThis, check_name
+from scheduler.lifecycle.task_data import NewBackupData, PruneData, ScratchData, Uses, VerifyData
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, SourceKind
@@ -46,7 +47,7 @@ def snapshot_id(backup_id: str, disk_index: int) -> str:
 
 def scratch_id(task: TaskRecord, disk_index: int) -> str:
     """The id of a disk that is kept for as long as the task is open."""
-    return f"{SCRATCH_DISK}{task.data['scratch']}-{disk_index}"
+    return f"{SCRATCH_DISK}{ScratchData.of(task.data).scratch}-{disk_index}"
 
 
 def backup_store(tools: Tools) -> BackupStore:
@@ -102,7 +103,7 @@ def create_backup(
     backup = backup if name else with_free_name(desk.connection, backup)
     store.add(desk.connection, backup)
     return backup, desk.submit(
-        "backup", queue_of(source.id), source.project, backup=backup.id, lock_s=lock_s, full=full
+        "backup", queue_of(source.id), source.project, **NewBackupData(backup=backup.id, lock_s=lock_s, full=full)
     )
 
 
@@ -135,7 +136,7 @@ def verify_backup(
     backup = complete_backup(desk.connection, name, project)
     kind = "backup-test" if restore else "backup-verify"
     return backup, desk.submit(
-        kind, queue_of(backup.source_id), backup.project, backup=backup.id, scratch=desk.new_id()
+        kind, queue_of(backup.source_id), backup.project, **VerifyData(backup=backup.id, scratch=desk.new_id())
     )
 
 
@@ -152,14 +153,16 @@ def delete_backup(desk: TransactionContext, name: str, project: str) -> tuple[Ba
 def mark_for_deletion(connection: Connection, backup: BackupRecord) -> bool:
     """False if a task needs it."""
     store.find(connection, BackupRecord, backup.id, lock=True)
-    if any(task.data.get("backup") == backup.id for task in store.all_of(connection, TaskRecord, state=TaskState.OPEN)):
+    if any(
+        Uses.of(task.data).backup == backup.id for task in store.all_of(connection, TaskRecord, state=TaskState.OPEN)
+    ):
         return False
     return store.change(connection, BackupRecord, backup.id, state=BackupState.DELETING)
 
 
 def prune(desk: TransactionContext, backup: BackupRecord) -> TaskRecord:
     """Have all backups of this one's source removed that are marked for deletion."""
-    return desk.submit("backup-prune", queue_of(backup.source_id), backup.project, source=backup.source_id)
+    return desk.submit("backup-prune", queue_of(backup.source_id), backup.project, **PruneData(source=backup.source_id))
 
 
 def _time(time_s: float) -> datetime:

@@ -25,6 +25,7 @@ from scheduler.lifecycle.backups import operations
 from scheduler.lifecycle.backups.operations import Source, queue_of
 from scheduler.lifecycle.backups.schedules import sources_of
 from scheduler.lifecycle.operations import TransactionContext
+from scheduler.lifecycle.task_data import BackupData, Uses
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, ScheduleRecord
@@ -84,7 +85,7 @@ def plan(desk: TransactionContext, *, expire: bool = True) -> None:
 def _expire(desk: TransactionContext, schedule: ScheduleRecord, backups: list[BackupRecord]) -> None:
     if policy.expired(schedule, backups, desk.now_s):  # most rounds need not read the tasks
         made = store.all_of(desk.connection, TaskRecord, subject=queue_of(backups[0].source_id))
-        order = {task.data["backup"]: task.id for task in made if task.kind == "backup"}
+        order = {BackupData.of(task.data).backup: task.id for task in made if task.kind == "backup"}
         for backup in policy.expired(schedule, backups, desk.now_s, order):
             operations.mark_for_deletion(desk.connection, backup)
 
@@ -133,11 +134,12 @@ async def sweep(tools: Tools) -> None:
 
 def _needed(connection: Connection, now_s: float) -> tuple[tuple[str, ...], dict[str, str]]:
     """How the ids of open tasks' disks begin; and the snapshots of the newest backups, each with its disk's uuid."""
+    used = [Uses.of(task.data) for task in store.all_of(connection, TaskRecord, state=TaskState.OPEN)]
     working = tuple(
-        f"{prefix}{task.data[key]}-"
-        for task in store.all_of(connection, TaskRecord, state=TaskState.OPEN)
-        for prefix, key in ((BACKUP_DISK, "backup"), (SCRATCH_DISK, "scratch"))
-        if key in task.data
+        f"{prefix}{name}-"
+        for uses in used
+        for prefix, name in ((BACKUP_DISK, uses.backup), (SCRATCH_DISK, uses.scratch))
+        if name
     )
     backups = by_source(policy.good(store.all_of(connection, BackupRecord, state=BackupState.AVAILABLE), now_s))
     bases = {

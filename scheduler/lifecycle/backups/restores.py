@@ -15,6 +15,15 @@ from scheduler.errors import RequestError
 from scheduler.lifecycle.backups import description
 from scheduler.lifecycle.backups.operations import complete_backup, repository_of
 from scheduler.lifecycle.operations import NAME_CHARACTERS_MAX, TransactionContext, check_name, idle_server
+from scheduler.lifecycle.task_data import (
+    BackupData,
+    BuildData,
+    NewDiskData,
+    RestoreData,
+    RestoreNewData,
+    RestoreServerData,
+    VolumeCreateData,
+)
 from scheduler.lifecycle.tools import Job
 from scheduler.lifecycle.volume_operations import idle_volume, type_id_of
 from scheduler.records import store
@@ -24,9 +33,9 @@ from scheduler.records.types import ServerRecord, ServerState, TaskRecord, Volum
 
 async def read_backup(job: Job) -> BackupRecord:
     """The backup that the task names. Gone."""
-    backup = await job.tools.database.transact(lambda c: store.find(c, BackupRecord, job.task.data["backup"]))
+    backup = await job.tools.database.transact(lambda c: store.find(c, BackupRecord, job.data(BackupData).backup))
     if backup is None:
-        raise Gone(f"backup {job.task.data['backup']} has no record")
+        raise Gone(f"backup {job.data(BackupData).backup} has no record")
     return backup
 
 
@@ -38,10 +47,10 @@ async def read_manifest(job: Job, *, certain: bool = False) -> Manifest:
 
 async def restored_image(job: Job) -> ImageSource | None:
     """The content of the disk that a task makes, if that comes from a backup."""
-    if "backup" not in job.task.data:
+    if not job.data(NewDiskData).backup:
         return None
     manifest = await read_manifest(job)
-    return repository_of(job.tools, manifest.record).image(manifest, int(job.task.data.get("disk_index", 0)))
+    return repository_of(job.tools, manifest.record).image(manifest, job.data(NewDiskData).disk_index)
 
 
 def disk_indexes(backup: BackupRecord, names: Sequence[str]) -> list[int]:
@@ -79,8 +88,9 @@ def to_new_server(
             name += f"-{volume_id[-8:]}"
         volumes.append((index, volume_id, name))
     server, plain_cards, notices = description.add_server(desk, manifest, wanted, macs_in_pools)
-    build = desk.submit("build", server.id, server.project, backup=backup.id, plain_cards=plain_cards, stopped=True)
-    data = {"backup": backup.id, "volumes": volumes, "start": not wanted.stopped, "notices": notices}
+    root = BuildData(backup=backup.id, plain_cards=tuple(plain_cards), stopped=True)
+    build = desk.submit("build", server.id, server.project, **root)
+    data = RestoreNewData(backup=backup.id, volumes=tuple(volumes), start=not wanted.stopped, notices=tuple(notices))
     return server, build, desk.submit("restore-new", server.id, server.project, **data)
 
 
@@ -90,9 +100,8 @@ def to_new_volume(
     """Record the volume and have it made from that disk. RequestError, NameTaken."""
     check_name("volume", volume.name)
     store.add(desk.connection, replace(volume, type_id=type_id_of(desk, volume.type)))
-    return desk.submit(
-        "volume-create", volume.id, volume.project, near_host=near_host, backup=backup.id, disk_index=index
-    )
+    data = VolumeCreateData(near_host=near_host, backup=backup.id, disk_index=index)
+    return desk.submit("volume-create", volume.id, volume.project, **data)
 
 
 def into_server(
@@ -115,8 +124,9 @@ def into_server(
                 f"disk {disk.name} of backup {backup.name} is not attached to server {server.name}; attach it, name "
                 "the other disks only, or restore to a new server"
             )
-    data = {"targets": targets, "pool": server.pool_id, "start": server.state is ServerState.ACTIVE}
-    return server, desk.submit("restore", server.id, server.project, backup=backup.id, scratch=desk.new_id(), **data)
+    runs = server.state is ServerState.ACTIVE
+    data = RestoreServerData(backup=backup.id, targets=targets, pool=server.pool_id, start=runs, scratch=desk.new_id())
+    return server, desk.submit("restore", server.id, server.project, **data)
 
 
 def into_volume(
@@ -124,5 +134,6 @@ def into_volume(
 ) -> tuple[VolumeRecord, TaskRecord]:
     """One disk replaces the content of a detached volume."""
     volume = idle_volume(desk, name, backup.project, VolumeState.AVAILABLE)
-    data = {"targets": {volume.id: one_disk(backup, disk)}, "pool": volume.pool_id, "scratch": desk.new_id()}
-    return volume, desk.submit("volume-restore", volume.id, volume.project, backup=backup.id, **data)
+    targets = {volume.id: one_disk(backup, disk)}
+    data = RestoreData(backup=backup.id, targets=targets, pool=volume.pool_id, scratch=desk.new_id())
+    return volume, desk.submit("volume-restore", volume.id, volume.project, **data)

@@ -21,6 +21,7 @@ from scheduler.lifecycle.observed.changes import STATES, home
 from scheduler.lifecycle.observed.reconcile import LOST, Difference, Kind, Picture, Remedy, differences, vms_of_servers
 from scheduler.lifecycle.observed.recorded import identities, read_records
 from scheduler.lifecycle.requests import memory_claim_mib
+from scheduler.lifecycle.task_data import DeleteData, Uses
 from scheduler.lifecycle.tools import Tools
 from scheduler.placement.claim import Batch, Claim, DiskShare, HostShare, Role
 from scheduler.placement.request import Membership, Policy
@@ -89,12 +90,12 @@ def _history(connection: Connection) -> tuple[frozenset[str], frozenset[str], fr
     of_snapshots = select(tasks.data).where(
         (tasks.kind == "capture") | ((tasks.kind == "snapshot-delete") & (tasks.state == TaskState.DONE.value))
     )
-    worked_on |= {str(data.get("snapshot") or data.get("frozen")) for data in connection.scalars(of_snapshots)}
+    worked_on |= {uses.snapshot or uses.frozen for uses in map(Uses.of, connection.scalars(of_snapshots))} - {""}
     query = select(tasks.subject, tasks.data).where(
         tasks.kind.in_(("delete", "volume-delete")), tasks.state == TaskState.DONE.value
     )
     ended = connection.execute(query).all()
-    removed = frozenset(str(data.get("vm", "")) for _, data in ended) - {""}
+    removed = frozenset(DeleteData.of(data).vm for _, data in ended) - {""}
     return worked_on, removed, frozenset(subject for subject, _ in ended)
 
 
@@ -111,8 +112,9 @@ def _read(
     busy: set[str] = set()
     snapshots = {snapshot.id for snapshot in store.all_of(connection, SnapshotRecord)}
     for subject, data in connection.execute(query):
-        busy |= {subject, str(data.get("server", ""))}
-        snapshots |= {str(data.get("snapshot", "")), str(data.get("frozen", ""))}
+        uses = Uses.of(data)
+        busy |= {subject, uses.server}
+        snapshots |= {uses.snapshot, uses.frozen}
     busy.discard("")
     return servers, volumes, busy, snapshots
 

@@ -31,6 +31,7 @@ from scheduler.lifecycle.observed.changes import (
 )
 from scheduler.lifecycle.observed.recorded import Records, identities, read_records
 from scheduler.lifecycle.observed.repair import claim_where_it_is
+from scheduler.lifecycle.task_data import RestartData
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
 from scheduler.records.types import HostRecord, ServerRecord, SnapshotRecord, VolumeRecord
@@ -128,7 +129,7 @@ class Watcher:
             changes = {"state": change.state, "pool_id": change.pool_id, "host_id": change.host_id}
             store.change(connection, ServerRecord, server.id, **changes, shelved=False, updated_s=tools.now_s())
             if returns(server, change, rebooted):
-                data = {"order": server.start_order}
+                data = RestartData(order=server.start_order)
                 tasks.submit(connection, "restart", server.id, server.project, data, tools.now_s())
             return True
 

@@ -320,7 +320,7 @@ async def test_marks_do_not_pile_up(autojump_clock: MockClock) -> None:
     for _ in range(2 * NONCES_KEPT):
         await hands.run_until_idle()
         await trio.sleep(60)
-    assert len(world.task(task.id).data[holds.NONCES]) <= NONCES_KEPT + 1
+    assert len(world.task(task.id).data.marks) <= NONCES_KEPT + 1
     assert sum(len(pool.task_marks) for pool in world.pools.values()) == 1
 
 

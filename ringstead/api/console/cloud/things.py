@@ -15,6 +15,7 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.holds import is_held
+from scheduler.lifecycle.task_data import power_action
 from scheduler.records.types import Firmware, ImageState, TaskRecord, TaskState, VolumeState
 from scheduler.service.hosts import ListZones
 from scheduler.service.images import ListFlavors, ListImages
@@ -128,7 +129,7 @@ async def history(visit: Visit, record: Owned) -> Block:
     return Table(
         sorted(tasks, key=lambda task: -task.id),
         {
-            "Task": lambda task: work_text(task.data.get("action", task.kind)),
+            "Task": lambda task: work_text(action.name if (action := power_action(task)) else task.kind),
             "State": lambda task: state_cell(task.state, task if task.state is TaskState.OPEN else None),
             "Begun": lambda task: Time(task.created_s),
             "Error": lambda task: task.error,
