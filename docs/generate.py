@@ -83,7 +83,7 @@ SUBJECTS: Final[dict[str, tuple[str, ...]]] = {
     "Cluster": ("up", "status", "user", "bucket", "notify", "device", "daemon", "serve", "config", "fsck", "version"),
     "Several machines": ("node", "upgrade"),
     "Ring": ("ring", "rebalance"),
-    "Servers and volumes": ("server", "volume", "backup", "image", "flavor", "quota", "usage", "task"),
+    "Servers and volumes": ("server", "volume", "backup", "image", "template", "flavor", "quota", "usage", "task"),
     "Pools and hosts": ("pool", "host", "az", "zone", "reconcile"),
     "Tools": ("import", "xensim", "bench"),
 }

@@ -31,6 +31,7 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "flavor": ("ringstead.commands.cloud.volumes", "Sizes that servers come in."),
     "host": ("ringstead.commands.cloud.pools", "Hosts of the pools."),
     "image": ("ringstead.commands.cloud.volumes", "What servers start from."),
+    "template": ("ringstead.commands.cloud.templates", "Templates of the pools, and who may use them."),
     "keypair": ("ringstead.commands.cloud.first_boot", "SSH keys for logging in to servers."),
     "network": ("ringstead.commands.cloud.networks", "Networks that span pools."),
     "subnet": ("ringstead.commands.cloud.networks", "Blocks of addresses on networks."),

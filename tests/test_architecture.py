@@ -169,6 +169,18 @@ def test_what_drivers_share_knows_no_driver(package: str) -> None:
     assert not wrong
 
 
+def test_what_projects_own_is_looked_up_in_one_module() -> None:
+    """Only `scheduler.references` finds such a record by a name."""
+    ownerless = re.compile(r"(Aggregate|Flavor|Host|Pool|Rule|Sr|VolumeType)Record")  # a rule's group is checked
+    wrong = [
+        f"{path.relative_to(ROOT)}: {kind}"
+        for path in (*python_files("scheduler"), *python_files("ringstead"))
+        for kind in re.findall(r"store\.(?:named|matching)\(\s*[\w.]+,\s*(\w+)", path.read_text())
+        if path != ROOT / "scheduler/references.py" and not ownerless.fullmatch(kind)
+    ]
+    assert not wrong
+
+
 def test_modules_of_the_store_import_one_another_in_one_direction() -> None:
     """There is an order of its modules in which each imports earlier ones only, type annotations included."""
     paths = {".".join(path.relative_to(ROOT).with_suffix("").parts): path for path in python_files("proxy/store")}

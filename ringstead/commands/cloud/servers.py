@@ -14,6 +14,7 @@ from ringstead.commands.cloud.cards import (
     network_option,
     new_card,
     nic,
+    no_security_group_option,
     security_group_option,
     status_pairs,
     with_cards,
@@ -110,6 +111,7 @@ server.add_command(nic)
 @click.argument("name")
 @spec_options
 @security_group_option
+@no_security_group_option
 @first_boot_options
 @firmware_option
 @label_options
