@@ -97,6 +97,10 @@ FILE_NAME = re.compile(r"(?<![\w/.*-])[\w/-]+\.py\b")
 MODULE_NAME = re.compile(rf"(?<![\w./@-])(?:{'|'.join(MAY_IMPORT)}|tests|bench)(?:\.[A-Za-z_]\w*)+")
 NO_MODULES = re.compile(r".*\.(?:toml|md|svg|memory|py)")
 """Other files whose names look like those of modules, such as ring.toml."""
+BY_KEY = re.compile(
+    r"\b(?:data|options)(?:\[[\"'A-Z]|\.get\()|\bin [\w.]+\.(?:data|options)(?![\w.(])|\bdata=\{|\.submit\([^()]*\w="
+)
+"""Task data or server options that are read or written by a key, or a task that is submitted with loose keywords."""
 FOREIGN = re.compile(r"(?:swift|botocore)/.*|handlers\.py|proxy\.py|vhdutil\.py|FileSR\.py|sdncontroller\.py")
 """Files of other projects, and a project (proxy.py), that comments refer to."""
 
@@ -269,6 +273,17 @@ def test_pure_parts_do_no_io(place: str) -> None:
         for path in python_files(place)
         for line, package in imported(path)
         if package in PURE[place]
+    ]
+    assert not wrong
+
+
+def test_task_data_and_server_options_are_used_by_their_fields() -> None:
+    """Both are still mappings for callers of released versions, so mypy does not find a use by key."""
+    wrong = [
+        f"{path.relative_to(ROOT)}: {found}"
+        for place in ("scheduler/lifecycle", "scheduler/service")
+        for path in python_files(place)
+        for found in BY_KEY.findall(path.read_text())
     ]
     assert not wrong
 

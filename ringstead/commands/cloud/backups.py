@@ -21,12 +21,12 @@ from ringstead.commands.cloud.client import (
     say,
     show_list,
     show_pairs,
-    size_text,
     wait_option,
 )
 from ringstead.commands.cloud.when import when_text
 from ringstead.commands.control_backup import backup_cluster
 from ringstead.errors import RingsteadError, UsageError
+from ringstead.settings.sizes import short_size_text
 
 if TYPE_CHECKING:
     from scheduler.lifecycle.backups.schedules import ScheduleSettings
@@ -129,8 +129,8 @@ def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
             "OF": lambda each: f"{each['source_kind']} {each['source_name']}",
             "STATE": "state",
             "CREATED": lambda each: when_text(each["created_s"]),
-            "READ": lambda each: size_text(each["read_bytes"]),
-            "ADDED": lambda each: size_text(each["stored_bytes"]),
+            "READ": lambda each: short_size_text(each["read_bytes"]),
+            "ADDED": lambda each: short_size_text(each["stored_bytes"]),
             "LOCKED UNTIL": lambda each: _when(each["locked_until_s"]),
         },
         right=["READ", "ADDED"],
@@ -154,9 +154,12 @@ def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
         [
             *((field, found[field]) for field in ("id", "name", "project", "state", "fault", "note")),
             ("of", f"{found['source_kind']} {found['source_name']}"),
-            ("disks", ", ".join(f"{each['name']} ({size_text(each['size_bytes'])})" for each in found["contents"])),
-            ("read", size_text(found["read_bytes"]) + (", changed blocks only" if found["increments"] else "")),
-            ("added", size_text(found["stored_bytes"])),
+            (
+                "disks",
+                ", ".join(f"{each['name']} ({short_size_text(each['size_bytes'])})" for each in found["contents"]),
+            ),
+            ("read", short_size_text(found["read_bytes"]) + (", changed blocks only" if found["increments"] else "")),
+            ("added", short_size_text(found["stored_bytes"])),
             ("created", when_text(found["created_s"])),
             ("verified", _when(found["verified_s"])),
             (

@@ -9,14 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringstead.commands.cloud.client import (
-    Controller,
-    cloud_command,
-    finish,
-    owner_option,
-    size_text,
-    wait_option,
-)
+from ringstead.commands.cloud.client import Controller, cloud_command, finish, owner_option, wait_option
+from ringstead.settings.sizes import short_size_text
 
 if TYPE_CHECKING:
     from scheduler.networks.ports import NewCard
@@ -62,7 +56,8 @@ def status_pairs(server: dict[str, Any]) -> Sequence[tuple[str, object]]:
         return ()
     runs = server["uptime_s"] is not None
     disks = (
-        f"{d['device'] or '-'}  {size_text(d['size_bytes'])}  {d['name']}, on {d['storage']}" for d in server["disks"]
+        f"{d['device'] or '-'}  {short_size_text(d['size_bytes'])}  {d['name']}, on {d['storage']}"
+        for d in server["disks"]
     )
     return [
         ("addresses", ", ".join(server["addresses"])),

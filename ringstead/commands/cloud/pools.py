@@ -20,12 +20,12 @@ from ringstead.commands.cloud.client import (
     say,
     short,
     show_list,
-    size_text,
     table,
     wait_option,
 )
 from ringstead.commands.output import count_text
 from ringstead.errors import RingsteadError, UsageError
+from ringstead.settings.sizes import short_size_text
 
 PASSWORD_VARIABLE: Final = "RINGSTEAD_POOL_PASSWORD"
 PASSWORD_BYTES_MAX: Final = 4096
@@ -282,7 +282,7 @@ def _show_plan(plan: dict[str, Any]) -> None:
         click.echo("there is nothing to move: no host is far above the mean, or no move would help")
         return
     rows = [
-        [each["server"], each["from"], each["to"], size_text(each["copied_bytes"]), each["wave"]]
+        [each["server"], each["from"], each["to"], short_size_text(each["copied_bytes"]), each["wave"]]
         for each in plan["moves"]
     ]
     table(["SERVER", "FROM", "TO", "COPIED", "WAVE"], rows, right=["COPIED", "WAVE"])
@@ -443,7 +443,7 @@ def quota(
 def _amount(field: str, value: int) -> str:
     if field == "memory_mib":
         return f"{value}M"
-    return size_text(value) if field == "disk_bytes" else str(value)
+    return short_size_text(value) if field == "disk_bytes" else str(value)
 
 
 @click.group()

@@ -33,7 +33,6 @@ from ringstead.commands.cloud.client import (
     short,
     show_list,
     show_pairs,
-    size_text,
     state_text,
     storage_option,
     table,
@@ -43,6 +42,7 @@ from ringstead.commands.cloud.console import console
 from ringstead.commands.cloud.first_boot import first_boot_options, take_first_boot
 from ringstead.commands.cloud.when import when_text
 from ringstead.errors import UsageError
+from ringstead.settings.sizes import short_size_text
 from scheduler.placement.request import Policy
 from scheduler.records.types import Firmware, Restart
 
@@ -167,7 +167,7 @@ def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
             "HOST": _host_text,
             "VCPUS": "vcpus",
             "MEMORY": lambda each: f"{each['memory_mib']}M",
-            "DISK": lambda each: size_text(each["disk_bytes"]),
+            "DISK": lambda each: short_size_text(each["disk_bytes"]),
             "ADDRESSES": lambda each: ",".join(each.get("addresses", ())),
         },
         right=["VCPUS", "MEMORY", "DISK"],
@@ -211,7 +211,7 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
             ("flavor", found["flavor"]),
             ("vCPUs", found["vcpus"]),
             ("memory", f"{found['memory_mib']}M"),
-            ("disk", size_text(found["disk_bytes"])),
+            ("disk", short_size_text(found["disk_bytes"])),
             ("image", found["image"]),
             ("template", found["template"]),
             ("firmware", found.get("firmware")),

@@ -16,9 +16,9 @@ from ringstead.commands.cloud.client import (
     say,
     short,
     show_list,
-    size_text,
     wait_option,
 )
+from ringstead.settings.sizes import short_size_text
 
 
 @click.command()
@@ -53,8 +53,8 @@ def storage(data: Path, config: Path | None, as_json: bool) -> None:
             "POOL": "pool",
             "ZONE": "zone",
             "KIND": lambda each: "shared" if each["shared"] else "local",
-            "SIZE": lambda each: size_text(each["size_bytes"]),
-            "FREE": lambda each: size_text(each["free_bytes"]),
+            "SIZE": lambda each: short_size_text(each["size_bytes"]),
+            "FREE": lambda each: short_size_text(each["free_bytes"]),
             "TYPES AND TAGS": lambda each: ", ".join(each["types"]),
         },
         right=["SIZE", "FREE"],

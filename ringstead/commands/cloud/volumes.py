@@ -24,13 +24,13 @@ from ringstead.commands.cloud.client import (
     short,
     show_list,
     show_pairs,
-    size_text,
     state_text,
     storage_option,
     wait_option,
 )
 from ringstead.commands.cloud.when import when_text
 from ringstead.errors import UsageError
+from ringstead.settings.sizes import short_size_text
 
 
 @click.group()
@@ -83,7 +83,7 @@ def volume_list(data: Path, config: Path | None, as_json: bool, **where: Any) ->
             "NAME": "name",
             "PROJECT": "project",
             "STATE": state_text,
-            "SIZE": lambda each: size_text(each["size_bytes"]),
+            "SIZE": lambda each: short_size_text(each["size_bytes"]),
             "ZONE": "zone",
             "SERVER": lambda each: f"{each['server']} {each['device']}".strip(),
             "SNAPSHOTS": lambda each: ", ".join(snapshot["name"] for snapshot in each["snapshots"]),
@@ -112,7 +112,7 @@ def volume_show(name: str, project: str | None, data: Path, config: Path | None,
             ("project", found["project"]),
             ("state", found["state"]),
             ("fault", found["fault"]),
-            ("size", size_text(found["size_bytes"])),
+            ("size", short_size_text(found["size_bytes"])),
             ("type", found["type"]),
             ("zone", found["zone"]),
             ("pool", found["pool"]),
@@ -291,8 +291,8 @@ def image_show(name: str, data: Path, config: Path | None, as_json: bool) -> Non
         [
             *((field, found[field]) for field in ("id", "name", "state", "fault", "firmware")),
             ("format", _format_text(found)),
-            ("size", size_text(found["size_bytes"])),
-            ("disks", ", ".join(size_text(each) for each in (found["disk_bytes"], *found["data_disk_bytes"]))),
+            ("size", short_size_text(found["size_bytes"])),
+            ("disks", ", ".join(short_size_text(each) for each in (found["disk_bytes"], *found["data_disk_bytes"]))),
             *(("cached on", f"{each['pool']}: {each['sr']}") for each in found["cached_on"]),
             ("created", when_text(found["created_s"])),
         ]
@@ -316,8 +316,8 @@ def image_list(data: Path, config: Path | None, as_json: bool) -> None:
             "NAME": "name",
             "STATE": "state",
             "FORMAT": _format_text,
-            "SIZE": lambda each: size_text(each["size_bytes"]),
-            "DISK": lambda each: size_text(each["disk_bytes"]),
+            "SIZE": lambda each: short_size_text(each["size_bytes"]),
+            "DISK": lambda each: short_size_text(each["disk_bytes"]),
             "CREATED": lambda each: when_text(each["created_s"]),
         },
         right=["SIZE", "DISK"],
@@ -375,7 +375,7 @@ def flavor_list(data: Path, config: Path | None, as_json: bool) -> None:
             "NAME": "name",
             "VCPUS": "vcpus",
             "MEMORY": lambda each: f"{each['memory_mib']}M",
-            "DISK": lambda each: size_text(each["disk_bytes"]),
+            "DISK": lambda each: short_size_text(each["disk_bytes"]),
             "TRAITS": lambda each: " ".join(
                 [*each["required_traits"], *(f"!{trait}" for trait in each["forbidden_traits"])]
             ),

@@ -16,17 +16,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from ringstead.commands.cloud.client import (
-    Controller,
-    cloud_command,
-    say,
-    size_text,
-    table,
-    wait_option,
-)
+from ringstead.commands.cloud.client import Controller, cloud_command, say, table, wait_option
 from ringstead.commands.cloud.pools import report_drain
 from ringstead.commands.now import Now, cluster_now
 from ringstead.errors import RingsteadError, UsageError
+from ringstead.settings.sizes import short_size_text
 
 if TYPE_CHECKING:
     from ring.builder.what_if import Loss
@@ -58,7 +52,9 @@ def zone_show(name: str, data: Path, config: Path | None, as_json: bool) -> None
         return
     click.echo(f"hosts    {len(compute['hosts'])}, {sum(host['state'] == 'up' for host in compute['hosts'])} up")
     click.echo(f"servers  {len(compute['servers'])}")
-    click.echo(f"volumes  {len(compute['volumes'])}, {size_text(sum(v['size_bytes'] for v in compute['volumes']))}")
+    click.echo(
+        f"volumes  {len(compute['volumes'])}, {short_size_text(sum(v['size_bytes'] for v in compute['volumes']))}"
+    )
     if compute["servers"]:
         click.echo()
         rows = [
@@ -68,7 +64,7 @@ def zone_show(name: str, data: Path, config: Path | None, as_json: bool) -> None
     if compute["volumes"]:
         click.echo()
         rows = [
-            [each["name"], each["project"], size_text(each["size_bytes"]), each["server"]]
+            [each["name"], each["project"], short_size_text(each["size_bytes"]), each["server"]]
             for each in compute["volumes"]
         ]
         table(["VOLUME", "PROJECT", "SIZE", "SERVER"], rows, right=["SIZE"])
@@ -122,7 +118,8 @@ def zone_lose(name: str, data: Path, config: Path | None, as_json: bool) -> None
     click.echo("volumes")
     size_bytes = sum(each["size_bytes"] for each in compute["volumes"])
     click.echo(
-        f"  {len(compute['volumes'])} would be out of reach" + (f", {size_text(size_bytes)}" if size_bytes else "")
+        f"  {len(compute['volumes'])} would be out of reach"
+        + (f", {short_size_text(size_bytes)}" if size_bytes else "")
     )
 
 

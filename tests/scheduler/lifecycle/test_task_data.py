@@ -1,0 +1,104 @@
+"""Task data is a stored format: what release 0.2.0 wrote is read, and written back with the same keys."""
+
+from __future__ import annotations
+
+from dataclasses import fields, replace
+from typing import Any
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from scheduler.drivers.hypervisor import PowerAction, PowerState
+from scheduler.lifecycle import task_data as kinds
+from scheduler.lifecycle.machine import MACHINES
+from scheduler.records import store
+from scheduler.records.json_fields import JsonFields
+from scheduler.records.types import ServerState, TaskData, TaskRecord, TaskState
+from tests.scheduler.lifecycle.world import World
+
+MOVED = {"host": "h2", "pool": "p2", "from": "h1", "from_pool": "p1", "power": "running", "notices": ["a"]}
+SIZE = {"flavor": "small", "memory_mib": 512, "vcpus": 1, "options": {}}
+RESTORE = {"backup": "b", "scratch": "s", "targets": {"d": 0}, "pool": "p1", "boot": {}, "fields": {}}
+PLACE = {"to_zone": "", "to_pool": "", "to_sr": "sr2", "near_host": "", "type": "", "type_id": ""}
+RELEASED: list[tuple[str, type[TaskData], dict[str, Any]]] = [
+    ("rename eject disown detach network-delete", TaskData, {"user": "u", "request": "r", "refusals": 2}),
+    ("build", kinds.BuildData, {"stopped": True, "volume_order": ["v"], "only_hosts": ["h1"], "plain_cards": []}),
+    ("build", kinds.BuildData, {"backup": "b", "plain_cards": [["lan", ""]], "again": False, "excluded": ["h1"]}),
+    ("delete", kinds.DeleteData, {"pool": "", "vm": "uuid"}),
+    ("power", kinds.PowerData, {"action": "SHUT_DOWN", "or_hard": False, "shelve": True}),
+    ("restart", kinds.RestartData, {"order": 0}),
+    ("migrate evacuate", kinds.MoveData, {"to_hosts": [], "to_zone": "", "copy_disks": False, "any_zone": False, **MOVED}),
+    ("resize", kinds.ResizeData, {"start": False, "or_hard": False, "wanted": {**SIZE, "resized_from": SIZE}, **MOVED}),
+    ("resize", kinds.ResizeData, {"start": True, "wanted": {"disk_bytes": 1 << 30, "resized_from": {}}}),
+    ("rebuild", kinds.RebuildData, {"start": False, "image": "i", "firmware": "", "drive": False}),
+    ("rescue", kinds.ImageData, {"start": False, "image": "i"}),
+    ("unrescue", kinds.StartData, {"start": False}),
+    ("capture", kinds.CaptureData, {"image": "i", "object": "o", "frozen": "f", "format": "vhd", "pool": "p1"}),
+    ("adopt", kinds.AdoptData, {"pool": "p1", "vm": "uuid"}),
+    ("adopt-vm", kinds.AdoptVmData, {"own": {"uuid": "d"}, "scratch": "s", "addresses": [], "groups": [], "notices": []}),
+    ("snapshot volume-snapshot", kinds.NewSnapshotData, {"snapshot": "s", "name": "n", "fields": {"display_name": None}}),
+    ("snapshot-delete", kinds.SnapshotData, {"snapshot": "s"}),
+    ("revert", kinds.RevertData, {"snapshot": "s", "start": False}),
+    ("volume-create", kinds.VolumeCreateData, {"near_host": "", "storage": "", "copy_of": "d", "copy_pool": "p1"}),
+    ("volume-create", kinds.VolumeCreateData, {"near_host": "h1", "backup": "b", "disk_index": 0, "lacks": "quota"}),
+    ("volume-delete", kinds.VolumeDeleteData, {"pool": "", "disk": ""}),
+    ("volume-adopt", kinds.VolumeAdoptData, {"pool": "p1", "disk": "uuid"}),
+    ("attach", kinds.AttachData, {"server": "s", "read_only": False, "delete_with_server": False}),
+    ("extend", kinds.ExtendData, {"size_bytes": 1 << 30}),
+    ("volume-move", kinds.VolumeMoveData, {**PLACE, "scratch": "s", "to_attach": True, "sr": "sr2", "pool": "p1"}),
+    ("nic-add nic-remove", kinds.CardData, {"mac": "02:00:00:00:00:01"}),
+    ("network-create network-extend", kinds.VlanData, {"pools": ["p1"], "notices": []}),
+    ("backup", kinds.NewBackupData, {"backup": "b", "lock_s": 0, "full": False, "described": {}, "untracked": [0]}),
+    ("backup", kinds.BackupProgress, {"has_base": False, "reason": "cancelled"}),
+    ("backup-verify backup-test", kinds.VerifyData, {"backup": "b", "scratch": "s"}),
+    ("backup-prune", kinds.PruneData, {"source": "s"}),
+    ("restore", kinds.RestoreServerData, {**RESTORE, "start": False}),
+    ("volume-restore", kinds.RestoreData, RESTORE),
+    ("restore-new", kinds.RestoreNewData, {"backup": "b", "volumes": [[1, "v", "data"]], "start": True, "notices": []}),
+    ("drain level", kinds.HostsData, {"hosts": ["h1"], "any_zone": False}),
+    ("drain", kinds.DrainProgress, {"stranded": {}, "children": [], "moved": 0, "failed": ["s"], "looks": 1, "stuck": []}),
+    ("level", kinds.LevelProgress, {"failed": {"s": "why"}, "asked": ["s"], "moved": 0, "children": [7]}),
+]  # fmt: skip
+
+
+@pytest.mark.parametrize(("kind", "stored"), [each[1:] for each in RELEASED], ids=[each[0] for each in RELEASED])
+def test_released_data_has_a_field_for_each_key(kind: type[TaskData], stored: dict[str, Any]) -> None:
+    """A new value with those fields is the same JSON, and a rewrite keeps a key of a newer version."""
+    read = kind.of(stored)
+    names = [each.name for each in fields(kind) if each.metadata.get("key", each.name) in stored]
+    assert dict(kind(**{name: getattr(read, name) for name in names})) == stored
+    assert dict(replace(kind.of({**stored, "newer": 1}))) == {**stored, "newer": 1}
+
+
+def test_every_kind_of_task_has_a_sample() -> None:
+    """A new kind has to fix its format above."""
+    assert {name for names, _, _ in RELEASED for name in names.split()} == MACHINES.keys()
+
+
+def test_every_class_compares_by_its_json() -> None:
+    """With the default options of `dataclass`, a class would stop being equal to the dict that released versions had."""
+    classes = [each for each in vars(kinds).values() if isinstance(each, type) and issubclass(each, JsonFields)]
+    assert [each for each in classes if each.__eq__ is not JsonFields.__eq__] == []
+
+
+def test_words_become_enums() -> None:
+    """An action is stored by its name, and a power state by its value."""
+    assert kinds.PowerData.of({"action": "SHUT_DOWN"}).action is PowerAction.SHUT_DOWN
+    assert kinds.MoveData.of(MOVED).power is PowerState.RUNNING
+
+
+def test_a_task_of_another_version_is_finished_with_its_keys() -> None:
+    """Every stage stores the data anew, and none drops the key that this version does not know."""
+    world = World()
+
+    async def build() -> None:
+        _, task = world.create("one")
+        stored = {"stopped": True, "newer": {"gpu": 1}}
+        world.ask(lambda desk: store.change(desk.connection, TaskRecord, task.id, data=stored))
+        await (await world.hands()).run_until_idle()
+        done = world.task(task.id)
+        assert (done.state, world.server("one").state) == (TaskState.DONE, ServerState.STOPPED)
+        assert done.data.items() >= stored.items()
+
+    trio.run(build, clock=MockClock(autojump_threshold=0))
