@@ -7,7 +7,7 @@ survives a power cut.
 
 On PostgreSQL transactions run side by side. An engine as `open_engine` makes it leaves them READ COMMITTED: code must
 lock or compare what it decides by. Claims take `with_snapshots` of it, REPEATABLE READ, and begin anew where a row
-changed under them.
+changed under them. `postgresql.py` limits how long a transaction may wait or be silent.
 
 Asynchronous code runs its transactions through `Database`, in worker threads: one that waits for a disk or for PostgreSQL
 must not stop the timers by which leases are renewed. Cancelling waits for the transaction to end, so that it is either
@@ -28,6 +28,8 @@ from typing import Any, Final, TypeVar
 import orjson
 import trio
 from sqlalchemy import Connection, Engine, create_engine, event, make_url
+
+from scheduler.postgresql import open_postgresql
 
 T = TypeVar("T")
 
@@ -50,7 +52,7 @@ def open_engine(url: str, *, one_connection: bool = False) -> Engine:
     """
     if make_url(url).get_backend_name() == "sqlite":
         return _open_sqlite(url, _ONE_CONNECTION if one_connection else {})
-    return create_engine(url, pool_pre_ping=True)
+    return open_postgresql(url)
 
 
 def with_snapshots(engine: Engine) -> Engine:

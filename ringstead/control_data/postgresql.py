@@ -20,6 +20,7 @@ from ringstead.control_data.sqlite_file import SqliteFile
 from ringstead.errors import RingsteadError
 from scheduler.database import open_engine, with_snapshots
 from scheduler.errors import SchedulerError
+from scheduler.postgresql import allow_long_work
 from scheduler.records.schema import open_database, sqlite_url
 
 _ROWS_AT_ONCE: Final = 1000
@@ -74,6 +75,7 @@ def _transaction(connect: Callable[[str], Engine], url: str) -> Iterator[Connect
         engine = connect(url)
         try:
             with with_snapshots(engine).begin() as connection:
+                allow_long_work(connection)
                 yield connection
         finally:
             engine.dispose()

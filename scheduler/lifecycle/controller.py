@@ -14,7 +14,7 @@ finds its pool "not seen yet" would only wait.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final, TypeVar
 
@@ -106,22 +106,32 @@ class Controller:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Work until cancelled; started as soon as requests can be taken."""
         database = self.tools.database
-        await database.transact(lambda connection: tasks.give_back_all(connection, self.name))
+        await self._until_answered(lambda: database.transact(lambda c: tasks.give_back_all(c, self.name)))
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             audit = StoreAudit(self.tools)
             nursery.start_soon(audit.run)
-            await self.sync_pools()
+            await self._until_answered(self.sync_pools)
             task_status.started()
             with trio.move_on_after(FIRST_LOOK_S):
-                await self.refresher.look()
-                await self.watcher.look()
+                await self._until_answered(self.refresher.look)
+                await self._until_answered(self.watcher.look)
             await nursery.start(self.executor.run)
             nursery.start_soon(self._keep_looking)
             nursery.start_soon(self._keep_house)
             nursery.start_soon(keep_sweeping, self.tools)
             if self.tools.backups is not None:
                 nursery.start_soon(run_planner, self.tools, lambda: audit.backups_checked)
+
+    async def _until_answered(self, step: Callable[[], Awaitable[object]]) -> None:
+        """Repeat a step of the start while the database fails, as when another controller holds a lock for too long."""
+        while True:
+            try:
+                await step()
+                return
+            except DBAPIError as error:
+                log.warning("the database cannot be used now", reason=str(error.orig))
+            await trio.sleep(self._settings.look_s)
 
     async def _keep_looking(self) -> None:
         while True:

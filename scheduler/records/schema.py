@@ -18,6 +18,7 @@ from sqlalchemy.exc import DBAPIError
 
 from scheduler.database import open_engine
 from scheduler.errors import SchedulerError
+from scheduler.postgresql import allow_long_work
 from scheduler.records.pool_templates import POOL_TEMPLATES
 
 _MIGRATIONS = str(Path(__file__).resolve().parent.parent / "migrations")
@@ -84,6 +85,7 @@ def migrate(connection: Connection) -> None:
     from alembic.config import Config
 
     if connection.dialect.name == "postgresql":
+        allow_long_work(connection)
         connection.execute(text("SELECT pg_advisory_xact_lock(:number)"), {"number": ADVISORY_LOCK})
     config = Config()
     config.set_main_option("script_location", _MIGRATIONS)

@@ -20,6 +20,7 @@ from scheduler.images.library import ImageUnreadable
 from scheduler.lifecycle.operations import Busy, NoPlace
 from scheduler.lifecycle.tools import CAPACITY, QUOTA
 from scheduler.networks.errors import SubnetExhausted
+from scheduler.postgresql import TIMEOUT_SQLSTATES
 from scheduler.records.schema import DatabaseUnusable
 from scheduler.records.secrets import SecretUnreadable
 from scheduler.records.store import AmbiguousName, NoSuchRecord
@@ -80,6 +81,8 @@ def explain(error: Exception) -> ServiceError | None:
         return error
     if isinstance(error, DBAPIError | NoFreeConnection):
         reason = str(getattr(error, "orig", error)).strip().partition("\n")[0]
+        if getattr(getattr(error, "orig", None), "sqlstate", None) in TIMEOUT_SQLSTATES:
+            return ServiceError(ErrorKind.UNAVAILABLE, f"the controller's database timed out ({reason}); try again")
         return ServiceError(ErrorKind.UNAVAILABLE, f"the controller's database does not answer: {reason}")
     if isinstance(error, NoPlace):
         return ServiceError(_LACKS.get(error.lacks, ErrorKind.CONFLICT), str(error))

@@ -1,6 +1,7 @@
 """A real PostgreSQL of Debian's package, in a temporary folder, for as long as a test session.
 
-It listens on a Unix socket alone. Where the tests run as root it belongs to another user, since PostgreSQL refuses root.
+It listens on a Unix socket, and on 127.0.0.1 if it is given a port.
+Where the tests run as root it belongs to another user, since PostgreSQL refuses root.
 """
 
 from __future__ import annotations
@@ -33,17 +34,19 @@ class PostgresServer:
 
     folder: Path
     numbers: Iterator[int] = field(default_factory=itertools.count)
+    port: int = 0
 
     def url(self, database: str) -> str:
         """SQLAlchemy's URL of a database."""
-        return f"postgresql+psycopg://{_USER}@/{database}?host={self.folder}"
+        place = f"127.0.0.1&port={self.port}" if self.port else self.folder
+        return f"postgresql+psycopg://{_USER}@/{database}?host={place}"
 
-    def new_url(self) -> str:
-        """The URL of a new, empty database."""
+    def new_url(self, settings: str = "") -> str:
+        """The URL of a new, empty database. `settings` are clauses of CREATE DATABASE."""
         name = f"test{next(self.numbers)}"
         engine = create_engine(self.url("postgres"), isolation_level="AUTOCOMMIT", poolclass=NullPool)
         with engine.connect() as connection:
-            connection.execute(text(f"CREATE DATABASE {name} TEMPLATE template0"))
+            connection.execute(text(f"CREATE DATABASE {name} TEMPLATE template0 {settings}"))
         return self.url(name)
 
     def answers(self) -> bool:
@@ -66,13 +69,14 @@ def find_binaries() -> Path | None:
 
 
 @contextmanager
-def run_postgresql() -> Iterator[PostgresServer]:
+def run_postgresql(port: int = 0) -> Iterator[PostgresServer]:
     """A server for the duration of the block; skips the test where Debian's package is not installed."""
     binaries = find_binaries()
     if binaries is None:
         pytest.skip("PostgreSQL is not installed: apt-get install postgresql")
     folder = Path(tempfile.mkdtemp(prefix="ringstead-postgresql-"))
     options = {}
+    listening = ["-h", "127.0.0.1", "-p", str(port)] if port else ["-c", "listen_addresses="]
     if os.geteuid() == 0:
         owner = _unprivileged()
         os.chown(folder, owner.pw_uid, owner.pw_gid)
@@ -84,11 +88,11 @@ def run_postgresql() -> Iterator[PostgresServer]:
             check=True, stdout=log, stderr=log, cwd=folder, **options,
         )  # fmt: skip
         process = subprocess.Popen(
-            [binaries / "postgres", "-D", folder / "data", "-k", folder, "-c", "listen_addresses=", "-c", "fsync=off"],
+            [binaries / "postgres", "-D", folder / "data", "-k", folder, *listening, "-c", "fsync=off"],
             stdout=log, stderr=log, cwd=folder, **options,
         )  # fmt: skip
         try:
-            server = PostgresServer(folder)
+            server = PostgresServer(folder, port=port)
             deadline_s = time.monotonic() + START_TIMEOUT_S
             while not server.answers():
                 with suppress(subprocess.TimeoutExpired):
