@@ -24,7 +24,7 @@ from typing import Final, TypeVar
 from sqlalchemy import ColumnElement, Connection, String, cast, exists, or_, select
 
 from scheduler.claims.tables import SPANS
-from scheduler.drivers.hypervisor import PoolInventory
+from scheduler.drivers.hypervisor import PoolInventory, Unreachable
 from scheduler.errors import RequestError
 from scheduler.metadata import METADATA
 from scheduler.records import store
@@ -106,6 +106,8 @@ def pool_templates(connection: Connection, pools: Collection[PoolInventory]) -> 
 def check_pool_template(connection: Connection, name: str, project: str, pools: Collection[PoolInventory]) -> None:
     """NoSuchRecord unless a template of the pools is offered to the project under this name. A uuid never is."""
     template = pool_templates(connection, pools).get(name)
+    if template is None and not pools:
+        raise Unreachable("no pool answers yet, so its templates are not known; try again in a minute")
     if template is None or not template.is_offered_to(project):
         raise store.NoSuchRecord(
             f"there is no template {name[:60]!r} for project {project}; an administrator offers one with"

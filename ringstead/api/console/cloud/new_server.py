@@ -65,6 +65,8 @@ async def _form(visit: Visit) -> Form:
     }
     volumes = await things.volume_choices(visit)
     templates = {one.name: one.name for one in await visit.ask(ListTemplates("" if visit.admin else visit.project))}
+    if visit.admin and not templates:  # no pool has answered yet, and the server would wait for one
+        templates = {_BLANK: _BLANK}
     blank = _BLANK if _BLANK in templates and not images else ""
     fields = [
         things.new_id_field(),
