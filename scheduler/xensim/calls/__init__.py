@@ -19,6 +19,7 @@ from scheduler.xensim.calls import (
     vm_power,
     vm_settings,
     vm_snapshot,
+    vtpm,
 )
 
 __all__ = [
@@ -38,4 +39,5 @@ __all__ = [
     "vm_power",
     "vm_settings",
     "vm_snapshot",
+    "vtpm",
 ]

@@ -11,12 +11,15 @@ import base64
 from typing import Any, Final
 
 from scheduler.xensim.model import storage
+from scheduler.xensim.model.allowed import attached
 from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.failure import Failure
+from scheduler.xensim.model.jobs import Steps
 from scheduler.xensim.model.messages import message
 from scheduler.xensim.model.pool import Call
 
 BLOCK_BYTES: Final = 64 << 10
+DATA_DESTROY_WAIT_S: Final = 4
 _PERIOD: Final = "xensim-cbt-period"
 
 
@@ -57,8 +60,12 @@ def list_changed_blocks(call: Call, older: Row, newer: Row) -> str:
 
 
 @message("VDI.data_destroy(self: VDI ref) -> void")
-def data_destroy(call: Call, vdi: Row) -> None:
-    """Free a snapshot's space, and keep what `list_changed_blocks` needs."""
+def data_destroy(call: Call, vdi: Row) -> Steps:
+    """Free a snapshot's space, and keep what `list_changed_blocks` needs. It waits briefly for a disk that is plugged."""
+    for _ in range(DATA_DESTROY_WAIT_S):
+        if attached(call.pool, vdi):
+            yield from call.spend(1.0)
+    call.database.get("VDI", vdi.ref)  # it may have been destroyed meanwhile
     with call.doing(vdi, "data_destroy"):
         storage.adjust(call.pool, call.database.get("SR", vdi["SR"]), 0, -vdi["physical_utilisation"])
         call.database.set(vdi, type="cbt_metadata", physical_utilisation=0)

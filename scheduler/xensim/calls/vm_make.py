@@ -10,7 +10,7 @@ from xml.etree.ElementTree import ParseError
 from defusedxml import DefusedXmlException
 from defusedxml.ElementTree import fromstring
 
-from scheduler.xensim.model import guest, memory, storage
+from scheduler.xensim.model import firmware, guest, memory, storage
 from scheduler.xensim.model.allowed import is_null
 from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.failure import Failure
@@ -110,8 +110,8 @@ def remove_vm(pool: Pool, vm: Row) -> None:
     guest.drop_suspend_image(pool, vm)
     for device in [*database.all("VBD", vm["VBDs"]), *database.all("VIF", vm["VIFs"])]:
         database.remove(device)
-    for console in database.all("console", vm["consoles"]):
-        database.remove(console)
+    for part in [*database.all("console", vm["consoles"]), *database.all("VTPM", vm["VTPMs"])]:
+        database.remove(part)
     guest.forget_guest(pool, vm)
     metrics = database.find("VM_metrics", vm["metrics"])
     if metrics is not None:
@@ -149,6 +149,7 @@ def copy_record(call: Call, vm: Row, name: str, undo: Undo, **different: Any) ->
         values["other_config"] = kept
     copied = new_vm(call.pool, {**values, "name_label": name, **different})
     undo.add(lambda: remove_vm(call.pool, copied))
+    firmware.copy_tpms(call.pool, vm, call.pool, copied)
     return copied
 
 
@@ -225,6 +226,8 @@ def duplicate(
             **{name: vdi[name] for name in ("sharable", "read_only", "on_boot", "xenstore_data")},
             **different,
         }
+        if operation == "copy":
+            values |= storage.special_uuid(pool, target_sr, values)
         made = storage.make_vdi(pool, target_sr, int(vdi["virtual_size"]), used_bytes=used, **values)
         undo.add(lambda: storage.drop_vdi(pool, made))
         seconds = pool.latencies.snapshot_s

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from scheduler.xensim.calls.session import open_session
 from scheduler.xensim.calls.vm_make import copy_vbd, copy_vif, new_vm, remove_vm
-from scheduler.xensim.model import guest, memory, storage
+from scheduler.xensim.model import firmware, guest, memory, storage
 from scheduler.xensim.model.allowed import refusal
 from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.failure import Failure
@@ -151,7 +151,7 @@ def one_of_few(pool: Pool) -> Iterator[None]:
 
 
 _OWN_TO_A_POOL = words(
-    "allowed_operations current_operations VBDs VIFs consoles resident_on scheduled_to_be_resident_on "
+    "allowed_operations current_operations VBDs VIFs VTPMs consoles resident_on scheduled_to_be_resident_on "
     "domid metrics guest_metrics suspend_VDI suspend_SR snapshots affinity power_state groups children "
     "parent snapshot_of appliance"
 )
@@ -252,6 +252,7 @@ def _settle(call: Call, member: Row, twin: Row, plan: Plan, copies: Mapping[str,
             target.database.set(copied, empty=True)
     for vif in pool.database.all("VIF", member["VIFs"]):
         copy_vif(target, vif, twin, keep_mac=True, network_ref=plan.networks[vif.ref])
+    firmware.copy_tpms(pool, member, target, twin)
     image = copies.get(member["suspend_VDI"])
     if image is not None:
         target.database.set(twin, suspend_VDI=image.ref, power_state="Suspended")

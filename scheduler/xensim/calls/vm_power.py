@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from typing import Final
 
-from scheduler.xensim.model import guest, memory, storage
+from scheduler.xensim.model import firmware, guest, memory, storage
 from scheduler.xensim.model.allowed import PREEMPTED, attached, is_null
 from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.drivers import is_hvm
@@ -59,6 +59,7 @@ def boot_on(call: Call, vm: Row, host: Row, operation: str, *, paused: bool) -> 
     """Build a domain for a VM that is not running, in the time that takes."""
     pool = call.pool
     pool.reach(host)
+    firmware.provide_tpm(pool, vm)
     with contextlib.ExitStack() as held:
         held.enter_context(call.marking(host, operation))
         held.enter_context(memory.reserving(pool, vm, host))

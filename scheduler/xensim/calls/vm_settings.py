@@ -7,7 +7,7 @@ from typing import Any
 
 from scheduler.xensim.calls.vm_make import check_memory, check_vcpus
 from scheduler.xensim.model import guest, memory
-from scheduler.xensim.model.allowed import refusal
+from scheduler.xensim.model.allowed import bad_power_state, refusal
 from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.failure import Failure
 from scheduler.xensim.model.messages import message
@@ -50,7 +50,6 @@ for _field, _words, _asynchronous in (
     ("actions_after_crash", "enum on_crash_behaviour", True),
     ("bios_strings", "(string -> string) map", True),
     ("blocked_operations", "(enum vm_operations -> string) map", True),
-    ("has_vendor_device", "bool", True),
     ("order", "int", True),
     ("start_delay", "int", True),
     ("shutdown_delay", "int", True),
@@ -63,6 +62,22 @@ for _field, _words, _asynchronous in (
     ("blocked_operations", "enum vm_operations", True),
 ):
     _map_entries(_field, _words, asynchronous=_asynchronous)
+
+
+@message("VM.set_has_vendor_device(self: VM ref, value: bool) -> void")
+def set_has_vendor_device(call: Call, vm: Row, value: bool) -> None:
+    """Whether a halted VM has the PCI device by which Windows Update offers PV drivers."""
+    if vm["power_state"] != "Halted":
+        raise bad_power_state(vm, "Halted")
+    call.database.set(vm, has_vendor_device=value)
+
+
+@message("VM.set_xenstore_data(self: VM ref, value: (string -> string) map) -> void", asynchronous=False)
+def set_xenstore_data(call: Call, vm: Row, value: Mapping[str, str]) -> None:
+    """Replace `vm-data`. A running guest can only read it until its next start or move (xenopsd, `set_xsdata`)."""
+    call.database.set(vm, xenstore_data=value)
+    if vm["power_state"] in ("Running", "Paused"):
+        call.pool.read_only_data.add(vm.ref)
 
 
 @message("VM.set_groups(self: VM ref, value: VM_group ref set) -> void")

@@ -114,6 +114,10 @@ def _copy_of_memory(call: Call, snapshot: Row, undo: Undo) -> Generator[Work, No
 
 def _replace_devices(call: Call, vm: Row, replacement: Row) -> None:
     database = call.database
+    for tpm in database.all("VTPM", vm["VTPMs"]):
+        database.remove(tpm)
+    for tpm in database.all("VTPM", replacement["VTPMs"]):
+        database.set(tpm, VM=vm.ref)
     for vbd in database.all("VBD", vm["VBDs"]):
         vdi = database.find("VDI", vbd["VDI"])
         if vdi is not None and vbd["type"] == "Disk":

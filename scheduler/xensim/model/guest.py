@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from scheduler.xensim.model import memory, storage, traffic
+from scheduler.xensim.model import firmware, memory, storage, traffic
 from scheduler.xensim.model.allowed import GUEST
 from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.drivers import is_hvm
@@ -44,6 +44,7 @@ def build(pool: Pool, vm: Row, host: Row, *, paused: bool) -> None:
         database.set(vif, currently_attached=True)
     if vm.ref in pool.screens:
         pool.screens.pop(vm.ref).hang_up()
+    pool.read_only_data.discard(vm.ref)
     _console(pool, vm, host)
     database.set(
         vm,
@@ -56,6 +57,7 @@ def build(pool: Pool, vm: Row, host: Row, *, paused: bool) -> None:
     )
     metrics = database.find("VM_metrics", vm["metrics"])
     if metrics is not None:
+        firmware.choose_boot_disk(pool, vm, metrics)
         hvm = is_hvm(vm)
         database.set(
             metrics,
@@ -112,6 +114,19 @@ def _report(pool: Pool, vm: Row) -> None:
     pool.database.set(vm, guest_metrics=metrics.ref)
 
 
+def write_xenstore(pool: Pool, vm: Row, path: str, value: str) -> bool:
+    """Do what `xenstore-write` does in a booted guest; whether that is allowed. Only two folders are simulated."""
+    folder, _, key = path.partition("/")
+    metrics = pool.database.find("VM_guest_metrics", vm["guest_metrics"])
+    if metrics is not None and folder == "control" and "/" not in key:
+        pool.database.set(metrics, other={**metrics["other"], key: value})
+    elif metrics is not None and folder == "vm-data" and vm.ref not in pool.read_only_data:
+        pool.database.set(vm, xenstore_data={**vm["xenstore_data"], path: value})
+    else:
+        return False
+    return True
+
+
 def forget_guest(pool: Pool, vm: Row) -> None:
     """The guest's agent is gone: at a shutdown, at the start of a reboot."""
     metrics = pool.database.find("VM_guest_metrics", vm["guest_metrics"])
@@ -146,6 +161,7 @@ def halt(pool: Pool, vm: Row, state: str = "Halted") -> None:
 
 def _leave(pool: Pool, vm: Row, host: Row | None) -> None:
     """A VM goes from its host: those who look at its console are cut off, and the switch forgets its ports."""
+    pool.read_only_data.discard(vm.ref)
     if vm.ref in pool.screens:
         pool.screens[vm.ref].hang_up()
     if host is not None:

@@ -87,6 +87,8 @@ class Pool:
         """By session, what it hears of by `event.next`, and the generation up to which it was told."""
         self.flows: Flows = {}
         """By host, the rules of traffic that its switch was told."""
+        self.read_only_data: set[str] = set()
+        """VMs whose guests cannot write below `vm-data` in XenStore."""
         self.screens: dict[str, Screen] = {}
         """By VM, what its console shows; made when somebody looks."""
         self.nbd_servers: dict[str, Callable[[], dict[str, object]]] = {}

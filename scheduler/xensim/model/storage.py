@@ -7,6 +7,8 @@ a thin one promises more than it has, and refuses when it is physically full. `v
 
 from __future__ import annotations
 
+import uuid
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from scheduler.xensim.model.database import Row
@@ -23,6 +25,7 @@ SIZE_MAX_BYTES: Final = 2040 << 30
 """What a VHD can hold."""
 CHAIN_MAX: Final = 30
 """Disks in the longest chain (SM, `vhdutil.py`, `MAX_CHAIN_SIZE`)."""
+_METADATA_NAMESPACE: Final = uuid.UUID("e93e0639-2bdb-4a59-8b46-352b3f408c19")
 _COPY_PAUSE: Final = Work(0.0005)
 _COPY_SLICE_BYTES: Final = 32 << 20
 
@@ -87,6 +90,19 @@ def make_vdi(pool: Pool, sr: Row, size_bytes: int, *, used_bytes: int = 0, **val
     pool.disks.create(key_of(vdi), size_bytes)
     adjust(pool, sr, size_bytes, int(vdi["physical_utilisation"]))
     return vdi
+
+
+def special_uuid(pool: Pool, sr: Row, values: Mapping[str, Any]) -> dict[str, str]:
+    """The field `uuid` for a VDI that `VDI.create` or `VDI.copy` makes, if its name decides it.
+
+    `xe-backup-metadata` mounts the disk with this UUID in the control domain (`xapi_vdi.ml`, `create`).
+    """
+    if (values.get("type"), values.get("name_label")) != ("user", "Pool Metadata Backup"):
+        return {}
+    special = str(uuid.uuid5(_METADATA_NAMESPACE, sr.uuid))
+    if any(vdi.uuid == special for vdi in pool.database.rows("VDI")):
+        raise Failure("LOCATION_NOT_UNIQUE", sr.ref, special)
+    return {"uuid": special}
 
 
 def drop_vdi(pool: Pool, vdi: Row) -> None:

@@ -11,6 +11,8 @@ from typing import Any, Final
 import orjson
 
 from scheduler.xensim.layout import BRANDS
+from scheduler.xensim.model import guest
+from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.faults import BadFault
 from scheduler.xensim.model.pool import Account, Pool
 from scheduler.xensim.model.roles import ROLES
@@ -62,6 +64,8 @@ def _route(site: Site, method: str, parts: list[str], wish: dict[str, Any]) -> A
             return {"lost": True}
         case "GET", ["vms", name, "screen"]:
             return _screen(site, name)
+        case "POST", ["vms", name, "xenstore"]:
+            return _write_xenstore(site, name, wish)
         case "POST", ["users"]:
             return _set_user(site, wish)
         case "POST", ["settings"]:
@@ -99,11 +103,23 @@ def describe(site: Site) -> dict[str, Any]:
 
 def _screen(site: Site, name: str) -> dict[str, Any]:
     """What a running VM shows, and what was typed at its console."""
+    pool, vm = _running_vm(site, name)
+    screen = screen_of(pool, vm)
+    return {"vm": vm.uuid, "lines": screen.lines, "typed": screen.typed}
+
+
+def _write_xenstore(site: Site, name: str, wish: dict[str, Any]) -> dict[str, bool]:
+    path, value = wish.get("path"), wish.get("value")
+    if not isinstance(path, str) or not isinstance(value, str):
+        raise Refused(400, '"path" and "value" are needed, as text')
+    return {"written": guest.write_xenstore(*_running_vm(site, name), path, value)}
+
+
+def _running_vm(site: Site, name: str) -> tuple[Pool, Row]:
     for pool in site.pools:
         for vm in pool.database.rows("VM"):
             if name in (vm.uuid, vm["name_label"], vm.ref) and vm["power_state"] == "Running":
-                screen = screen_of(pool, vm)
-                return {"vm": vm.uuid, "lines": screen.lines, "typed": screen.typed}
+                return pool, vm
     raise Refused(404, f"no running VM has the UUID or name {name!r}")
 
 

@@ -139,11 +139,18 @@ def transferring(pool: Pool, host: Row, vdi: Row, task: Row | None, *, write: bo
         mode="RW" if write else "RO",
         currently_attached=True,
     )
+
+    def release() -> None:
+        if pool.database.find("VBD", vbd.ref) is vbd:
+            pool.database.remove(vbd)
+
     try:
         yield
     finally:
-        if pool.database.find("VBD", vbd.ref) is vbd:
-            pool.database.remove(vbd)
+        if write or not pool.latencies.factor:
+            release()
+        else:
+            pool.later(pool.latencies.release_s * pool.latencies.factor, release)
         if pool.database.find("VDI", vdi.ref) is vdi:
             pool.database.set(vdi, current_operations={})
             refresh(pool)
@@ -156,7 +163,7 @@ async def _receive(pool: Pool, vdi: Row, sr: Row, task: Row | None, exchange: Ex
     room = storage.room_bytes(sr) if not storage.is_thick(sr) else None
     with pool.disks.open(storage.key_of(vdi), write=True) as disk:
         sink = _Sink(disk, room)
-        reader = vhd.Reader(sink.write, disk.size_bytes) if kind == "vhd" else None
+        reader = vhd.Reader(sink.write, disk.size_bytes, dynamic_only=True) if kind == "vhd" else None
         position = 0
         try:
             async for data in exchange.body():

@@ -23,6 +23,7 @@ _UNUSED: Final = 0xFFFFFFFF
 _FOOTER: Final = struct.Struct(">8sIIQI4sIIQQHBBII16sB427x")
 _HEADER: Final = struct.Struct(">8sQQIIII16sII512s192s256x")
 _FIXED, _DYNAMIC = 2, 3
+_VERSION: Final = 0x10000
 _CREATOR: Final = b"tap\0"
 """As the tools of real pools write it: readers then take the size itself, not the geometry, which cannot say every size."""
 _NOWHERE: Final = 0xFFFFFFFFFFFFFFFF
@@ -49,7 +50,8 @@ _HEADER_SUM_AT: Final = 36
 class Reader:
     """Writes the disk that an image describes, as the image comes."""
 
-    def __init__(self, write: Write, disk_bytes: int) -> None:
+    def __init__(self, write: Write, disk_bytes: int, *, dynamic_only: bool = False) -> None:
+        self._dynamic_only = dynamic_only
         self._write = write
         self._disk_bytes = disk_bytes
         self._buffer = bytearray()
@@ -58,6 +60,7 @@ class Reader:
         self._steps = self._read()
         self._wanted = next(self._steps)
         self._ended = False
+        self._last_sector = b""
 
     def feed(self, data: bytes) -> None:
         """Take the next bytes. Raises Failure VDI_IO_ERROR."""
@@ -67,6 +70,7 @@ class Reader:
             del self._buffer[: self._wanted]
             self._position += len(part)
             self._advance(part)
+        self._last_sector = (self._last_sector + data[-SECTOR:])[-SECTOR:]
         if self._ended:
             self._position += len(self._buffer)
             self._buffer.clear()
@@ -83,6 +87,8 @@ class Reader:
             self._end_fixed(self._fixed_tail)
         elif not self._ended:
             raise _bad(f"it ends after {self._position + len(self._buffer)} bytes")
+        else:
+            _read_footer(self._last_sector if self._position % SECTOR == 0 else b"")
 
     _fixed_tail: bytes | None = None
 
@@ -121,6 +127,7 @@ class Reader:
         for place, index in blocks:
             yield from self._skip_to(place)
             yield from self._read_block(index * block_bytes, block_bytes, size_bytes)
+        yield SECTOR  # the footer comes after the last block
 
     def _skip_to(self, place: int) -> Steps:
         if place < self._position:
@@ -141,6 +148,8 @@ class Reader:
 
     def _read_fixed(self, first: bytes) -> Steps:
         """All but the footer at the end is the disk; the last piece is always held back."""
+        if self._dynamic_only:
+            raise _bad("it does not begin with the footer of a dynamic image")
         self._fixed_tail = first
         while True:
             part = yield _PIECE_BYTES
@@ -170,7 +179,7 @@ def _read_footer(data: bytes) -> tuple[int, int, int]:
     if len(data) != SECTOR:
         raise _bad("it has no footer")
     fields = _FOOTER.unpack(data)
-    if fields[0] != b"conectix" or fields[14] != _checksum(data, _FOOTER_SUM_AT):
+    if fields[0] != b"conectix" or fields[2] != _VERSION or fields[14] != _checksum(data, _FOOTER_SUM_AT):
         raise _bad("its footer is damaged")
     return fields[13], fields[9], fields[3]
 
@@ -178,7 +187,11 @@ def _read_footer(data: bytes) -> tuple[int, int, int]:
 def _read_header(data: bytes) -> tuple[int, int, int]:
     """(offset of the table, entries, bytes of a block)."""
     fields = _HEADER.unpack(data)
-    if fields[0] != b"cxsparse" or fields[6] != _checksum(data, _HEADER_SUM_AT):
+    if (
+        fields[0] != b"cxsparse"
+        or (fields[1], fields[3]) != (_NOWHERE, _VERSION)
+        or fields[6] != _checksum(data, _HEADER_SUM_AT)
+    ):
         raise _bad("its header is damaged")
     block_bytes = fields[5]
     if block_bytes < 8 * SECTOR or block_bytes > _BLOCK_MAX_BYTES or block_bytes & (block_bytes - 1):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import io
 import random
+import struct
 import tarfile
 import xmlrpc.client
 from typing import Any
@@ -13,12 +14,36 @@ import xxhash
 
 from scheduler.first_boot.drive import config_drive
 from scheduler.first_boot.guest import Guest
+from scheduler.xensim.network.vhd import Plan
 
 MIB = 1 << 20
 DISK = config_drive(Guest("id", "host")).content + bytes(2 * MIB - 70_000) + random.Random(1).randbytes(70_000)
 """Two partitions, a hole, and data up to the last byte."""
 ISO = DISK[MIB : 2 * MIB]
 DATA = b"data".ljust(2 * MIB, b"\0")
+
+
+def vhd() -> bytes:
+    """DATA twice, as a dynamic VHD with its header at 512, its table at 1536 and its blocks from 2048."""
+    return b"".join(Plan(4 * MIB, [(0, 4 * MIB)], "0" * 32).parts(lambda *_: DATA))
+
+
+def unstreamable_vhds() -> dict[str, bytes]:
+    """The disk of `vhd` in files that the format allows and that pools do not read correctly."""
+    good = vhd()
+
+    def with_header(content: bytes, at: int, value: int) -> bytes:
+        header = bytearray(content[512:1536])
+        struct.pack_into(">Q", header, at, value)
+        struct.pack_into(">I", header, 36, 0)
+        struct.pack_into(">I", header, 36, ~sum(header) & 0xFFFFFFFF)
+        return content[:512] + header + content[1536:]
+
+    return {
+        "table behind the blocks": with_header(good[:-512] + good[1536:2048] + good[-512:], 16, len(good) - 512),
+        "unused offset of 32 bits": with_header(good, 8, 0xFFFFFFFF),
+        "shared block": good[:1540] + good[1536:1540] + good[1544:],
+    }
 
 
 def xva(**fields: Any) -> bytes:

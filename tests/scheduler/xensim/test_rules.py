@@ -2,8 +2,16 @@
 
 from __future__ import annotations
 
+import uuid
+
 import pytest
 
+from scheduler.xensim.model import guest
+from scheduler.xensim.model.failure import Failure
+from scheduler.xensim.model.firmware import BOOT_DISK
+from scheduler.xensim.network.transfer import transferring
+from scheduler.xensim.network.vhd import Reader
+from tests.scheduler.images.samples import unstreamable_vhds, vhd
 from tests.scheduler.xensim.test_vm_migrate import local_vm, receive, to_host
 from tests.scheduler.xensim.world import MIB, Client, World
 
@@ -259,3 +267,103 @@ def test_the_overhead_of_a_host_is_without_its_control_domain(client: Client) ->
     total = client.get("host_metrics", client.get("host", host, "metrics"), "memory_total")
     domain = client.get("VM", client.get("host", host, "control_domain"), "memory_dynamic_max")
     assert client("host.compute_free_memory", host) <= total - client.get("host", host, "memory_overhead") - domain
+
+
+def test_rewritten_vm_data_is_read_only_for_the_guest(slow: World) -> None:
+    """Until it starts again or moves; `control` stays writable and shows in the guest's metrics."""
+    client = slow.one
+    vm = started(slow, client)
+    there = next(host for host in client.hosts() if host != client.get("VM", vm, "resident_on"))
+
+    def writes(path: str) -> bool:
+        return guest.write_xenstore(client.pool, client.pool.database.get("VM", vm), path, "1")
+
+    for call in (("VM.hard_reboot", vm), ("VM.pool_migrate", vm, there, {})):
+        client("VM.set_xenstore_data", vm, {"vm-data/a": "0"})
+        assert (writes("vm-data/b"), writes("control/c")) == (False, True)
+        assert client.get("VM_guest_metrics", client.get("VM", vm, "guest_metrics"), "other")["c"] == "1"
+        client(*call)
+        slow.finish()
+        assert writes("vm-data/b")
+        assert client.get("VM", vm, "xenstore_data") == {"vm-data/a": "0", "vm-data/b": "1"}
+
+
+def test_a_vm_with_a_tpm_does_not_start_with_a_bios(slow: World) -> None:
+    """`platform:vtpm` makes one at the start. Snapshots have a copy, and it goes with its VM."""
+    client = slow.one
+    vm = client.vm()
+    client("VM.add_to_platform", vm, "vtpm", "true")
+    client("VM.start", vm, False, False)
+    assert client.failure("VM.set_has_vendor_device", vm, True)[0] == "VM_BAD_POWER_STATE"
+    client("VM.hard_shutdown", vm)
+    assert client.failure("VM.start", vm, False, False)[0] == "NOT_IMPLEMENTED"
+    assert client.failure("VTPM.create", vm, False) == ["VTPM_MAX_AMOUNT_REACHED", "1"]
+    snapshot = client("VM.snapshot", vm, "with a TPM")
+    client("VTPM.destroy", client.get("VM", vm, "VTPMs")[0])
+    client("VM.revert", snapshot)
+    assert [len(client.get("VM", each, "VTPMs")) for each in (vm, snapshot)] == [1, 1]
+    for each in (snapshot, vm):
+        client("VM.destroy", each)
+    assert client("VTPM.get_all") == []
+
+
+@pytest.mark.parametrize("firmware", ["bios", "uefi"])
+def test_uefi_boots_the_installed_system_wherever_it_is(slow: World, firmware: str) -> None:
+    """A BIOS boots the first disk."""
+    client = slow.one
+    vm = client.vm()
+    client("VM.set_HVM_boot_params", vm, {"firmware": firmware})
+    client("VM.start", vm, False, False)
+    client("VM.hard_shutdown", vm)
+    installed, first = client.disk_of(vm), client.vdi(client.shared_sr())
+    client("VBD.set_userdevice", client.get("VM", vm, "VBDs")[0], "1")
+    client.vbd(vm, first, userdevice="0")
+    client("VM.start", vm, False, False)
+    booted = client.get("VM_metrics", client.get("VM", vm, "metrics"), "other_config")[BOOT_DISK]
+    assert booted == client.get("VDI", installed if firmware == "uefi" else first, "uuid")
+
+
+def test_the_metadata_backup_is_known_by_its_name(slow: World) -> None:
+    """A disk that is created or copied under that name gets the UUID that follows from its SR."""
+    client = slow.one
+    srs = client.shared_sr(), client.local_sr(client.hosts()[0])
+    created = client.vdi(srs[0], name_label="Pool Metadata Backup")
+    namespace = uuid.UUID("e93e0639-2bdb-4a59-8b46-352b3f408c19")
+    for sr, vdi in zip(srs, (created, client("VDI.copy", created, srs[1])), strict=True):
+        assert client.get("VDI", vdi, "uuid") == str(uuid.uuid5(namespace, client.get("SR", sr, "uuid")))
+
+
+def test_a_disk_stays_in_use_after_it_was_read(slow: World) -> None:
+    """`VDI.data_destroy` waits 4 seconds and fails, and a later call works."""
+    client = slow.one
+    vdi = client.vdi(client.shared_sr())
+    client("VDI.enable_cbt", vdi)
+    snapshot = client("VDI.snapshot", vdi)
+    with transferring(client.pool, client.pool.master, client.pool.database.get("VDI", snapshot), None, write=False):
+        began = slow.now
+    assert client.failure("VDI.destroy", snapshot) == ["VDI_IN_USE", snapshot, "destroy"]
+    assert client.failure("VDI.data_destroy", snapshot) == ["VDI_IN_USE", snapshot, "data_destroy"]
+    assert slow.now - began == pytest.approx(4.0, abs=0.1)
+    client("VDI.data_destroy", snapshot)
+
+
+def test_unplugged_vbds_do_not_protect_a_disk(slow: World) -> None:
+    """`VDI.destroy` takes the disk out of a halted VM."""
+    client = slow.one
+    vm = client.vm()
+    client("VDI.destroy", client.disk_of(vm))
+    assert not client.get("VM", vm, "VBDs")
+
+
+def test_a_vhd_is_imported_in_one_pass() -> None:
+    """Another order, a fixed image and a missing or damaged last footer are VDI_IO_ERROR."""
+
+    def imported(content: bytes) -> None:
+        reader = Reader(lambda *_: None, 4 * MIB, dynamic_only=True)
+        reader.feed(content)
+        reader.end()
+
+    imported(vhd())
+    for content in (*unstreamable_vhds().values(), bytes(MIB) + vhd()[-512:], vhd()[:-512], vhd()[:-1] + b"x"):
+        with pytest.raises(Failure, match="VDI_IO_ERROR"):
+            imported(content)

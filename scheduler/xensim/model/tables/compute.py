@@ -149,6 +149,16 @@ name_label rw string
 placement new enum placement_policy = "normal"
 uuid ro string
 """,
+    "VTPM": """
+VM new VM ref
+allowed_operations ro enum vtpm_operations set
+backend ro VM ref
+current_operations ro (string -> enum vtpm_operations) map
+is_protected ro bool
+is_unique new bool
+persistence_backend ro enum persistence_backend
+uuid ro string
+""",
     "console": """
 VM ro VM ref
 location ro string

@@ -74,6 +74,8 @@ changing_VCPUs changing_VCPUs_live changing_NVRAM assert_operation_valid data_so
 update_allowed_operations make_into_template import export metadata_export reverting destroy
 create_vtpm sysprep
 """,
+    "persistence_backend": "xapi",
+    "vtpm_operations": "destroy",
     "vm_power_state": "Halted Paused Running Suspended",
     "pool_guest_secureboot_readiness": "ready ready_no_dbx not_ready",
     "vm_secureboot_certificates_state": "ok update_available update_on_boot",
@@ -91,6 +93,7 @@ RELATIONS: Final[tuple[tuple[str, str], ...]] = (
     ("VBD.VDI", "VDI.VBDs"),
     ("VBD.VM", "VM.VBDs"),
     ("VIF.VM", "VM.VIFs"),
+    ("VTPM.VM", "VM.VTPMs"),
     ("VIF.network", "network.VIFs"),
     ("VLAN.tagged_PIF", "PIF.VLAN_slave_of"),
     ("PIF.host", "host.PIFs"),
