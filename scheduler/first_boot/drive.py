@@ -3,8 +3,9 @@
 Problem: an image may enable only one of the two data sources. cloud-init's `ds-identify` finds each by a label,
 `cidata` or `config-2`, and a file system has one label.
 
-Idea: a disk with two partitions, each an ISO 9660 file system with one label and one layout. Both data sources accept a
-labelled partition.
+Idea: a disk with two partitions, each an ISO 9660 file system with one label and its layout. Both data sources accept a
+labelled partition. cloudbase-init, on Windows, ignores labels of ISO partitions: each of its services unpacks the first one
+that it finds (`osconfigdrive/windows.py`). So the first partition has both layouts.
 
 Rejected: both layouts under one label (cloud-init stays disabled in an image that looks for the other); a CD (it does not
 move with its VM); a metadata service (it needs a route from every guest network, and cannot hand out the address that is
@@ -61,7 +62,9 @@ class ConfigDrive:
 def config_drive(guest: Guest) -> ConfigDrive:
     """The drive for a guest."""
     disk = bytearray(DRIVE_BYTES)
-    for index, image in enumerate((_iso("cidata", nocloud_files(guest)), _iso("config-2", openstack_files(guest)))):
+    openstack = openstack_files(guest)
+    latest = {path: data for path, data in openstack.items() if path.startswith("openstack/latest/")}
+    for index, image in enumerate((_iso("cidata", nocloud_files(guest) | latest), _iso("config-2", openstack))):
         assert len(image) <= PARTITION_BYTES, "the limits on keys, metadata and user data keep it smaller"
         start = (index + 1) * PARTITION_BYTES
         disk[start : start + len(image)] = image

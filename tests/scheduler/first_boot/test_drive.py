@@ -97,6 +97,28 @@ def test_cloud_init_renders_static_addresses(tmp_path: Path) -> None:
         assert "10.2.0.1" not in found["interfaces"]
 
 
+def test_cloudbase_init_finds_both_layouts(tmp_path: Path) -> None:
+    """It unpacks the first partition with an ISO signature, whatever its label, and reads its service's files from that."""
+    drive = config_drive(Guest("id", "host", user_data=b"#ps1\n")).content
+    (disk := tmp_path / "drive.raw").write_bytes(drive)
+    starts = [512 * each["start"] for each in json.loads(run("sfdisk", "--json", disk))["partitiontable"]["partitions"]]
+    first = next(drive[at:] for at in starts if drive.startswith(b"CD001", at + 0x8001))
+    run("bsdtar", "-xC", tmp_path, "-f", "-", given=first[: 2048 * int.from_bytes(first[0x8050:0x8052], "little")])
+    assert json.loads((tmp_path / "openstack/latest/meta_data.json").read_text())["hostname"] == "host"
+    assert "local-hostname: host" in (tmp_path / "meta-data").read_text()
+    assert (tmp_path / "openstack/latest/user_data").read_text() == (tmp_path / "user-data").read_text() == "#ps1\n"
+
+
+def test_the_largest_drive_fits() -> None:
+    """With everything at its limit, in characters that YAML or JSON make longer."""
+    for character in 'Ж"':
+        text = character * (254 // len(character.encode()))
+        guest = Guest(
+            "id", "host", (text * 4,) * 64, bytes(64 << 10), metadata={f"{n}{text}": text for n in range(128)}
+        )
+        assert config_drive(guest).size_bytes == 4 << 20
+
+
 async def test_the_drive_goes_with_its_server(tmp_path: Path) -> None:
     """Through a revert and a move to another pool, and away with it; a server that is told nothing has none."""
     async with served_cloud(tmp_path) as cloud:
