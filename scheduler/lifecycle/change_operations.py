@@ -27,6 +27,7 @@ from scheduler.lifecycle.operations import (
     ready_image,
 )
 from scheduler.lifecycle.task_data import ImageData, PowerData, RebuildData, ResizeData, ServerSize, StartData
+from scheduler.networks import router_config
 from scheduler.records import store
 from scheduler.records.networks import RouterRecord
 from scheduler.records.templates import data_images
@@ -158,8 +159,10 @@ def rebuild_server(
     """Give it a new root disk from an image; without a name, from the one that it was made from."""
     server = idle_server(desk, name, project, _ON_OR_OFF)
     check_own_root(server, "a rebuild would erase it; create a new server")
-    if first_boot.user_data and store.find(desk.connection, RouterRecord, server.id) is not None:
-        raise RequestError(f"{server.name} is a router, whose user data installs its agent; leave out --user-data")
+    if store.find(desk.connection, RouterRecord, server.id) is not None:
+        if first_boot.user_data:
+            raise RequestError(f"{server.name} is a router, whose user data installs its agent; leave out --user-data")
+        first_boot = replace(first_boot, user_data=router_config.user_data().encode())  # the agent of this version
     image = _image_for(desk, server, image_name)
     if not image.is_iso and image.disk_bytes > server.disk_bytes:
         raise RequestError(

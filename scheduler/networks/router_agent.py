@@ -23,6 +23,8 @@ from pathlib import Path
 from typing import Any
 
 KEYS = "vm-data/ringstead/"
+STATUS = "control/ringstead-status"
+"""Not below `vm-data`, which is read-only for a running guest once the pool has rewritten it (xenopsd, `set_xsdata`)."""
 ROUND_S = 2.0
 
 
@@ -92,9 +94,10 @@ class Agent:
             status = f"{digest} ok"
         except (Failed, OSError, ValueError, zlib.error) as error:
             status = " ".join([digest, *str(error)[:200].split()])
-        if read("status") != status:
+        if run("xenstore-read", STATUS, check=False) != status:
             sys.stderr.write(f"{status}\n")
-            run("xenstore-write", KEYS + "status", status)
+            run("xenstore-write", STATUS, status)
+            run("xenstore-write", KEYS + "status", status, check=False)  # where controllers of release 0.2 look
 
     def _apply(self, config: Any) -> None:
         links = {link.get("address"): link for link in json.loads(run("ip", "-json", "address"))}

@@ -3,7 +3,7 @@
 Problem: floating addresses change while the router runs, and the controller has no route to it and no login.
 
 Idea: the configuration travels through XenStore (`VM.xenstore_data`), which only the pool and this guest can read, and which
-follows the VM through reboots and moves. `router_agent` applies it and writes back its digest.
+follows the VM through reboots and moves. `router_agent` applies it and reports its digest in the guest's metrics.
 
 Rejected: SSH (needs a management network and a key to guard); a new config drive (each change would be a reboot).
 """

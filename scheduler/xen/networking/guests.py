@@ -16,6 +16,9 @@ from scheduler.xen.pool.tags import Record
 
 DATA_PREFIX: Final = "vm-data/ringstead/"
 """A pool passes on only keys below `vm-data` (xenopsd, `allowed_xsdata_prefixes`)."""
+REPORT_PREFIX: Final = "ringstead-"
+"""Of the keys that a guest writes below `control`. A pool watches these and lists them in `VM_guest_metrics.other`
+(`xapi_guest_agent.ml`). They take precedence over `vm-data`, where agents of release 0.2 report."""
 
 
 def guest_facts(picture: Picture, vm: Record, filter_problem: str) -> GuestFacts:
@@ -39,9 +42,13 @@ def guest_facts(picture: Picture, vm: Record, filter_problem: str) -> GuestFacts
         system=_printable(mapping(metrics, "os_version").get("name", "").partition("|")[0], 100),
         started_s=_started_s(picture.record("VM_metrics", text(vm, "metrics")) or {}) if runs else 0.0,
         data={
-            key.removeprefix(DATA_PREFIX): _printable(value, 2048)
-            for key, value in mapping(vm, "xenstore_data").items()
-            if key.startswith(DATA_PREFIX)
+            key.removeprefix(prefix): _printable(value, 2048)
+            for prefix, values in (
+                (DATA_PREFIX, mapping(vm, "xenstore_data")),
+                (REPORT_PREFIX, mapping(metrics, "other")),
+            )
+            for key, value in values.items()
+            if key.startswith(prefix)
         },
         filter_problem=filter_problem,
     )

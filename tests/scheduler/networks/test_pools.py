@@ -10,16 +10,18 @@ import pytest
 import trio
 
 from scheduler.drivers.hypervisor import PowerAction
+from scheduler.lifecycle.networking import keeper
 from scheduler.lifecycle.networking.security_groups import NewRule
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.lifecycle.operations import NewServer
+from scheduler.networks import router_agent, router_config
 from scheduler.networks.ports import NewCard
 from scheduler.records.networks import Direction, Protection
-from scheduler.service import hosts, networks, routers, servers
+from scheduler.service import changes, hosts, networks, routers, servers
 from scheduler.service import security_groups as groups
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.xensim.dispatch import serve
-from scheduler.xensim.model import traffic
+from scheduler.xensim.model import guest, traffic
 from scheduler.xensim.model.database import Row
 from scheduler.xensim.model.packets import Packet, passes
 from scheduler.xensim.model.pool import Pool
@@ -286,3 +288,30 @@ async def test_a_router_gets_its_cards_and_configuration(cloud: ServedCloud) -> 
     await cloud.do(routers.DeleteRouter("edge", "demo"))
     await cloud.ask(routers.DeleteFloatingIp(address, "demo"))
     assert [each.used_count for each in await cloud.ask(networks.ListSubnets())] == [0, 0]
+
+
+async def test_a_router_confirms_a_change_while_it_runs(cloud: ServedCloud, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its agent cannot write below `vm-data` then. A rebuild replaces an earlier agent, which could only report there."""
+    await vlan(cloud, "public", 9, external=True)
+    await vlan(cloud, "lan", 1)
+    with monkeypatch.context() as patch:
+        patch.setattr(router_config, "user_data", lambda: "#!/bin/sh\nold-agent\n")
+        await cloud.do(routers.CreateRouter("edge", "demo", "public", "small", "debian"))
+    await cloud.do(changes.RebuildServer("edge", "demo"))
+    assert router_agent.STATUS.encode() in cloud.disk("edge config drive")
+    await cloud.do(routers.AddRouterSubnet("edge", "demo", "lan"))
+    pool, vm, _ = find(cloud, "edge")
+    await until(lambda: vm.ref in pool.read_only_data)
+
+    def run(program: str, path: str, value: str = "", *, check: bool = True) -> str:
+        if program == "xenstore-write" and not guest.write_xenstore(pool, vm, path, value) and check:
+            raise router_agent.Failed("could not write path")
+        return str(vm["xenstore_data"].get(path, ""))
+
+    monkeypatch.setattr(router_agent, "run", run)
+    monkeypatch.setattr(router_agent.Agent, "_apply", lambda *_: None)
+    await keeper.apply_for(cloud.controller.tools, [(await cloud.server("edge")).record.id])
+    assert "not confirmed" in (await cloud.ask(routers.ListRouters()))[0].problem
+    router_agent.Agent().round()
+    await cloud.controller.refresher.look(fresh=True)
+    assert (await cloud.ask(routers.ListRouters()))[0].problem == ""

@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest
 
 from scheduler.lifecycle.networking.routers import FLOATING_MAX
-from scheduler.networks import router_config
+from scheduler.networks import router_agent, router_config
 from scheduler.networks.router_config import Leg, RouterPlan
 from tests.support import namespaces
 
@@ -70,11 +70,12 @@ class Lab:
         """One round of the agent; the problem that the controller sees afterwards."""
         keys = self.folder / "vm-data" / "ringstead"
         keys.mkdir(parents=True, exist_ok=True)
+        (status := self.folder / router_agent.STATUS).parent.mkdir(exist_ok=True)
         for key, value in {**router_config.guest_data(plan), **damage}.items():
             (keys / key).write_text(value)
         command = ["ip", "netns", "exec", f"{self.prefix}router", sys.executable, "-IS", "agent", "--once"]
         subprocess.run(command, cwd=self.folder, env={"PATH": f"{self.folder}:{os.environ['PATH']}"}, check=True)
-        return router_config.problem(plan, {"status": (keys / "status").read_text()})
+        return router_config.problem(plan, {"status": status.read_text()})
 
     def _socket(self, machine: str) -> socket.socket:
         with ThreadPoolExecutor(1, initializer=namespaces._enter, initargs=(self.prefix + machine,)) as thread:
