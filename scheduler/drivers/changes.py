@@ -18,8 +18,8 @@ class ChangeVerbs(Protocol):
         """Set its memory and vCPUs. If it has them already, it may be running."""
         ...
 
-    async def check_hardware(self, hardware: Hardware) -> None:
-        """Raises NextHost if the pool cannot provide it."""
+    async def check_hardware(self, hardware: Hardware, server_id: str = "") -> None:
+        """Raises NextHost if the pool cannot provide it, Refused if that server would not start with it."""
         ...
 
     async def set_hardware(self, server_id: str, hardware: Hardware) -> None:
@@ -42,8 +42,13 @@ class ChangeVerbs(Protocol):
         """Delete an own disk, and give its id to one from `make_disk`."""
         ...
 
-    async def boot_from(self, server_id: str, disk_id: str, *, cd: str = "", cd_first: bool = False) -> None:
-        """Make a disk the server's first; the one that was first stays attached. `cd` is the disk id for its CD drive."""
+    async def boot_from(
+        self, server_id: str, disk_id: str, *, cd: str = "", cd_first: bool = False, rescue: bool = False
+    ) -> None:
+        """Make a disk the server's first; the one that was first stays attached. `cd` is the disk id for its CD drive.
+
+        With `rescue`, the firmware's own boot entries are set aside until the next call without it.
+        """
         ...
 
 

@@ -182,6 +182,8 @@ class DiskFacts:
     """A snapshot, or what several disks share: nothing is written to it any more, so it never takes more than it does."""
     internal: bool = False
     """The pool's own: what snapshots and clones have in common with their disk (`managed` is false). Tools don't show it."""
+    has_data: bool = True
+    """False for a snapshot of which only the change log is left."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,6 +233,8 @@ class VmFacts:
     """MAC and network uuid of each interface, in the guest's order."""
     addresses: tuple[tuple[str, str, str], ...] = field(default=(), compare=False)
     """Network name, MAC and IP address, as a running guest reports them."""
+    memory_overhead_bytes: int = field(default=0, compare=False)
+    """What the hypervisor takes for it beyond `memory_bytes`, mostly for page tables; 0 where the pool does not say."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -303,6 +307,8 @@ class Hardware:
     firmware: Firmware = Firmware.DEFAULT
     platform: Mapping[str, str] = field(default_factory=dict, hash=False)
     nvram: Mapping[str, str] | None = field(default=None, repr=False, hash=False)
+    has_vendor_device: bool | None = None
+    """The PCI device by which Windows Update offers PV drivers. Windows that got its drivers so needs it to boot."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -498,7 +504,7 @@ class Hypervisor(Protocol):
         ...
 
     async def delete_disk(self, disk_id: str) -> None:
-        """Raises WrongState while it is attached."""
+        """Raises WrongState while a VM uses it or would at its next start, TryAgain while the pool reads or writes it."""
         ...
 
     async def attach_disk(self, server_id: str, disk_id: str, *, read_only: bool = False) -> AttachedDisk:

@@ -90,9 +90,10 @@ def prepare(path: Path, folder: Path, expected: str = "auto", progress: Progress
             return replace(_dynamic_vhd(target), notes=raw.notes)
         case "vhd":
             vhd = read_vhd(path)
-            if not vhd.fixed:
+            if vhd.streams:
                 return _dynamic_vhd(path)
-            qemu.convert_raw(path, vhd.disk_bytes, target, converting)
+            convert = qemu.convert_raw if vhd.fixed else qemu.convert_vhd
+            convert(path, vhd.disk_bytes, target, converting)
         case _:
             qemu.convert(path, found, target, converting)
     return _dynamic_vhd(target)
@@ -135,7 +136,11 @@ def _template(path: Path, folder: Path, progress: Progress) -> Prepared:
     for number, (raw, disk) in enumerate(zip(vm.disks, disks, strict=True), 1):
         qemu.convert_raw(raw, disk.disk_bytes, disk.path, partial(progress, f"converting disk {number}"))
         raw.unlink()
-    notes = ("the VM's TPM is not imported; servers made from it have none",) if vm.has_tpm else ()
+    notes = (
+        ("each server gets an empty TPM; a disk that the old one unlocked needs its recovery key",)
+        if vm.has_tpm
+        else ()
+    )
     return Prepared("vhd", tuple(disks), vm.firmware, vm.template, notes)
 
 

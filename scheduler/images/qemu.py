@@ -57,6 +57,13 @@ def convert_raw(path: Path, disk_bytes: int, target: Path, progress: Callable[[f
     _write_vhd(_source(path, driver="raw", size=check_disk_bytes(disk_bytes)), target, progress)
 
 
+def convert_vhd(path: Path, disk_bytes: int, target: Path, progress: Callable[[float], None]) -> None:
+    """Write a dynamic VHD anew, in the order in which pools read it. RequestError."""
+    check_disk_bytes(disk_bytes)
+    # For files of most tools, qemu would otherwise compute a smaller size from the geometry.
+    _write_vhd(_source(path, driver="vpc", force_size_calc="current_size"), target, progress)
+
+
 def _check_qcow2(head: bytes) -> None:
     version, backing_at, encryption, features = struct.unpack_from(">4xIQ16xI36xQ", head)
     if backing_at:

@@ -9,7 +9,8 @@ The format is xapi's (`importexport.ml`, `stream_vdi.ml`): a tar with `ova.xml`,
 chunks, each followed by its checksum. A missing number is a chunk of zeros, as long as the first chunk. An empty chunk is a
 keep-alive: it uses a number and stands for no data. The last chunk is always present.
 
-Invariant: no name in the archive is used as a path.
+Invariants: no name in the archive is used as a path. Its names, tags, `other_config` and devices never reach a pool; only
+its disks and what `Template.restricted` allows do.
 """
 
 from __future__ import annotations
@@ -39,10 +40,6 @@ NODES_MAX: Final = 1_000_000
 """Elements and attributes of ova.xml."""
 NVRAM_BYTES_MAX: Final = 256 << 10
 DISKS_MAX: Final = 12
-_HARDWARE: Final = re.compile(
-    r"acpi\w*|apic|nx|pae|hpet|vga|videoram|viridian\w*|device_id|timeoffset|cores-per-socket"
-)
-"""The keys of `platform` that are kept. Others, such as `hvm_serial`, reach into the host."""
 
 Member = tuple[str, bytes]
 
@@ -72,8 +69,10 @@ def unpack_xva(path: Path, folder: Path, progress: Callable[[float], None]) -> E
     platform = mapping(vm, "platform")
     uefi = Firmware.SECURE_BOOT if platform.get("secureboot") == "true" else Firmware.UEFI
     firmware = uefi if mapping(vm, "HVM_boot_params").get("firmware") == "uefi" else Firmware.BIOS
-    hardware = {key: value for key, value in platform.items() if _HARDWARE.fullmatch(key)}
-    return ExportedVm(tuple(files.values()), firmware, Template(hardware, mapping(vm, "NVRAM")), "VTPM" in objects)
+    has_tpm = "VTPM" in objects
+    hardware = {**platform, "vtpm": "true"} if has_tpm else platform
+    template = Template(hardware, mapping(vm, "NVRAM"), has_vendor_device=vm.get("has_vendor_device") is True)
+    return ExportedVm(tuple(files.values()), firmware, template.restricted(), has_tpm)
 
 
 def _members(file: BinaryIO, tell: Callable[[], None]) -> Iterator[Member]:

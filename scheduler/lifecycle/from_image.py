@@ -57,5 +57,6 @@ def hardware(firmware: Firmware, image: ImageRecord | None) -> Hardware:
     """A template's UEFI variables are for its own firmware only: they may lack the keys that secure boot needs."""
     if image is None:
         return Hardware(firmware)
-    template = Template.from_json(image.template)
-    return Hardware(firmware, template.platform, template.nvram if firmware is image.firmware else {})
+    template = Template.from_json(image.template).restricted()  # earlier versions stored more
+    nvram = template.nvram if firmware is image.firmware else {}
+    return Hardware(firmware, template.platform, nvram, template.has_vendor_device if image.template else None)

@@ -36,13 +36,14 @@ from scheduler.drivers.hypervisor import (
     VmFacts,
 )
 from scheduler.errors import RequestError
+from scheduler.lifecycle.requests import memory_claim_mib
 from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO, Host, Sr
 from scheduler.records.types import HostRecord, PoolRecord, SrRecord
 
 MIB: Final = 1 << 20
 UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 VM_OVERHEAD_MIB: Final = 8
-"""What Xen keeps for each VM beside its memory (shadow and tables), rounded up; counted for VMs that are not ours."""
+"""The least that is counted for a VM that is not ours beside its memory."""
 SYSTEM_SR_TYPES: Final = frozenset({"iso", "udev"})
 """SRs of these types hold media, not disks."""
 THIN_SR_TYPES: Final = frozenset({"ext", "nfs", "smb", "file", "linstor", "zfs", "xfs", "cephfs", "btrfs", "gfs2"})
@@ -245,22 +246,43 @@ def topology_devices(link: PoolLink, hosts: Mapping[str, HostRecord], srs: Mappi
     ]
 
 
-def hosts_of(link: PoolLink, records: Mapping[str, HostRecord], vcpu_ratio: float = VCPU_RATIO) -> list[Host]:
-    """The pool's hosts for placement; one without a record is left out until it has one."""
+def _unclaimed_mib(vm: VmFacts) -> int:
+    """What a running VM takes of its host's memory that no claim covers."""
+    memory_mib, overhead_mib = -(-vm.memory_bytes // MIB), -(-vm.memory_overhead_bytes // MIB)
+    if vm.server_id:
+        return max(0, memory_mib + overhead_mib - memory_claim_mib(memory_mib, vm.vcpu_count))
+    return memory_mib + max(VM_OVERHEAD_MIB, overhead_mib)
+
+
+def hosts_of(
+    link: PoolLink,
+    records: Mapping[str, HostRecord],
+    vcpu_ratio: float = VCPU_RATIO,
+    claimed_mib: Mapping[str, int] | None = None,
+) -> list[Host]:
+    """The pool's hosts for placement; one without a record is left out until it has one.
+
+    With `claimed_mib`, the memory that is claimed by host, no host has more room than its pool reports as free, whatever
+    takes the difference.
+    """
     if link.inventory is None:
         return []
     foreign: dict[str, int] = {}
     foreign_vcpus: dict[str, int] = {}
     for vm in link.inventory.vms:
+        if vm.host:
+            foreign[vm.host] = foreign.get(vm.host, 0) + _unclaimed_mib(vm)
         if vm.host and not vm.server_id:
-            foreign[vm.host] = foreign.get(vm.host, 0) + -(-vm.memory_bytes // MIB) + VM_OVERHEAD_MIB
             foreign_vcpus[vm.host] = foreign_vcpus.get(vm.host, 0) + vm.vcpu_count
     found = []
     for facts in link.inventory.hosts:
         record = records.get(facts.uuid)
         if record is None:
             continue
-        overhead = -(-facts.memory_overhead_bytes // MIB)
+        reserved_mib = -(-facts.memory_overhead_bytes // MIB) + foreign.get(facts.uuid, 0)
+        if claimed_mib is not None:
+            taken_mib = facts.memory_total_bytes // MIB - facts.memory_free_bytes // MIB
+            reserved_mib = max(reserved_mib, taken_mib - claimed_mib.get(facts.uuid, 0))
         found.append(
             Host(
                 host_id=facts.uuid,
@@ -269,7 +291,7 @@ def hosts_of(link: PoolLink, records: Mapping[str, HostRecord], vcpu_ratio: floa
                 memory_mib=facts.memory_total_bytes // MIB,
                 pcpus=facts.vcpu_count,
                 name=facts.name,
-                reserved_memory_mib=overhead + foreign.get(facts.uuid, 0),
+                reserved_memory_mib=reserved_mib,
                 vcpu_ratio=record.vcpu_ratio or vcpu_ratio,
                 reserved_vcpus=foreign_vcpus.get(facts.uuid, 0),
                 traits=facts.tags,

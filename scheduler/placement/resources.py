@@ -9,8 +9,8 @@ twice. What servers that are not ours take is part of `Host.reserved_memory_mib`
 `Sr.foreign_bytes`.
 
 Rejected: free memory as the hypervisor gives it (`host.compute_free_memory`) as the figure to place by. It lags behind
-claims whose build has not begun, and two builds would see the same memory. It is a check of the driver's just before a
-start.
+claims whose build has not begun, and two builds would see the same memory. It is only an upper bound of a host's
+room (`scheduler.lifecycle.pools.hosts_of`).
 
 Invariants: sizes are not negative; a host's device is of kind `host`, an SR's of kind `sr`.
 """

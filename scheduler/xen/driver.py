@@ -6,7 +6,7 @@ inventory, hosts, and life and end of the connection.
 
 Capacity: memory is what `host.compute_free_memory` says, since only the pool knows what its guests can be squeezed
 to; it is asked anew when events changed a host or a VM, at most once a second, and always when a fresh inventory is
-wanted. SR sizes come with the events.
+wanted. In between, the last answer is corrected by the VMs that came and went. SR sizes come with the events.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from scheduler.xen.api.settings import PoolSettings
 from scheduler.xen.api.tasks import nothing
 from scheduler.xen.networking.pool import XenNetworking
 from scheduler.xen.pool.context import Context
-from scheduler.xen.pool.facts import host_facts, inventory, text
+from scheduler.xen.pool.facts import host_facts, inventory, promised_bytes, text
 from scheduler.xen.pool.follower import Follower
 from scheduler.xen.pool.picture import Picture
 from scheduler.xen.verbs.adoptions import Adoptions
@@ -91,7 +91,8 @@ class XenPool:
         self.consoles: ConsoleVerbs = Consoles(context, self._servers)
         self.changes: ChangeVerbs = Changes(context, disks, self._attachments, transfers)
         self.task_marks: MarkVerbs = TaskMarks(context)
-        self._free: dict[str, int] = {}
+        self._usable: dict[str, int] = {}
+        """By host: the free memory that it last reported, and what its VMs took at that time."""
         self._free_at = -math.inf
         self._free_of = -1
 
@@ -126,12 +127,13 @@ class XenPool:
         await self._context.sign_moved(picture)
         await self._follower.probe_all(max_age_s=0.0 if fresh else PROBE_AGE_S_MAX)
         await self._ask_memory(picture, fresh)
+        promised = promised_bytes(picture)
         hosts = tuple(
             host_facts(
                 picture,
                 ref,
                 host,
-                free_bytes=self._free.get(ref, 0),
+                free_bytes=max(0, self._usable.get(ref, 0) - promised[ref]),
                 live=self._follower.is_live(ref, host),
             )
             for ref, host in picture.table("host").items()
@@ -144,17 +146,19 @@ class XenPool:
         if not (fresh or stale):
             return
         found: dict[str, int] = {}
+        promised = promised_bytes(picture)
 
         async def ask(ref: str) -> None:
             try:
-                found[ref] = max(0, int(await self._context.call("host.compute_free_memory", ref)))
+                found[ref] = int(await self._context.call("host.compute_free_memory", ref)) + promised[ref]
             except (HypervisorError, ValueError):
-                found[ref] = 0  # a host of which nobody knows has no room
+                return  # a host of which nobody knows has no room, and is asked again
 
         async with trio.open_nursery() as nursery:
             for ref in picture.table("host"):
                 nursery.start_soon(ask, ref)
-        self._free, self._free_of, self._free_at = found, changes, trio.current_time()
+        self._usable, self._free_at = found, trio.current_time()
+        self._free_of = changes if found.keys() >= picture.table("host").keys() else -1
 
     async def set_host_enabled(self, host: str, enabled: bool) -> None:
         """See `Hypervisor.set_host_enabled`."""

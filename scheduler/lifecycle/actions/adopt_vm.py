@@ -6,10 +6,10 @@ let nothing in that no rule names. Other cards stay as they are, and the task sa
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from ipaddress import ip_address, ip_network
-from typing import Any, Final
+from typing import Final
 
 from sqlalchemy import Connection
 
@@ -20,7 +20,7 @@ from scheduler.errors import RequestError, SchedulerError
 from scheduler.first_boot.read_back import read_guest
 from scheduler.first_boot.servers import FirstBoot, first_boot_with, put_first_boot
 from scheduler.lifecycle.actions.servers import forget_server, read_server
-from scheduler.lifecycle.backups.description import config_drive_id, vm_of
+from scheduler.lifecycle.backups.description import config_drive_id, firmware_of, vm_of
 from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.lifecycle.networking import hosts, keeper
 from scheduler.lifecycle.observed.changes import STATES
@@ -31,7 +31,7 @@ from scheduler.networks import ports
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.networks import NetworkRecord, PortRecord, Protection, SubnetRecord
-from scheduler.records.types import Firmware, ServerRecord, SnapshotRecord, TaskData, VolumeRecord
+from scheduler.records.types import ServerRecord, SnapshotRecord, TaskData, VolumeRecord
 
 
 async def tag_vm(job: Job) -> Outcome:
@@ -123,7 +123,7 @@ def _add_port(
 async def adopt_boot_settings(job: Job) -> Outcome:
     """Record its firmware, and what its config drive says if it was ours before: rebuilds, rescues and backups use both."""
     server, _, _ = await read_server(job)
-    firmware = _firmware(await backup_verbs(job.tools.pools.hypervisor(server.pool_id)).boot_settings(server.id))
+    firmware = firmware_of(await backup_verbs(job.tools.pools.hypervisor(server.pool_id)).boot_settings(server.id))
     changes: list[Change] = [lambda c: store.change(c, ServerRecord, server.id, firmware=firmware)]
     if config_drive_id(server) not in job.data(AdoptVmData).own.values():
         return Outcome(changes=changes)
@@ -135,12 +135,6 @@ async def adopt_boot_settings(job: Job) -> Outcome:
         notice = f"its config drive could not be read ({error}); give SSH keys when you rebuild or rescue it"
         return Outcome(data=TaskData(notices=(*job.task.data.notices, notice)), changes=changes)
     return Outcome(changes=[*changes, lambda c: put_first_boot(c, record)])
-
-
-def _firmware(boot: Mapping[str, Any]) -> Firmware:
-    if boot.get("HVM_boot_params", {}).get("firmware") != "uefi":
-        return Firmware.DEFAULT
-    return Firmware.SECURE_BOOT if boot.get("platform", {}).get("secureboot") == "true" else Firmware.UEFI
 
 
 async def _read_first_boot(job: Job, server: ServerRecord) -> FirstBootRecord:

@@ -137,7 +137,7 @@ async def prepare_root(job: Job) -> Outcome:
     """Make the next root disk, and the CD if the image is an ISO."""
     subject, image = await _Subject.of(job), await from_image.read_image(job, job.data(ImageData).image)
     server, sr = subject.server, await subject.sr()
-    await subject.verbs.check_hardware(from_image.hardware(job.data(RebuildData).firmware, image))
+    await subject.verbs.check_hardware(from_image.hardware(job.data(RebuildData).firmware, image), server.id)
     root = from_image.root_disk(job.tools.images, server, image, sr)
     await subject.verbs.make_disk(server.id, replace(root, disk_id=subject.disk(Companion.NEXT_ROOT)), job.progress)
     if cd := from_image.cd(job.tools.images, server, image, sr):
@@ -216,7 +216,7 @@ async def enter_rescue(job: Job) -> Outcome:
     if image.is_iso:
         await subject.verbs.boot_from(server.id, server.disk_id, cd=subject.disk(Companion.ISO), cd_first=True)
     else:
-        await subject.verbs.boot_from(server.id, subject.disk(Companion.RESCUE))
+        await subject.verbs.boot_from(server.id, subject.disk(Companion.RESCUE), rescue=True)
     await subject.write_drive(await subject.guest(pending=True))
     return Outcome(changes=[subject.change(rescue_image=image.name, iso=image.name if image.is_iso else "")])
 

@@ -16,12 +16,13 @@ import trio
 from sqlalchemy import Connection
 
 from scheduler.drivers.capabilities import backup_verbs
-from scheduler.drivers.hypervisor import DiskSpec, Gone, NextSr, PowerAction, Refused
+from scheduler.drivers.changes import can_change, change_verbs
+from scheduler.drivers.hypervisor import DiskSpec, Gone, Hardware, NextSr, PowerAction, Refused
 from scheduler.errors import RequestError
 from scheduler.lifecycle.actions.backups import assert_content, part_of, room_by_sr
 from scheduler.lifecycle.actions.changes import configure_restored
 from scheduler.lifecycle.actions.servers import TURN_POLL_S, read_server, start_again
-from scheduler.lifecycle.backups.description import config_drive_id
+from scheduler.lifecycle.backups.description import config_drive_id, firmware_of
 from scheduler.lifecycle.backups.operations import repository_of, scratch_id
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest, to_new_volume
 from scheduler.lifecycle.operations import TransactionContext
@@ -31,13 +32,17 @@ from scheduler.lifecycle.tools import Job, Outcome
 from scheduler.lifecycle.volume_operations import delete_volume
 from scheduler.records import store
 from scheduler.records.backups import SourceKind
-from scheduler.records.types import ServerRecord, ServerState, VolumeRecord, VolumeState
+from scheduler.records.types import Firmware, ServerRecord, ServerState, VolumeRecord, VolumeState
 
 
 async def fill_disks(job: Job) -> Outcome:
     """A scratch disk with the backup's content beside each disk that is to be replaced, of that disk's size."""
     manifest, pool_id = await read_manifest(job), job.task.data.pool
     present = {disk.disk_id: disk for disk in (await job.tools.pools.look(pool_id, fresh=True)).disks}
+    hypervisor = job.tools.pools.hypervisor(pool_id)
+    with_root = manifest.record.source_kind is SourceKind.SERVER and 0 in job.data(RestoreData).targets.values()
+    if with_root and can_change(hypervisor) and firmware_of(manifest.server["boot"]) is Firmware.DEFAULT:
+        await change_verbs(hypervisor).check_hardware(Hardware(Firmware.BIOS), job.task.subject)
     room, specs = Counter(await room_by_sr(job)), {}
     for disk_id, index in job.data(RestoreData).targets.items():
         disk, old = manifest.record.disks[index], present.get(disk_id)
@@ -50,11 +55,9 @@ async def fill_disks(job: Job) -> Outcome:
         room[old.sr] -= 0 if specs[index].disk_id in present else old.size_bytes
         if room[old.sr] < 0:
             raise NextSr(f"the storage of {old.name} has no room for a second copy; restore to a new server or volume")
-    hypervisor = job.tools.pools.hypervisor(pool_id)
     for position, (index, spec) in enumerate(specs.items()):
         await hypervisor.create_disk(spec, part_of(job.progress, position, len(specs)))
         await assert_content(hypervisor, spec.disk_id, manifest.blocks[index])
-    with_root = manifest.record.source_kind is SourceKind.SERVER and 0 in specs
     if not with_root:
         return Outcome(data=RestoreProgress(boot={}, fields={}))
     return Outcome(

@@ -9,7 +9,7 @@ configures them; but no user data, which has run on these disks already.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from itertools import takewhile
 from typing import Any, Final
@@ -32,7 +32,16 @@ from scheduler.networks.ports import NewCard
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.networks import PortRecord
-from scheduler.records.types import PoolRecord, Restart, ServerOptions, ServerRecord, ServerState, TaskRecord, TaskState
+from scheduler.records.types import (
+    Firmware,
+    PoolRecord,
+    Restart,
+    ServerOptions,
+    ServerRecord,
+    ServerState,
+    TaskRecord,
+    TaskState,
+)
 
 _FIELDS: Final = ("memory_mib", "vcpus", "flavor", "firmware", "start_order", "tags", "metadata")
 
@@ -194,3 +203,10 @@ def _add_port(desk: TransactionContext, server: ServerRecord, card: SavedCard, *
             notice = f"the server has a new address on network {card.network}: {error}"
     ports.add_cards(connection, desk.new_id, server, [NewCard(card.network)], card.groups)
     return notice
+
+
+def firmware_of(boot: Mapping[str, Any]) -> Firmware:
+    """The firmware in `BackupVerbs.boot_settings`; a BIOS is the default."""
+    if boot.get("HVM_boot_params", {}).get("firmware") != "uefi":
+        return Firmware.DEFAULT
+    return Firmware.SECURE_BOOT if boot.get("platform", {}).get("secureboot") == "true" else Firmware.UEFI

@@ -113,7 +113,10 @@ def _prune(desk: TransactionContext) -> None:
 
 
 async def sweep(tools: Tools) -> None:
-    """Remove temporary disks, except those of open tasks and the change log that each disk's next backup starts from."""
+    """Remove temporary disks, except those of open tasks and the change log that each disk's next backup starts from.
+
+    A backup's task gives up on freeing its snapshot's data if the pool keeps the snapshot in use. That is made up for here.
+    """
     seen = [
         (link.hypervisor, link.inventory)
         for link in tools.pools.links.values()
@@ -125,9 +128,15 @@ async def sweep(tools: Tools) -> None:
         return
     working, bases = await tools.database.transact(lambda connection: _needed(connection, tools.now_s()))
     for hypervisor, inventory in seen:
-        for disk_id in _unneeded(inventory, working, bases):
+        verbs, unneeded = backup_verbs(hypervisor), _unneeded(inventory, working, bases)
+        full = [
+            disk.disk_id
+            for disk in inventory.disks
+            if disk.has_data and disk.disk_id in bases and not disk.disk_id.startswith(working)
+        ]
+        for disk_id in dict.fromkeys((*unneeded, *full)):
             try:
-                await backup_verbs(hypervisor).discard(disk_id)
+                await (verbs.discard if disk_id in unneeded else verbs.drop_data)(disk_id)
             except HypervisorError as error:
                 log.warning("a temporary disk could not be removed", disk=disk_id, reason=str(error))
 

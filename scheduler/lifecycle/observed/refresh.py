@@ -34,7 +34,7 @@ from scheduler.lifecycle.pools import (
     srs_of,
     topology_devices,
 )
-from scheduler.placement.claim import HostLimit, SrLimit
+from scheduler.placement.claim import HostLimit, HostUsage, SrLimit, SrUsage
 from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO, Host, Sr
 from scheduler.records import store
 from scheduler.records.aggregates import AggregateRecord, aggregate_tags
@@ -88,12 +88,14 @@ class Refresher:
         host_records, sr_records, types, aggregates = await self.database.transact(
             lambda c: (*_register(c, links), store.all_of(c, VolumeTypeRecord), store.all_of(c, AggregateRecord))
         )
+        usage = await self.database.block(self.claims.usage)
+        claimed_mib = {each.limit.host_id: each.memory_mib for each in usage[0]}
         hosts: list[Host] = []
         srs: list[Sr] = []
         for link in links:
             try:
                 its_hosts, its_srs = (
-                    hosts_of(link, host_records, self.vcpu_ratio),
+                    hosts_of(link, host_records, self.vcpu_ratio, claimed_mib),
                     srs_of(link, sr_records, self.thin_ratio),
                 )
             except (InventoryError, ValueError) as error:  # of that pool alone
@@ -102,7 +104,7 @@ class Refresher:
                 continue
             hosts += [replace(host, tags=host.tags | aggregate_tags(host.host_id, aggregates)) for host in its_hosts]
             srs += [replace(sr, volume_types=offered_types(sr.sr_id, sr.volume_types, types)) for sr in its_srs]
-        await self.database.block(lambda: self._set_limits(hosts, srs, host_records, sr_records))
+        await self.database.block(lambda: self._set_limits(hosts, srs, *usage))
         self.follower.follow(hosts, srs)
         await self._enter_topology(host_records, sr_records)
 
@@ -140,10 +142,9 @@ class Refresher:
                 log.info("a pool answers", pool=link.record.name)
 
     def _set_limits(
-        self, hosts: list[Host], srs: list[Sr], host_records: Mapping[str, object], sr_records: Mapping[str, object]
+        self, hosts: list[Host], srs: list[Sr], host_usage: Iterable[HostUsage], sr_usage: Iterable[SrUsage]
     ) -> None:
         """Limits that have changed are set; what no pool has now is closed."""
-        host_usage, sr_usage = self.claims.usage()
         known_hosts = {usage.limit.host_id: usage.limit for usage in host_usage}
         known_srs = {usage.limit.sr_id: usage.limit for usage in sr_usage}
         host_limits = {h.host_id: HostLimit(h.host_id, h.memory_limit_mib, h.vcpus_limit, h.is_open) for h in hosts}

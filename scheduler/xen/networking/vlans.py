@@ -32,6 +32,9 @@ async def create_vlan(context: Context, network_id: str, name: str, device: str,
                 raise Refused(f"pool {context.name} has VLAN {tag} already, as {other!r}: name it with --pool-network")
             trunks.pop(text(pif, "host"), None)
     if not network:
+        # Ringstead, and xapi when it imports a VM, find networks by name: a namesake would get the other's servers.
+        if any(text(each, "name_label") == name for each in picture.table("network").values()):
+            raise Refused(f"pool {context.name} has a network called {name!r} already; choose another name")
         # `automatic` false: XenCenter does not add the network to new VMs.
         config = {NETWORK_TAG: f"{context.cluster} {network_id}", "automatic": "false"}
         record: dict[str, Value] = {"name_label": name, "name_description": "", "MTU": 1500, "other_config": config}

@@ -8,6 +8,7 @@ should not know is left out here: control domains, templates, SRs that hold no d
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache
 from ipaddress import ip_address
@@ -95,6 +96,16 @@ def vbds_of(picture: Picture, vm: Record) -> Iterator[tuple[str, Record]]:
             yield ref, vbd
 
 
+def is_unplugged(vbd: Record) -> bool:
+    """Whether a VBD is neither plugged nor being plugged. All VBDs of a halted VM are unplugged."""
+    return vbd.get("currently_attached") is False and not vbd.get("current_operations")
+
+
+def is_left_over(picture: Picture, vbd: Record) -> bool:
+    """Whether a VBD is what an interrupted transfer leaves in a control domain. Nothing plugs it again."""
+    return is_unplugged(vbd) and (picture.record("VM", text(vbd, "VM")) or {}).get("is_control_domain") is True
+
+
 def control_domain_bytes(picture: Picture, host: str) -> int:
     """The memory of a host's control domain. `host.memory_overhead` is without it (squeezed, `memory_server.ml`)."""
     domains = (
@@ -106,6 +117,15 @@ def control_domain_bytes(picture: Picture, host: str) -> int:
         (number(vm, "memory_target") or number(vm, "memory_dynamic_max")) + number(vm, "memory_overhead")
         for vm in domains
     )
+
+
+def promised_bytes(picture: Picture) -> Counter[str]:
+    """By host reference, what `host.compute_free_memory` subtracts for the VMs on the host or on their way to it."""
+    promised: Counter[str] = Counter()
+    for vm in picture.table("VM").values():
+        for host in {text(vm, "resident_on"), text(vm, "scheduled_to_be_resident_on")} - {"", NULL}:
+            promised[host] += number(vm, "memory_dynamic_min") + number(vm, "memory_overhead")
+    return promised
 
 
 def host_facts(picture: Picture, ref: str, host: Record, *, free_bytes: int, live: bool) -> HostFacts:
@@ -192,6 +212,7 @@ def disk_facts(picture: Picture, vdi: Record, cluster: str, ref: str = "") -> Di
         used_bytes=number(vdi, "physical_utilisation"),
         frozen=tags.is_snapshot(vdi) or vdi.get("managed") is False,
         internal=vdi.get("managed") is False,
+        has_data=text(vdi, "type") != "cbt_metadata",
     )
 
 
@@ -234,6 +255,7 @@ def vm_facts(picture: Picture, vm: Record, cluster: str, ref: str = "") -> VmFac
         copy_of=claim.server_id,
         unnamed=claim.unnamed,
         addresses=_addresses(picture, vm, vifs) if power in (PowerState.RUNNING, PowerState.PAUSED) else (),
+        memory_overhead_bytes=number(vm, "memory_overhead"),
     )
 
 

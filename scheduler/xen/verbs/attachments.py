@@ -23,7 +23,7 @@ from scheduler.xen.api.errors import DetachRejected, NoAnswer
 from scheduler.xen.api.session import Value
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
-from scheduler.xen.pool.facts import attached_disk, attached_hosts, is_hvm, text
+from scheduler.xen.pool.facts import attached_disk, attached_hosts, is_hvm, is_left_over, text
 from scheduler.xen.pool.picture import Picture
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.guest_tools import once_tools_run
@@ -109,7 +109,12 @@ class Attachments:
     def _assert_free(self, picture: Picture, vm: str, vdi: str, disk_id: str) -> None:
         for vbd in picture.table("VBD").values():
             other = picture.record("VM", text(vbd, "VM"))
-            if text(vbd, "VDI") == vdi and text(vbd, "VM") != vm and other is not None:
+            if (
+                text(vbd, "VDI") == vdi
+                and text(vbd, "VM") != vm
+                and other is not None
+                and not is_left_over(picture, vbd)
+            ):
                 if other.get("is_control_domain") is True:
                     raise TryAgain(
                         f"pool {self._context.name}: disk {disk_id} is being written or read by the pool itself"

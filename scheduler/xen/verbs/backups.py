@@ -29,6 +29,7 @@ from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.attachments import joins
 from scheduler.xen.verbs.building import CORES, socket_cores
 from scheduler.xen.verbs.disks import Disks
+from scheduler.xen.verbs.hardware import own_nvram
 from scheduler.xen.verbs.volumes import Volumes
 
 TRACKED: Final = "ringstead-tracked"
@@ -133,7 +134,7 @@ class Backups:
         if found is None or text(found[1], "type") == "cbt_metadata":
             return
         if found[1].get("cbt_enabled") is True:
-            await self._context.task("VDI.data_destroy", found[0])
+            await self._disks.once_released(found[0], lambda: self._context.task("VDI.data_destroy", found[0]))
         else:
             await self._disks.destroy([found[0]])
 
@@ -181,6 +182,8 @@ class Backups:
     async def boot_settings(self, server_id: str) -> dict[str, Any]:
         """See `BackupVerbs.boot_settings`."""
         _, vm = self._context.vm(await self._context.now(), server_id)
+        if "NVRAM" in vm:
+            vm = {**vm, "NVRAM": own_nvram(mapping(vm, "NVRAM"))}
         return {name: vm[name] for name in _BOOT_FIELDS if vm.get(name, "unspecified") != "unspecified"}
 
     async def set_boot_settings(self, server_id: str, settings: Mapping[str, Any]) -> None:

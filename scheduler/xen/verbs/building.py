@@ -24,6 +24,7 @@ from scheduler.xen.api.tasks import nothing
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import is_template, mapping, number, text, vbds_of, vm_facts
+from scheduler.xen.pool.names import disk_label, vm_label
 from scheduler.xen.pool.picture import Picture
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.attachments import Attachments
@@ -213,7 +214,7 @@ class Building:
             await self._disks.destroy([vdi])
 
     async def _shape(self, vm: str, spec: ServerSpec, host_ref: str) -> None:
-        await self._context.call("VM.set_name_label", vm, spec.name)
+        await self._context.call("VM.set_name_label", vm, vm_label(spec.name))
         await self._context.call("VM.set_affinity", vm, host_ref)
         await set_hardware(self._context, vm, spec.hardware)
         if spec.template or spec.hardware.platform:  # otherwise it was created at its size
@@ -281,7 +282,7 @@ class Building:
         context, root = self._context, spec.root
         await context.sign("VDI", vdi, tags.for_disk(context.cluster, disk_id, spec.server_id))
         if disk_id == root.disk_id:
-            await context.call("VDI.set_name_label", vdi, root.name)
+            await context.call("VDI.set_name_label", vdi, disk_label(root.name))
             if root.size_bytes > int(await context.call("VDI.get_virtual_size", vdi)):
                 await context.task("VDI.resize", vdi, root.size_bytes)
 

@@ -19,7 +19,15 @@ from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.attachments import Attachments, joins
 from scheduler.xen.verbs.building import fit_sockets, set_size
 from scheduler.xen.verbs.disks import Disks
-from scheduler.xen.verbs.hardware import check_hardware, insert_cd, set_hardware
+from scheduler.xen.verbs.hardware import (
+    check_hardware,
+    check_tpm,
+    insert_cd,
+    is_uefi,
+    own_nvram,
+    rescue_nvram,
+    set_hardware,
+)
 from scheduler.xen.verbs.transfer import Transfers
 
 
@@ -52,9 +60,11 @@ class Changes:
         if has != [memory_bytes, vcpu_count, vcpu_count]:
             await set_size(self._context, self._halted(picture, server_id)[0], memory_bytes, vcpu_count)
 
-    async def check_hardware(self, hardware: Hardware) -> None:
+    async def check_hardware(self, hardware: Hardware, server_id: str = "") -> None:
         """See `ChangeVerbs.check_hardware`."""
         await check_hardware(self._context, hardware)
+        if server_id:
+            check_tpm(self._context, self._context.vm(await self._context.now(), server_id)[1], hardware)
 
     async def set_hardware(self, server_id: str, hardware: Hardware) -> None:
         """See `ChangeVerbs.set_hardware`."""
@@ -113,7 +123,9 @@ class Changes:
         await self.remove_disk(server_id, disk_id)
         await context.call("VDI.set_other_config", ref, {**mapping(vdi, "other_config"), tags.DISK: disk_id})
 
-    async def boot_from(self, server_id: str, disk_id: str, *, cd: str = "", cd_first: bool = False) -> None:
+    async def boot_from(
+        self, server_id: str, disk_id: str, *, cd: str = "", cd_first: bool = False, rescue: bool = False
+    ) -> None:
         """See `ChangeVerbs.boot_from`. Firmware boots the disk at position 0; `bootable` matters to PV guests."""
         context = self._context
         self._halted(await context.now(), server_id)
@@ -132,3 +144,6 @@ class Changes:
             await insert_cd(context, ref, context.disk(picture, cd)[0])
         boot = {**mapping(vm, "HVM_boot_params"), "order": "dc" if cd_first else "cdn"}
         await context.call("VM.set_HVM_boot_params", ref, boot)
+        nvram = mapping(vm, "NVRAM")
+        if (wanted := rescue_nvram(nvram) if rescue and is_uefi(vm) else own_nvram(nvram)) != nvram:
+            await context.call("VM.set_NVRAM", ref, wanted)

@@ -9,7 +9,10 @@ makes itself would carry the first one's tags.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Final
+
+import trio
 
 from scheduler.drivers.hypervisor import (
     DiskSpec,
@@ -21,17 +24,23 @@ from scheduler.drivers.hypervisor import (
     TryAgain,
     WrongState,
 )
+from scheduler.images import vhd
 from scheduler.xen.api.errors import NoAnswer
 from scheduler.xen.api.session import Value
 from scheduler.xen.api.tasks import nothing
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
-from scheduler.xen.pool.facts import NULL, number, refs, text
+from scheduler.xen.pool.facts import NULL, is_left_over, number, refs, text
+from scheduler.xen.pool.names import disk_label
 from scheduler.xen.pool.picture import Picture
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.image_cache import ImageCache
 from scheduler.xen.verbs.images import HEAD_BYTES, disk_bytes
 from scheduler.xen.verbs.transfer import Transfers
+
+RELEASE_S_MAX: Final = 15.0
+"""How long to wait for the control domain to release a disk before the caller is told to try again."""
+RELEASE_RETRY_S: Final = 0.5
 
 
 class Disks:
@@ -47,7 +56,13 @@ class Disks:
         if spec.size_bytes < 1 and spec.image is None and not spec.copy_of:
             raise Refused(f"disk {spec.disk_id} has no size")
         if spec.image is not None:
-            needed = disk_bytes(await head_of(spec.image), spec.image.size_bytes, spec.image.format)
+            start = await _start_of(spec.image)
+            needed = disk_bytes(start, spec.image.size_bytes, spec.image.format)
+            # Earlier versions stored every dynamic VHD as it came.
+            if spec.image.format == "vhd" and (fault := vhd.stream_fault(start, spec.image.size_bytes)):
+                raise Refused(
+                    f"pools cannot import the image's VHD: {fault}; create the image again, which converts it"
+                )
             self._assert_holds(spec, needed, "its image")
         elif spec.copy_of:
             _, source = self._context.disk(picture, spec.copy_of)
@@ -113,7 +128,7 @@ class Disks:
     ) -> str:
         """An empty disk; the task that made it is noted in `created`."""
         record: dict[str, Value] = {
-            "name_label": spec.name,
+            "name_label": disk_label(spec.name),
             "name_description": "",
             "SR": sr,
             "virtual_size": size_bytes,
@@ -163,17 +178,35 @@ class Disks:
         except (TryAgain, WrongState):
             # An import or copy that broke off may be ending only now.
             await self._context.quiet("VDI", ref)
-            await self._context.settle("VDI", ref, act, lambda _record: False)
+            await self.once_released(ref, lambda: self._context.settle("VDI", ref, act, lambda _record: False))
+
+    async def once_released(self, ref: str, act: Callable[[], Awaitable[object]]) -> None:
+        """Do what a pool refuses with VDI_IN_USE for some seconds after an export or NBD, while the disk is still in the
+        control domain. Raises TryAgain if that lasts, WrongState if a guest has the disk."""
+        deadline = trio.current_time() + RELEASE_S_MAX
+        while True:
+            try:
+                await act()
+                return
+            except WrongState as error:
+                if error.code != "VDI_IN_USE" or self.is_in_a_vm(await self._context.now(), ref):
+                    raise
+                if trio.current_time() + RELEASE_RETRY_S > deadline:
+                    message = f"pool {self._context.name}: a host is still reading or writing the disk (VDI_IN_USE)"
+                    raise TryAgain(message, error.code) from None
+            await trio.sleep(RELEASE_RETRY_S)
 
     def owned_by(self, picture: Picture, server_id: str) -> list[str]:
         """The VDIs that go with a server: its own, and their snapshots in its snapshots. Never a volume."""
         return [ref for ref, _ in picture.where("VDI", tags.owner_of, self._context.cluster, server_id)]
 
     def attachments(self, picture: Picture, vdi: Record) -> list[tuple[str, Record]]:
-        """The VBDs of a VDI that still belong to a VM that exists."""
+        """The VBDs of a VDI that still belong to a VM that exists, without those that a transfer has left behind."""
         found = ((ref, picture.record("VBD", ref)) for ref in refs(vdi, "VBDs"))
         return [
-            (ref, vbd) for ref, vbd in found if vbd is not None and picture.record("VM", text(vbd, "VM")) is not None
+            (ref, vbd)
+            for ref, vbd in found
+            if vbd is not None and picture.record("VM", text(vbd, "VM")) is not None and not is_left_over(picture, vbd)
         ]
 
     def is_in_a_vm(self, picture: Picture, ref: str) -> bool:
@@ -185,10 +218,15 @@ class Disks:
 
 async def head_of(image: ImageSource) -> bytes:
     """The first bytes of an image."""
-    head = b""
+    return (await _start_of(image))[:HEAD_BYTES]
+
+
+async def _start_of(image: ImageSource) -> bytes:
+    """At least its head, and of a VHD everything up to the end of its table."""
+    start = b""
     async with image.open() as pieces:
         async for piece in pieces:
-            head += piece[:HEAD_BYTES]
-            if len(head) >= HEAD_BYTES:
+            start += piece
+            if len(start) >= max(HEAD_BYTES, vhd.metadata_bytes(start) if image.format == "vhd" else 0):
                 break
-    return head[:HEAD_BYTES]
+    return start

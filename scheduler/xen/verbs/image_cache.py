@@ -26,6 +26,7 @@ from scheduler.xen.api.tasks import plain_result
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import mapping, refs, text
+from scheduler.xen.pool.names import disk_label
 from scheduler.xen.pool.ownership import Owned
 from scheduler.xen.verbs.undo import undoing
 
@@ -56,7 +57,7 @@ class ImageCache:
             try:
                 made.append(source := await self._cached(spec, sr, progress))
                 made.append(ref := await self._clone(source, spec, server_id))
-                await context.call("VDI.set_name_label", ref, spec.name)
+                await context.call("VDI.set_name_label", ref, disk_label(spec.name))
                 if spec.size_bytes > int(await context.call("VDI.get_virtual_size", ref)):
                     await context.task("VDI.resize", ref, spec.size_bytes)
             except NextSr:

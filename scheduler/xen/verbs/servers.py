@@ -18,6 +18,7 @@ from scheduler.xen.api.errors import NoAnswer
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import is_arriving, refs, text, vbds_of, vm_facts
+from scheduler.xen.pool.names import SUFFIX, disk_label, vm_label
 from scheduler.xen.pool.ownership import Owned
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.arrivals import Arrivals
@@ -222,11 +223,12 @@ class Servers:
         """See `Hypervisor.set_name`. Its own disks that were named after it follow."""
         picture = await self._context.now()
         ref, vm = self._context.vm(picture, server_id)
-        named = re.compile(re.escape(text(vm, "name_label")) + r" (root|config drive|CD|rescue|disk \d+)")
+        before = re.escape(text(vm, "name_label").removesuffix(SUFFIX))
+        named = re.compile(rf"{before}(?:{re.escape(SUFFIX)})? (root|config drive|CD|rescue|disk \d+)")
         for vdi in self._disks.owned_by(picture, server_id):
             if found := named.fullmatch(text(picture.record("VDI", vdi), "name_label")):
-                await self._context.call("VDI.set_name_label", vdi, f"{name} {found[1]}")
-        await self._repeatable(lambda: self._context.call("VM.set_name_label", ref, name))
+                await self._context.call("VDI.set_name_label", vdi, disk_label(f"{name} {found[1]}"))
+        await self._repeatable(lambda: self._context.call("VM.set_name_label", ref, vm_label(name)))
 
     async def _repeatable(self, act: Callable[[], Awaitable[object]]) -> None:
         """A call that can be made twice."""

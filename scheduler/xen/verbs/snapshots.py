@@ -16,7 +16,8 @@ from scheduler.drivers.hypervisor import Gone, WrongState
 from scheduler.xen.api.errors import NoAnswer
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
-from scheduler.xen.pool.facts import mapping, text, vbds_of
+from scheduler.xen.pool.facts import is_template, mapping, text, vbds_of
+from scheduler.xen.pool.names import vm_label
 from scheduler.xen.pool.picture import Picture
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.attachments import Attachments
@@ -76,7 +77,10 @@ class Snapshots:
             made = found[0]
         uuid = str(await context.call("VM.get_uuid", made))
         await context.put_tags("VM", made, {tags.SNAPSHOT: snapshot_id, tags.SNAPSHOT_UUID: uuid})
-        await context.call("VM.set_name_label", made, name)
+        templates = {
+            text(each, "name_label") for each in picture.table("VM").values() if is_template(each, context.cluster)
+        }
+        await context.call("VM.set_name_label", made, vm_label(name, templates))
 
     async def revert(self, server_id: str, snapshot_id: str) -> None:
         """See `Hypervisor.revert_server`."""

@@ -6,7 +6,7 @@ written on the *source* before `VDI.snapshot`, inherited with the rest, and then
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 from scheduler.drivers.hypervisor import DiskFacts, DiskSpec, ImageFormat, Progress, Refused, TryAgain, WrongState
@@ -14,7 +14,8 @@ from scheduler.xen.api.errors import NoAnswer
 from scheduler.xen.api.tasks import nothing
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
-from scheduler.xen.pool.facts import disk_facts, number, text
+from scheduler.xen.pool.facts import disk_facts, is_unplugged, number, text
+from scheduler.xen.pool.names import disk_label
 from scheduler.xen.pool.picture import Picture
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.disks import Disks
@@ -93,7 +94,7 @@ class Volumes:
             uuid = str(await context.call("VDI.get_uuid", snapshot))
             marks = tags.for_snapshot(context.cluster, snapshot_id, disk_id, uuid)
             await context.call("VDI.set_other_config", snapshot, marks)
-            await context.call("VDI.set_name_label", snapshot, name)
+            await context.call("VDI.set_name_label", snapshot, disk_label(name))
         await self._announced(await context.now(), snapshot_id)
         return await self._facts(snapshot_id)
 
@@ -130,14 +131,31 @@ class Volumes:
             if disk_id in (tags.disk_of(vdi, context.cluster), tags.pending_snapshot_of(vdi, context.cluster))
         ]
         for _, vdi in found:
-            self._assert_unattached(picture, vdi)
+            self._assert_unattached(picture, vdi, but=self._may_go_with_its_disk)
         await self._disks.destroy(ref for ref, _ in found)
         await self._announced(picture, disk_id)
 
-    def _assert_unattached(self, picture: Picture, vdi: Record) -> None:
+    def _may_go_with_its_disk(self, vdi: Record, vbd: Record, vm: Record) -> bool:
+        """Whether a VBD is no reason to keep a disk.
+
+        A pool destroys any disk whose VBDs are unplugged, also that of a halted VM, so this is the only check. The pool
+        itself refuses while a control domain has the disk plugged. An unplugged volume in a running server of ours is what
+        an interrupted attach or detach leaves. Any other VM gets the disk back at its next start.
+        """
+        cluster = self._context.cluster
+        runs = text(vm, "power_state") == "Running" and not vm.get("current_operations")
+        is_our_volume = (
+            bool(tags.server_of(vm, cluster)) and not tags.owner_of(vdi, cluster) and not vbd.get("bootable")
+        )
+        return vm.get("is_control_domain") is True or (runs and is_our_volume and is_unplugged(vbd))
+
+    def _assert_unattached(
+        self, picture: Picture, vdi: Record, but: Callable[[Record, Record, Record], bool] = lambda *_: False
+    ) -> None:
         for _, vbd in self._disks.attachments(picture, vdi):
-            vm = text(picture.record("VM", text(vbd, "VM")), "name_label")
-            raise WrongState(f"pool {self._context.name}: disk {text(vdi, 'name_label')!r} is in the VM {vm!r}")
+            if not but(vdi, vbd, vm := picture.table("VM")[text(vbd, "VM")]):
+                disk, name = text(vdi, "name_label"), text(vm, "name_label")
+                raise WrongState(f"pool {self._context.name}: disk {disk!r} is in the VM {name!r}; take it out there")
 
     async def remove_by_uuid(self, uuid: str) -> None:
         """See `Hypervisor.remove_disk`."""

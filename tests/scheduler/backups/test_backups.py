@@ -46,6 +46,27 @@ async def test_later_backups_hold_the_changes_and_need_no_earlier_one(site: Site
     assert not any(vdi["is_a_snapshot"] for vdi in site.rows("VDI"))
 
 
+async def test_the_planner_frees_a_snapshot_that_stayed_in_use(site: Site) -> None:
+    """The backup ends well without, and the next one still builds on it."""
+    site.serve_nbd("insecure_nbd")
+    await site.volume("data")
+    site.sim.fault("VDI.data_destroy", error=["OPERATION_NOT_ALLOWED", "in use"], count=1)
+    await site.backup("first", volume="data")
+    assert await site.leftovers() == []
+    assert [vdi["type"] for vdi in site.rows("VDI") if vdi["is_a_snapshot"]] == ["cbt_metadata"]
+    assert (await site.backup("second", volume="data")).read_bytes == 0
+
+
+async def test_no_bios_backup_is_restored_into_a_server_with_a_tpm(site: Site) -> None:
+    """The server would not start again, so its disks stay."""
+    await site.server("web")
+    await site.backup("night", server="web")
+    later = site.write("web", 0)
+    site.sim.pool().database.add("VTPM", VM=site.vm("web").ref)
+    assert "has a TPM" in (await site.attempt(backups.RestoreIntoServer("night", "demo", "web"))).error
+    assert site.read("web") == later
+
+
 async def test_interrupted_tracking_loses_nothing(site: Site) -> None:
     """What was written while another tool had tracking switched off is in the next backup."""
     site.serve_nbd("insecure_nbd")

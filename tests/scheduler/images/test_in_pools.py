@@ -12,6 +12,7 @@ from scheduler.disk_ids import cached_image
 from scheduler.drivers.hypervisor import DiskSpec, PoolInventory
 from scheduler.lifecycle.observed.image_copies import sweep
 from scheduler.lifecycle.operations import NewServer
+from scheduler.records.templates import Template
 from scheduler.records.types import Firmware
 from scheduler.service import changes, images, servers, volumes
 from scheduler.xen.api.tasks import Tasks
@@ -105,3 +106,18 @@ async def test_secure_boot_only_where_it_is_enforced(tmp_path: Path) -> None:
         await cloud.create("b", image="signed", zone="")
         (vm,) = cloud.sim.servers(1)
         assert (vm["HVM_boot_params"]["firmware"], vm["platform"]["secureboot"]) == ("uefi", "true")
+
+
+async def test_a_windows_template_keeps_its_devices(tmp_path: Path) -> None:
+    """A server has the vendor device, and under UEFI a TPM. One that has a TPM is not rebuilt for a BIOS."""
+    async with served_cloud(tmp_path) as cloud:
+        stored = Template({"vtpm": "true"}, {"EFI-variables-backend": "other"}, has_vendor_device=True)
+        await cloud.add_image("windows", IMAGE, firmware=Firmware.UEFI, template=stored)
+        await cloud.create("uefi", image="windows")
+        await cloud.create("bios", image="windows", firmware=Firmware.BIOS)
+        uefi, bios = cloud.sim.servers()
+        assert [(vm["has_vendor_device"], len(vm["VTPMs"])) for vm in (uefi, bios)] == [(True, 1), (True, 0)]
+        assert "EFI-variables-backend" not in uefi["NVRAM"]
+        root = cloud.rows("VDI", "uefi root")
+        assert "has a TPM" in (await cloud.attempt(changes.RebuildServer("uefi", "demo", firmware=Firmware.BIOS))).error
+        assert (cloud.rows("VDI", "uefi root"), uefi["power_state"]) == (root, "Running")

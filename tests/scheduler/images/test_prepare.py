@@ -12,10 +12,11 @@ import pytest
 
 from scheduler.images.formats import BadImage
 from scheduler.images.prepare import Prepared, prepare, zstd
+from scheduler.images.vhd import read_vhd
 from scheduler.records.templates import Template
 from scheduler.records.types import Firmware
 from tests.scheduler.first_boot.test_drive import run
-from tests.scheduler.images.samples import DATA, DISK, ISO, MIB, xva
+from tests.scheduler.images.samples import DATA, DISK, ISO, MIB, unstreamable_vhds, vhd, xva
 
 FORMATS = (
     "qcow2",
@@ -135,6 +136,35 @@ def test_an_xva_becomes_a_template(tmp_path: Path) -> None:
     assert contents(tmp_path, image) == [DISK, DATA]
     assert image.firmware is Firmware.UEFI
     assert image.template == Template({"viridian": "true"}, {"EFI-variables": "Qm9vdA=="})
+
+
+def test_an_xva_sets_only_what_concerns_its_guest(tmp_path: Path) -> None:
+    """The vendor device and the TPM are kept; unknown keys, odd values and the backend of the UEFI variables are not."""
+    run("qemu-img", "--version")
+    platform = {"vtpm": "true", "videoram": "99999999", "viridian_x": "1", "vga": "std,romfile=/x", "device_id": "0002"}
+    nvram = {"EFI-variables": "Qm9vdA==", "EFI-variables-backend": "other"}
+    image = prepared(tmp_path, xva(platform=platform, NVRAM=nvram, has_vendor_device=True))
+    kept = Template({"vtpm": "true", "device_id": "0002"}, {"EFI-variables": "Qm9vdA=="}, has_vendor_device=True)
+    assert image.template == kept
+
+
+def test_a_vhd_that_pools_cannot_stream_is_converted(tmp_path: Path) -> None:
+    """The result holds the same disk and can be streamed; a file that can be streamed stays as it is."""
+    run("qemu-img", "--version")
+    assert prepared(tmp_path, vhd()).disks[0].path.read_bytes() == vhd()
+    for what, content in unstreamable_vhds().items():
+        image = prepared(tmp_path, content)
+        assert read_vhd(image.disks[0].path).streams, what
+        assert contents(tmp_path, image) == [DATA * 2], what
+
+
+@pytest.mark.parametrize("at", [70, 512 + 50, -440])
+def test_a_vhd_with_a_wrong_checksum_is_refused(tmp_path: Path, at: int) -> None:
+    """In the header or in either footer."""
+    damaged = bytearray(vhd())
+    damaged[at] ^= 1
+    with pytest.raises(BadImage, match="damaged"):
+        prepared(tmp_path, bytes(damaged))
 
 
 def test_a_damaged_xva_is_refused(tmp_path: Path) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, SrFacts
@@ -10,6 +12,9 @@ from scheduler.placement.resources import Sr
 from scheduler.records.types import PoolRecord, SrRecord
 from scheduler.testing.hypervisor_memory import MemoryHypervisor
 from scheduler.testing.pool_memory import MemoryPool
+from scheduler.xensim.calls.vm_make import new_vm
+from scheduler.xensim.model import guest, memory
+from tests.scheduler.served import served_cloud
 
 GIB = 1 << 30
 
@@ -38,3 +43,27 @@ def test_snapshots_count_with_what_they_take() -> None:
 def test_thin_storage_is_given_out_more_than_once(kind: str, limit: int) -> None:
     """As often as the ratio says; storage that reserves all bytes at once only once."""
     assert sr_with(kind=kind, ratio=2.5).limit_bytes == limit * GIB
+
+
+async def test_no_host_has_more_room_than_its_pool_reports(tmp_path: Path) -> None:
+    """Beside a large foreign VM, and beside one with our tags that no claim covers; a stopped server keeps its room."""
+    async with served_cloud(tmp_path) as cloud:
+        await cloud.create("web")
+        pool, (web,) = cloud.sim.pool(), cloud.sim.servers()
+        host = pool.database.get("host", web["resident_on"])
+
+        async def withheld_mib() -> int:
+            await cloud.controller.refresher.look(fresh=True)
+            [usage] = [each for each in cloud.controller.tools.claims.usage()[0] if each.limit.host_id == host.uuid]
+            return (memory.free_bytes(pool, host) >> 20) - (usage.limit.memory_mib - usage.memory_mib)
+
+        before = await withheld_mib()
+        foreign = new_vm(pool, {"memory_static_max": 8 * GIB})
+        guest.build(pool, foreign, host, paused=True)
+        assert await withheld_mib() == before > 0
+        tags = {**web["other_config"], "ringstead-server": "forgotten", "ringstead-uuid": foreign.uuid}
+        pool.database.set(foreign, other_config=tags)
+        assert await withheld_mib() == 0
+        guest.halt(pool, foreign)
+        guest.halt(pool, web)
+        assert await withheld_mib() == before + (memory.need_bytes(web) >> 20)

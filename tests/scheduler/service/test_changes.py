@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from scheduler.claims.sums import wrong_sums
+from scheduler.drivers.capabilities import backup_verbs
 from scheduler.first_boot import keys
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle import machine
@@ -23,6 +24,7 @@ from scheduler.service import changes, images, quotas, servers, volumes
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.hosts import DrainZone
 from scheduler.service.service import Request
+from scheduler.xensim.model.firmware import BOOT_DISK
 from tests.scheduler.images.samples import ISO
 from tests.scheduler.served import IMAGE, ServedCloud, served_cloud
 from tests.scheduler.xen.simulated import MIB
@@ -190,6 +192,24 @@ async def test_changes_survive_a_crash(calls: int, cloud: ServedCloud, monkeypat
     await cloud.do(changes.UnrescueServer(*WEB))
     assert (cloud.devices("web"), await size_of(cloud)) == (DEVICES, (512, 3, 16))
     assert cloud.disk("web root").startswith(ALPINE)
+
+
+async def test_a_rescue_under_uefi_boots_the_rescue_disk(cloud: ServedCloud) -> None:
+    """The server's boot entries do not count meanwhile. They are in a backup, and are back afterwards."""
+    await cloud.create("efi", firmware=Firmware.UEFI)
+    (vm,), database = cloud.rows("VM", "efi"), cloud.sim.pool().database
+    nvram = vm["NVRAM"]
+
+    def booted() -> str:
+        uuid = database.get("VM_metrics", vm["metrics"])["other_config"][BOOT_DISK]
+        return str(database.by_uuid("VDI", uuid)["name_label"])
+
+    await cloud.do(changes.RescueServer("efi", "demo", "alpine"))
+    assert booted() == "efi rescue"
+    verbs = backup_verbs(cloud.controller.tools.pools.hypervisor("p1"))
+    assert (await verbs.boot_settings((await cloud.server("efi")).record.id))["NVRAM"] == nvram
+    await cloud.do(changes.UnrescueServer("efi", "demo"))
+    assert (booted(), vm["NVRAM"]) == ("efi root", nvram)
 
 
 async def test_a_drain_leaves_a_rescue_system_its_cd(cloud: ServedCloud) -> None:
