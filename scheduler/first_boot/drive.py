@@ -5,7 +5,7 @@ Problem: an image may enable only one of the two data sources. cloud-init's `ds-
 
 Idea: a disk with two partitions, each an ISO 9660 file system with one label and its layout. Both data sources accept a
 labelled partition. cloudbase-init, on Windows, ignores labels of ISO partitions: each of its services unpacks the first one
-that it finds (`osconfigdrive/windows.py`). So the first partition has both layouts.
+that it finds (`WindowsConfigDriveManager`). So the first partition has both layouts.
 
 Rejected: both layouts under one label (cloud-init stays disabled in an image that looks for the other); a CD (it does not
 move with its VM); a metadata service (it needs a route from every guest network, and cannot hand out the address that is

@@ -15,7 +15,9 @@ ROLES: Final = ("read-only", "vm-operator", "vm-admin", "vm-power-admin", "pool-
 """The weakest first."""
 
 _OF_CLASS: Final = {
-    **dict.fromkeys(("VM", "VM_metrics", "VM_guest_metrics", "VM_group", "console", "VDI", "VBD", "VIF"), "vm-admin"),
+    **dict.fromkeys(
+        ("VM", "VM_metrics", "VM_guest_metrics", "VM_group", "console", "VDI", "VBD", "VIF", "VTPM"), "vm-admin"
+    ),
     **dict.fromkeys(("task", "event"), "read-only"),
     "session": "pool-admin",
 }
