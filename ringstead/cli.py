@@ -7,6 +7,8 @@ machine without a terminal or a proxy in its memory.
 
 from __future__ import annotations
 
+import atexit
+import gc
 import importlib
 import io
 import os
@@ -84,6 +86,8 @@ _LOGGING = frozenset(
     }
 )
 """Commands whose code logs."""
+IMPORTED_OBJECTS_MAX = 300_000
+"""More than a cloud command has made when it sends its request."""
 
 
 class LazyGroup(click.Group):
@@ -253,6 +257,7 @@ def main() -> NoReturn:
     """The entry point of `ringstead`."""
     # numpy would start a thread for each processor, for products of matrices, of which there are none here.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+    _spare_collections(sys.argv[1:])
     if isinstance(sys.stdout, io.TextIOWrapper):
         sys.stdout.reconfigure(errors="backslashreplace")  # a terminal that lacks a character ends no command
     try:
@@ -276,6 +281,14 @@ def main() -> NoReturn:
         _fail(os_error_text(error), 1)
     except Exception as error:
         _fail(f"a defect: {type(error).__name__}: {error}{_keep_details()}", 1)
+
+
+def _spare_collections(arguments: list[str]) -> None:
+    """Cloud commands spend most of their time importing classes, which the garbage collector would only scan in vain."""
+    module, _ = _ELSEWHERE.get(arguments[0] if arguments else "", ("", ""))
+    if module.startswith("ringstead.commands.cloud."):
+        gc.set_threshold(IMPORTED_OBJECTS_MAX)
+        atexit.register(gc.freeze)
 
 
 def ring_main() -> NoReturn:

@@ -19,7 +19,6 @@ from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
-import structlog
 import trio
 
 from ringstead.errors import ClusterDown
@@ -35,11 +34,15 @@ ACCEPT_PAUSE_S: Final = 1.0
 Answer: TypeAlias = dict[str, Any]
 Operation: TypeAlias = Callable[[Mapping[str, Any]], Awaitable[Answer]]
 
-log = structlog.get_logger("ringstead.control")
-
 
 class Refused(Exception):
     """The operator's: what was asked makes no sense, or cannot be done now. The message says why, and what to do."""
+
+
+def _log() -> Any:
+    import structlog  # commands only ask, and would pay 0.1 s for it
+
+    return structlog.get_logger("ringstead.control")
 
 
 def control_path(socket_dir: Path, name: str) -> Path:
@@ -65,7 +68,7 @@ async def serve_control(
                 try:
                     connection, _ = await listener.accept()
                 except OSError as error:  # out of descriptors or memory, which passes
-                    log.warning("accepting control connections pauses", error=str(error))
+                    _log().warning("accepting control connections pauses", error=str(error))
                     await trio.sleep(ACCEPT_PAUSE_S)
                     continue
                 nursery.start_soon(_serve_one, trio.SocketStream(connection), operations, otherwise, limit)
@@ -89,7 +92,7 @@ async def _serve_one(
             with trio.fail_after(REQUEST_TIMEOUT_S):
                 await stream.send_all(json.dumps(answer).encode() + b"\n")
         except (trio.BrokenResourceError, trio.TooSlowError, ValueError) as error:
-            log.debug("control connection broke", error=str(error))
+            _log().debug("control connection broke", error=str(error))
 
 
 async def _answer(line: bytes, operations: Mapping[str, Operation], otherwise: Operation | None) -> Answer:
@@ -107,7 +110,7 @@ async def _answer(line: bytes, operations: Mapping[str, Operation], otherwise: O
     except (KeyError, TypeError, ValueError) as error:
         return {"error": f"bad request: {error!r}"}
     except Exception as error:  # a defect in one operation is no reason for the process to end
-        log.exception("an operation failed unforeseen", operation=request.get("do"))
+        _log().exception("an operation failed unforeseen", operation=request.get("do"))
         return {"error": f"a defect: {type(error).__name__}: {error}"}
 
 

@@ -13,8 +13,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-import yaml
-
 from scheduler.first_boot.guest import Guest, GuestAddress, GuestInterface
 
 OPENSTACK_VERSIONS: Final = ("2018-08-27", "latest")
@@ -23,6 +21,8 @@ OPENSTACK_VERSIONS: Final = ("2018-08-27", "latest")
 
 def nocloud_files(guest: Guest) -> dict[str, bytes]:
     """By path, for a file system labelled `cidata`."""
+    import yaml
+
     meta = {
         "instance-id": guest.instance_id,
         "local-hostname": guest.hostname,

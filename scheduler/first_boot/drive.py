@@ -22,8 +22,6 @@ from dataclasses import dataclass, field
 from pathlib import PurePosixPath
 from typing import Final
 
-from pycdlib.pycdlib import PyCdlib
-
 from scheduler.drivers.hypervisor import ImageFormat
 from scheduler.first_boot.documents import nocloud_files, openstack_files
 from scheduler.first_boot.guest import Guest
@@ -76,6 +74,8 @@ def config_drive(guest: Guest) -> ConfigDrive:
 
 def _iso(label: str, files: Mapping[str, bytes]) -> bytes:
     """With Rock Ridge names for Unix and Joliet names for Windows."""
+    from pycdlib.pycdlib import PyCdlib
+
     iso = PyCdlib()
     iso.new(interchange_level=3, vol_ident=label, joliet=3, rock_ridge="1.09")
     paths = {PurePosixPath("/", name): data for name, data in files.items()}

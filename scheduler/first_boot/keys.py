@@ -15,11 +15,6 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-from cryptography.exceptions import UnsupportedAlgorithm
-from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from cryptography.hazmat.primitives.asymmetric.rsa import generate_private_key
-
 from scheduler.errors import RequestError
 
 KEYS_MAX: Final = 64
@@ -66,6 +61,10 @@ def public_keys(text: str) -> tuple[PublicKey, ...]:
 
 def generate(comment: str, *, rsa: bool = False) -> tuple[PublicKey, str]:
     """A new Ed25519 or RSA key: its public half, and its private half as a file for `ssh -i`. RSA can take a second."""
+    from cryptography.hazmat.primitives import serialization
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+    from cryptography.hazmat.primitives.asymmetric.rsa import generate_private_key
+
     key = generate_private_key(65537, 3072) if rsa else Ed25519PrivateKey.generate()
     form = serialization.PrivateFormat.TraditionalOpenSSL if rsa else serialization.PrivateFormat.OpenSSH
     public = key.public_key().public_bytes(serialization.Encoding.OpenSSH, serialization.PublicFormat.OpenSSH)
@@ -74,6 +73,9 @@ def generate(comment: str, *, rsa: bool = False) -> tuple[PublicKey, str]:
 
 
 def _from_line(line: str, where: str) -> PublicKey:
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives import serialization
+
     words = line.split()
     if len(words) < 2 or words[0] not in KEY_TYPES:
         raise RequestError(

@@ -18,7 +18,6 @@ from scheduler.errors import RequestError
 from scheduler.first_boot.drive import DRIVE_BYTES, config_drive
 from scheduler.first_boot.guest import Guest, GuestInterface, check_hostname, hostname_for
 from scheduler.first_boot.keys import KEYS_MAX, TEXT_BYTES_MAX, public_keys
-from scheduler.first_boot.user_data import check_user_data
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord, KeyPairRecord
 from scheduler.records.types import ServerRecord
@@ -53,6 +52,8 @@ def record_first_boot(connection: Connection, server: ServerRecord, wanted: Firs
 
 def first_boot_with(connection: Connection, server: ServerRecord, wanted: FirstBoot) -> FirstBootRecord:
     """The server's record, changed where `wanted` says something. RequestError, NoSuchRecord."""
+    from scheduler.first_boot.user_data import check_user_data
+
     record = first_boot_of(connection, server)
     if wanted.hostname:
         record = replace(record, hostname=check_hostname(wanted.hostname))

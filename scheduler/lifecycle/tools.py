@@ -10,13 +10,11 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
-from scheduler.backups.repository import BackupStore
-from scheduler.booking import Booked
 from scheduler.claims.claim import Claims, Guard
 from scheduler.database import Database
 from scheduler.drivers.hypervisor import (
@@ -36,12 +34,16 @@ from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.pools import Pools
 from scheduler.placement.claim import Change as ClaimsChange
 from scheduler.placement.claim import Claim, Role
-from scheduler.placement.moves import Move, MovePlan
 from scheduler.placement.placement import Explanation
 from scheduler.placement.request import ServerRequest, VolumeRequest
 from scheduler.placement.resources import Sr
 from scheduler.records.json_fields import JsonFields
 from scheduler.records.types import TaskData, TaskRecord
+
+if TYPE_CHECKING:  # commands import this module, and must not load numpy
+    from scheduler.backups.repository import BackupStore
+    from scheduler.booking import Booked
+    from scheduler.placement.moves import Move, MovePlan
 
 LACKS: Final = "lacks"
 """The key of `TaskData.lacks`, which is CAPACITY or QUOTA. A released name."""

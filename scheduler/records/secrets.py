@@ -14,10 +14,6 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from sqlalchemy import Connection, delete, insert, select
 
 from scheduler.errors import SchedulerError
@@ -34,6 +30,10 @@ class PoolSecrets:
     """Passwords of pools by pool id."""
 
     def __init__(self, cluster_key: bytes) -> None:
+        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+        from cryptography.hazmat.primitives.hashes import SHA256
+        from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
         derived = HKDF(SHA256(), 32, None, b"ringstead pool passwords").derive(cluster_key)
         self._cipher = AESGCM(derived)
 
@@ -46,6 +46,8 @@ class PoolSecrets:
 
     def open(self, connection: Connection, pool_id: str) -> str:
         """The password of a pool. SecretUnreadable where there is none that this key opens."""
+        from cryptography.exceptions import InvalidTag
+
         query = select(POOL_SECRETS.c.sealed).where(POOL_SECRETS.c.pool_id == pool_id)
         sealed = connection.execute(query).scalar_one_or_none()
         if sealed is None:

@@ -19,16 +19,18 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
-from typing import ClassVar, Final, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, ClassVar, Final, Generic, Protocol, TypeVar
 
 from scheduler.drivers.hypervisor import Hypervisor, PoolInventory
 from scheduler.images.library import ImageLibrary
-from scheduler.lifecycle.controller import Controller
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.tools import Tools
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord
 from scheduler.service.errors import ErrorKind, ServiceError, explain
+
+if TYPE_CHECKING:  # commands import this module, and must not load the controller
+    from scheduler.lifecycle.controller import Controller
 
 A = TypeVar("A", covariant=True)
 """What a request is answered with: a frozen value, or a tuple of them."""

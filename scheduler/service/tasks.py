@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import ClassVar, Final
+from typing import TYPE_CHECKING, ClassVar, Final
 
-from scheduler.lifecycle import held_operations, operations
-from scheduler.lifecycle.controller import Controller
+from scheduler.lifecycle import operations
 from scheduler.lifecycle.task_guard import seen_marks
 from scheduler.records import store
 from scheduler.records.types import TaskRecord, TaskState
 from scheduler.service.service import Context, Request
+
+if TYPE_CHECKING:  # commands import this module, and must not load the controller
+    from scheduler.lifecycle.controller import Controller
 
 PLACE_S_MAX: Final = 10.0
 """How long an answer waits for the claim: by then there is room, or none, or a pool that has to be waited for."""
@@ -59,6 +61,8 @@ class RunTask(Request[TaskRecord]):
     task_id: int
 
     async def perform(self, context: Context) -> TaskRecord:
+        from scheduler.lifecycle import held_operations  # loads every action, which commands must not pay for
+
         marks = seen_marks(context.controller.tools.pools)
         return await context.request(lambda desk: held_operations.run_task(desk, self.task_id, marks))
 
@@ -71,6 +75,8 @@ class DropTask(Request[TaskRecord]):
     task_id: int
 
     async def perform(self, context: Context) -> TaskRecord:
+        from scheduler.lifecycle import held_operations
+
         return await context.request(lambda desk: held_operations.drop_task(desk, self.task_id))
 
 
