@@ -23,3 +23,9 @@ class SelfService:
     router_image: str = ""
     router_flavor: str = "small"
     image_bytes_max: int = 100 << 30
+
+    def usual_protection(self, *, shared: bool, external: bool) -> Protection:
+        """For a network that asks for none in particular. One that is for routers alone locks them to their addresses:
+        security groups don't apply to routers, and a project can put any image into its router."""
+        for_routers = external and not shared and self.protection is Protection.SECURITY_GROUPS
+        return Protection.ANTI_SPOOFING if for_routers else self.protection

@@ -216,6 +216,8 @@ class RevertData(SnapshotData):
     start: bool = False
     reverted: bool = False
     """The disks are back, so a repetition must leave them alone."""
+    cards: tuple[str, ...] | None = None
+    """The MACs that the VM had before. The snapshot's other cards were removed since, and must not come back."""
 
 
 # --------------------------------------------------------------------------------------------------------------- volumes

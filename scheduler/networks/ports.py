@@ -41,7 +41,7 @@ from scheduler.records.networks import (
     SubnetRecord,
 )
 from scheduler.records.types import ServerRecord
-from scheduler.references import joinable_network
+from scheduler.references import find_network, joinable_network
 
 CARDS_MAX: Final = 7
 """What a pool gives one VM."""
@@ -227,6 +227,24 @@ def choose(connection: Connection, network: NetworkRecord, wanted: WantedAddress
     if wanted.address:
         return str(host_address(wanted.address, ip_network(subnets[0].cidr)))
     return _free(connection, network, subnets)[1]
+
+
+def check_addresses(connection: Connection, network_name: str, project: str, addresses: Iterable[str]) -> None:
+    """RequestError for a fixed address on another project's network that lies outside the range of its subnet.
+
+    The owner keeps those for machines that Ringstead does not know. The operator may still give them out.
+    """
+    if not (wanted := [parse_address(each) for each in addresses if each]):
+        return
+    network = find_network(connection, network_name, project)
+    for subnet in store.all_of(connection, SubnetRecord, network_id=network.id) if network.project != project else ():
+        first, last = (int(parse_address(each)) for each in (subnet.range_start, subnet.range_end))
+        for address in wanted:
+            if address in ip_network(subnet.cidr) and not first <= int(address) <= last:
+                raise RequestError(
+                    f"{address} is not offered on network {network.name}: choose one from {subnet.range_start} to"
+                    f" {subnet.range_end}, or ask an administrator"
+                )
 
 
 def allocate(

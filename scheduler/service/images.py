@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import ClassVar
+from typing import ClassVar, get_args
 
 from sqlalchemy import Connection
 
+from scheduler.drivers.hypervisor import ImageFormat
+from scheduler.errors import RequestError
 from scheduler.lifecycle import operations, volume_operations
 from scheduler.lifecycle.image_catalog import check_labels
 from scheduler.lifecycle.operations import TransactionContext
@@ -213,6 +215,10 @@ class CaptureImage(InProject[ImageWork]):
         if self.public:
             context.require("image", self.name)
         check_labels(self.properties)
+        if self.format not in get_args(ImageFormat):
+            raise RequestError(
+                f"a server's disk is saved as {' or '.join(get_args(ImageFormat))}, not as {self.format[:20]!r}"
+            )
         object_name = f"image-{context.controller.tools.new_id()}"
 
         def work(transaction: TransactionContext) -> ImageWork:

@@ -111,8 +111,10 @@ class CreateNetwork(InProject[NetworkDetails]):
 
     async def perform(self, context: Context) -> NetworkDetails:
         context.require_operator("choose the VLAN or the physical network")
-        protection = context.controller.self_service.protection if self.usual_protection else self.wanted.protection
-        return await _create(context, self, replace(self.wanted, protection=protection))
+        wanted, offer = self.wanted, context.controller.self_service
+        if self.usual_protection:
+            wanted = replace(wanted, protection=offer.usual_protection(shared=wanted.shared, external=wanted.external))
+        return await _create(context, self, wanted)
 
 
 @dataclass(frozen=True)
@@ -136,7 +138,8 @@ class CreateProjectNetwork(InProject[NetworkDetails]):
                 "this cloud has no VLANs for projects: use a shared network, or have project_vlans set in the"
                 " controller's settings"
             )
-        protection = offer.protection if self.protected else Protection.NONE
+        usual = offer.usual_protection(shared=self.shared, external=self.external)
+        protection = usual if self.protected else Protection.NONE
         wanted = NewNetwork("", offer.vlans[0], offer.device, protection, self.shared, self.external)
         return await _create(context, self, wanted, offer.vlans)
 
@@ -431,6 +434,7 @@ class AddCard(InProject[CardWork]):
         def add(transaction: TransactionContext) -> CardWork:
             server = _plain_server(transaction, self.name, self.project)
             require_fit(server, unfit)
+            context.check_addresses(transaction.connection, network.id, self.project, *self.card.addresses)
             [port] = ports.add_cards(transaction.connection, transaction.new_id, server, cards, self.security_groups)
             return card_task(transaction, "nic-add", server, port.mac)
 

@@ -112,6 +112,7 @@ class CreatePort(InProject[PortRecord]):
             names = ports.default_groups(network) if self.security_groups is None else self.security_groups
             groups = ports.checked_groups(connection, self.project, names, [network])
             port = ports.add_standalone_port(connection, transaction.new_id(), self.project, network, groups)
+            context.check_addresses(connection, network.id, self.project, *(each.address for each in self.addresses))
             ports.assign(connection, network, port.id, self.addresses)
             return annotate(connection, changed(connection, port, name=check_text("name", self.name)), self.notes)
 
@@ -135,6 +136,9 @@ class UpdatePort(InProject[PortRecord]):
             port = references.owned(connection, PortRecord, self.name, self.project)
             network = store.get(connection, NetworkRecord, port.network_id)
             if self.addresses is not None:
+                held = {each.address for each in store.all_of(connection, AddressRecord, owner_id=port.id)}
+                new = (each.address for each in self.addresses if each.address not in held)
+                context.check_addresses(connection, network.id, self.project, *new)
                 _readdress(connection, port, network, self.addresses)
             if self.security_groups is not None:
                 if self.security_groups and store.count_of(connection, RouterRecord, id=port.server_id):

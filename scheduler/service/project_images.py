@@ -52,6 +52,8 @@ def _checked(context: Context, connection: Connection, image: ImageRecord, wante
     """The new values of the record's fields."""
     if wanted.visibility is Visibility.PUBLIC and image.visibility is not Visibility.PUBLIC:
         context.require_operator("make an image public")
+    elif wanted.visibility is Visibility.PUBLIC and wanted.name != displayed(image):
+        context.require_operator("rename a public image, which other projects may know by its name")
     if wanted.upload_format != image.upload_format and image.state is not ImageState.QUEUED:
         raise WrongStateForThis(f"image {image.name} has its file already, so its format stays")
     if wanted.upload_format not in ("", *receive.FORMATS):

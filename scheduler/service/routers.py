@@ -132,6 +132,8 @@ class CreateRouter(InProject[RouterWork]):
             connection = transaction.connection
             server, task = operations.create_server(transaction, _with_image(connection, wanted, offer.router_image))
             store.change(connection, ServerRecord, server.id, restart=Restart.ALWAYS, start_order=-1)
+            if self.external:
+                context.check_addresses(connection, self.external, self.project, self.address)
             address = ports.WantedAddress(self.external_subnet_id, self.address)
             router = routers.make_router(transaction, server, self.external, address)
             for subnet in self.subnets:
@@ -188,6 +190,7 @@ class UpdateRouter(InProject[tuple[int, ...]]):
                 begun.append(task.id)
             if server and gateway and gateway.network:
                 require_fit(server, unfit)
+                context.check_addresses(connection, gateway.network, self.project, gateway.address.address)
                 port = routers.add_gateway(transaction, server, gateway.network, gateway.address)
                 begun.append(card_task(transaction, "nic-add", server, port.mac).task_id)
             elif server:
@@ -320,6 +323,7 @@ class CreateFloatingIp(InProject[FloatingIpRecord]):
     async def perform(self, context: Context) -> FloatingIpRecord:
         def create(transaction: TransactionContext) -> FloatingIpRecord:
             connection, address = transaction.connection, ports.WantedAddress(self.subnet_id, self.name)
+            context.check_addresses(connection, self.network, self.project, self.name)
             floating = routers.create_floating(transaction, self.network, self.project, address)
             if self.port:
                 routers.attach_to_port(transaction, floating, self.port, self.fixed_address)

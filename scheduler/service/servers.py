@@ -93,17 +93,22 @@ class CreateServer(Request[ServerWork]):
         return Resource("server", self.wanted.name, self.wanted.project)
 
     async def perform(self, context: Context) -> ServerWork:
-        wanted = await _checked(context, self.wanted)
-        await _offering(context, wanted)
-        pools = context.inventories()
+        wanted, pools = self.wanted, context.inventories()
+
+        def earlier(transaction: TransactionContext) -> tuple[ServerRecord, TaskRecord] | None:
+            known = references.repeated(transaction.connection, ServerRecord, wanted.id, wanted.project, pools)
+            begun = known and operations.first_task(transaction, known.id)
+            return (known, begun) if known and begun else None
 
         def create(transaction: TransactionContext) -> tuple[ServerRecord, TaskRecord]:
-            known = references.repeated(transaction.connection, ServerRecord, wanted.id, wanted.project, pools)
-            if known is not None and (begun := operations.first_task(transaction, known.id)):
-                return known, begun
-            return operations.create_server(transaction, wanted)
+            return earlier(transaction) or operations.create_server(transaction, wanted)
 
-        answer = await begin_work(context, create)
+        # A repeated request gets its first answer, also if it would be refused by now.
+        found = await context.request(earlier) if operations.check_id(wanted.id) else None
+        if found is None:
+            wanted = await _checked(context, wanted)
+            await _offering(context, wanted)
+        answer = await begin_work(context, lambda transaction: found or create(transaction))
         await await_claim(context.controller, answer.task_id, f"server {wanted.name} is not created")
         return answer
 
@@ -128,6 +133,8 @@ async def _checked(context: Context, wanted: NewServer) -> NewServer:
 
     def read(connection: Connection) -> NewServer:
         whole = with_defaults(connection, wanted, operator=context.is_operator)
+        for card in (each for each in whole.cards if not each.port):
+            context.check_addresses(connection, card.network, wanted.project, *card.addresses)
         if wanted.template and not wanted.image:
             if image := references.imported_template(connection, wanted.template, wanted.project):
                 return replace(whole, image=image.id, template="")

@@ -21,10 +21,13 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, ClassVar, Final, Generic, Protocol, TypeVar
 
+from sqlalchemy import Connection
+
 from scheduler.drivers.hypervisor import Hypervisor, PoolInventory
 from scheduler.images.library import ImageLibrary
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.tools import Tools
+from scheduler.networks import ports
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord
 from scheduler.service.errors import ErrorKind, ServiceError, explain
@@ -115,6 +118,11 @@ class Context:
     def searched(self, project: str) -> str:
         """Where a request looks that may leave its project out: in every project only for the operator."""
         return project or ("" if self.is_operator else self.caller.project)
+
+    def check_addresses(self, connection: Connection, network: str, project: str, *addresses: str) -> None:
+        """`ports.check_addresses`, unless the operator asks."""
+        if not self.is_operator:
+            ports.check_addresses(connection, network, project, addresses)
 
     def inventories(self) -> list[PoolInventory]:
         """The pools as they were last seen."""

@@ -64,6 +64,8 @@ from scheduler.records.types import (
     ServerState,
     SnapshotRecord,
     TaskData,
+    TaskRecord,
+    TaskState,
     VolumeRecord,
     VolumeState,
 )
@@ -365,6 +367,8 @@ async def power_server(job: Job) -> Outcome:
     held, _ = await job.holds(server.id)
     if held is None or held.host is None:
         raise RequestError(f"server {server.name} has no host; `ringstead reconcile` says why")
+    if action is PowerAction.START:
+        await _finish_failed_revert(job, server)
     vm = await switch(job, server, action, held.host.host_id)
     return Outcome(changes=[_state(server.id, STATES[vm.power], shelved=job.data(PowerData).shelve)])
 
@@ -396,6 +400,7 @@ async def start_again(job: Job) -> Outcome:
     held, _ = await job.holds(server.id)
     if held is None or held.host is None:
         raise RequestError(f"server {server.name} has no host; `ringstead reconcile` says why")
+    await _finish_failed_revert(job, server)
     try:
         vm = await job.tools.pools.hypervisor(server.pool_id).power(server.id, PowerAction.START, held.host.host_id)
     except NextHost as error:
@@ -423,17 +428,37 @@ async def revert_server(job: Job) -> Outcome:
     hypervisor = job.tools.pools.hypervisor(server.pool_id)
     data = job.data(RevertData)
     if not data.reverted:
+        before = await hypervisor.find_server(server.id)
         await hypervisor.revert_server(server.id, data.snapshot)
-        return Outcome(Event.ARRIVED, data=replace(data, reverted=True))
+        cards = None if before is None else tuple(mac for mac, _ in before.cards)
+        return Outcome(Event.ARRIVED, data=replace(data, reverted=True, cards=cards))
+    await _put_cards_after_revert(job, server, data)
     # The pool has brought back the snapshot's name and size, too.
     await hypervisor.set_name(server.id, server.name)
     await apply_size(job, server)
-    await put_cards(job.tools, server.id, server.pool_id)  # the snapshot's addresses may be another server's by now
     held, _ = await job.holds(server.id)
     if not data.start or held is None or held.host is None:
         return Outcome(changes=[_state(server.id, ServerState.STOPPED)])
     vm: VmFacts = await hypervisor.power(server.id, PowerAction.START, held.host.host_id)
     return Outcome(changes=[_state(server.id, STATES[vm.power])])
+
+
+async def _put_cards_after_revert(job: Job, server: ServerRecord, revert: RevertData) -> None:
+    """The snapshot's cards may be on networks that the server has left, with addresses that others have by now."""
+    await put_cards(job.tools, server.id, server.pool_id)
+    vm = await job.tools.pools.hypervisor(server.pool_id).find_server(server.id)
+    if vm is not None and revert.cards is not None:
+        own = await job.tools.database.transact(lambda c: ports.ports_of(c, server.id))
+        for mac in sorted({mac for mac, _ in vm.cards} - {*revert.cards, *(port.mac for port in own)}):
+            await put_cards(job.tools, server.id, server.pool_id, remove=mac)
+
+
+async def _finish_failed_revert(job: Job, server: ServerRecord) -> None:
+    """Before a start: a revert that failed may have left the snapshot's cards in the VM."""
+    earlier = await job.tools.database.transact(lambda c: store.all_of(c, TaskRecord, subject=server.id))
+    reverts = [task for task in earlier if task.kind == "revert"]
+    if reverts and reverts[-1].state is TaskState.FAILED:
+        await _put_cards_after_revert(job, server, RevertData.of(reverts[-1].data))
 
 
 async def apply_size(job: Job, server: ServerRecord) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +12,8 @@ import pytest
 from sqlalchemy import select
 
 from ringstead.api.core.rights import may
-from scheduler.drivers.hypervisor import PowerAction
+from scheduler.drivers.hypervisor import PowerAction, Unreachable
+from scheduler.drivers.networking import networking_of
 from scheduler.first_boot.keys import generate
 from scheduler.lifecycle.backups.schedules import ScheduleSettings
 from scheduler.lifecycle.networking.security_groups import NewRule
@@ -19,7 +21,7 @@ from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.lifecycle.operations import DefaultNetwork, NewServer
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.metadata import METADATA
-from scheduler.networks.ports import NewCard
+from scheduler.networks.ports import NewCard, WantedAddress
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, ScheduleRecord
 from scheduler.records.first_boot import KeyPairRecord
@@ -57,6 +59,7 @@ from scheduler.service import (
 from scheduler.service import security_groups as groups
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.previews import PreviewServer
+from scheduler.service.project_images import UpdateImage
 from scheduler.service.service import Caller, InProject, Request, Resource
 from tests.scheduler.service.fields import build, references_of
 from tests.scheduler.service.test_service import REQUESTS
@@ -374,3 +377,72 @@ async def test_templates_are_private_until_they_are_offered(site: Site) -> None:
     await site.ask(templates.SetTemplate("golden", Visibility.PUBLIC))
     assert await offered() == {"golden"}
     assert "no pool has" in await site.refused(templates.SetTemplate("silver", Visibility.PUBLIC))
+
+
+async def test_members_get_no_address_outside_the_range_of_anothers_network(site: Site) -> None:
+    """In no request that takes a fixed address. The operator does, and so do members on their own network."""
+    subnet = NewSubnet("10.1.0.0/24", range_start="10.1.0.100", range_end="10.1.0.199")
+    await site.do(networks.CreateNetwork("lan", "admin", NewNetwork(vlan=1, shared=True, external=True), subnet))
+    await as_bob(site, networks.CreateProjectNetwork("own", "bob", subnet))
+    await as_bob(site, ports.CreatePort("mine", "bob", "own", (WantedAddress(address="10.1.0.5"),)))
+    await as_bob(site, ports.CreatePort("inside", "bob", "lan", (WantedAddress(address="10.1.0.199"),)))
+    await as_bob(site, routers.CreateRouter("edge", "bob", "", "small", "debian"))
+    await as_bob(site, servers.CreateServer(NewServer("web", "bob", "small", "debian", no_network=True)))
+    card, address = NewCard("lan", ("10.1.0.5",)), WantedAddress(address="10.1.0.5")
+    for request in (
+        servers.CreateServer(NewServer("new", "bob", "small", "debian", cards=(card,))),
+        networks.AddCard("web", "bob", card),
+        ports.CreatePort("new", "bob", "lan", (address,)),
+        ports.UpdatePort("inside", "bob", addresses=(address,)),
+        routers.CreateRouter("new", "bob", "lan", "small", "debian", address="10.1.0.5"),
+        routers.UpdateRouter("edge", "bob", gateway=routers.Gateway("lan", address)),
+        routers.CreateFloatingIp("10.1.0.5", "bob", "lan"),
+    ):
+        with pytest.raises(ServiceError, match=r"choose one from 10\.1\.0\.100 to 10\.1\.0\.199"):
+            await as_bob(site, request)
+    await site.do(networks.AddCard("web", "bob", card))
+
+
+@pytest.mark.parametrize("fails", [False, True])
+async def test_a_revert_brings_back_no_card_that_was_removed(
+    site: Site, monkeypatch: pytest.MonkeyPatch, fails: bool
+) -> None:
+    """Neither one on the pool's own network nor a managed one, also if the pool fails after the disks are back."""
+
+    async def away(*_: object) -> None:
+        raise Unreachable("the pool does not answer")
+
+    await add_network(site, "lan", "admin", 1, shared=True)
+    await site.server("web", stopped=True)
+    await site.do(networks.AddCard("web", "demo", NewCard("lan")))
+    await site.do(servers.SnapshotServer("web", "demo", "before"))
+    for network in (ETH0, "lan"):
+        await site.do(networks.RemoveCard("web", "demo", network))
+    with monkeypatch.context() as patch:
+        if fails:
+            patch.setattr(type(networking_of(site.tools.pools.hypervisor("p1"))), "set_cards", away)
+        assert bool((await site.attempt(servers.RevertServer("web", "demo", "before"))).error) == fails
+    assert len(networks_of(site, "web")) == (2 if fails else 0)
+    await site.do(servers.SwitchServer("web", "demo", PowerAction.START))
+    assert networks_of(site, "web") == []
+
+
+async def test_members_cannot_change_what_other_projects_rely_on(site: Site) -> None:
+    """Not the name of a public image, and not the addresses that their router sends from."""
+    await as_bob(site, servers.CreateServer(NewServer("web", "bob", "small", "debian")))
+    await as_bob(site, images.CaptureImage("mine", "bob", "web", "raw"))
+    await site.ask(UpdateImage("mine", "bob", lambda now: replace(now, visibility=Visibility.PUBLIC)))
+    with pytest.raises(ServiceError, match="only administrators may rename a public image"):
+        await as_bob(site, UpdateImage("mine", "bob", lambda now: replace(now, name="router")))
+    await site.do(networks.CreateProjectNetwork("public", "admin", NewSubnet("203.0.113.0/24"), external=True))
+    await as_bob(site, routers.CreateRouter("edge", "bob", "public", "small", "mine"))
+    assert [(vif["locking_mode"], *vif["ipv4_allowed"]) for vif in site.rows("VIF")] == [("locked", "203.0.113.2")]
+
+
+async def test_a_repeated_request_gets_its_first_answer(site: Site) -> None:
+    """Also when its default network has become ambiguous since."""
+    request = servers.CreateServer(NewServer("web", "bob", "small", "debian", id=NOTHING))
+    first = await as_bob(site, request)
+    await add_network(site, "one", "bob", 1)
+    await add_network(site, "two", "bob", 2)
+    assert (await as_bob(site, request)).task_id == first.task_id
