@@ -304,6 +304,7 @@ RENAMED = {
     },
     "proxy.store.shared_text": {"Spelled": "proxy.store.shared_text.InternedText"},
     "replicator.daemons.reaper": {"Graves": "replicator.daemons.reaper.DeletedAccounts"},
+    "ringstead.api.compute.creation": {"usual_cards": "old_imports.members.compute_api.usual_cards"},
     "ringstead.commands.cloud.first_boot": {"with_first_boot": "old_imports.members.commands.with_first_boot"},
     "ringstead.services.controller.control_api": {
         "DEFAULT_PROJECT": "ringstead.services.controller.old_messages.reading.DEFAULT_PROJECT",

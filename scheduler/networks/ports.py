@@ -56,7 +56,7 @@ class NewCard:
 
     port            a standalone port instead, which brings its network, addresses and security groups
     default_group   if the network filters and no security group is named, the card is in the project's default group;
-                    `scheduler.service.defaults` sets it
+                    for a new server, `scheduler.service.defaults` sets it
     """
 
     network: str

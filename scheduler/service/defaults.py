@@ -1,7 +1,7 @@
-"""What a new server or network card gets where its request says nothing. No front end has defaults of its own.
+"""What a new server gets where its request says nothing. No front end has defaults of its own.
 
-Released front ends differ in one default, the network of a server that names none, so the request states which it wants
-(`DefaultNetwork`).
+Where released front ends differ, the request states its choice: `DefaultNetwork` for a server that names no network, and
+`NewCard.default_group` for a card that is added later.
 
 Invariant: only the operator's servers get a card on a network that Ringstead does not manage. A pool's first network
 usually carries the hosts' management addresses, and a card there has no address lock.
@@ -9,7 +9,7 @@ usually carries the hosts' management addresses, and a card there has no address
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 from dataclasses import replace
 
 from sqlalchemy import Connection
@@ -37,26 +37,20 @@ def with_defaults(connection: Connection, wanted: NewServer, *, operator: bool) 
         cards = (NewCard(wanted.network), *cards)
     elif not cards and not wanted.no_network:
         if wanted.default_network is DefaultNetwork.PROJECT or not operator:
-            cards = _only_network(connection, wanted.project)
+            usual = usual_networks(store.all_of(connection, NetworkRecord), wanted.project)
+            cards = tuple(NewCard(each.id) for each in usual)
         if operator and not cards:
             return wanted
-    cards = with_default_group(cards, wanted.security_groups, none=wanted.no_security_group)
+    if wanted.no_security_group and wanted.security_groups:
+        raise ServiceError(ErrorKind.INVALID, "name security groups or ask for none, not both")
+    cards = tuple(replace(card, default_group=not wanted.no_security_group) for card in cards)
     return replace(wanted, network="", cards=cards, no_network=True)
 
 
-def with_default_group(cards: Iterable[NewCard], groups: Iterable[str], *, none: bool) -> tuple[NewCard, ...]:
-    """New cards join the project's default group, unless the request names groups or asks for `none`. ServiceError."""
-    if none and any(groups):
-        raise ServiceError(ErrorKind.INVALID, "name security groups or ask for none, not both")
-    return tuple(replace(card, default_group=not none) for card in cards)
-
-
-def _only_network(connection: Connection, project: str) -> tuple[NewCard, ...]:
-    """A card on the project's only network, else on the only shared one, else none."""
-    found = store.all_of(connection, NetworkRecord, project=project) or store.all_of(
-        connection, NetworkRecord, shared=True
-    )
+def usual_networks(known: Sequence[NetworkRecord], project: str) -> list[NetworkRecord]:
+    """The project's only network, else the only shared one, else none. ServiceError if there are several."""
+    found = [each for each in known if each.project == project] or [each for each in known if each.shared]
     if len(found) > 1:
         names = ", ".join(each.name for each in found[:10])
         raise ServiceError(ErrorKind.CONFLICT, f"several networks are possible; name one: {names}")
-    return tuple(NewCard(each.id) for each in found)
+    return found

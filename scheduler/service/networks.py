@@ -34,7 +34,6 @@ from scheduler.records.networks import (
     SubnetRecord,
 )
 from scheduler.records.types import ServerRecord, ServerState
-from scheduler.service.defaults import with_default_group
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.server_details import ServerDetails, server_details
 from scheduler.service.service import Context, InProject, Request
@@ -417,17 +416,14 @@ def _plain_server(transaction: TransactionContext, name: str, project: str) -> S
 
 @dataclass(frozen=True)
 class AddCard(InProject[CardWork]):
-    """Another network card for a server, running or stopped."""
+    """Another network card for a server, running or stopped. `card` says whether it joins the default group."""
 
     action: ClassVar[str] = "server.nic-add"
     card: ports.NewCard
     security_groups: tuple[str, ...] = ()
-    no_security_group: bool = False
-    """The card is not even in the project's default group."""
 
     async def perform(self, context: Context) -> CardWork:
         controller = context.controller
-        cards = with_default_group([self.card], self.security_groups, none=self.no_security_group)
         network = await controller.read(lambda c: ports.network_of(c, self.card, self.project))
         unfit = await hosts.unfit_hosts(controller.tools.pools, [network])
 
@@ -435,7 +431,9 @@ class AddCard(InProject[CardWork]):
             server = _plain_server(transaction, self.name, self.project)
             require_fit(server, unfit)
             context.check_addresses(transaction.connection, network.id, self.project, *self.card.addresses)
-            [port] = ports.add_cards(transaction.connection, transaction.new_id, server, cards, self.security_groups)
+            [port] = ports.add_cards(
+                transaction.connection, transaction.new_id, server, [self.card], self.security_groups
+            )
             return card_task(transaction, "nic-add", server, port.mac)
 
         return await context.request(add)

@@ -8,6 +8,7 @@ from typing import Final
 
 from starlette.responses import Response
 
+from old_imports import renamed_in
 from ringstead.api.compute.versions import PREFIX, links, offered
 from ringstead.api.core.call import Call, Json, json_response
 from ringstead.api.core.cloud import (
@@ -52,6 +53,7 @@ _FIELDS: Final = (
 )
 
 routes = Routes(PREFIX)
+__getattr__ = renamed_in(__name__)
 
 
 @routes.post("/servers", Rule.MEMBER)
@@ -188,4 +190,4 @@ def new_card(network: str, port: str = "", addresses: Iterable[str] = ()) -> New
     """For an existing port, or with a new one."""
     if not network and not port:
         raise ApiError(400, "an interface needs a network or a port")
-    return NewCard("" if port else network, tuple(filter(None, addresses)), port=port)
+    return NewCard("" if port else network, tuple(filter(None, addresses)), port=port, default_group=True)

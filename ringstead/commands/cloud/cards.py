@@ -24,9 +24,6 @@ network_option = click.option(
 security_group_option = click.option(
     "--security-group", "security_groups", multiple=True, metavar="NAME", help="Security group; may be repeated."
 )
-no_security_group_option = click.option(
-    "--no-security-group", is_flag=True, help="Not even the project's group `default`, so no traffic passes."
-)
 
 
 def parse_card(written: str) -> dict[str, Any]:
@@ -99,7 +96,6 @@ def nic() -> None:
 @click.argument("name", metavar="SERVER")
 @click.argument("network", metavar="NETWORK[=ADDRESS]")
 @security_group_option
-@no_security_group_option
 @owner_option
 @wait_option
 @cloud_command

@@ -14,7 +14,6 @@ from ringstead.commands.cloud.cards import (
     network_option,
     new_card,
     nic,
-    no_security_group_option,
     security_group_option,
     status_pairs,
     with_cards,
@@ -111,7 +110,7 @@ server.add_command(nic)
 @click.argument("name")
 @spec_options
 @security_group_option
-@no_security_group_option
+@click.option("--no-security-group", is_flag=True, help="Not even the project's group `default`, so no traffic passes.")
 @first_boot_options
 @firmware_option
 @label_options

@@ -25,8 +25,6 @@ class Latencies:
     hard_shutdown_s: float = 0.7
     pause_s: float = 0.1
     plug_s: float = 0.4
-    release_s: float = 5.0
-    """From the end of an export or an NBD connection until the disk has left the control domain."""
     vdi_create_s: float = 0.6
     vdi_destroy_s: float = 0.4
     snapshot_s: float = 1.2
@@ -41,6 +39,8 @@ class Latencies:
     """Migrating, suspending and resuming, of a VM's memory."""
     mirror_overhead_s: float = 2.0
     """Setting up a storage migration."""
+    release_s: float = 5.0
+    """From the end of an export or an NBD connection until the disk has left the control domain."""
 
     @property
     def event_from_s(self) -> float:

@@ -323,19 +323,22 @@ async def test_a_server_that_names_no_network(site: Site, default: DefaultNetwor
 
 
 async def test_new_cards_are_in_the_default_group_unless_told_otherwise(site: Site) -> None:
-    """At creation, when a card is added, and when a restore names another network."""
+    """At creation, when an added card asks for it, and when a restore names another network."""
     await add_network(site, "dmz", "demo", 1, protection=Protection.SECURITY_GROUPS)
     await site.server("usual", network="dmz")
     await site.server("closed", network="dmz", no_security_group=True)
     await site.server("plain", stopped=True)
     await site.backup("night", server="plain")
     await site.do(backups.RestoreNewServer("night", "demo", "restored", network="dmz"))
-    await site.do(networks.AddCard("plain", "demo", NewCard("dmz")))
+    await site.do(networks.AddCard("plain", "demo", NewCard("dmz", default_group=True)))
     [default] = site.records(SecurityGroupRecord)
     names = {each.id: each.name for each in site.records(ServerRecord)}
     found = {names[port.server_id]: port.group_ids for port in site.records(PortRecord)}
     assert found == {"closed": (), **dict.fromkeys(("usual", "restored", "plain"), (default.id,))}
-    assert "not both" in await site.refused(networks.AddCard("plain", "demo", NewCard("dmz"), ("default",), True))
+    both = NewServer(
+        "both", "demo", "small", "debian", network="dmz", security_groups=["default"], no_security_group=True
+    )
+    assert "not both" in await site.refused(servers.CreateServer(both))
 
 
 async def test_a_restore_gives_a_member_no_network_of_the_pool(site: Site) -> None:

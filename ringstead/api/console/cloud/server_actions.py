@@ -256,7 +256,7 @@ async def _card_form(visit: Visit) -> Form:
 
 @routes.action("/servers/card/add", "Add network card", cloud("server.nic-add"), form=_card_form)
 async def add_card(visit: Visit) -> Done:
-    card = NewCard(visit.text("network"), words(visit, "addresses"))
+    card = NewCard(visit.text("network"), words(visit, "addresses"), default_group=True)
     work = await visit.ask(networks.AddCard(*target(visit), card))
     return Done(f"Add card {work.mac}", task_id=work.task_id)
 

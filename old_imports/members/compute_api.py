@@ -1,0 +1,20 @@
+"""A function of 0.2.0's Compute API that chose a default."""
+
+from __future__ import annotations
+
+from ringstead.api.compute.creation import new_card
+from ringstead.api.core.call import Call
+from ringstead.api.core.errors import ApiError
+from scheduler.networks.ports import NewCard
+from scheduler.service.defaults import usual_networks
+from scheduler.service.errors import ServiceError
+from scheduler.service.networks import ListNetworks
+
+
+async def usual_cards(call: Call) -> list[NewCard]:
+    """If none is named: on the project's only network, else on the only shared one, else none that is managed."""
+    known = [each.record for each in await call.ask(ListNetworks(call.project))]
+    try:
+        return [new_card(each.id) for each in usual_networks(known, call.project)]
+    except ServiceError as error:
+        raise ApiError(409, str(error)) from None
