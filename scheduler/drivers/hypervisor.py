@@ -122,6 +122,10 @@ class HostFacts:
     """Capabilities of the hardware and the operator's tags; requests may require or forbid them."""
     booted_s: float = 0.0
     """When it was booted, in seconds since 1970 by its own clock; 0 where the pool does not say."""
+    problem: str = ""
+    """Why it fails the driver's probes, and what to do."""
+    unverified: bool = False
+    """It is not `live` because its certificate is refused. It answers, so its servers may well be running."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,9 +24,10 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
 from ring.topology import Device
+from scheduler.drivers.access import KnownHosts, access_verbs
 from scheduler.drivers.hypervisor import Hypervisor, HypervisorError
 from scheduler.errors import SchedulerError
-from scheduler.lifecycle import tasks
+from scheduler.lifecycle import known_hosts, tasks
 from scheduler.lifecycle.backups.planner import run_planner
 from scheduler.lifecycle.chooser import RingChooser
 from scheduler.lifecycle.executor import Executor, ExecutorSettings
@@ -43,6 +44,7 @@ from scheduler.lifecycle.summaries import Summaries
 from scheduler.lifecycle.tools import Tools
 from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO
 from scheduler.records import store
+from scheduler.records.secrets import PoolSecrets, login_stamp
 from scheduler.records.types import PoolRecord, TaskRecord, TaskState
 
 T = TypeVar("T")
@@ -70,7 +72,8 @@ class ControllerSettings:
 
 class Controller:
     """One controller. `connect` makes the connection to a pool from its record (it knows the password); `enter` brings hosts
-    and SRs into the ring's topology, where there is one to be written here."""
+    and SRs into the ring's topology, where there is one to be written here. With `secrets`, what pools report about their
+    hosts is stored."""
 
     def __init__(
         self,
@@ -81,8 +84,11 @@ class Controller:
         settings: ControllerSettings | None = None,
         *,
         enter: Callable[[list[Device]], Mapping[str, int]] | None = None,
+        secrets: PoolSecrets | None = None,
     ) -> None:
         self.name = name
+        self._secrets = secrets
+        self._syncing = trio.Lock()
         self.tools = tools
         self.chooser = chooser
         self._connect = connect
@@ -158,21 +164,39 @@ class Controller:
     # --------------------------------------------------------------------------------------------------------------- pools
 
     async def sync_pools(self) -> None:
-        """Connect to pools that were added, and let go of those that were removed, by whichever controller."""
-        records = {r.id: r for r in await self.tools.database.transact(lambda c: store.all_of(c, PoolRecord))}
-        links = self.tools.pools.links
-        for pool_id, link in list(links.items()):
-            record = records.get(pool_id)
-            if record is not None and replace(record, networks=link.record.networks) == link.record:
-                link.record = record  # what its networks are called is nothing to the connection
-            else:
+        """Follow the pools that were added, changed or removed, by whichever controller, and share their known hosts."""
+        async with self._syncing:
+            links = self.tools.pools.links
+            stored = await self.read(_pools_with_stamps)
+            for pool_id in links.keys() - stored.keys():
                 await self.unlink(pool_id)
-        for pool_id, record in records.items():
-            if pool_id not in links:
+            for record, stamp in stored.values():
+                link = links.get(record.id)
+                if link and link.login_stamp == stamp and replace(record, networks=link.record.networks) == link.record:
+                    link.record = record  # what its networks are called is nothing to the connection
+                    if self._secrets is not None:
+                        await known_hosts.share(self.tools.database, self._secrets, link)
+                    continue
                 try:
-                    self.link(record, self._connect(record))
+                    await self._use_login(record, stamp)
                 except (SchedulerError, HypervisorError, ValueError) as error:
                     log.warning("a pool cannot be used", pool=record.name, reason=str(error))
+
+    async def _use_login(self, record: PoolRecord, stamp: bytes) -> None:
+        """Connect as the record says. A driver that is in use stays, if it can, so that its tasks go on."""
+        known, secrets = KnownHosts(), self._secrets
+        if secrets is not None:
+            known = await self.read(lambda connection: known_hosts.load(connection, secrets, record.id))
+        hypervisor, links = self._connect(record), self.tools.pools.links
+        if access := access_verbs(hypervisor):
+            access.remember(known)
+        if access and record.id in links and (in_use := access_verbs(links[record.id].hypervisor)):
+            in_use.switch_to(access)
+        else:
+            await self.unlink(record.id)
+            self.link(record, hypervisor)
+        link = links[record.id]
+        link.record, link.login_stamp, link.known = record, stamp, known
 
     def link(self, record: PoolRecord, hypervisor: Hypervisor) -> None:
         """Follow a pool from now on."""
@@ -240,3 +264,7 @@ class Controller:
         if task is None:
             raise store.NoSuchRecord(f"there is no task {task_id}")
         return task
+
+
+def _pools_with_stamps(connection: Connection) -> dict[str, tuple[PoolRecord, bytes]]:
+    return {pool.id: (pool, login_stamp(connection, pool.id)) for pool in store.all_of(connection, PoolRecord)}

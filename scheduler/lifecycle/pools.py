@@ -23,6 +23,7 @@ from typing import Final
 
 from ring.topology import Device
 from scheduler.disk_ids import cached_image, is_companion
+from scheduler.drivers.access import KnownHosts
 from scheduler.drivers.capabilities import is_temporary
 from scheduler.drivers.hypervisor import (
     DiskFacts,
@@ -61,6 +62,10 @@ class PoolLink:
     """Why it cannot be used now; empty while it can."""
     missing: frozenset[str] = frozenset()
     """Servers that are recorded here, and whose VM no pool had at the last two looks."""
+    login_stamp: bytes = b""
+    """Of the stored login that the driver uses."""
+    known: KnownHosts = field(default_factory=KnownHosts)
+    """The driver's knowledge of the hosts when it was last stored or loaded."""
 
 
 @dataclass

@@ -5,6 +5,7 @@ database is backed up, copied and looked into.
 
 Idea: AES-256-GCM under a key derived (HKDF) from the cluster key, which every node has in a file of its own that only its
 owner can read. The pool's id is authenticated along, so a sealed password cannot be moved to another pool's row.
+The hosts that a pool has reported are sealed the same way, in a row of their own: they decide who gets the password.
 
 Invariant: no password is in any record type, log line or answer; `open` is the only way to one.
 """
@@ -20,10 +21,18 @@ from scheduler.errors import SchedulerError
 from scheduler.records.tables import POOL_SECRETS
 
 _NONCE_BYTES: Final = 12
+_HOSTS: Final = "/hosts"
+"""After a pool's id, the key of the row with its hosts."""
 
 
 class SecretUnreadable(SchedulerError):
-    """The operator's: the cluster key is not the one that the pool's password was sealed with. Add the pool again."""
+    """The operator's: the cluster key is not the one that the pool's password was sealed with. Set it again."""
+
+
+def login_stamp(connection: Connection, pool_id: str) -> bytes:
+    """A value that changes whenever a pool's password is sealed, and says nothing about the password."""
+    sealed = connection.scalar(select(POOL_SECRETS.c.sealed).where(POOL_SECRETS.c.pool_id == pool_id))
+    return bytes(sealed or b"")[:_NONCE_BYTES]
 
 
 class PoolSecrets:
@@ -41,7 +50,7 @@ class PoolSecrets:
         """Keep the password of a pool, in place of an earlier one."""
         nonce = os.urandom(_NONCE_BYTES)
         sealed = nonce + self._cipher.encrypt(nonce, password.encode(), pool_id.encode())
-        self.forget(connection, pool_id)
+        connection.execute(delete(POOL_SECRETS).where(POOL_SECRETS.c.pool_id == pool_id))
         connection.execute(insert(POOL_SECRETS).values(pool_id=pool_id, sealed=sealed))
 
     def open(self, connection: Connection, pool_id: str) -> str:
@@ -51,13 +60,26 @@ class PoolSecrets:
         query = select(POOL_SECRETS.c.sealed).where(POOL_SECRETS.c.pool_id == pool_id)
         sealed = connection.execute(query).scalar_one_or_none()
         if sealed is None:
-            raise SecretUnreadable(f"pool {pool_id} has no password here; add it again")
+            raise SecretUnreadable(
+                f"pool {pool_id} has no password here; run `ringstead pool set --password`, or add it again"
+            )
         try:
             clear = self._cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], pool_id.encode())
         except InvalidTag:
             raise SecretUnreadable(f"the password of pool {pool_id} was sealed with another cluster key") from None
         return clear.decode()
 
+    def seal_hosts(self, connection: Connection, pool_id: str, text: str) -> None:
+        """Keep what a pool has reported about its hosts."""
+        self.seal(connection, pool_id + _HOSTS, text)
+
+    def open_hosts(self, connection: Connection, pool_id: str) -> str:
+        """What `seal_hosts` kept; empty where there is nothing that this key opens."""
+        try:
+            return self.open(connection, pool_id + _HOSTS)
+        except SecretUnreadable:
+            return ""
+
     def forget(self, connection: Connection, pool_id: str) -> None:
-        """Remove it."""
-        connection.execute(delete(POOL_SECRETS).where(POOL_SECRETS.c.pool_id == pool_id))
+        """Remove all that is kept for a pool."""
+        connection.execute(delete(POOL_SECRETS).where(POOL_SECRETS.c.pool_id.in_((pool_id, pool_id + _HOSTS))))

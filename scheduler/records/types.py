@@ -172,7 +172,7 @@ class PoolRecord:
     url: str
     user: str
     verify: str
-    """`system`, `off`, or a certificate in PEM that is the only one trusted."""
+    """`system`, `off`, `ca:FILE`, or `pin:` and SHA-256 fingerprints joined by commas."""
     region: int
     zone: int
     created_s: float

@@ -33,8 +33,8 @@ CLOUD_PROJECT: Final = "default"
 
 @dataclass(frozen=True, slots=True)
 class HostDetails:
-    """A host and its claimed capacity. `state` is `up`, `disabled`, `maintenance`, `dead` or `pool down`; `device_id` and
-    `node` are its place in the ring's topology."""
+    """A host and its claimed capacity. `state` is `up`, `disabled`, `maintenance`, `dead`, `unverified` or `pool down`;
+    `device_id` and `node` are its place in the ring's topology."""
 
     id: str
     name: str
@@ -52,6 +52,8 @@ class HostDetails:
     processors: int = 0
     version: str = ""
     """Of its pool."""
+    problem: str = ""
+    """Why it or its pool cannot be reached."""
 
 
 @dataclass(frozen=True)
@@ -79,6 +81,8 @@ async def _all_hosts(context: Context) -> list[HostDetails]:
         link = controller.tools.pools.links.get(host.pool_id)
         if record is None or link is None:
             continue
+        seen = link.inventory.hosts if link.inventory else ()
+        facts = next((each for each in seen if each.uuid == host.host_id), None)
         found.append(
             HostDetails(
                 host.host_id,
@@ -87,7 +91,7 @@ async def _all_hosts(context: Context) -> list[HostDetails]:
                 zone_name(host.zone),
                 record.node,
                 record.device_id,
-                _state(host, link),
+                _state(host, link, unverified=facts is not None and facts.unverified),
                 servers[host.host_id],
                 memory_mib=taken.memory_mib if taken else 0,
                 memory_limit_mib=host.memory_limit_mib,
@@ -96,16 +100,17 @@ async def _all_hosts(context: Context) -> list[HostDetails]:
                 tags=tuple(sorted(host.tags)),
                 processors=host.pcpus,
                 version=link.inventory.version if link.inventory else "",
+                problem=link.problem or (facts.problem if facts else ""),
             )
         )
     return sorted(found, key=lambda host: (host.zone, host.pool, host.name))
 
 
-def _state(host: Host, link: PoolLink) -> str:
+def _state(host: Host, link: PoolLink, *, unverified: bool) -> str:
     if link.problem:
         return "pool down"
     if not host.live:
-        return "dead"
+        return "unverified" if unverified else "dead"
     if host.maintenance:
         return "maintenance"
     return "up" if host.enabled else "disabled"

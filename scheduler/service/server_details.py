@@ -30,7 +30,7 @@ from scheduler.records.types import (
 @dataclass(frozen=True, slots=True)
 class ServerDetails:
     """A server. `zone`, `host` and `pool` are where it is, empty while it is nowhere; `record.zone` is where it was asked to
-    be. `task` is being worked on. `silence` is `dead` or `pool down` while its host does not answer, and `VM missing` if no
+    be. `task` is being worked on. `silence` is its host's state while that is not reached, and `VM missing` if no
     pool has its VM: the state is the last that was seen."""
 
     record: ServerRecord
@@ -119,4 +119,5 @@ def silence_of(server: ServerRecord, links: Mapping[str, PoolLink]) -> str:
     if link.problem:
         return "pool down"
     hosts = () if link.inventory is None else link.inventory.hosts
-    return "dead" if any(host.uuid == server.host_id and not host.live for host in hosts) else ""
+    down = next((host for host in hosts if host.uuid == server.host_id and not host.live), None)
+    return "" if down is None else "unverified" if down.unverified else "dead"

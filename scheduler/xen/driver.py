@@ -17,6 +17,7 @@ from contextlib import AbstractAsyncContextManager
 
 import trio
 
+from scheduler.drivers.access import AccessVerbs
 from scheduler.drivers.capabilities import BackupVerbs, ConsoleVerbs, DisownVerbs, MarkVerbs
 from scheduler.drivers.changes import ChangeVerbs
 from scheduler.drivers.hypervisor import (
@@ -40,6 +41,7 @@ from scheduler.xen.api.session import PoolSession
 from scheduler.xen.api.settings import PoolSettings
 from scheduler.xen.api.tasks import nothing
 from scheduler.xen.networking.pool import XenNetworking
+from scheduler.xen.pool.access import Access
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import host_facts, inventory, promised_bytes, text
 from scheduler.xen.pool.follower import Follower
@@ -93,6 +95,7 @@ class XenPool:
         self.task_marks: MarkVerbs = TaskMarks(context)
         self._usable: dict[str, int] = {}
         """By host: the free memory that it last reported, and what its VMs took at that time."""
+        self.access: AccessVerbs = Access(self._session, self._follower)
         self._free_at = -math.inf
         self._free_of = -1
 
@@ -135,6 +138,7 @@ class XenPool:
                 host,
                 free_bytes=max(0, self._usable.get(ref, 0) - promised[ref]),
                 live=self._follower.is_live(ref, host),
+                problem=self._follower.problem_of(ref),
             )
             for ref, host in picture.table("host").items()
         )

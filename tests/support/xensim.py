@@ -11,6 +11,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from scheduler.xen.api.trust import unchecked_context
+
 
 @dataclass(frozen=True)
 class Xensim:
@@ -20,13 +22,13 @@ class Xensim:
     urls: list[str]
     """Of each host; the master of the first pool first."""
     certificate: str | None
-    """The file of its certificate, with --tls."""
+    """The file with its hosts' certificates, with --tls."""
 
     def control(self, method: str, path: str, wish: Any = None, *, at: int = 0) -> Any:
         """Ask the control interface at one of the hosts."""
         body = None if wish is None else json.dumps(wish).encode()
         request = urllib.request.Request(f"{self.urls[at]}/_sim{path}", data=body, method=method)
-        with urllib.request.urlopen(request, timeout=30) as response:
+        with urllib.request.urlopen(request, timeout=30, context=unchecked_context()) as response:
             return json.load(response)
 
 

@@ -199,7 +199,7 @@ async def _control(
     enter = None if topology is None else partial(cloud_topology.enter, topology)
     # Leases are held by name, and the controllers of different nodes have the same title.
     name = config.title if config.node == "127.0.0.1" else f"{config.title}@{config.node}"
-    controller = Controller(name, tools, chooser, reconnect, settings, enter=enter)
+    controller = Controller(name, tools, chooser, reconnect, settings, enter=enter, secrets=secrets)
     cloud = CloudService(controller, images, secrets, connect, may)
     async with trio.open_nursery() as nursery:
         if failover is not None:

@@ -11,12 +11,11 @@ A deadline by socket time-outs alone would be per read, and a host that sends a 
 for ever. So `abort` may be called from another thread: it shuts the socket down, whatever the thread inside is
 waiting for.
 
-Certificates: see `settings`. A pinned fingerprint is compared before the first byte is sent.
+Certificates: see `trust`. A pinned fingerprint is compared before the first byte is sent.
 """
 
 from __future__ import annotations
 
-import hashlib
 import http.client
 import select
 import socket
@@ -30,6 +29,7 @@ from defusedxml.xmlrpc import DefusedExpatParser
 from scheduler.xen.api.answers import usual_answer
 from scheduler.xen.api.errors import CertificateRefused, NoAnswer, PoolUnreachable
 from scheduler.xen.api.settings import Address, PoolSettings
+from scheduler.xen.api.trust import Trust, unchecked_context
 
 ANSWER_BYTES_MAX = 256 << 20
 """A pool of 5,000 VMs answers its first `event.from` with some 60 MB; beyond this it is no answer but a fault."""
@@ -44,10 +44,7 @@ class NotXenApi(Exception):
 def trust(settings: PoolSettings) -> ssl.SSLContext:
     """The TLS context for a pool. Raises CertificateRefused if its CA file cannot be used."""
     if settings.fingerprints or not settings.verify:
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
-        return context
+        return unchecked_context()
     try:
         return ssl.create_default_context(cafile=settings.ca_file)
     except (OSError, ValueError) as error:
@@ -57,12 +54,20 @@ def trust(settings: PoolSettings) -> ssl.SSLContext:
 class HostConnection(http.client.HTTPConnection):
     """HTTP or HTTPS to one host. Not thread-safe, except for `abort`."""
 
-    def __init__(self, address: Address, settings: PoolSettings, context: ssl.SSLContext, deadline: float) -> None:
-        """`deadline` is of `time.monotonic`; move it with `extend` before each exchange."""
+    def __init__(
+        self,
+        address: Address,
+        settings: PoolSettings,
+        context: ssl.SSLContext,
+        deadline: float,
+        trust: Trust | None = None,
+    ) -> None:
+        """`deadline` is of `time.monotonic`; move it with `extend` before each exchange. Without `trust`, only the settings
+        say whom to trust."""
         super().__init__(address.host, address.port)
         self._address = address
         self._settings = settings
-        self._context = context
+        self._trust = trust or Trust(settings, context)
         self._deadline = deadline
         self._aborted = False
         self._line: socket.socket | None = None
@@ -87,6 +92,13 @@ class HostConnection(http.client.HTTPConnection):
 
     def connect(self) -> None:
         """Raises PoolUnreachable, CertificateRefused."""
+        self._trust.check_scheme(self._address)
+        try:
+            self._open(self._trust.context)
+        except ssl.SSLCertVerificationError as error:
+            self._open(self._trust.fallback(self._address, error))
+
+    def _open(self, context: ssl.SSLContext) -> None:
         pool, where = self._settings.name, self._address
         try:
             within_s = min(self.remaining_s(), self._settings.connect_timeout_s)
@@ -98,31 +110,20 @@ class HostConnection(http.client.HTTPConnection):
             raw.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if where.scheme == "https":
                 raw.settimeout(min(self.remaining_s(), self._settings.connect_timeout_s))
-                self.sock = self._line = self._context.wrap_socket(raw, server_hostname=where.host)
-                self._compare_fingerprint()
+                self.sock = self._line = secure = context.wrap_socket(raw, server_hostname=where.host)
+                self._trust.check(where, context, secure.getpeercert(binary_form=True))
             self._arm()
-        except ssl.SSLCertVerificationError as error:
-            self.close()
-            raise CertificateRefused(
-                f"pool {pool}: the certificate of {where} is not trusted ({error.verify_message}); give its authority as"
-                f" ca_file, or its SHA-256 as a fingerprint"
-            ) from None
+        except (ssl.SSLCertVerificationError, CertificateRefused):
+            self._hang_up()
+            raise
         except OSError as error:
             self.close()
             raise PoolUnreachable(f"pool {pool}: no TLS with {where}: {error}") from None
 
-    def _compare_fingerprint(self) -> None:
-        pins = self._settings.fingerprints
-        if not pins or not self._settings.verify:
-            return
-        assert isinstance(self.sock, ssl.SSLSocket)
-        found = hashlib.sha256(self.sock.getpeercert(binary_form=True) or b"").hexdigest()
-        if found not in pins:
-            self.close()
-            raise CertificateRefused(
-                f"pool {self._settings.name}: the certificate of {self._address} has the fingerprint {found}, which is not"
-                f" among those of its settings"
-            )
+    def _hang_up(self) -> None:
+        """Close only the socket: `close` would also forget the request that `http.client` is connecting for."""
+        self.sock.close()
+        self.sock = None
 
     def is_idle(self) -> bool:
         """Whether the connection is there and silent: one that the other side closed, or that talks unasked, is not."""
@@ -164,8 +165,11 @@ class HostConnection(http.client.HTTPConnection):
 class RpcTransport(xmlrpc.client.Transport):
     """What XenAPI's binding sends its calls through: one connection, one deadline a call, no call twice."""
 
-    def __init__(self, address: Address, settings: PoolSettings, context: ssl.SSLContext) -> None:
+    def __init__(
+        self, address: Address, settings: PoolSettings, context: ssl.SSLContext, trust: Trust | None = None
+    ) -> None:
         super().__init__()
+        self._trust = trust
         self._address = address
         self._settings = settings
         self._context = context
@@ -234,7 +238,7 @@ class RpcTransport(xmlrpc.client.Transport):
         if self._held is not None and not self._held.is_idle():
             self.close()
         if self._held is None:
-            held = HostConnection(self._address, self._settings, self._context, self._deadline)
+            held = HostConnection(self._address, self._settings, self._context, self._deadline, self._trust)
             self._held = held
             if self._aborted:
                 held.abort()

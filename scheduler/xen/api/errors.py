@@ -45,8 +45,7 @@ class NoAnswer(Unreachable):
 
 
 class CertificateRefused(Refused):
-    """The pool's certificate is not one that its settings trust. Nothing was sent. Check `ca_file` or
-    `fingerprints`."""
+    """The pool's certificate is neither one that its settings trust nor one that its master reported. Nothing was sent."""
 
 
 class CredentialsRefused(Refused):

@@ -32,10 +32,12 @@ from typing import Any, TypeAlias
 import trio
 import XenAPI
 
+from scheduler.drivers.access import KnownHosts
 from scheduler.drivers.hypervisor import HypervisorError
-from scheduler.xen.api.connection import NotXenApi, RpcTransport, trust
+from scheduler.xen.api.connection import HostConnection, NotXenApi, RpcTransport, trust
 from scheduler.xen.api.errors import (
     BadArgument,
+    CertificateRefused,
     CredentialsRefused,
     NoAnswer,
     NotAXenPool,
@@ -45,6 +47,7 @@ from scheduler.xen.api.errors import (
     failure,
 )
 from scheduler.xen.api.settings import Address, BadPoolSettings, PoolSettings
+from scheduler.xen.api.trust import Trust
 
 Value: TypeAlias = "str | int | float | bool | Sequence[Value] | Mapping[str, Value]"
 """What a XenAPI parameter can be."""
@@ -118,7 +121,10 @@ class Whereabouts:
 class Worker:
     """One binding object: a connection and a login. Used by one thread at a time; `abort` from any."""
 
-    def __init__(self, settings: PoolSettings, context: ssl.SSLContext, whereabouts: Whereabouts) -> None:
+    def __init__(
+        self, settings: PoolSettings, context: ssl.SSLContext, whereabouts: Whereabouts, trust: Trust | None = None
+    ) -> None:
+        self.trust = trust or Trust(settings, context)
         self._settings = settings
         self._context = context
         self._whereabouts = whereabouts
@@ -138,7 +144,7 @@ class Worker:
                 if isinstance(error, WrongMaster):
                     self._learn(error)
                 problem: Exception = error
-            except PoolUnreachable as error:  # the master that was; nothing was sent
+            except (PoolUnreachable, CertificateRefused) as error:  # the master that was; nothing was sent
                 self.forget()
                 problem = error
         message = f"pool {self._settings.name}: no session lasts for one call: {problem}"
@@ -147,6 +153,11 @@ class Worker:
         ):  # the call was not done, and whose session it is the caller may know better
             raise SessionLost(message, problem.code)
         raise NoAnswer(message)
+
+    @property
+    def is_logged_in(self) -> bool:
+        """Whether it has a session, and so probably an open connection."""
+        return self._session is not None
 
     def handle(self) -> tuple[Address, str]:
         """Where this worker is logged in, and the session. Only after a call."""
@@ -189,28 +200,34 @@ class Worker:
             return self._session
         self.forget()
         waiting, asked = self._whereabouts.all(), set[Address]()
-        problem: PoolUnreachable | NoAnswer | None = None
+        named = set(self._settings.addresses)  # by the operator, or as master by a host that the operator named
+        problems: dict[Address, HypervisorError] = {}
         while waiting:
             address = waiting.pop(0)
             if address in asked:
                 continue
             asked.add(address)
             try:
-                return self._login_at(address, deadline)
+                return self._login_at(address, deadline, check_pool=address not in named)
             except WrongMaster as error:
                 master = self._learn(error)
                 if master is not None:
                     waiting.insert(0, master)
-            except (PoolUnreachable, NoAnswer) as error:
-                problem = problem or error
+                    named |= {master} if address in named else set()
+            except (PoolUnreachable, NoAnswer, CertificateRefused) as error:
+                problems[address] = error
+        # The likely master's trouble says most.
+        problem = problems.get(self._whereabouts.first()) or next(iter(problems.values()), None)
+        if isinstance(problem, CertificateRefused):
+            raise problem
         if problem is not None:
             raise PoolUnreachable(str(problem))
         raise PoolUnreachable(
             f"pool {self._settings.name}: each host takes another for the master; a new one is being made"
         )
 
-    def _login_at(self, address: Address, deadline: float) -> XenAPI.Session:
-        transport = RpcTransport(address, self._settings, self._context)
+    def _login_at(self, address: Address, deadline: float, *, check_pool: bool) -> XenAPI.Session:
+        transport = RpcTransport(address, self._settings, self._context, self.trust)
         self._transport = transport
         if self._aborted:
             transport.abort()
@@ -235,8 +252,20 @@ class Worker:
             )
         session._session = handle  # the binding's own login would keep the password, and log in again at the wrong host
         self._session = session
+        if check_pool and self.trust.known.pool:
+            self._check_pool(session, address, deadline)
         self._whereabouts.is_master(address)
         return session
+
+    def _check_pool(self, session: XenAPI.Session, address: Address, deadline: float) -> None:
+        """A remembered host may have left the pool since, and kept its certificate and password."""
+        try:
+            pools = self._send(session, "pool.get_all", (), deadline)
+            if not pools or self._send(session, "pool.get_uuid", pools[:1], deadline) != self.trust.known.pool:
+                raise PoolUnreachable(f"pool {self._settings.name}: {address} belongs to another pool now")
+        except HypervisorError:
+            self.logout(deadline)
+            raise
 
     def _send(
         self, session: XenAPI.Session, method: str, args: Sequence[Any], deadline: float, *, with_session: bool = True
@@ -273,6 +302,7 @@ class PoolSession:
         self.settings = settings
         self.whereabouts = Whereabouts(settings.addresses)
         self.context = trust(settings)
+        self.trust = Trust(settings, self.context)
         self._limit = trio.CapacityLimiter(settings.sessions + 1)
         self._events_limit = trio.CapacityLimiter(2)
         self._slots = trio.Semaphore(settings.sessions)
@@ -280,6 +310,22 @@ class PoolSession:
 
     def __repr__(self) -> str:
         return f"PoolSession({self.settings.name!r}, {self.whereabouts.first()})"
+
+    def connection(self, address: Address, deadline: float) -> HostConnection:
+        """A connection to a host of the pool, not yet opened; `deadline` is of `time.monotonic`."""
+        return HostConnection(address, self.settings, self.context, deadline, self.trust)
+
+    def remember(self, known: KnownHosts) -> None:
+        """Trust these hosts, and ask them for the way when the master is gone."""
+        self.trust.known = known if self.trust.is_verifying else known.without_trust()
+        for host in known.hosts:
+            with contextlib.suppress(BadPoolSettings):
+                self.whereabouts.also(self.whereabouts.first().beside(host.address))
+
+    def switch_to(self, other: PoolSession) -> None:
+        """Use another session's addresses, login and trust from the next call on."""
+        self.settings, self.whereabouts = other.settings, other.whereabouts
+        self.context, self.trust = other.context, other.trust
 
     async def call(self, method: str, *args: Value, timeout_s: float | None = None) -> Any:
         """Call a message; integers in `args` may be integers. Its answer, as XML-RPC has it: integers are strings.
@@ -290,19 +336,19 @@ class PoolSession:
         plain = tuple(on_the_wire(arg) for arg in args)
         timeout_s = timeout_s or self.settings.call_timeout_s
         async with self._slots:
-            worker = self._idle.pop() if self._idle else self._worker()
+            worker = self._idle_worker()
             worker, result = await self._attempts(worker, method, plain, timeout_s, self._limit)
         return result
 
     async def long_poll(self, worker: Worker | None, method: str, *args: Value, timeout_s: float) -> tuple[Worker, Any]:
         """A call outside of the slots, with a worker of its own that is handed back for the next one: events."""
         plain = tuple(on_the_wire(arg) for arg in args)
-        return await self._in_thread(worker or self._worker(), method, plain, timeout_s, self._events_limit)
+        return await self._in_thread(self._current(worker), method, plain, timeout_s, self._events_limit)
 
     async def login(self) -> tuple[Address, str]:
         """Where the master is, and a session there, for raw HTTP. The session is a secret."""
         async with self._slots:
-            worker = self._idle.pop() if self._idle else self._worker()
+            worker = self._idle_worker()
             worker, _ = await self._attempts(worker, "pool.get_all", (), self.settings.call_timeout_s, self._limit)
             return worker.handle()
 
@@ -323,7 +369,18 @@ class PoolSession:
             worker.abort()
 
     def _worker(self) -> Worker:
-        return Worker(self.settings, self.context, self.whereabouts)
+        return Worker(self.settings, self.context, self.whereabouts, self.trust)
+
+    def _idle_worker(self) -> Worker:
+        return self._current(self._idle.pop() if self._idle else None)
+
+    def _current(self, worker: Worker | None) -> Worker:
+        """The worker, or a new one if it has an earlier login. That session is left to expire: a transfer may use it."""
+        if worker is not None and worker.trust is self.trust:
+            return worker
+        if worker is not None:
+            worker.forget()
+        return self._worker()
 
     async def _attempts(
         self, worker: Worker, method: str, args: tuple[Any, ...], timeout_s: float, limit: trio.CapacityLimiter
@@ -333,6 +390,12 @@ class PoolSession:
         deadline = trio.current_time() + timeout_s
         try:
             return await self._in_thread(worker, method, args, timeout_s, limit)
+        except CertificateRefused:
+            # Nothing was sent. After the master's renewal, connections that were verified before it still work.
+            left_s = deadline - trio.current_time()
+            if left_s <= 0 or not (self._idle and self._idle[-1].is_logged_in):
+                raise
+            return await self._attempts(self._idle_worker(), method, args, left_s, limit)
         except NoAnswer:
             left_s = deadline - trio.current_time()
             if not is_read(method) or left_s <= 0:
@@ -362,4 +425,4 @@ class PoolSession:
             if not answered:
                 worker.abort()
             elif limit is self._limit:
-                self._idle.append(worker)
+                self._idle.insert(len(self._idle) if worker.is_logged_in else 0, worker)

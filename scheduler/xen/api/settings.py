@@ -2,7 +2,7 @@
 
 Certificates are verified unless `verify` says otherwise, against the system's authorities, a file (`ca_file`), or the
 SHA-256 of the certificates themselves (`fingerprints`): XCP-ng hosts come with certificates that they signed
-themselves, so a pin for each host is what most pools need. The password shows in no repr.
+themselves, so most pools need the master's fingerprint. `trust` adds what the master reports. The password shows in no repr.
 """
 
 from __future__ import annotations
@@ -11,8 +11,10 @@ import re
 from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
+from scheduler.drivers.access import FINGERPRINT as FINGERPRINT
+from scheduler.drivers.access import parse_fingerprint
+
 HOST = re.compile(r"[A-Za-z0-9._:%-]{1,255}")
-FINGERPRINT = re.compile(r"[0-9a-f]{64}")
 
 
 class BadPoolSettings(ValueError):
@@ -94,11 +96,10 @@ class PoolSettings:
     def __post_init__(self) -> None:
         if not self.addresses:
             raise BadPoolSettings(f"pool {self.name}: no address is given")
-        clean = tuple(pin.replace(":", "").strip().lower() for pin in self.fingerprints)
-        for pin in clean:
-            if not FINGERPRINT.fullmatch(pin):
-                raise BadPoolSettings(f"pool {self.name}: {pin!r} is no SHA-256 fingerprint (64 hexadecimal digits)")
-        object.__setattr__(self, "fingerprints", clean)
+        try:
+            object.__setattr__(self, "fingerprints", tuple(map(parse_fingerprint, self.fingerprints)))
+        except ValueError as error:
+            raise BadPoolSettings(f"pool {self.name}: {error}") from None
         for name in ("connect_timeout_s", "call_timeout_s", "task_timeout_s"):
             if not getattr(self, name) > 0:
                 raise BadPoolSettings(f"pool {self.name}: {name} must be above zero")

@@ -17,6 +17,7 @@ from scheduler.drivers.hypervisor import (
     AttachedDisk,
     DiskFacts,
     HostFacts,
+    HypervisorError,
     NetworkFacts,
     PoolInventory,
     PowerState,
@@ -29,6 +30,7 @@ from scheduler.xapi_records import mapping as mapping
 from scheduler.xapi_records import number as number
 from scheduler.xapi_records import refs as refs
 from scheduler.xapi_records import text as text
+from scheduler.xen.api.errors import CertificateRefused
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.ownership import Claim, Owned
 from scheduler.xen.pool.picture import Picture
@@ -128,8 +130,10 @@ def promised_bytes(picture: Picture) -> Counter[str]:
     return promised
 
 
-def host_facts(picture: Picture, ref: str, host: Record, *, free_bytes: int, live: bool) -> HostFacts:
-    """One host."""
+def host_facts(
+    picture: Picture, ref: str, host: Record, *, free_bytes: int, live: bool, problem: HypervisorError | None = None
+) -> HostFacts:
+    """One host; `problem` is why it fails its probes."""
     metrics = picture.record("host_metrics", text(host, "metrics"))
     cpu = mapping(host, "cpu_info").get("cpu_count", "0")
     masters = {text(pool, "master") for pool in picture.table("pool").values()}
@@ -146,6 +150,8 @@ def host_facts(picture: Picture, ref: str, host: Record, *, free_bytes: int, liv
         is_master=ref in masters,
         tags=frozenset(refs(host, "tags")),
         booted_s=_seconds(mapping(host, "other_config").get("boot_time", "")),
+        problem=str(problem or ""),
+        unverified=isinstance(problem, CertificateRefused),
     )
 
 

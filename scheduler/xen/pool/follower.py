@@ -14,7 +14,8 @@ itself. Those who ask at the same time share one mark or one read.
 Liveness: `host_metrics.live` is the master's heartbeat table and says "live" for up to ten minutes after a host died.
 So each host is asked itself, every few seconds, whether it speaks HTTP; two silences in a row, and it is not live. It
 is not live either where the master says so. A master that is silent, and was not heard since, is a pool that does not
-answer, long before the call that it hangs in runs into its deadline.
+answer, long before the call that it hangs in runs into its deadline. A host whose certificate is refused is not live
+either, but it is not silent: it may well run servers.
 
 Nothing here gives up: a pool that does not answer is asked again, more and more slowly, and `trouble` says what is
 the matter meanwhile.
@@ -28,17 +29,20 @@ import http.client
 import math
 import time
 from collections.abc import Awaitable, Callable, Iterable
+from typing import Any, TypeVar
 
 import trio
 
 from scheduler.drivers.hypervisor import Gone, HypervisorError, Unreachable
 from scheduler.xen.api.connection import HostConnection
-from scheduler.xen.api.errors import EventsLost, NoAnswer, PoolUnreachable
+from scheduler.xen.api.errors import CertificateRefused, EventsLost, NoAnswer, PoolUnreachable
 from scheduler.xen.api.session import PoolSession, Worker
 from scheduler.xen.api.settings import Address, BadPoolSettings
+from scheduler.xen.pool.certificates import Certificates
 from scheduler.xen.pool.picture import CLASSES, Miscounted, Nonsense, Picture
 from scheduler.xen.pool.tags import Record
 
+Result = TypeVar("Result")
 LONG_POLL_S = 25.0
 """Under the 30 s after which proxies and pools think a silent connection dead."""
 RETRY_S_MIN, RETRY_S_MAX = 0.5, 15.0
@@ -74,6 +78,10 @@ class Follower:
         self._silences: dict[str, int] = {}
         self._silent_since: dict[str, float] = {}
         """When the first probe without an answer was begun."""
+        self._problems: dict[str, HypervisorError] = {}
+        """By host, why its last probe failed."""
+        self._certificates = Certificates(session, lambda: self.picture)
+        self._pause = trio.CancelScope()
         self._probed_at = -math.inf
         self._probe_limit = trio.CapacityLimiter(64)
 
@@ -149,17 +157,40 @@ class Follower:
 
     def is_live(self, host_ref: str, host: Record) -> bool:
         """Whether a host answers its probes and counts as live at the master."""
+        return self._is_live_for_master(host) and self._silences.get(host_ref, 0) < SILENCES
+
+    def _is_live_for_master(self, host: Record) -> bool:
         metrics = self.picture.record("host_metrics", str(host.get("metrics")))
-        if metrics is not None and metrics.get("live") is False:
-            return False
-        return self._silences.get(host_ref, 0) < SILENCES
+        return metrics is None or metrics.get("live") is not False
+
+    def problem_of(self, host_ref: str) -> HypervisorError | None:
+        """Why a host fails its probes, if it does."""
+        return self._problems.get(host_ref) if self._silences.get(host_ref, 0) >= SILENCES else None
+
+    def try_again(self) -> None:
+        """The login or the trust has changed: earlier failures say nothing any more."""
+        self._certificates.forget()
+        for ref, problem in self._problems.items():
+            if isinstance(problem, CertificateRefused):
+                self._silences[ref] = 0
+        self._pause.cancel()
+
+    async def following_renewal(self, connect: Callable[[], Awaitable[Result]]) -> Result:
+        """Connect to a host; if it is refused, look for renewed certificates and connect once more."""
+        try:
+            return await connect()
+        except CertificateRefused:
+            await self.probe_all()
+            return await connect()
 
     def check_master(self) -> None:
-        """Raises PoolUnreachable if the master has not answered its probes, nor anything else since they began to fail."""
+        """Raises PoolUnreachable or CertificateRefused if the master has failed its probes, and not answered since."""
         for pool in self.picture.table("pool").values():
             master = str(pool.get("master"))
             silences = self._silences.get(master, 0)
             if silences >= SILENCES and self._heard_at < self._silent_since[master]:
+                if isinstance(refusal := self._problems.get(master), CertificateRefused):
+                    raise CertificateRefused(str(refusal))
                 host = self.picture.record("host", master) or {}
                 who = f"{host.get('name_label')} ({host.get('address')})"
                 raise PoolUnreachable(
@@ -174,6 +205,7 @@ class Follower:
         for gone in set(self._silences) - set(hosts):
             del self._silences[gone]
             self._silent_since.pop(gone, None)
+            self._problems.pop(gone, None)
         async with trio.open_nursery() as nursery:
             for ref, host in hosts.items():
                 nursery.start_soon(self._probe, ref, host)
@@ -181,12 +213,19 @@ class Follower:
             self._probed_at = trio.current_time()
 
     async def answers(self, host: Record) -> bool:
-        """Whether a host answers HTTP at its own address, tried twice."""
+        """Whether a host answers HTTP at its own address, tried twice. One whose certificate is refused does."""
         try:
             address = self._session.whereabouts.first().beside(str(host.get("address")))
         except BadPoolSettings:
             return False
-        return await self._ask(address) or await self._ask(address)
+        return await self.answers_at(address)
+
+    async def answers_at(self, address: Address) -> bool:
+        """The same for an address."""
+        for _ in range(2):
+            if not isinstance(await self._ask(address), Unreachable):
+                return True
+        return False
 
     async def _probe(self, ref: str, host: Record) -> None:
         try:
@@ -194,24 +233,40 @@ class Follower:
         except BadPoolSettings:
             return
         began_at = trio.current_time()
-        if await self._ask(address):
+        problem = await self._ask(address)
+        if isinstance(problem, CertificateRefused):
+            problem = await self._ask_after_learning(ref, address)
+        elif self._certificates.is_due(ref) and (problem is None or self._is_live_for_master(host)):
+            await self._certificates.learn(ref)
+        if problem is None:
             self._silences[ref] = 0
             return
+        self._problems[ref] = problem
         if not self._silences.get(ref, 0):
             self._silent_since[ref] = began_at
         self._silences[ref] = self._silences.get(ref, 0) + 1
 
-    async def _ask(self, address: Address) -> bool:
-        probe = HostConnection(address, self._session.settings, self._session.context, time.monotonic() + PROBE_S_MAX)
-        answered = False
-        with trio.move_on_after(PROBE_S_MAX + 0.5):
+    async def _ask_after_learning(self, ref: str, address: Address) -> HypervisorError | None:
+        """Probe a refused host again, once the master has said which certificate it has."""
+        self._certificates.suspect(ref)
+        await self._certificates.learn(ref)
+        problem = await self._ask(address)
+        if isinstance(problem, CertificateRefused):
+            return CertificateRefused(f"{problem}; {self._certificates.note_on(ref)}")
+        return problem
+
+    async def _ask(self, address: Address) -> HypervisorError | None:
+        """Why a host does not answer HTTP; None if it does."""
+        probe = self._session.connection(address, time.monotonic() + PROBE_S_MAX)
+        with trio.move_on_after(PROBE_S_MAX + 0.5), contextlib.suppress(OSError, http.client.HTTPException, ValueError):
             try:
-                answered = await trio.to_thread.run_sync(
-                    _speaks_http, probe, abandon_on_cancel=True, limiter=self._probe_limit
-                )
+                await trio.to_thread.run_sync(_get_root, probe, abandon_on_cancel=True, limiter=self._probe_limit)
+            except HypervisorError as error:
+                return error
             finally:
                 probe.abort()
-        return answered
+            return None
+        return NoAnswer(f"pool {self._session.settings.name}: {address} does not answer")
 
     async def _probe_always(self) -> None:
         while True:
@@ -237,14 +292,35 @@ class Follower:
                 if not started:
                     started = True
                     task_status.started()
+                if worker is not None:
+                    worker = await self._learn_of_master(worker)
                 if self.trouble is not None:
-                    await trio.sleep(wait_s)
+                    with trio.move_on_after(wait_s) as self._pause:
+                        await trio.sleep_forever()
                     wait_s = min(wait_s * 2, RETRY_S_MAX)
         finally:
             self._poll = None
             if worker is not None:
                 with trio.move_on_after(3, shield=True):
                     await self._session.end(worker)
+
+    async def _learn_of_master(self, worker: Worker) -> Worker | None:
+        """Ask for the master's certificate over the connection for events, which outlasts a renewal; that worker."""
+        kept: Worker | None = worker
+
+        async def ask(method: str, host: str, *, timeout_s: float) -> Any:
+            nonlocal kept
+            try:
+                kept, answer = await self._session.long_poll(kept, method, host, timeout_s=timeout_s)
+            except Unreachable:
+                kept = None
+                raise
+            return answer
+
+        for master in [str(pool.get("master")) for pool in self.picture.table("pool").values()]:
+            if self._certificates.is_stale(master):
+                await self._certificates.learn(master, ask)
+        return kept
 
     async def _wait_for_changes(self, worker: Worker | None) -> Worker:
         """One long poll, and its answer taken in; the worker for the next one."""
@@ -291,19 +367,10 @@ class Follower:
         if names & {"host", "host_metrics", "VM"}:
             self.changes += 1
         if "host" in names:
-            self._learn_addresses()
+            self._certificates.update()
         if names:
             self._news.set()
             self._news = trio.Event()
-
-    def _learn_addresses(self) -> None:
-        """Where to ask for the way when the master is gone."""
-        known = self._session.whereabouts
-        for host in self.picture.table("host").values():
-            try:
-                known.also(known.first().beside(str(host.get("address"))))
-            except BadPoolSettings:
-                continue
 
     def _forget(self) -> None:
         self.picture = Picture()
@@ -334,12 +401,7 @@ class Together:
                 raise copy.copy(self._problem)
 
 
-def _speaks_http(connection: HostConnection) -> bool:
-    try:
+def _get_root(connection: HostConnection) -> None:
+    with contextlib.closing(connection):
         connection.request("GET", "/", headers={"User-Agent": "ringstead", "Connection": "close"})
-        connection.getresponse()
-    except (Unreachable, HypervisorError, OSError, http.client.HTTPException, ValueError):
-        return False
-    finally:
-        connection.close()
-    return True
+        connection.getresponse().close()

@@ -5,14 +5,14 @@ The request carries our session, so the host's certificate is checked like that 
 
 from __future__ import annotations
 
-import hashlib
+import ssl
+from functools import partial
 from typing import Final
 from urllib.parse import urlsplit
 
 import trio
 
 from scheduler.drivers.hypervisor import Refused, TryAgain, Unreachable
-from scheduler.xen.api.errors import CertificateRefused
 from scheduler.xen.api.settings import Address
 from scheduler.xen.pool.context import Context
 from scheduler.xen.verbs.servers import Servers
@@ -36,13 +36,12 @@ class Consoles:
         request = f"CONNECT {location.path}?{location.query} HTTP/1.0\r\nCookie: session_id={session_id}\r\n\r\n"
         try:
             with trio.fail_after(CONNECT_S_MAX):
-                plain = await trio.open_tcp_stream(address.host, address.port)
+                stream = await self._context.follower.following_renewal(partial(self._verified, address))
                 try:
-                    stream = await self._secured(plain, address) if address.scheme == "https" else plain
                     await stream.send_all(request.encode())
                     await self._read_answer(stream)
                 except BaseException:
-                    await trio.aclose_forcefully(plain)
+                    await trio.aclose_forcefully(stream)
                     raise
         except (OSError, trio.BrokenResourceError, trio.TooSlowError) as error:
             reason = str(error.__cause__ or error) or "no answer"
@@ -51,13 +50,28 @@ class Consoles:
             ) from None
         return stream
 
-    async def _secured(self, plain: trio.SocketStream, address: Address) -> trio.abc.Stream:
-        session = self._context.session
-        stream = trio.SSLStream(plain, session.context, server_hostname=address.host, https_compatible=True)
-        await stream.do_handshake()
-        found = hashlib.sha256(stream.getpeercert(binary_form=True)).hexdigest()
-        if session.settings.verify and session.settings.fingerprints and found not in session.settings.fingerprints:
-            raise CertificateRefused(f"pool {self._context.name}: {address} has the unknown fingerprint {found}")
+    async def _verified(self, address: Address) -> trio.abc.Stream:
+        trust = self._context.session.trust
+        trust.check_scheme(address)
+        if address.scheme != "https":
+            return await trio.open_tcp_stream(address.host, address.port)
+        try:
+            return await self._secured(address, trust.context)
+        except trio.BrokenResourceError as error:
+            if not isinstance(error.__cause__, ssl.SSLCertVerificationError):
+                raise
+            return await self._secured(address, trust.fallback(address, error.__cause__))
+
+    async def _secured(self, address: Address, context: ssl.SSLContext) -> trio.abc.Stream:
+        trust = self._context.session.trust
+        plain = await trio.open_tcp_stream(address.host, address.port)
+        stream = trio.SSLStream(plain, context, server_hostname=address.host, https_compatible=True)
+        try:
+            await stream.do_handshake()
+            trust.check(address, context, stream.getpeercert(binary_form=True))
+        except BaseException:
+            await trio.aclose_forcefully(plain)
+            raise
         return stream
 
     async def _read_answer(self, stream: trio.abc.Stream) -> None:

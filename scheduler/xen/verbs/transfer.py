@@ -9,8 +9,11 @@ So an import sends the head, then pieces, and looks before each piece whether an
 again at the other host (an image can be opened again), an error ends it, a 200 is taken for what it is worth.
 Redirects are followed only to hosts of the pool, and never from https to http: the query carries the session.
 
-One piece is in memory at a time. Each read or write has STALL_S; a cancelled transfer shuts its connection down and
-cancels its task.
+An export can be silent for a long time before its first byte: where the control domain reads the disk over NBD, vhd-tool
+first runs a helper process for each GiB (`nbd_input.ml`). That is waited for while the task is pending and the host answers.
+
+One piece is in memory at a time, and costs one call in a thread. Any other read or write has STALL_S; a cancelled transfer
+shuts its connection down and cancels its task.
 """
 
 from __future__ import annotations
@@ -18,8 +21,9 @@ from __future__ import annotations
 import http.client
 import ssl
 import time
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
-from contextlib import aclosing, asynccontextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
+from contextlib import aclosing, asynccontextmanager, suppress
+from functools import partial
 from typing import Any, TypeVar
 from urllib.parse import urlencode, urlsplit
 
@@ -31,7 +35,7 @@ from scheduler.xen.api.errors import CallFailed, NoAnswer, NotPermitted, failure
 from scheduler.xen.api.settings import Address, BadPoolSettings
 from scheduler.xen.api.tasks import nothing
 from scheduler.xen.pool.context import Context
-from scheduler.xen.pool.facts import text
+from scheduler.xen.pool.facts import number, text
 
 Result = TypeVar("Result")
 PIECE_BYTES = 1 << 20
@@ -41,6 +45,12 @@ GRACE_S = 2.0
 SLOWEST_BYTES_PER_S = 256 << 10
 START_S_MAX = 600.0
 """A transfer as a whole may take START_S_MAX and its size at SLOWEST_BYTES_PER_S: a trickle is a stall, too."""
+FILL_S = 1.0
+"""After this time a piece is handed on with the next bytes that come, even if it is not full."""
+SILENT_S_PER_GIB = 15.0
+"""What an export may take to its first byte, on top of START_S_MAX: time to read the whole disk once."""
+WATCH_S = 10.0
+"""How often the task and the host of a silent export are checked."""
 REDIRECTS_MAX = 3
 VERDICT_S_MAX = 300.0
 """How long a pool may take to finish its task after the last byte: it flushes to the SR."""
@@ -72,13 +82,15 @@ class TransferConnection:
         self._connection = connection
         self._reader: Any = None
         self._response: http.client.HTTPResponse | None = None
+        self.patience_s = 0.0
+        """How much longer than STALL_S the first byte of the answer's body may take."""
 
     def abort(self) -> None:
         """From any thread."""
         self._connection.abort()
 
     def _time(self) -> None:
-        self._connection.extend(time.monotonic() + STALL_S)
+        self._connection.extend(time.monotonic() + STALL_S + self.patience_s)
 
     def begin(self, method: str, target: str, length: int | None) -> None:
         """Send the head."""
@@ -121,10 +133,17 @@ class TransferConnection:
         seen."""
         self._time()
         response = self.answer()
-        piece = response.read1(PIECE_BYTES)
-        if not piece and response.length:
+        parts = [response.read1(PIECE_BYTES)]
+        if not parts[0] and response.length:
             raise http.client.IncompleteRead(b"", response.length)
-        return piece
+        self.patience_s = 0.0
+        self._time()
+        # TLS hands out one record of at most 16 KiB at a time.
+        left, until = PIECE_BYTES - len(parts[0]), time.monotonic() + FILL_S
+        while parts[-1] and left and time.monotonic() < until:
+            parts.append(response.read1(left))
+            left -= len(parts[-1])
+        return b"".join(parts)
 
     def close(self) -> None:
         """Close the connection."""
@@ -139,6 +158,8 @@ class Transfers:
     def __init__(self, context: Context) -> None:
         self._context = context
         self._limit = trio.CapacityLimiter(8)
+        self._waiting_limit = trio.CapacityLimiter(64)
+        """For silent exports, which would hold up all other transfers."""
 
     async def put(self, vdi: str, source: ImageSource, progress: Progress = nothing) -> None:
         """Fill a VDI from an image.
@@ -167,25 +188,56 @@ class Transfers:
         async with self._task("export") as task:
             base, query = await self._target(vdi, image_format, task)
             address, target = base, f"/export_raw_vdi?{query}"
-            connection: TransferConnection | None = None
-            try:
-                for _ in range(REDIRECTS_MAX + 1):
-                    connection = self._connect(address)
+            size_bytes = number(self._context.follower.picture.record("VDI", vdi), "virtual_size")
+            for _ in range(REDIRECTS_MAX + 1):
+                connection = await self._begin(address, "GET", target, None)
+                connection.patience_s = START_S_MAX + SILENT_S_PER_GIB * size_bytes / (1 << 30)
+                try:
                     try:
-                        await self._do(connection, connection.begin, "GET", target, None)
-                        self._check(await self._do(connection, connection.answer))
-                        break
+                        self._check(await self._watched(connection, connection.answer, address, task))
                     except _Redirected as to:
-                        await self._do(connection, connection.close)
                         address, target = self._redirect(base, to.location)
-                else:
-                    raise NoAnswer(f"pool {self._context.name}: its hosts send an export in a circle")
-                async with aclosing(self._pieces(connection, task, length)) as pieces:
-                    yield pieces
-            finally:
-                if connection is not None:
-                    connection.abort()
+                        continue
+                    async with aclosing(self._pieces(connection, address, task, length)) as pieces:
+                        yield pieces
+                    return
+                finally:
                     await self._close(connection)
+            raise NoAnswer(f"pool {self._context.name}: its hosts send an export in a circle")
+
+    async def _watched(
+        self, connection: TransferConnection, step: Callable[[], Result], address: Address, task: str
+    ) -> Result:
+        """A step that may be silent for long. It is given up when its task fails or its host stops answering."""
+        results: list[Result] = []
+        problems: list[HypervisorError] = []
+
+        async def take_step() -> None:
+            results.append(await self._do(connection, step))
+
+        async def first_to_end(work: Callable[[], Awaitable[None]]) -> None:
+            try:
+                await work()
+            except HypervisorError as error:
+                problems.append(error)
+            nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(first_to_end, take_step)
+            nursery.start_soon(first_to_end, partial(self._watch, address, task))
+        if problems:
+            raise problems[0]
+        return results[0]
+
+    async def _watch(self, address: Address, task: str) -> None:
+        """Ends only by raising why an export will send nothing."""
+        while True:
+            await trio.sleep(WATCH_S)
+            if await self._has_succeeded(task, "export_raw_vdi"):
+                await trio.sleep(STALL_S)  # its bytes may still be on their way
+                raise NoAnswer(f"pool {self._context.name}: a transfer stands still")
+            if not await self._context.follower.answers_at(address):
+                raise NoAnswer(f"pool {self._context.name}: {address} stopped answering before it sent the disk")
 
     @asynccontextmanager
     async def _in_time(self, size_bytes: int) -> AsyncIterator[None]:
@@ -196,22 +248,34 @@ class Transfers:
             raise NoAnswer(f"pool {self._context.name}: a transfer of {size_bytes} bytes is too slow") from None
 
     async def _pieces(
-        self, connection: TransferConnection, task: str, length: int | None
+        self, connection: TransferConnection, address: Address, task: str, length: int | None
     ) -> AsyncGenerator[bytes, None]:
+        piece = await self._watched(connection, connection.read, address, task)
         seen, began = 0, trio.current_time()
-        while piece := await self._do(connection, connection.read):
+        while piece:
             seen += len(piece)
             if trio.current_time() - began > START_S_MAX + seen / SLOWEST_BYTES_PER_S:
                 raise NoAnswer(f"pool {self._context.name}: an export is too slow")
             yield piece
+            piece = await self._do(connection, connection.read)
         if length is not None and seen != length:
+            with suppress(NoAnswer):  # the head is sent before the disk is attached, so only the task knows why
+                await self._export_verdict(task, BROKEN_S_MAX)
             raise NoAnswer(f"pool {self._context.name}: an export broke off after {seen} of {length} bytes")
-        await self._verdict(task, "export_raw_vdi", VERDICT_S_MAX)
+        await self._export_verdict(task, VERDICT_S_MAX)
+
+    async def _export_verdict(self, task: str, seconds: float) -> None:
+        """As `_verdict`. A lost connection and an unreadable disk are both VDI_IO_ERROR, so that is worth another try."""
+        try:
+            await self._verdict(task, "export_raw_vdi", seconds)
+        except CallFailed as error:
+            if error.code != "VDI_IO_ERROR":
+                raise
+            raise NoAnswer(f"{error}: an export broke off") from None
 
     async def _put_at(self, address: Address, target: str, source: ImageSource, progress: Progress) -> None:
-        connection, sent = self._connect(address), 0
+        connection, sent = await self._begin(address, "PUT", target, source.size_bytes), 0
         try:
-            await self._do(connection, connection.begin, "PUT", target, source.size_bytes)
             try:
                 async with source.open() as pieces:
                     async for piece in pieces:
@@ -228,23 +292,35 @@ class Transfers:
                 raise Refused(f"the image has {sent} bytes where {source.size_bytes} were promised")
             self._check(await self._do(connection, connection.answer))
         finally:
-            connection.abort()
             await self._close(connection)
 
     async def _close(self, connection: TransferConnection) -> None:
+        connection.abort()
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(connection.close, limiter=self._limit)
 
-    def _connect(self, address: Address) -> TransferConnection:
+    async def _begin(self, address: Address, method: str, target: str, length: int | None) -> TransferConnection:
+        """A connection on which the head of a request is sent."""
         session = self._context.session
-        deadline = time.monotonic() + session.settings.connect_timeout_s
-        return TransferConnection(HostConnection(address, session.settings, session.context, deadline))
+
+        async def attempt() -> TransferConnection:
+            deadline = time.monotonic() + session.settings.connect_timeout_s
+            connection = TransferConnection(session.connection(address, deadline))
+            try:
+                await self._do(connection, connection.begin, method, target, length)
+            except BaseException:
+                await self._close(connection)
+                raise
+            return connection
+
+        return await self._context.follower.following_renewal(attempt)
 
     async def _do(self, connection: TransferConnection, step: Callable[..., Result], *args: Any) -> Result:
         """One blocking step in a thread. Raises NoAnswer, PoolUnreachable, CertificateRefused."""
+        limit = self._waiting_limit if connection.patience_s else self._limit
         try:
-            with trio.fail_after(STALL_S + GRACE_S):
-                return await trio.to_thread.run_sync(step, *args, abandon_on_cancel=True, limiter=self._limit)
+            with trio.fail_after(STALL_S + connection.patience_s + GRACE_S):
+                return await trio.to_thread.run_sync(step, *args, abandon_on_cancel=True, limiter=limit)
         except trio.TooSlowError:
             connection.abort()
             raise NoAnswer(f"pool {self._context.name}: a transfer stands still") from None
@@ -270,7 +346,9 @@ class Transfers:
     def _redirect(self, base: Address, location: str) -> tuple[Address, str]:
         parts = urlsplit(location)
         try:
-            address = base.beside(f"{parts.scheme}://{parts.netloc}" if parts.scheme else parts.netloc)
+            # xapi names no port, so within one scheme the pool's own port is meant.
+            same = parts.scheme in ("", base.scheme)
+            address = base.beside(parts.netloc if same else f"{parts.scheme}://{parts.netloc}")
         except BadPoolSettings:
             raise NoAnswer(f"pool {self._context.name}: a redirect to nowhere") from None
         hosts = {text(host, "address") for host in self._context.follower.picture.table("host").values()}
@@ -310,15 +388,18 @@ class Transfers:
 
     async def _verdict(self, task: str, what: str, seconds: float) -> None:
         """What the pool says in the end. Raises what went wrong, or NoAnswer."""
-        pool = self._context.name
         with trio.move_on_after(seconds):
             while True:
-                record = await self._context.call("task.get_record", task)
-                status = text(record, "status")
-                if status == "success":
+                if await self._has_succeeded(task, what):
                     return
-                if status in ("failure", "cancelled"):
-                    info = record.get("error_info")
-                    raise failure(info if isinstance(info, list) and info else ["INTERNAL_ERROR", what], pool)
                 await trio.sleep(VERDICT_POLL_S)
-        raise NoAnswer(f"pool {pool}: {what} does not come to its end")
+        raise NoAnswer(f"pool {self._context.name}: {what} does not come to its end")
+
+    async def _has_succeeded(self, task: str, what: str) -> bool:
+        """False while a task is pending. Raises what it failed with."""
+        record = await self._context.call("task.get_record", task)
+        status = text(record, "status")
+        if status in ("failure", "cancelled"):
+            info = record.get("error_info")
+            raise failure(info if isinstance(info, list) and info else ["INTERNAL_ERROR", what], self._context.name)
+        return status == "success"

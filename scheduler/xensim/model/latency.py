@@ -41,6 +41,8 @@ class Latencies:
     """Setting up a storage migration."""
     release_s: float = 5.0
     """From the end of an export or an NBD connection until the disk has left the control domain."""
+    nbd_scan_s: float = 0.5
+    """Finding the used blocks in one GiB of a disk that is read over NBD."""
 
     @property
     def event_from_s(self) -> float:

@@ -56,6 +56,8 @@ class Exchange:
     """Whether the head of the answer is out."""
     cut_after: bool = False
     """Do what is asked and close without an answer."""
+    unframed: bool = False
+    """Whether the answer ends with the connection."""
 
     async def body(self) -> AsyncIterator[bytes]:
         """The request's body as it comes."""
@@ -94,12 +96,25 @@ class Exchange:
         self.begun = True
         await self._link.stream.send_all(self._link.head(status, headers))
 
+    async def begin_unframed(self, headers: Mapping[str, str]) -> None:
+        """The head of a 200 whose body has no length and no chunks: it ends with the connection. h11 cannot send that."""
+        self.begun = self.unframed = True
+        lines = [
+            "HTTP/1.1 200 OK",
+            "connection: close",
+            *(f"{name}: {value}" for name, value in headers.items()),
+            "",
+            "",
+        ]
+        await self._link.stream.send_all("\r\n".join(lines).encode())
+
     async def write(self, data: bytes) -> None:
         """A part of the body."""
+        framed = data if self.unframed else self._link.part(data)
         if self.cut_body:
-            await self._link.stream.send_all(self._link.part(data)[: len(data) // 2])
+            await self._link.stream.send_all(framed[: len(data) // 2])
             raise Cut
-        await self._link.stream.send_all(self._link.part(data))
+        await self._link.stream.send_all(framed)
 
     async def finish(self) -> None:
         """The end of the body."""
@@ -217,6 +232,11 @@ async def _one_exchange(link: _Link, handle: Handle) -> bool:
         if _has_body(event) and link.connection.their_state is h11.SEND_BODY:
             headers["connection"] = "close"  # what comes of it still is no next request
         await exchange.answer(refused.status, body, "text/plain", headers)
+    if exchange.unframed:
+        if isinstance(link.stream, trio.SSLStream):
+            with trio.move_on_after(LINGER_S):
+                await link.stream.unwrap()  # sends close_notify, without which strict clients see a truncation
+        return False
     if not _has_body(event) and link.connection.their_state is h11.SEND_BODY:
         link.connection.next_event()  # its end, which is there already: nobody has asked for a body
     if link.connection.our_state is h11.DONE and link.connection.their_state is h11.DONE:

@@ -2,7 +2,8 @@
 
 A host serves a disk only if it reaches the SR; any other, the master included, redirects to one that does. Uploads go
 straight into the disk, a VHD as its blocks come. As a pool does, an upload is answered with its head before the body was
-read: what goes wrong afterwards shows in the task that the client gave, and in the connection, which is cut.
+read: what goes wrong afterwards shows in the task that the client gave, and in the connection, which is cut. An
+export is answered before its disk is attached, and has no length, so only its task says whether it is whole.
 """
 
 from __future__ import annotations
@@ -12,6 +13,8 @@ import binascii
 import contextlib
 from collections.abc import Iterator
 from typing import Final
+
+import trio
 
 from scheduler.xensim.calls.session import check_password, find_session
 from scheduler.xensim.model import memory, storage
@@ -26,6 +29,8 @@ from scheduler.xensim.network.http import Cut, Exchange, Refused
 from scheduler.xensim.site import Settles
 
 CHUNK_BYTES: Final = 1 << 20
+NBD_ONLY: Final = "sim:nbd-only"
+"""The `other_config` key of an SR whose disks the control domain reads over NBD, for want of a block device."""
 
 
 async def handle(server: Settles, pool: Pool, host: Row, exchange: Exchange) -> None:
@@ -82,6 +87,9 @@ async def _with_disk(server: Settles, pool: Pool, host: Row, exchange: Exchange,
         kind = exchange.query.get("format", "raw")
         if kind not in ("raw", "vhd"):
             raise Failure("INVALID_VALUE", "format", kind)
+        if not write:
+            head = {"content-type": "application/octet-stream"}
+            await exchange.begin_unframed({**head, "task-id": task.ref} if task is not None else head)
         with transferring(pool, host, vdi, task, write=write):
             server.settle()
             if write:
@@ -111,7 +119,12 @@ def _find_vdi(pool: Pool, name: str) -> Row:
 
 
 def _elsewhere(pool: Pool, sr: Row, exchange: Exchange) -> str:
-    return f"{pool.url(storage.worker_of(pool, sr))}{exchange.target}"
+    """xapi names `https` and the host's address, never a port (`importexport.ml`). Plain HTTP is the simulator's own."""
+    host = storage.worker_of(pool, sr)
+    url = pool.url(host)
+    if url.startswith("https:") and ":" not in host["address"]:
+        url = url.rpartition(":")[0]
+    return f"{url}{exchange.target}"
 
 
 @contextlib.contextmanager
@@ -226,19 +239,25 @@ async def _send(pool: Pool, vdi: Row, task: Row | None, exchange: Exchange, kind
     key = storage.key_of(vdi)
     with pool.disks.open(key) as disk:
         if kind == "vhd":
+            if NBD_ONLY in pool.database.get("SR", vdi["SR"])["other_config"]:
+                await _scan_over_nbd(pool, disk, exchange)
             plan = vhd.Plan(disk.size_bytes, pool.disks.extents(key), vdi.uuid)
             length, parts = plan.length_bytes, plan.parts(disk.read)
         else:
             length, parts = disk.size_bytes, _raw_parts(disk)
-        headers = {"content-type": "application/octet-stream", "content-length": str(length)}
-        await exchange.begin(200, headers)
         sent = 0
         for part in parts:
             await exchange.write(part)
             sent += len(part)
             _progress(pool, task, sent, length)
         _finish(pool, task, None)
-        await exchange.finish()
+
+
+async def _scan_over_nbd(pool: Pool, disk: OpenDisk, exchange: Exchange) -> None:
+    """vhd-tool runs a helper for each GiB to find the used blocks, and sends nothing meanwhile (`nbd_input.ml`)."""
+    with trio.move_on_after(-(-disk.size_bytes // (1 << 30)) * pool.latencies.nbd_scan_s * pool.latencies.factor):
+        await exchange.wait_closed()
+        raise Cut
 
 
 def _raw_parts(disk: OpenDisk) -> Iterator[bytes]:

@@ -57,6 +57,7 @@ class Simulation:
     port: int
     scheme: str
     settings: dict[str, Any] = field(default_factory=dict)
+    own_certificates: bool = False
 
     def pool(self, index: int = 0) -> Pool:
         """The simulator's own view of a pool."""
@@ -113,7 +114,9 @@ class Simulation:
         return XenPool(self.pool_settings(index, **changes), CLUSTER)
 
     def pool_settings(self, index: int = 0, **changes: Any) -> PoolSettings:
-        """The settings of a pool."""
+        """The settings of a pool. Unless `changes` say whom to trust, that is the master's certificate alone."""
+        if self.own_certificates and not {"verify", "ca_file", "fingerprints"} & changes.keys():
+            changes["fingerprints"] = (self.server.certificates.of(self.pool(index).master).fingerprint,)
         address = Address(self.scheme, str(self.pool(index).master["address"]), self.port)
         given: dict[str, Any] = {
             "name": f"p{index + 1}",
@@ -142,10 +145,10 @@ async def simulation(
     hosts: int = 2,
     latencies: Latencies = INSTANT,
     shared_bytes: int = 64 * GIB,
-    tls: bool = False,
+    tls: bool = True,
     context: ssl.SSLContext | None = None,
 ) -> AsyncIterator[Simulation]:
-    """Simulated pools, served until the block ends; with `tls` each host has its own certificate, with `context` all one."""
+    """Simulated pools, served until the block ends. Each host has its own certificate, unless `context` has one for all."""
     made: list[Pool] = []
     names = [[f"127.0.{10 + pool}.{1 + host}" for host in range(hosts)] for pool in range(pools)]
     port = free_port([address for pool in names for address in pool])
@@ -171,7 +174,7 @@ async def simulation(
             listeners.append((pool, host, listener))
     async with trio.open_nursery() as nursery:
         await nursery.start(server.run, listeners, context)
-        yield Simulation(folder, site, server, port, scheme)
+        yield Simulation(folder, site, server, port, scheme, own_certificates=tls and context is None)
         nursery.cancel_scope.cancel()
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from scheduler.xen.api.trust import unchecked_context
 from scheduler.xensim.model.screen import HEIGHT, WIDTH, Screen
 from scheduler.xensim.network.rfb import BadClient, Pixels, RfbServer
 from tests.scheduler.xen.direct import Calls
@@ -83,10 +84,12 @@ def test_nonsense_ends_the_connection(sent: bytes) -> None:
         RfbServer(Screen("vm")).receive(sent)
 
 
-async def connect(sim: Simulation, target: str) -> tuple[trio.SocketStream, bytes]:
+async def connect(sim: Simulation, target: str) -> tuple[trio.abc.Stream, bytes]:
     """A connection after its CONNECT, and the status line."""
     host = sim.host(0)
-    stream = await trio.open_tcp_stream(str(host["address"]), sim.port)
+    stream = await trio.open_ssl_over_tcp_stream(
+        host["address"], sim.port, ssl_context=unchecked_context(), https_compatible=True
+    )
     await stream.send_all(f"CONNECT {target} HTTP/1.0\r\nHost: x\r\n\r\n".encode())
     head = b""
     while b"\r\n\r\n" not in head:

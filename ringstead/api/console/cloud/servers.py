@@ -48,6 +48,7 @@ _LIST_TABS: Final = (
 _TABS: Final = {"Overview": "/servers/show", "Console": "/servers/console", "Snapshots and backups": "/servers/copies"}
 _SILENCES: Final = {
     "dead": "Its host does not answer",
+    "unverified": "Its host's certificate cannot be verified",
     "pool down": "Its pool does not answer",
     "VM missing": "No pool has its VM",
 }

@@ -29,7 +29,8 @@ routes = Routes()
 
 def host_state(host: HostDetails) -> Badge:
     """Red if it does not answer, yellow if it takes no servers."""
-    return Badge(host.state, "good" if host.state == "up" else "bad" if host.state in ("dead", "pool down") else "warn")
+    down = host.state in ("dead", "unverified", "pool down")
+    return Badge(host.state, "good" if host.state == "up" else "bad" if down else "warn")
 
 
 def host_memory(host: HostDetails) -> Meter:
@@ -58,7 +59,8 @@ async def hosts(visit: Visit) -> Page:
         offers=lambda host, path: path != ("/hosts/enable" if host.state == "up" else "/hosts/disable"),
     )
     buttons = [Button("/pools/add", primary=True), Button("/hosts/level")]
-    return Page("Hosts", [table], subtitle="The machines that run servers.", buttons=buttons)
+    notices = [Notice(f"Host {host.name}: {host.problem}", "bad") for host in found if host.state == "unverified"]
+    return Page("Hosts", [*notices, table], subtitle="The machines that run servers.", buttons=buttons)
 
 
 @routes.action("/hosts/enable", "Enable", CLOUD_ADMIN, bulk=True)

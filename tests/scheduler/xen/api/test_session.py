@@ -62,17 +62,19 @@ async def test_calls_at_once_share_a_few_sessions(sim: Simulation) -> None:
 
 async def test_a_slave_points_to_the_master(sim: Simulation) -> None:
     """Any host of the pool will do to begin with."""
-    slave = Address("http", str(sim.host(1)["address"]), sim.port)
-    async with session_of(sim.pool_settings(addresses=(slave,))) as session:
+    slave = Address("https", str(sim.host(1)["address"]), sim.port)
+    pins = (sim.fingerprint(0), sim.fingerprint(1))
+    async with session_of(sim.pool_settings(addresses=(slave,), fingerprints=pins)) as session:
         assert len(await session.call("host.get_all")) == 2
         assert session.whereabouts.first().host == sim.host(0)["address"]
 
 
 async def test_a_dead_seed_is_passed_over(sim: Simulation) -> None:
     """Of several addresses one that answers is enough."""
-    nobody = Address("http", "127.0.99.1", sim.port)
-    slave = Address("http", str(sim.host(1)["address"]), sim.port)
-    async with session_of(sim.pool_settings(addresses=(nobody, slave))) as session:
+    nobody = Address("https", "127.0.99.1", sim.port)
+    slave = Address("https", str(sim.host(1)["address"]), sim.port)
+    pins = (sim.fingerprint(0), sim.fingerprint(1))
+    async with session_of(sim.pool_settings(addresses=(nobody, slave), fingerprints=pins)) as session:
         assert len(await session.call("host.get_all")) == 2
 
 

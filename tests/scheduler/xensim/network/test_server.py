@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 
+from scheduler.xen.api.trust import unchecked_context
 from tests.support.xensim import Xensim, running_xensim
 
 MIB = 1 << 20
@@ -25,14 +26,14 @@ MIB = 1 << 20
 @pytest.fixture(scope="module")
 def xensim() -> Iterator[Xensim]:
     """One pool of three hosts."""
-    with running_xensim("--latency", "0", "--seed", "1", "--shared-gib", "1") as running:
+    with running_xensim("--tls", "--latency", "0", "--seed", "1", "--shared-gib", "1") as running:
         yield running
 
 
 @pytest.fixture
 def own_xensim() -> Iterator[Xensim]:
     """The same for a test that kills a host."""
-    with running_xensim("--latency", "0", "--seed", "1", "--shared-gib", "1") as running:
+    with running_xensim("--tls", "--latency", "0", "--seed", "1", "--shared-gib", "1") as running:
         yield running
 
 
@@ -47,9 +48,7 @@ class Session:
     """XML-RPC by Python's own client."""
 
     def __init__(self, url: str, path: str = "/", context: ssl.SSLContext | None = None) -> None:
-        self.proxy = (
-            xmlrpc.client.ServerProxy(url + path, context=context) if context else xmlrpc.client.ServerProxy(url + path)
-        )
+        self.proxy = xmlrpc.client.ServerProxy(url + path, context=context or unchecked_context())
         self.ref = ""
         self.ref = self.call("session.login_with_password", "root", "root")
 
@@ -78,12 +77,24 @@ def session(xensim: Xensim) -> Session:
     return Session(xensim.urls[0])
 
 
+def connection_to(url: urllib.parse.SplitResult, timeout: float) -> http.client.HTTPConnection:
+    """HTTP or HTTPS, as the URL says."""
+    if url.scheme == "http":
+        return http.client.HTTPConnection(str(url.hostname), url.port, timeout=timeout)
+    return http.client.HTTPSConnection(str(url.hostname), url.port, timeout=timeout, context=unchecked_context())
+
+
+def socket_to(url: urllib.parse.SplitResult) -> ssl.SSLSocket:
+    """TLS without HTTP."""
+    return unchecked_context().wrap_socket(socket.create_connection((str(url.hostname), url.port), timeout=10))
+
+
 def transfer(
     url: str, method: str, path: str, query: dict[str, str], body: bytes | None = None
 ) -> tuple[int, dict[str, str], bytes]:
     """(status, headers, body) of one HTTP exchange, redirects not followed."""
     parts = urllib.parse.urlsplit(url)
-    connection = http.client.HTTPConnection(str(parts.hostname), parts.port, timeout=30)
+    connection = connection_to(parts, timeout=30)
     try:
         connection.request(method, f"{path}?{urllib.parse.urlencode(query)}", body=body)
         answer = connection.getresponse()
@@ -117,12 +128,14 @@ def test_both_dialects_share_sessions(xensim: Xensim, session: Session) -> None:
 def test_a_slave_sends_to_the_master(xensim: Xensim) -> None:
     """Each host has its own address; at a slave's a login names the master's."""
     assert [urllib.parse.urlsplit(url).hostname for url in xensim.urls] == ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
-    answer: Any = xmlrpc.client.ServerProxy(xensim.urls[1]).session.login_with_password("root", "root")
+    answer: Any = xmlrpc.client.ServerProxy(xensim.urls[1], context=unchecked_context()).session.login_with_password(
+        "root", "root"
+    )
     assert answer["ErrorDescription"] == ["HOST_IS_SLAVE", "127.0.0.1"]
 
 
 def test_disks_go_in_and_out_at_the_host_that_reaches_them(xensim: Xensim, session: Session) -> None:
-    """Others redirect, the master too; the bytes come back, as raw and as VHD, and the task has succeeded."""
+    """Others redirect, without a port; raw and VHD come back without a length, and the task has succeeded."""
     vdi = session.vdi(session.local_sr(1))
     data = os.urandom(MIB) + bytes(2 * MIB) + b"end"
     task = session.call("task.create", "upload", "")
@@ -130,13 +143,13 @@ def test_disks_go_in_and_out_at_the_host_that_reaches_them(xensim: Xensim, sessi
     for url in (xensim.urls[0], xensim.urls[2]):
         status, headers, _ = transfer(url, "PUT", "/import_raw_vdi", query, b"")
         assert status == 302
-        assert headers["location"].startswith(xensim.urls[1] + "/import_raw_vdi?")
+        assert headers["location"].startswith("https://127.0.0.2/import_raw_vdi?")
     assert transfer(xensim.urls[1], "PUT", "/import_raw_vdi", query, data)[0] == 200
     assert session.call("task.get_status", task) == "success"
     assert MIB <= int(session.call("VDI.get_physical_utilisation", vdi)) < 2 * MIB
     query = {"session_id": session.ref, "vdi": session.call("VDI.get_uuid", vdi)}
     status, headers, body = transfer(xensim.urls[1], "GET", "/export_raw_vdi", query)
-    assert (status, int(headers["content-length"])) == (200, 8 * MIB)
+    assert (status, {"content-length", "transfer-encoding"} & headers.keys()) == (200, set())
     assert body == data.ljust(8 * MIB, b"\0")
     image = transfer(xensim.urls[1], "GET", "/export_raw_vdi", {**query, "format": "vhd"})[2]
     copy = session.vdi(session.local_sr(1))
@@ -200,7 +213,7 @@ def test_measurements_are_told(xensim: Xensim, session: Session) -> None:
 def test_a_connection_serves_one_request_after_another(xensim: Xensim, session: Session) -> None:
     """Also those without a body, measurements among them; where it is closed after an answer, the answer says so."""
     url = urllib.parse.urlsplit(xensim.urls[0])
-    connection = http.client.HTTPConnection(str(url.hostname), url.port, timeout=20)
+    connection = connection_to(url, timeout=20)
     connection.connect()
     port = connection.sock.getsockname()[1]
     query = urllib.parse.urlencode({"session_id": session.ref, "start": "0"})
@@ -253,7 +266,7 @@ def test_a_poll_is_answered_by_a_change(xensim: Xensim, session: Session) -> Non
     token = session.call("event.from", ["network"], "", 0.0)["token"]
     assert session.call("event.from", ["network"], token, 0.05)["events"] == []
     parts = urllib.parse.urlsplit(xensim.urls[0])
-    waiting = http.client.HTTPConnection(str(parts.hostname), parts.port, timeout=30)
+    waiting = connection_to(parts, timeout=30)
     waiting.request("POST", "/", xmlrpc.client.dumps((session.ref, ["network"], token, 25.0), "event.from").encode())
     network = session.call("network.create", {"name_label": "news"})
     (answer,), _ = xmlrpc.client.loads(waiting.getresponse().read())
@@ -272,7 +285,7 @@ def test_a_dead_master_answers_nothing_but_its_control(own_xensim: Xensim) -> No
             session.call("host.get_all")
         hosts = xensim.control("GET", "/", at=0)["pools"][0]["hosts"]
         assert [each["state"] for each in hosts] == ["dead", "up", "up"]
-        slave: Any = xmlrpc.client.ServerProxy(xensim.urls[1])
+        slave: Any = xmlrpc.client.ServerProxy(xensim.urls[1], context=unchecked_context())
         assert slave.session.login_with_password("root", "root")["ErrorDescription"] == ["HOST_IS_SLAVE", "127.0.0.1"]
         xensim.control("POST", "/hosts/pool1-h2/promote", {}, at=2)
         promoted = Session(xensim.urls[1])
@@ -292,7 +305,7 @@ def test_what_hangs_does_not_answer(xensim: Xensim, session: Session, order: str
     else:
         xensim.control("POST", "/faults", {"method": "VM.get_all", "hang": True})
     parts = urllib.parse.urlsplit(xensim.urls[0])
-    connection = http.client.HTTPConnection(str(parts.hostname), parts.port, timeout=0.3)
+    connection = connection_to(parts, timeout=0.3)
     try:
         connection.request("POST", "/", xmlrpc.client.dumps((session.ref,), "VM.get_all").encode())
         with pytest.raises(TimeoutError):
@@ -319,7 +332,7 @@ def test_an_upload_that_breaks_off_fails_its_task(xensim: Xensim, session: Sessi
     query = urllib.parse.urlencode({"session_id": session.ref, "vdi": vdi, "task_id": task})
     parts = urllib.parse.urlsplit(xensim.urls[0])
     token = session.call("event.from", [f"task/{task}"], "", 0.0)["token"]
-    with socket.create_connection((str(parts.hostname), parts.port), timeout=10) as raw:
+    with socket_to(parts) as raw:
         head = f"PUT /import_raw_vdi?{query} HTTP/1.1\r\nHost: x\r\nContent-Length: {8 * MIB}\r\n\r\n"
         raw.sendall(head.encode() + bytes(MIB))
         assert raw.recv(100).startswith(b"HTTP/1.1 200")
@@ -339,7 +352,7 @@ def test_a_disk_is_in_the_control_domain_during_a_transfer(
     vdi = session.vdi(session.local_sr(0), size_bytes)
     query = urllib.parse.urlencode({"session_id": session.ref, "vdi": vdi})
     parts = urllib.parse.urlsplit(xensim.urls[0])
-    with socket.create_connection((str(parts.hostname), parts.port), timeout=10) as raw:
+    with socket_to(parts) as raw:
         length = size_bytes if mode == "RW" else 0
         raw.sendall(f"{verb}?{query} HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n".encode())
         assert raw.recv(100).startswith(b"HTTP/1.1 200")
@@ -375,7 +388,7 @@ def test_bytes_that_are_no_http_do_not_harm(xensim: Xensim, session: Session) ->
         b"GET / HTTP/1.1\r\n\r\n",
         b"POST / HTTP/1.1\r\nContent-Length: x\r\n\r\n",
     ):
-        with socket.create_connection((str(parts.hostname), parts.port), timeout=10) as raw:
+        with socket_to(parts) as raw:
             raw.sendall(junk)
             assert raw.recv(100).startswith(b"HTTP/1.1 400")
     assert transfer(xensim.urls[0], "POST", "/", {}, b"nonsense")[0] == 400
