@@ -1,7 +1,7 @@
 """Xen pools, the networks in them, and whether all in them is as it is recorded.
 
 A pool is connected to before it is recorded: a wrong password, a certificate that nobody vouches for, a host that does not
-answer or speaks nonsense is the answer to `AddPool`, and nothing else notices.
+answer or speaks nonsense is the answer to `AddPool`, and nothing else notices. The same holds for a change of its login.
 """
 
 from __future__ import annotations
@@ -13,8 +13,10 @@ from typing import ClassVar, Final
 import trio
 from sqlalchemy import Connection
 
+from scheduler.drivers.access import KnownHosts, access_verbs, parse_fingerprint, without_label
 from scheduler.drivers.hypervisor import PoolInventory, Unreachable
 from scheduler.errors import RequestError
+from scheduler.lifecycle import known_hosts
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.observed.reconcile import Difference, Foreign, foreign
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
@@ -22,6 +24,7 @@ from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.requests import parse_zone
 from scheduler.placement.resources import zone_name
 from scheduler.records import store
+from scheduler.records.secrets import PoolSecrets, login_stamp
 from scheduler.records.types import HostRecord, PoolRecord, ServerRecord, SrRecord, VolumeRecord
 from scheduler.service.service import Context, Request
 
@@ -77,7 +80,7 @@ class AddPool(Request[PoolDetails]):
             check_name("pool", self.name),
             self.url,
             check_name("user", self.user),
-            self.verify,
+            _checked_verify(self.verify),
             *zone,
             controller.tools.now_s(),
         )
@@ -87,34 +90,61 @@ class AddPool(Request[PoolDetails]):
         controller = context.controller
         if await controller.read(lambda c: store.count_of(c, PoolRecord, name=record.name)):
             raise store.NameTaken(f"there is a pool {record.name!r} already")
-        uuid = await self._probe(context, record)
-        for link in controller.tools.pools.links.values():
-            if link.inventory is not None and link.inventory.pool == uuid:
-                raise InUse(f"that is pool {link.record.name}, which is there already")
+        inventory, known = await _probe(context, record, self.password, KnownHosts())
+        _refuse_other_pools(context, record, inventory)
 
         def work(transaction: TransactionContext) -> None:
             store.add(transaction.connection, record)
             context.secrets.seal(transaction.connection, record.id, self.password)
+            known_hosts.save(transaction.connection, context.secrets, record.id, known)
 
         await controller.request(work)
         await controller.sync_pools()
         await controller.refresher.look()
         return PoolDetails.of(record, controller.tools.pools.links.get(record.id))
 
-    async def _probe(self, context: Context, record: PoolRecord) -> str:
-        """The pool's uuid, as it says itself."""
-        try:
-            hypervisor = context.connect(record, self.password)
-        except ValueError as error:
-            raise RequestError(str(error)) from error
-        try:
-            with trio.fail_after(PROBE_TIMEOUT_S):
-                return (await hypervisor.inventory(fresh=True)).pool
-        except trio.TooSlowError:
-            raise Unreachable(f"{record.url} does not answer within {PROBE_TIMEOUT_S:g} s") from None
-        finally:
-            with trio.CancelScope(shield=True), trio.move_on_after(5):
-                await hypervisor.close()
+
+def _checked_verify(verify: str) -> str:
+    """As it is stored: fingerprints without openssl's labels. One option may hold several lines. RequestError."""
+    kind, _, value = verify.partition(":")
+    if kind != "pin":
+        return verify
+    pins = [line for pin in value.split(",") for line in pin.strip().splitlines() or [""]]
+    try:
+        for pin in pins:
+            parse_fingerprint(pin)
+    except ValueError as error:
+        raise RequestError(str(error)) from None
+    return f"pin:{','.join(map(without_label, pins))}"
+
+
+async def _probe(
+    context: Context, record: PoolRecord, password: str, known: KnownHosts
+) -> tuple[PoolInventory, KnownHosts]:
+    """Log in with a connection of its own, which starts from `known`; what the pool holds, and what is known then."""
+    try:
+        hypervisor = context.connect(record, password)
+    except ValueError as error:
+        raise RequestError(str(error)) from error
+    if access := access_verbs(hypervisor):
+        access.remember(known)
+    try:
+        with trio.fail_after(PROBE_TIMEOUT_S):
+            inventory = await hypervisor.inventory(fresh=True)
+    except trio.TooSlowError:
+        raise Unreachable(f"{record.url} does not answer within {PROBE_TIMEOUT_S:g} s") from None
+    finally:
+        with trio.CancelScope(shield=True), trio.move_on_after(5):
+            await hypervisor.close()
+    return inventory, access.known if access else KnownHosts(inventory.pool)
+
+
+def _refuse_other_pools(context: Context, record: PoolRecord, found: PoolInventory) -> None:
+    """InUse if what answered is there under another name."""
+    for link in context.controller.tools.pools.links.values():
+        uuid = link.known.pool if link.inventory is None else link.inventory.pool
+        if link.record.id != record.id and uuid == found.pool:
+            raise InUse(f"that is pool {link.record.name}, which is there already")
 
 
 @dataclass(frozen=True)
@@ -136,33 +166,108 @@ async def all_pools(context: Context) -> list[PoolDetails]:
 
 @dataclass(frozen=True)
 class SetPool(Request[PoolDetails]):
-    """Say what networks of other names elsewhere are called there; an empty name takes that back."""
+    """Change a pool's login, or say what networks of other names elsewhere are called there; an empty name takes that back.
+
+    None leaves a setting as it is. A new login is stored only if the same pool accepts it. `verify` also drops the
+    certificates that were learned so far.
+    """
 
     action: ClassVar[str] = "pool.set"
     name: str
-    networks: Mapping[str, str]
+    networks: Mapping[str, str] = field(default_factory=dict)
+    url: str | None = None
+    user: str | None = None
+    password: str | None = field(default=None, repr=False)
+    verify: str | None = None
 
     async def perform(self, context: Context) -> PoolDetails:
-        links = context.controller.tools.pools.links
+        controller = context.controller
+        links = controller.tools.pools.links
+        changes_login = (self.url, self.user, self.password, self.verify) != (None,) * 4
+        login = await self._tried_login(context) if changes_login else None
 
         def work(transaction: TransactionContext) -> PoolRecord:
             pool = store.named(transaction.connection, PoolRecord, self.name, lock=True)
+            if login is not None:
+                login.save(transaction.connection, context.secrets)
             link = links.get(pool.id)
-            networks_there = link.inventory.networks if link and link.inventory else ()
-            there = {network.name for network in networks_there}
-            uuids = {network.uuid for network in networks_there}
-            for called in self.networks.values():
-                if called and there and called not in there | uuids:
-                    raise RequestError(f"pool {pool.name} has no network {called!r}; it has {', '.join(sorted(there))}")
+            self._check_networks(pool, link.inventory if link else None)
             networks = {name: called for name, called in {**pool.networks, **self.networks}.items() if called}
             store.change(transaction.connection, PoolRecord, pool.id, networks=networks)
-            return replace(pool, networks=networks)
+            return replace(login.record if login else pool, networks=networks)
 
-        pool = await context.controller.request(work)
-        link = links.get(pool.id)
-        if link is not None:
-            link.record = pool  # the connection stays as it is
-        return PoolDetails.of(pool, link)
+        pool = await controller.request(work)
+        if login is not None:
+            await controller.sync_pools()
+            await controller.refresher.look(fresh=True)
+        elif link := links.get(pool.id):
+            link.record = replace(link.record, networks=pool.networks)  # the connection stays as it is
+        return PoolDetails.of(pool, links.get(pool.id))
+
+    def _check_networks(self, pool: PoolRecord, inventory: PoolInventory | None) -> None:
+        networks_there = inventory.networks if inventory else ()
+        there = {network.name for network in networks_there}
+        uuids = {network.uuid for network in networks_there}
+        for called in self.networks.values():
+            if called and there and called not in there | uuids:
+                raise RequestError(f"pool {pool.name} has no network {called!r}; it has {', '.join(sorted(there))}")
+
+    async def _tried_login(self, context: Context) -> _Login:
+        """The login with the changes, once the pool has accepted it."""
+        await context.controller.sync_pools()  # stores what was learned a moment ago
+        old = await context.controller.read(lambda connection: self._stored_login(connection, context.secrets))
+        record = replace(
+            old.record,
+            url=old.record.url if self.url is None else self.url,
+            user=old.record.user if self.user is None else check_name("user", self.user),
+            verify=old.record.verify if self.verify is None else _checked_verify(self.verify),
+        )
+        if _is_plain(record.url) and record.verify != "off" and not _is_plain(old.record.url):
+            raise RequestError(f"{record.url} would get the password in plain text; use https://, or add --insecure")
+        known = old.known if self.verify is None else old.known.without_trust()
+        known = known if self.url is None else known.without_addresses()  # the URL itself has to work
+        found, known = await _probe(context, record, old.password, known)
+        _refuse_other_pools(context, record, found)
+        if not await _is_same_pool(context, old, found):
+            raise RequestError(f"{record.url} is another pool than {record.name}; `ringstead pool add` adds it")
+        return replace(old, record=record, known=known)
+
+    def _stored_login(self, connection: Connection, secrets: PoolSecrets) -> _Login:
+        """With the new password, if there is one: the old one may be unreadable."""
+        pool = store.named(connection, PoolRecord, self.name, lock=True)
+        password = secrets.open(connection, pool.id) if self.password is None else self.password
+        return _Login(pool, password, known_hosts.load(connection, secrets, pool.id), login_stamp(connection, pool.id))
+
+
+@dataclass(frozen=True, slots=True)
+class _Login:
+    """All that a pool is reached with. `stamp` is of the stored login that it was derived from."""
+
+    record: PoolRecord
+    password: str = field(repr=False)
+    known: KnownHosts
+    stamp: bytes
+
+    def save(self, connection: Connection, secrets: PoolSecrets) -> None:
+        """Store it. The password is sealed anew in any case: its stamp tells all controllers of the change. InUse."""
+        pool = self.record
+        if login_stamp(connection, pool.id) != self.stamp:
+            raise InUse(f"the login of pool {pool.name} was changed meanwhile; run the command again")
+        store.change(connection, PoolRecord, pool.id, url=pool.url, user=pool.user, verify=pool.verify)
+        secrets.seal(connection, pool.id, self.password)
+        known_hosts.save(connection, secrets, pool.id, self.known)
+
+
+def _is_plain(url: str) -> bool:
+    return url.strip().lower().startswith("http:")
+
+
+async def _is_same_pool(context: Context, old: _Login, found: PoolInventory) -> bool:
+    """By its uuid. Where an earlier version added the pool and it has not answered since, by its hosts."""
+    if old.known.pool:
+        return old.known.pool == found.pool
+    hosts = await context.controller.read(lambda c: store.all_of(c, HostRecord, pool_id=old.record.id))
+    return not hosts or not {host.id for host in hosts}.isdisjoint(host.uuid for host in found.hosts)
 
 
 @dataclass(frozen=True)

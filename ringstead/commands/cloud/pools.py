@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 import os
 import sys
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import click
 
@@ -27,6 +28,7 @@ from ringstead.commands.output import count_text
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import short_size_text
 
+F = TypeVar("F", bound=Callable[..., Any])
 PASSWORD_VARIABLE: Final = "RINGSTEAD_POOL_PASSWORD"
 PASSWORD_BYTES_MAX: Final = 4096
 TASK_NUMBER_MAX: Final = (1 << 31) - 1
@@ -37,27 +39,36 @@ def pool() -> None:
     """Xen pools."""
 
 
+def _login_options(function: F) -> F:
+    """Where the password comes from, and which certificates to trust."""
+    file = click.Path(path_type=Path, exists=True, dir_okay=False)
+    options = [
+        click.option(
+            "--password-file", type=file, help=f"File with its password.  [${PASSWORD_VARIABLE}, or asked for]"
+        ),
+        click.option(
+            "--fingerprint",
+            "pins",
+            multiple=True,
+            metavar="SHA256",
+            help="Trust this certificate, as openssl prints it. The master's is enough.",
+        ),
+        click.option("--ca-file", type=file, help="Trust these authorities, instead of the system's."),
+        click.option(
+            "--insecure", is_flag=True, help="Do not verify its certificate. Anybody on the way can read the password."
+        ),
+    ]
+    for option in reversed(options):
+        function = option(function)
+    return function
+
+
 @pool.command(name="add")
 @click.argument("name")
 @click.argument("url")
 @click.option("--zone", required=True, metavar="ZONE", help="The availability zone that it stands in: z2, or r1z2.")
 @click.option("--user", default="root", show_default=True, help="The pool's user.")
-@click.option(
-    "--password-file",
-    type=click.Path(path_type=Path, exists=True, dir_okay=False),
-    help=f"File with its password.  [${PASSWORD_VARIABLE}, or asked for]",
-)
-@click.option(
-    "--fingerprint", "pins", multiple=True, metavar="SHA256", help="Trust this certificate; one for each host."
-)
-@click.option(
-    "--ca-file",
-    type=click.Path(path_type=Path, exists=True, dir_okay=False),
-    help="Trust these authorities, instead of the system's.",
-)
-@click.option(
-    "--insecure", is_flag=True, help="Do not verify its certificate. Anybody on the way can read the password."
-)
+@_login_options
 @cloud_command
 def pool_add(
     name: str,
@@ -75,19 +86,22 @@ def pool_add(
     """Add the pool at URL (https://HOST of any of its hosts). Its hosts and SRs enter the topology."""
     from scheduler.service.pools import AddPool
 
-    if sum((bool(pins), ca_file is not None, insecure)) > 1:
-        raise UsageError("--fingerprint, --ca-file and --insecure: one of them")
-    verify = "system"
-    if pins:
-        verify = f"pin:{','.join(pins)}"
-    elif ca_file is not None:
-        verify = f"ca:{ca_file.absolute()}"
-    elif insecure:
-        verify = "off"
+    verify = _verify(pins, ca_file, insecure) or "system"
     password = _password(name, password_file)
     answer = Controller(data, config).send(AddPool(name, url, user, password, zone, verify))
     found = answer["pool"]
     say(answer, f"pool {name}: {found['hosts']} hosts in {found['zone']}, {found['vms']} VMs", as_json=as_json)
+
+
+def _verify(pins: tuple[str, ...], ca_file: Path | None, insecure: bool) -> str | None:
+    """The options as the service takes them; None if none is given."""
+    if sum((bool(pins), ca_file is not None, insecure)) > 1:
+        raise UsageError("--fingerprint, --ca-file and --insecure: one of them")
+    if pins:
+        return f"pin:{','.join(pins)}"
+    if ca_file is not None:
+        return f"ca:{ca_file.absolute()}"
+    return "off" if insecure else None
 
 
 def _password(name: str, file: Path | None) -> str:
@@ -140,17 +154,38 @@ def pool_list(data: Path, config: Path | None, as_json: bool) -> None:
 
 @pool.command(name="set")
 @click.argument("name")
+@click.option("--url", metavar="URL", help="Reach it at this address: https://HOST of any of its hosts.")
+@click.option("--user", help="Log in as this user. Needs the password too.")
+@click.option("--password", "new_password", is_flag=True, help=f"Ask for a new password, or take ${PASSWORD_VARIABLE}.")
+@_login_options
+@click.option("--system-ca", is_flag=True, help="Trust the system's authorities.")
 @click.option(
     "--network",
     "pairs",
     multiple=True,
-    required=True,
     metavar="NAME=THERE",
     help="The network that other pools call NAME is called THERE in this one; NAME= takes that back. May be repeated.",
 )
 @cloud_command
-def pool_set(name: str, pairs: tuple[str, ...], data: Path, config: Path | None, as_json: bool) -> None:
-    """Say what networks are called in a pool, so that servers that move there join the right ones."""
+def pool_set(
+    name: str,
+    url: str | None,
+    user: str | None,
+    new_password: bool,
+    password_file: Path | None,
+    pins: tuple[str, ...],
+    ca_file: Path | None,
+    insecure: bool,
+    system_ca: bool,
+    pairs: tuple[str, ...],
+    data: Path,
+    config: Path | None,
+    as_json: bool,
+) -> None:
+    """Change a pool's address, login or trusted certificates, or say what its networks are called.
+
+    A new login is tried first, and stored only if the same pool accepts it. What is not given stays as it is.
+    """
     from scheduler.service.pools import SetPool
 
     networks = {}
@@ -159,7 +194,19 @@ def pool_set(name: str, pairs: tuple[str, ...], data: Path, config: Path | None,
         if not known or not sign:
             raise UsageError(f"--network {pair!r}: write NAME=THERE")
         networks[known] = there
-    answer = Controller(data, config).send(SetPool(name, networks))
+    verify = _verify(pins, ca_file, insecure)
+    if system_ca and verify is not None:
+        raise UsageError("--fingerprint, --ca-file, --system-ca and --insecure: one of them")
+    verify = "system" if system_ca else verify
+    # The variable alone changes the password, but naming networks must not fail because it is set for another pool.
+    only_networks = bool(networks) and url is None and verify is None
+    from_variable = PASSWORD_VARIABLE in os.environ and not only_networks
+    wants_password = new_password or from_variable or password_file is not None or user is not None
+    password = _password(name, password_file) if wants_password else None
+    request = SetPool(name, networks, url, user, password, verify)
+    if request == SetPool(name):
+        raise UsageError("nothing to set: give --url, --user, --password, --fingerprint or --network; see --help")
+    answer = Controller(data, config).send(request)
     say(answer, f"pool {name} is set", as_json=as_json)
 
 
@@ -203,8 +250,9 @@ def host_list(zone: str | None, data: Path, config: Path | None, as_json: bool) 
     """List hosts with what is claimed of them."""
     from scheduler.service.hosts import ListHosts
 
+    hosts = Controller(data, config).send(ListHosts(**given(zone=zone)))["hosts"]
     show_list(
-        Controller(data, config).send(ListHosts(**given(zone=zone)))["hosts"],
+        hosts,
         {
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
@@ -218,6 +266,9 @@ def host_list(zone: str | None, data: Path, config: Path | None, as_json: bool) 
         right=["SERVERS", "MEMORY", "VCPUS"],
         as_json=as_json,
     )
+    for each in hosts:
+        if each.get("problem") and each["state"] != "pool down" and not as_json:
+            click.echo(f"ringstead: host {each['name']}: {each['problem']}", err=True)
 
 
 def _host_switch(verb: str, help_text: str, done: str) -> None:

@@ -6,9 +6,11 @@ Tests that kill or empty something have a cluster of their own. The tests of bad
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import io
 import json
 import os
+import ssl
 import subprocess
 import sys
 import threading
@@ -347,6 +349,34 @@ def test_pools_that_cannot_be_used_are_refused(cloud: Cloud) -> None:
         assert [pool["state"] for pool in cloud.run("pool", "list")] == ["up"] * 4
         cloud.run("pool", "remove", "other")
     assert all(pool["state"] == "up" for pool in cloud.run("pool", "list"))
+
+
+def test_a_pools_login_is_changed(cloud: Cloud, tmp_path: Path) -> None:
+    """Added with openssl's line for the master alone; each option of `pool set` is tried before it is stored."""
+    change = ("pool", "set", "other")
+    with running_xensim("--tls", "--hosts", "2", "--address", "127.0.1.1") as tls:
+        pem = ssl.get_server_certificate(("127.0.1.1", int(tls.urls[0].rpartition(":")[2])))
+        line = f"sha256 Fingerprint={hashlib.sha256(ssl.PEM_cert_to_DER_cert(pem)).digest().hex(':').upper()}\r\n"
+        add = ("pool", "add", "other", tls.urls[0], "--zone", "z1", "--fingerprint", line)
+        cloud.run(*add, environment={"RINGSTEAD_POOL_PASSWORD": "root"})
+        tls.control("POST", "/users", {"name": "root", "password": "second"})
+        tls.control("POST", "/users", {"name": "ann", "password": "third", "role": "pool-admin"})
+        for words, said in (
+            (change, "nothing to set"),
+            ((*change, "--password"), "RINGSTEAD_POOL_PASSWORD"),
+            ((*change, "--system-ca", "--insecure"), "one of them"),
+            ((*change, "--url", tls.urls[1]), "does not take user 'root'"),
+        ):
+            assert said in cloud.refusal(*words)
+        cloud.run(*change, environment={"RINGSTEAD_POOL_PASSWORD": "second"})
+        cloud.run(*change, "--url", tls.urls[1])
+        (tmp_path / "password").write_text("third\n")
+        login = ("--user", "ann", "--password-file", str(tmp_path / "password"))
+        found = cloud.run(*change, *login, "--ca-file", str(tls.certificate))["pool"]
+        assert (found["state"], found["url"], found["user"]) == ("up", tls.urls[1], "ann")
+        assert found["verify"] == f"ca:{tls.certificate}"
+        assert [host["state"] for host in cloud.run("host", "list") if host["pool"] == "other"] == ["up", "up"]
+        cloud.run("pool", "remove", "other")
 
 
 def test_no_password_is_to_be_found(cloud: Cloud) -> None:
