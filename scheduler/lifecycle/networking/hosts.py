@@ -43,6 +43,14 @@ def same_network(pools: Pools, name: str, other: str) -> bool:
 def pool_network(link: PoolLink, network: NetworkRecord) -> NetworkFacts:
     """The pool's part of a network. Refused, saying what to do."""
     found, pool = candidates(link, network.pool_network), link.record.name
+    if network.vlan and found and network.pool_network not in link.record.networks:
+        # A member chooses the name, so only the mark shows that this is the network that was made for it.
+        found = [each for each in found if each.network_id == network.id]
+        if not found:
+            raise Refused(
+                f"pool {pool} has another network with the name of {network.name}: rename that and run"
+                " `ringstead network extend`, or say with `ringstead pool set --network` that it is the same"
+            )
     if len(found) == 1:
         return found[0]
     if link.inventory is None:

@@ -58,6 +58,7 @@ from scheduler.service import (
 )
 from scheduler.service import security_groups as groups
 from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.service.pools import SetPool
 from scheduler.service.previews import PreviewServer
 from scheduler.service.project_images import UpdateImage
 from scheduler.service.service import Caller, InProject, Request, Resource
@@ -449,3 +450,20 @@ async def test_a_repeated_request_gets_its_first_answer(site: Site) -> None:
     await add_network(site, "one", "bob", 1)
     await add_network(site, "two", "bob", 2)
     assert (await as_bob(site, request)).task_id == first.task_id
+
+
+async def test_a_members_network_is_not_the_pools_network_of_its_name(site: Site) -> None:
+    """A pool that was away when the VLAN was made may have one. Only the operator can say that they are the same."""
+    theirs = site.xe[1]("network.create", {"name_label": "dmz (VLAN 100)", "MTU": 1500, "other_config": {}})
+    for pif in site.sim.rows("PIF", 1):
+        if pif["device"] == "eth0":
+            site.xe[1]("VLAN.create", pif.ref, 55, theirs)
+    site.tools.pools.links["p2"].problem = "it does not answer"
+    await as_bob(site, networks.CreateProjectNetwork("dmz", "bob", protected=False))
+    await site.controller.refresher.look(fresh=True)
+    create = servers.CreateServer(NewServer("web", "bob", "small", "debian", zone="z2"))
+    with pytest.raises(ServiceError, match="pool p2 has another network with the name of dmz"):
+        await as_bob(site, create)
+    await site.ask(SetPool("p2", {"dmz (VLAN 100)": site.xe[1]("network.get_uuid", theirs)}))
+    await as_bob(site, create)
+    assert [vif["network"] for vif in site.rows("VIF")] == [theirs]
