@@ -1,5 +1,5 @@
 """What a driver implements, and the values and errors that pass between it and the lifecycle. It imports no driver.
 
-Every driver implements `hypervisor.py`. The protocols in `changes.py`, `networking.py` and `capabilities.py` are optional:
-work that needs one of them is refused on a pool whose driver lacks it.
+Every driver implements `hypervisor.py`. The protocols in `changes.py`, `networking.py`, `capabilities.py` and `checks.py`
+are optional: work that needs one of them is refused on a pool whose driver lacks it.
 """

@@ -393,6 +393,11 @@ MACHINES: Final[Mapping[str, Machine]] = {
         },
         verb="restore volume",
     ),
+    "pool-check": Machine(
+        "exercise",
+        {"exercise": Stage("exercise_pool", {}, Go("clean")), "clean": _step("clean_pool", DONE, FAILED, 10)},
+        verb="check pool",
+    ),
     "drain": Machine(
         "plan",
         {

@@ -13,7 +13,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from scheduler.drivers.checks import Finding
 from scheduler.drivers.hypervisor import PowerAction, PowerState
+from scheduler.exercise.scratch import Disowned
 from scheduler.records.json_fields import CONVERTER, OMIT_DEFAULT, JsonFields
 from scheduler.records.types import Firmware, ServerOptions, TaskData, TaskRecord
 
@@ -413,3 +415,29 @@ class LevelProgress(MovesProgress):
     """Server id -> why its move failed."""
     asked: tuple[str, ...] = ()
     """The servers that were asked to move."""
+
+
+# ----------------------------------------------------------------------------------------------------------------- pools
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class PoolCheckData(TaskData):
+    """`pool-check`."""
+
+    run: str
+    """A random part of its scratch objects' ids."""
+    pool_id: str
+    image_id: str = ""
+    sr: str = ""
+    """The uuid of the SR to use; empty for any."""
+    avoided_vlans: tuple[int, int] = (0, 0)
+    """The range of the tags that projects get."""
+    unclean_runs: tuple[str, ...] = ()
+    """The runs that may have objects in the pool, this one included."""
+    disowned: tuple[Disowned, ...] = ()
+    stop: bool = False
+    """The operator wants the steps to end. `cancelled` would skip the removal too."""
+    step: str = ""
+    """What is being done; empty before the first step."""
+    step_done: float = 0.0
+    findings: tuple[Finding, ...] = ()

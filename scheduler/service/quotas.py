@@ -102,7 +102,7 @@ class ShowStatistics(Request[Statistics]):
         claims = await controller.tools.database.block(lambda: list(controller.tools.claims.all()))
         return Statistics(
             controller.executor.statistics(),
-            servers=sum(1 for claim in claims if claim.host is not None and claim.role is Role.HELD),
+            servers=sum(1 for claim in claims if claim.project and claim.host is not None and claim.role is Role.HELD),
             pools=len(pools),
             pools_down=len(problems),
             open_tasks=await controller.read(open_task_count),

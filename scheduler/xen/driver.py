@@ -20,6 +20,7 @@ import trio
 from scheduler.drivers.access import AccessVerbs
 from scheduler.drivers.capabilities import BackupVerbs, ConsoleVerbs, DisownVerbs, MarkVerbs
 from scheduler.drivers.changes import ChangeVerbs
+from scheduler.drivers.checks import CheckVerbs
 from scheduler.drivers.hypervisor import (
     Adoption,
     AttachedDisk,
@@ -40,6 +41,7 @@ from scheduler.drivers.hypervisor import (
 from scheduler.xen.api.session import PoolSession
 from scheduler.xen.api.settings import PoolSettings
 from scheduler.xen.api.tasks import nothing
+from scheduler.xen.checks.verbs import Checks
 from scheduler.xen.networking.pool import XenNetworking
 from scheduler.xen.pool.access import Access
 from scheduler.xen.pool.context import Context
@@ -93,6 +95,7 @@ class XenPool:
         self.consoles: ConsoleVerbs = Consoles(context, self._servers)
         self.changes: ChangeVerbs = Changes(context, disks, self._attachments, transfers)
         self.task_marks: MarkVerbs = TaskMarks(context)
+        self.checks: CheckVerbs = Checks(context, traffic, XenPool)
         self._usable: dict[str, int] = {}
         """By host: the free memory that it last reported, and what its VMs took at that time."""
         self.access: AccessVerbs = Access(self._session, self._follower)

@@ -24,6 +24,7 @@ from ringstead.commands.cloud.client import (
     table,
     wait_option,
 )
+from ringstead.commands.cloud.pool_check import pool_check
 from ringstead.commands.output import count_text
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import short_size_text
@@ -37,6 +38,9 @@ TASK_NUMBER_MAX: Final = (1 << 31) - 1
 @click.group()
 def pool() -> None:
     """Xen pools."""
+
+
+pool.add_command(pool_check)
 
 
 def _login_options(function: F) -> F:

@@ -17,6 +17,7 @@ from scheduler.lifecycle.actions import (
     level,
     move,
     networks,
+    pool_check,
     resize,
     restore,
     servers,
@@ -102,6 +103,7 @@ ACTIONS: Final[Mapping[str, Action]] = {
         adopt.claim_adopted,
         *adopt_vm.ACTIONS,
         *backups.ACTIONS,
+        *pool_check.ACTIONS,
         *restore.ACTIONS,
         *volume_move.ACTIONS,
     )

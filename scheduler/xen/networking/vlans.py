@@ -16,6 +16,19 @@ def _ours(context: Context, picture: Picture, network_id: str) -> list[str]:
     ]
 
 
+async def create_network(context: Context, picture: Picture, network_id: str, name: str) -> str:
+    """The reference of our network of that id. A new one has no interface."""
+    for network in _ours(context, picture, network_id):
+        return network
+    # Ringstead, and xapi when it imports a VM, find networks by name: a namesake would get the other's servers.
+    if any(text(each, "name_label") == name for each in picture.table("network").values()):
+        raise Refused(f"pool {context.name} has a network called {name!r} already; choose another name")
+    # `automatic` false: XenCenter does not add the network to new VMs.
+    config = {NETWORK_TAG: f"{context.cluster} {network_id}", "automatic": "false"}
+    record: dict[str, Value] = {"name_label": name, "name_description": "", "MTU": 1500, "other_config": config}
+    return str(await context.call("network.create", record))
+
+
 async def create_vlan(context: Context, network_id: str, name: str, device: str, tag: int) -> None:
     """See `Networking.create_vlan`. A dead host is left out."""
     picture = await context.now()
@@ -31,14 +44,7 @@ async def create_vlan(context: Context, network_id: str, name: str, device: str,
                 other = text(picture.record("network", text(pif, "network")), "name_label")
                 raise Refused(f"pool {context.name} has VLAN {tag} already, as {other!r}: name it with --pool-network")
             trunks.pop(text(pif, "host"), None)
-    if not network:
-        # Ringstead, and xapi when it imports a VM, find networks by name: a namesake would get the other's servers.
-        if any(text(each, "name_label") == name for each in picture.table("network").values()):
-            raise Refused(f"pool {context.name} has a network called {name!r} already; choose another name")
-        # `automatic` false: XenCenter does not add the network to new VMs.
-        config = {NETWORK_TAG: f"{context.cluster} {network_id}", "automatic": "false"}
-        record: dict[str, Value] = {"name_label": name, "name_description": "", "MTU": 1500, "other_config": config}
-        network = str(await context.call("network.create", record))
+    network = await create_network(context, picture, network_id, name)
     for host, trunk in trunks.items():
         if context.follower.is_live(host, picture.record("host", host) or {}):
             await context.call("VLAN.create", trunk, tag, network)

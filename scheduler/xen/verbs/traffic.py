@@ -41,12 +41,19 @@ OWNER: Final = "ringstead-card-of"
 """In a VIF's `other_config`: the server that it was made for. A clone's VIFs name another server, and do not count."""
 FLOWS: Final = "ringstead-flows"
 ADDRESS: Final = "ringstead-address"
+NOT_ENFORCED: Final = "FLOWS_NOT_ENFORCED"
+"""Our own error code: the plugin's are bare numbers."""
 VERIFY_S: Final = 30.0
 PROBE_KEPT_S: Final = 300.0
 CALL_S_MAX: Final = 20.0
 _ANY_RULE: Final = {"direction": "to", "protocol": "ip", "ipRange": "192.0.2.0", "mac": "02:00:00:00:00:00"}
 """The plugin wants a whole rule even where only the cookie counts."""
 _DUMPED: Final = re.compile(r"cookie=(0x[0-9a-f]{16}),.*?\bpriority=(\d+)\b.* actions=(\S+)")
+
+
+def cookie_prefix(cluster: str) -> str:
+    """How the cookies of a cluster's flows begin."""
+    return "0xe" + hashlib.sha256(cluster.encode()).hexdigest()[:4]
 
 
 def encode_flows(flows: tuple[Flow, ...]) -> str:
@@ -184,7 +191,7 @@ class Traffic:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self._prefix = "0xe" + hashlib.sha256(context.cluster.encode()).hexdigest()[:4]
+        self._prefix = cookie_prefix(context.cluster)
         self._locks: defaultdict[tuple[str, str], trio.Lock] = defaultdict(trio.Lock)
         self._verified: dict[tuple[str, str], tuple[Switch, float]] = {}
         self._probed: dict[tuple[str, ...], tuple[str, float]] = {}
@@ -205,13 +212,13 @@ class Traffic:
             if not self._context.follower.is_live(ref, host):
                 return "it does not answer"
             try:
-                reason = await self._probe(ref)
+                reason = await self.probe(ref)
             except HypervisorError as error:
                 return str(error)
             self._probed[key] = reason, trio.current_time() + PROBE_KEPT_S
         return reason
 
-    async def _probe(self, host: str) -> str:
+    async def probe(self, host: str) -> str:
         """The plugin has no version call. Every version refuses this rule; one that knows cookies names the cookie."""
         try:
             await self._call(host, "del-rule", {**_ANY_RULE, "bridge": "xenbr0", "protocol": "tcp", "cookie": "probe"})
@@ -250,7 +257,7 @@ class Traffic:
                     nursery.start_soon(self._try, key, picture.table("host")[key[0]])
         for key in keys:
             if key in self._problems and key in wanted:
-                raise NextHost(self._problems[key])
+                raise NextHost(self._problems[key], NOT_ENFORCED)
 
     def _sweep(self, picture: Picture) -> None:
         """Have each switch of a filtered network compared once. Its cards may have left while no controller ran."""

@@ -56,6 +56,11 @@ RELEASED: list[tuple[str, type[TaskData], dict[str, Any]]] = [
     ("restore", kinds.RestoreServerData, {**RESTORE, "start": False}),
     ("volume-restore", kinds.RestoreData, RESTORE),
     ("restore-new", kinds.RestoreNewData, {"backup": "b", "volumes": [[1, "v", "data"]], "start": True, "notices": []}),
+    ("pool-check", kinds.PoolCheckData, {
+        "run": "r", "pool_id": "p1", "image_id": "i", "sr": "s", "unclean_runs": ["r"], "stop": True, "step": "reset",
+        "step_done": 0.5, "disowned": [{"server_id": "s", "vm": "u", "disk_id": "d", "disk": "v"}],
+        "findings": [{"area": "a", "subject": "s", "status": "ok", "seen": "", "remedy": "", "took_s": 1.0}],
+    }),
     ("drain level", kinds.HostsData, {"hosts": ["h1"], "any_zone": False}),
     ("drain", kinds.DrainProgress, {"stranded": {}, "children": [], "moved": 0, "failed": ["s"], "looks": 1, "stuck": []}),
     ("level", kinds.LevelProgress, {"failed": {"s": "why"}, "asked": ["s"], "moved": 0, "children": [7]}),

@@ -1,0 +1,157 @@
+"""From what a pool says of itself to findings. Pure.
+
+Invariant: no finding names a VM, a disk or a project's network.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from datetime import datetime, timedelta
+from typing import Final
+
+from scheduler.drivers.checks import Finding, Status
+from scheduler.xen.checks.remedies import FREE_SR, LOG_IN_AGAIN, PLUG_SR, SUSPEND_SR
+from scheduler.xen.pool.facts import DISKLESS_SR_TYPES, mapping, network_facts, refs, sr_facts, text
+from scheduler.xen.pool.picture import Picture
+from scheduler.xen.pool.tags import Record
+
+VERSION_MIN: Final = (8, 3)
+"""Older releases of XCP-ng and XenServer get no updates."""
+EXPIRY_NOTICE: Final = timedelta(days=30)
+SR_FULL_SHARE: Final = 0.9
+_GIB: Final = 1 << 30
+_SR_FEATURES: Final = {"VDI_SNAPSHOT": "snapshots and backups", "VDI_CLONE": "clones", "VDI_RESIZE": "resizing"}
+_NEEDS: Final = (
+    (
+        "vm-power-admin",
+        "servers and volumes",
+        Status.FAILURE,
+        ("VM.create", "VDI.create", "VM.start_on", "VM.snapshot"),
+    ),
+    (
+        "pool-operator",
+        "address locks, VLANs, secure boot, disabling hosts and marks of tasks",
+        Status.WARNING,
+        ("VIF.set_locking_mode", "VLAN.create", "host.disable"),
+    ),
+    ("pool-admin", "security groups", Status.WARNING, ("host.call_plugin",)),
+)
+"""Role, what needs it, how bad its lack is, and messages that show whether a session has it."""
+
+
+def host_name(host: Record) -> str:
+    """The subject of a host's findings."""
+    return f"host {text(host, 'name_label')}"
+
+
+def versions(picture: Picture) -> Iterator[Finding]:
+    """Of each host."""
+    hosts, master = picture.table("host"), text(next(iter(picture.table("pool").values()), None), "master")
+    for host in hosts.values():
+        software, seen = mapping(host, "software_version"), _version(host)
+        number = tuple(int(part) for part in re.findall(r"[0-9]{1,9}", software.get("product_version", ""))[:2])
+        status, remedy = Status.WARNING, ""
+        if number < VERSION_MIN:
+            remedy = "Upgrade to XCP-ng 8.3 or XenServer 8.4. Older releases lack calls that Ringstead uses."
+        elif seen != _version(hosts.get(master, host)):
+            seen += "; the master has another version"
+            remedy = "Finish updating the pool. Until then, servers cannot move to hosts with an older version."
+        yield Finding("versions", host_name(host), status if remedy else Status.OK, seen, remedy)
+
+
+def _version(host: Record) -> str:
+    software = mapping(host, "software_version")
+    product = " ".join(software.get(key, "?") for key in ("product_brand", "product_version"))
+    api = f"{host.get('API_version_major')}.{host.get('API_version_minor')}"
+    return f"{product}, xapi {software.get('xapi_build') or software.get('xapi', '?')}, API {api}"
+
+
+def roles(session: Record, pool: str) -> Iterator[Finding]:
+    """From the record of our own session."""
+    if session.get("is_local_superuser") is True:
+        yield Finding("roles", "user", Status.OK, "the local superuser, who may do everything")
+        return
+    permitted = {name.lower() for name in refs(session, "rbac_permissions")}
+    for role, purpose, status, messages in _NEEDS:
+        if missing := [name for name in messages if name.lower() not in permitted]:
+            seen = f"needed for {purpose}; the user may not call {', '.join(missing)}"
+            remedy = f"Run `xe subject-role-add uuid=SUBJECT role-name={role}`. {LOG_IN_AGAIN.format(pool=pool)}"
+            yield Finding("roles", role, status, seen, remedy)
+        else:
+            yield Finding("roles", role, Status.OK, f"allows {purpose}")
+
+
+def expiry(host: Record, expires: datetime, now: datetime) -> Finding:
+    """Of a certificate that is trusted. A pinned one is accepted after its end, but other hosts and tools refuse it."""
+    seen = f"{'expired' if expires <= now else 'trusted, expires'} on {expires:%Y-%m-%d}"
+    if expires - now > EXPIRY_NOTICE:
+        return Finding("certificates", host_name(host), Status.OK, seen)
+    remedy = (
+        f"Renew it: `xe host-reset-server-certificate host={text(host, 'name_label')}`, or"
+        " `xe host-server-certificate-install` for one that an authority signs. Then run this check again."
+    )
+    return Finding("certificates", host_name(host), Status.FAILURE if expires <= now else Status.WARNING, seen, remedy)
+
+
+def storage(picture: Picture, managers: Mapping[str, Record]) -> Iterator[Finding]:
+    """Of each SR for disks. `managers` are the records of the class SM."""
+    features = {text(each, "type"): mapping(each, "features") for each in managers.values()}
+    srs = [sr for sr in picture.table("SR").values() if text(sr, "type") not in DISKLESS_SR_TYPES]
+    for sr in srs:
+        yield from _sr(picture, sr, features.get(text(sr, "type")))
+    if not any(sr_facts(picture, sr).hosts for sr in srs):
+        remedy = "Create an SR for disks with `xe sr-create`, or plug one in."
+        yield Finding("storage", "SRs", Status.FAILURE, "no host has an SR for disks", remedy)
+    pool = next(iter(picture.table("pool").values()), None)
+    if not any(picture.record("SR", text(pool, name)) for name in ("suspend_image_SR", "default_SR")):
+        hosts = picture.table("host").values()
+        if lacking := [text(h, "name_label") for h in hosts if not picture.record("SR", text(h, "suspend_image_sr"))]:
+            seen = f"no SR for the memory of suspended servers on {', '.join(lacking)}"
+            yield Finding("storage", "suspending", Status.WARNING, seen, SUSPEND_SR)
+
+
+def _sr(picture: Picture, sr: Record, features: Mapping[str, str] | None) -> Iterator[Finding]:
+    facts = sr_facts(picture, sr)
+    hosts = {text(host, "uuid"): text(host, "name_label") for host in picture.table("host").values()}
+    free_gib, size_gib = (facts.size_bytes - facts.used_bytes) / _GIB, facts.size_bytes / _GIB
+    room = f"{facts.type}, {'shared' if facts.shared else 'local'}, {free_gib:.0f} of {size_gib:.0f} GiB free"
+    problems = []
+    if not facts.hosts:
+        problems.append((Status.WARNING, "no host has it plugged in", f"Ignore this if it is not in use. {PLUG_SR}"))
+    elif facts.shared and (cut_off := sorted(hosts[uuid] for uuid in hosts.keys() - facts.hosts)):
+        problems.append((Status.FAILURE, f"not plugged in on {', '.join(cut_off)}", PLUG_SR))
+    if facts.hosts and facts.used_bytes > SR_FULL_SHARE * facts.size_bytes:
+        problems.append((Status.WARNING, f"nearly full: {room}", FREE_SR))
+    if lacking := [what for name, what in _SR_FEATURES.items() if features is not None and name not in features]:
+        remedy = "Keep servers and volumes that need these on other SRs."
+        problems.append((Status.WARNING, f"type {facts.type} does not support {', '.join(lacking)}", remedy))
+    for status, seen, remedy in problems or [(Status.OK, room, "")]:
+        yield Finding("storage", facts.name, status, seen, remedy)
+
+
+def networks(picture: Picture, pool: str) -> Iterator[Finding]:
+    """Of each network that has interfaces, and of NBD."""
+    hosts = {text(host, "uuid"): text(host, "name_label") for host in picture.table("host").values()}
+    every = [(network, network_facts(picture, network)) for network in picture.table("network").values()]
+    names = Counter(facts.name for _, facts in every)
+    for network, facts in every:
+        if not facts.hosts:
+            continue
+        subject = f"project network {facts.uuid[:8]}" if facts.network_id else facts.name
+        if missing := sorted(hosts[uuid] for uuid in hosts.keys() - facts.hosts):
+            remedy = "Servers on it cannot run there. Add the interface or VLAN on those hosts (`xe pif-list`)."
+            yield Finding("networks", subject, Status.WARNING, f"no interface on {', '.join(missing)}", remedy)
+        elif names[facts.name] > 1 and not facts.network_id:
+            remedy = f"Rename one, or say which is meant: `ringstead pool set {pool} --network NAME={facts.uuid}`."
+            yield Finding("networks", subject, Status.WARNING, f"{names[facts.name]} networks have this name", remedy)
+        elif not facts.network_id:
+            pifs = [picture.record("PIF", ref) or {} for ref in refs(network, "PIFs")]
+            use = ", management" * any(pif.get("management") is True for pif in pifs)
+            yield Finding("networks", subject, Status.OK, f"{facts.bridge}{use}")
+    if any("nbd" in refs(network, "purpose") for network, _ in every):
+        yield Finding("networks", "NBD", Status.OK, "backups can read changed blocks only")
+    else:
+        remedy = "Run `xe network-param-add uuid=NETWORK param-name=purpose param-key=nbd`."
+        yield Finding("networks", "NBD", Status.WARNING, "off, so each backup reads whole disks", remedy)
