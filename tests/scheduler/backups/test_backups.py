@@ -48,7 +48,7 @@ async def test_later_backups_hold_the_changes_and_need_no_earlier_one(site: Site
 
 async def test_the_planner_frees_a_snapshot_that_stayed_in_use(site: Site) -> None:
     """The backup ends well without, and the next one still builds on it."""
-    site.serve_nbd("insecure_nbd")
+    site.serve_nbd()
     await site.volume("data")
     site.sim.fault("VDI.data_destroy", error=["OPERATION_NOT_ALLOWED", "in use"], count=1)
     await site.backup("first", volume="data")
@@ -69,7 +69,7 @@ async def test_no_bios_backup_is_restored_into_a_server_with_a_tpm(site: Site) -
 
 async def test_interrupted_tracking_loses_nothing(site: Site) -> None:
     """What was written while another tool had tracking switched off is in the next backup."""
-    site.serve_nbd("insecure_nbd")
+    site.serve_nbd()
     await site.volume("data")
     await site.backup("first", volume="data")
     assert (await site.backup("unchanged", volume="data")).read_bytes == 0
