@@ -220,6 +220,8 @@ class RevertData(SnapshotData):
     """The disks are back, so a repetition must leave them alone."""
     cards: tuple[str, ...] | None = None
     """The MACs that the VM had before. The snapshot's other cards were removed since, and must not come back."""
+    returned: tuple[str, ...] | None = None
+    """The MACs of those other cards, once the revert has brought them back."""
 
 
 # --------------------------------------------------------------------------------------------------------------- volumes

@@ -159,12 +159,18 @@ class XenPool:
             try:
                 found[ref] = int(await self._context.call("host.compute_free_memory", ref)) + promised[ref]
             except (HypervisorError, ValueError):
-                return  # a host of which nobody knows has no room, and is asked again
+                return  # it keeps its last value, or has no room without one, and is asked again
 
         async with trio.open_nursery() as nursery:
             for ref in picture.table("host"):
                 nursery.start_soon(ask, ref)
-        self._usable, self._free_at = found, trio.current_time()
+        if any(self._usable.get(ref, value) != value for ref, value in found.items()):
+            # A VM that started or stopped during the call is in one of the two numbers only.
+            after = promised_bytes(await self._context.now())
+            found = {
+                ref: value for ref, value in found.items() if after[ref] == promised[ref] or ref not in self._usable
+            }
+        self._usable, self._free_at = self._usable | found, trio.current_time()
         self._free_of = changes if found.keys() >= picture.table("host").keys() else -1
 
     async def set_host_enabled(self, host: str, enabled: bool) -> None:

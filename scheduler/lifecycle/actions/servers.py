@@ -427,11 +427,12 @@ async def revert_server(job: Job) -> Outcome:
     server, _, _ = await read_server(job)
     hypervisor = job.tools.pools.hypervisor(server.pool_id)
     data = job.data(RevertData)
+    if not data.reverted and data.cards is None:
+        return Outcome(Event.ARRIVED, data=replace(data, cards=await _macs_of(job, server)))
     if not data.reverted:
-        before = await hypervisor.find_server(server.id)
         await hypervisor.revert_server(server.id, data.snapshot)
-        cards = None if before is None else tuple(mac for mac, _ in before.cards)
-        return Outcome(Event.ARRIVED, data=replace(data, reverted=True, cards=cards))
+        returned = tuple(sorted({*await _macs_of(job, server)} - {*(data.cards or ())}))
+        return Outcome(Event.ARRIVED, data=replace(data, reverted=True, returned=returned))
     await _put_cards_after_revert(job, server, data)
     # The pool has brought back the snapshot's name and size, too.
     await hypervisor.set_name(server.id, server.name)
@@ -443,13 +444,19 @@ async def revert_server(job: Job) -> Outcome:
     return Outcome(changes=[_state(server.id, STATES[vm.power])])
 
 
+async def _macs_of(job: Job, server: ServerRecord) -> tuple[str, ...]:
+    vm = await job.tools.pools.hypervisor(server.pool_id).find_server(server.id)
+    return () if vm is None else tuple(mac for mac, _ in vm.cards)
+
+
 async def _put_cards_after_revert(job: Job, server: ServerRecord, revert: RevertData) -> None:
     """The snapshot's cards may be on networks that the server has left, with addresses that others have by now."""
     await put_cards(job.tools, server.id, server.pool_id)
-    vm = await job.tools.pools.hypervisor(server.pool_id).find_server(server.id)
-    if vm is not None and revert.cards is not None:
-        own = await job.tools.database.transact(lambda c: ports.ports_of(c, server.id))
-        for mac in sorted({mac for mac, _ in vm.cards} - {*revert.cards, *(port.mac for port in own)}):
+    if revert.cards is None:
+        return
+    own = await job.tools.database.transact(lambda c: ports.ports_of(c, server.id))
+    for mac in sorted({*await _macs_of(job, server)} - {*revert.cards, *(port.mac for port in own)}):
+        if revert.returned is None or mac in revert.returned:
             await put_cards(job.tools, server.id, server.pool_id, remove=mac)
 
 

@@ -74,6 +74,7 @@ class Refresher:
     """Of hosts without one of their own."""
     thin_ratio: float = THIN_RATIO
     _entered: list[Device] = field(default_factory=list)
+    _claimed_mib: Mapping[str, int] = field(default_factory=dict)
 
     async def look(self, *, fresh: bool = False) -> None:
         """Look at every pool at once; one that does not answer in time keeps what it had, with its problem."""
@@ -89,7 +90,9 @@ class Refresher:
             lambda c: (*_register(c, links), store.all_of(c, VolumeTypeRecord), store.all_of(c, AggregateRecord))
         )
         usage = await self.database.block(self.claims.usage)
-        claimed_mib = {each.limit.host_id: each.memory_mib for each in usage[0]}
+        # The inventories are older than these claims, and may still have the VM of one that was just released.
+        before, self._claimed_mib = self._claimed_mib, {each.limit.host_id: each.memory_mib for each in usage[0]}
+        claimed_mib = {host: max(mib, before.get(host, 0)) for host, mib in self._claimed_mib.items()}
         hosts: list[Host] = []
         srs: list[Sr] = []
         for link in links:

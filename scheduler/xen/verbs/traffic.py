@@ -32,7 +32,7 @@ from scheduler.drivers.networking import Flow
 from scheduler.networks.flows import LOCK_PRIORITY_MIN, NETWORK_PRIORITIES, network_flows
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
-from scheduler.xen.pool.facts import has_host_address, mapping, refs, text, uuid_of
+from scheduler.xen.pool.facts import NETWORK_TAG, has_host_address, mapping, refs, text, uuid_of
 from scheduler.xen.pool.picture import Picture
 from scheduler.xen.pool.tags import Record
 
@@ -241,6 +241,7 @@ class Traffic:
     async def enforce(self, only_host: str | None = None) -> None:
         """Bring the switches of all live hosts up to date, side by side; or of one, whatever is known of it. NextHost."""
         context = self._context
+        self._sweep(context.follower.picture)
         vifs = context.follower.picture.table("VIF").values()
         if not self._verified and not any(FLOWS in mapping(vif, "other_config") for vif in vifs):
             return
@@ -253,24 +254,37 @@ class Traffic:
         async with trio.open_nursery() as nursery:
             for key in keys:
                 known, until = self._verified.get(key, (None, 0.0))
-                if only_host or known != wanted.get(key) or trio.current_time() > until or key in self._problems:
-                    nursery.start_soon(self._try, key, picture.table("host")[key[0]])
+                if (
+                    only_host
+                    or known != wanted.get(key, Switch())
+                    or trio.current_time() > until
+                    or key in self._problems
+                ):
+                    nursery.start_soon(self._try, key, picture.table("host")[key[0]], key in wanted)
         for key in keys:
             if key in self._problems and key in wanted:
                 raise NextHost(self._problems[key], NOT_ENFORCED)
 
     def _sweep(self, picture: Picture) -> None:
-        """Have each switch of a filtered network compared once. Its cards may have left while no controller ran."""
-        for network in _filtered_networks(picture):
+        """Have each switch of a filtered network or of one of our VLANs compared once.
+
+        Its cards may have left while no controller ran, and a drop that stayed would cut off the network's next servers.
+        """
+        vlans = [each for each in picture.table("network").values() if NETWORK_TAG in mapping(each, "other_config")]
+        for network in (*_filtered_networks(picture), *vlans):
             for pif in set(refs(network, "PIFs")) - self._swept_pifs:
                 self._swept_pifs.add(pif)
                 host = text(picture.record("PIF", pif), "host")
                 self._verified.setdefault((host, _parent_bridge(picture, host, network)), (Switch(), 0.0))
 
-    async def _try(self, key: tuple[str, str], host: Record) -> None:
+    async def _try(self, key: tuple[str, str], host: Record, filters: bool) -> None:
         async with self._locks[key]:
             try:
-                if reason := await self.lacks(key[0], host):
+                reason = await self.lacks(key[0], host)
+                if reason and not filters:  # it probably never had flows, so there is no hurry and nothing to report
+                    self._verified[key] = Switch(), trio.current_time() + PROBE_KEPT_S
+                    return
+                if reason:
                     raise Refused(reason)
                 await self._converge(*key)
                 self._problems.pop(key, None)

@@ -251,3 +251,17 @@ async def test_the_network_of_the_hosts_is_never_closed(host: Host) -> None:
     await host.update()
     assert host.passes("web", to_host, uplink=True)
     assert not host.passes("web", tcp(host.mac("web"), WEB, ELSEWHERE, 25))
+
+
+@pytest.mark.parametrize("host", ["model"], indirect=True)
+async def test_flows_go_although_no_controller_saw_their_last_card_go(host: Host) -> None:
+    """The network's drop would otherwise cut off the servers of the next network on that VLAN."""
+    await host.cloud.create("web", network="dmz", security_groups=["web"])
+    await host.update()
+    left = list(host.pool.flows[host.row.ref])
+    assert any(int(flow.priority) == flows.NETWORK_PRIORITIES[0] for flow in left)
+    await host.cloud.do(servers.DeleteServer("web", "demo"))
+    networking = host.cloud.controller.tools.pools.links["p1"].hypervisor.networking
+    host.pool.flows[host.row.ref], networking._traffic = left, driver.Traffic(networking._context)  # as after a crash
+    await host.update()
+    assert not host.pool.flows[host.row.ref]

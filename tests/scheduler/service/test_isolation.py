@@ -407,14 +407,21 @@ async def test_members_get_no_address_outside_the_range_of_anothers_network(site
     await site.do(networks.AddCard("web", "bob", card))
 
 
-@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize("fault", ["none", "lost answer", "gives up"])
 async def test_a_revert_brings_back_no_card_that_was_removed(
-    site: Site, monkeypatch: pytest.MonkeyPatch, fails: bool
+    site: Site, monkeypatch: pytest.MonkeyPatch, fault: str
 ) -> None:
-    """Neither one on the pool's own network nor a managed one, also if the pool fails after the disks are back."""
+    """Neither one on the pool's own network nor a managed one. A card that another tool adds later stays."""
+    pool = site.tools.pools.hypervisor("p1")
+    revert = pool.revert_server
 
     async def away(*_: object) -> None:
         raise Unreachable("the pool does not answer")
+
+    async def revert_without_answer(*arguments: str) -> None:
+        monkeypatch.undo()
+        await revert(*arguments)
+        await away()
 
     await add_network(site, "lan", "admin", 1, shared=True)
     await site.server("web", stopped=True)
@@ -422,13 +429,18 @@ async def test_a_revert_brings_back_no_card_that_was_removed(
     await site.do(servers.SnapshotServer("web", "demo", "before"))
     for network in (ETH0, "lan"):
         await site.do(networks.RemoveCard("web", "demo", network))
-    with monkeypatch.context() as patch:
-        if fails:
-            patch.setattr(type(networking_of(site.tools.pools.hypervisor("p1"))), "set_cards", away)
-        assert bool((await site.attempt(servers.RevertServer("web", "demo", "before"))).error) == fails
-    assert len(networks_of(site, "web")) == (2 if fails else 0)
+    if fault == "lost answer":
+        monkeypatch.setattr(pool, "revert_server", revert_without_answer)
+    elif fault == "gives up":
+        monkeypatch.setattr(networking_of(pool), "set_cards", away)
+    await site.attempt(servers.RevertServer("web", "demo", "before"))
+    monkeypatch.undo()
+    assert len(networks_of(site, "web")) == (2 if fault == "gives up" else 0)
+    [lan] = [row.ref for row in site.sim.rows("network") if row["name_label"] == "lan (VLAN 1)"]
+    card = {"device": "5", "network": lan, "VM": site.vm("web").ref, "MAC": "02:11:22:33:44:55", "MTU": 1500}
+    site.xe[0]("VIF.create", card | {"other_config": {}, "qos_algorithm_type": "", "qos_algorithm_params": {}})
     await site.do(servers.SwitchServer("web", "demo", PowerAction.START))
-    assert networks_of(site, "web") == []
+    assert [vif["MAC"] for vif in site.rows("VIF") if vif["VM"] == site.vm("web").ref] == [card["MAC"]]
 
 
 async def test_members_cannot_change_what_other_projects_rely_on(site: Site) -> None:
