@@ -3,7 +3,8 @@
 These are plain HTTP beside XenAPI, with habits of their own. A host that does not reach the SR answers 302 with one
 that does, before it has read the body. A host that takes the body answers 200 *at once*, before it has read it
 either, so the status says nothing about the outcome: that is in a task, made beforehand and named in the query. An
-export that breaks off simply ends; there, too, the task tells, and for raw disks the length.
+export that breaks off simply ends; there, too, the task tells. It knows only what the host has sent, so the length of a
+raw disk and the footer of a VHD are checked as well.
 
 So an import sends the head, then pieces, and looks before each piece whether an answer is there: a redirect starts
 again at the other host (an image can be opened again), an error ends it, a 200 is taken for what it is worth.
@@ -57,6 +58,8 @@ VERDICT_S_MAX = 300.0
 BROKEN_S_MAX = 5.0
 """How long to wait for its word on a transfer that broke off."""
 VERDICT_POLL_S = 0.2
+VHD_FOOTER_BYTES = 512
+"""A dynamic VHD begins with a copy of the footer that it ends with."""
 
 
 class _Redirected(Exception):
@@ -198,7 +201,7 @@ class Transfers:
                     except _Redirected as to:
                         address, target = self._redirect(base, to.location)
                         continue
-                    async with aclosing(self._pieces(connection, address, task, length)) as pieces:
+                    async with aclosing(self._pieces(connection, address, task, image_format, length)) as pieces:
                         yield pieces
                     return
                 finally:
@@ -248,12 +251,15 @@ class Transfers:
             raise NoAnswer(f"pool {self._context.name}: a transfer of {size_bytes} bytes is too slow") from None
 
     async def _pieces(
-        self, connection: TransferConnection, address: Address, task: str, length: int | None
+        self, connection: TransferConnection, address: Address, task: str, image_format: ImageFormat, length: int | None
     ) -> AsyncGenerator[bytes, None]:
         piece = await self._watched(connection, connection.read, address, task)
         seen, began = 0, trio.current_time()
+        head = tail = b""
         while piece:
             seen += len(piece)
+            head += piece[: VHD_FOOTER_BYTES - len(head)]
+            tail = (tail + piece[-VHD_FOOTER_BYTES:])[-VHD_FOOTER_BYTES:]
             if trio.current_time() - began > START_S_MAX + seen / SLOWEST_BYTES_PER_S:
                 raise NoAnswer(f"pool {self._context.name}: an export is too slow")
             yield piece
@@ -263,6 +269,8 @@ class Transfers:
                 await self._export_verdict(task, BROKEN_S_MAX)
             raise NoAnswer(f"pool {self._context.name}: an export broke off after {seen} of {length} bytes")
         await self._export_verdict(task, VERDICT_S_MAX)
+        if image_format == "vhd" and (seen <= VHD_FOOTER_BYTES or tail != head):
+            raise NoAnswer(f"pool {self._context.name}: an export broke off after {seen} bytes, before its VHD footer")
 
     async def _export_verdict(self, task: str, seconds: float) -> None:
         """As `_verdict`. A lost connection and an unreadable disk are both VDI_IO_ERROR, so that is worth another try."""

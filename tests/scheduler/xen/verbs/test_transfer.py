@@ -107,3 +107,14 @@ async def test_a_cut_export_is_not_taken_for_whole(pool: XenPool, sim: Simulatio
     sim.pool().promote(sim.host(1))  # no redirect, which the fault would cut first
     with pytest.raises(Unreachable, match="broke off"):
         await pieces_of(pool, image_format)
+
+
+@pytest.mark.parametrize("kept", [slice(0), slice(512), slice(-512), slice(-1)])
+async def test_a_vhd_whose_end_is_lost_on_the_way_is_not_taken_for_whole(
+    pool: XenPool, monkeypatch: pytest.MonkeyPatch, kept: slice
+) -> None:
+    """The host has sent everything, so its task succeeds; a proxy closes the connection early."""
+    read = transfer.TransferConnection.read
+    monkeypatch.setattr(transfer.TransferConnection, "read", lambda it: b"".join(iter(lambda: read(it), b""))[kept])
+    with pytest.raises(Unreachable, match="broke off"):
+        await pieces_of(pool, "vhd")
