@@ -181,6 +181,10 @@ class Controller:
                     await self._use_login(record, stamp)
                 except (SchedulerError, HypervisorError, ValueError) as error:
                     log.warning("a pool cannot be used", pool=record.name, reason=str(error))
+                    if (
+                        link and link.record.verify != record.verify
+                    ):  # the operator has withdrawn the trust that it uses
+                        await self.unlink(record.id)
 
     async def _use_login(self, record: PoolRecord, stamp: bytes) -> None:
         """Connect as the record says. A driver that is in use stays, if it can, so that its tasks go on."""

@@ -7,20 +7,23 @@ is started, watched and stopped by requests that each answer within seconds.
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import ClassVar, Final
 
 import trio
 from sqlalchemy import Connection
 
-from scheduler.drivers.access import access_verbs
+from scheduler.drivers.access import KnownHosts, access_verbs
 from scheduler.drivers.checks import CONNECTION, Finding, Status, check_verbs
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.exercise.steps import AREA
+from scheduler.lifecycle import known_hosts
 from scheduler.lifecycle.actions.pool_check import KIND, subject_of
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.task_data import PoolCheckData
 from scheduler.records import store
+from scheduler.records.secrets import login_stamp
 from scheduler.records.types import ImageState, PoolRecord, SrRecord, TaskRecord, TaskState
 from scheduler.references import find_image
 from scheduler.service.service import Context, Request
@@ -52,14 +55,8 @@ class CheckPool(Request[PoolCheck]):
         except (SchedulerError, HypervisorError, ValueError) as error:
             remedy = f"Give the pool's password or CA file again, with `ringstead pool set {record.name}`."
             return PoolCheck(record.name, False, (Finding(CONNECTION, "settings", Status.FAILURE, str(error), remedy),))
-        if (
-            (link := pools.links.get(record.id))
-            and (own := access_verbs(link.hypervisor))
-            and (new := access_verbs(pool))
-        ):
-            new.remember(
-                own.known
-            )  # the master may have changed, or renewed its certificate, since the record was made
+        if access := access_verbs(pool):
+            access.remember(await context.controller.read(partial(_known_hosts, context, record)))
         try:
             findings = tuple(await check_verbs(pool).inspect())
         finally:
@@ -67,6 +64,14 @@ class CheckPool(Request[PoolCheck]):
                 await pool.close()
         usable = any(each.area == CONNECTION and each.status is Status.OK for each in findings)
         return PoolCheck(record.name, usable, findings)
+
+
+def _known_hosts(context: Context, pool: PoolRecord, connection: Connection) -> KnownHosts:
+    """The controller's driver knows of renewals first, but it may not have noticed a `pool set` yet."""
+    link = context.controller.tools.pools.links.get(pool.id)
+    if link and link.login_stamp == login_stamp(connection, pool.id) and (access := access_verbs(link.hypervisor)):
+        return access.known
+    return known_hosts.load(connection, context.secrets, pool.id)
 
 
 @dataclass(frozen=True, slots=True)

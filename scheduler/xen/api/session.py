@@ -118,6 +118,10 @@ class Whereabouts:
                 self._known.append(address)
 
 
+class _OtherPool(PoolUnreachable):
+    """A host took the login, but its pool is not the remembered one."""
+
+
 class Worker:
     """One binding object: a connection and a login. Used by one thread at a time; `abort` from any."""
 
@@ -208,7 +212,7 @@ class Worker:
                 continue
             asked.add(address)
             try:
-                return self._login_at(address, deadline, check_pool=address not in named)
+                return self._login_at(address, deadline, check_pool=True)
             except WrongMaster as error:
                 master = self._learn(error)
                 if master is not None:
@@ -216,6 +220,10 @@ class Worker:
                     named |= {master} if address in named else set()
             except (PoolUnreachable, NoAnswer, CertificateRefused) as error:
                 problems[address] = error
+        # Every host was asked, and none is in the remembered pool: it was set up anew, or its only host joined another.
+        if all(isinstance(each, _OtherPool) for each in problems.values()):
+            for address in (each for each in problems if each in named):
+                return self._login_at(address, deadline, check_pool=False)
         # The likely master's trouble says most.
         problem = problems.get(self._whereabouts.first()) or next(iter(problems.values()), None)
         if isinstance(problem, CertificateRefused):
@@ -258,11 +266,11 @@ class Worker:
         return session
 
     def _check_pool(self, session: XenAPI.Session, address: Address, deadline: float) -> None:
-        """A remembered host may have left the pool since, and kept its certificate and password."""
+        """A host may have left the pool since, and kept its certificate and password."""
         try:
             pools = self._send(session, "pool.get_all", (), deadline)
             if not pools or self._send(session, "pool.get_uuid", pools[:1], deadline) != self.trust.known.pool:
-                raise PoolUnreachable(f"pool {self._settings.name}: {address} belongs to another pool now")
+                raise _OtherPool(f"pool {self._settings.name}: {address} belongs to another pool now")
         except HypervisorError:
             self.logout(deadline)
             raise

@@ -6,7 +6,7 @@ import time
 import uuid
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +17,7 @@ from sqlalchemy import Engine, delete, select
 from ringstead.services.controller.service import pool_settings
 from scheduler.claims.sql import SqlClaims
 from scheduler.database import Database
+from scheduler.lifecycle import known_hosts
 from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.controller import Controller, ControllerSettings
 from scheduler.lifecycle.pools import PoolLink, Pools
@@ -26,6 +27,7 @@ from scheduler.records.tables import POOL_SECRETS, POOLS
 from scheduler.records.types import PoolRecord
 from scheduler.service.errors import ServiceError
 from scheduler.service.hosts import ListHosts
+from scheduler.service.pool_check import CheckPool
 from scheduler.service.pools import AddPool, RemovePool, SetPool
 from scheduler.service.service import Caller, CloudService, Request
 from scheduler.xen.driver import XenPool
@@ -218,3 +220,41 @@ async def test_an_unverified_host_shows_its_reason(sim: Simulation, engine: Engi
         assert sim.fingerprint(1) in (await cloud.ask(ListHosts()))[1].problem
         await cloud.ask(SetPool("p1", verify=f"pin:{sim.fingerprint(0)}\n{sim.fingerprint(1)}"))
         assert [(host.state, host.problem) for host in await cloud.ask(ListHosts())] == [("up", "")] * 2
+
+
+async def test_a_check_does_not_use_trust_that_was_replaced(sim: Simulation, engine: Engine) -> None:
+    """Not even on a controller that has yet to notice the change."""
+    async with running(engine) as one, running(engine) as other:
+        await other.states()
+        sim.fault("host.get_server_certificate", argument=sim.host(1).ref, error=["INTERNAL_ERROR", "x"])
+        await one.ask(SetPool("p1", verify=f"pin:{sim.fingerprint(0)}"))
+        findings = (await other.ask(CheckPool("p1"))).findings
+        assert [each.area for each in findings if sim.fingerprint(1) in each.seen] == ["certificates"]
+
+
+async def test_a_controller_that_cannot_use_new_trust_gives_up_the_old(sim: Simulation, engine: Engine) -> None:
+    """Here the CA file is only on the other controller's machine at first."""
+    authority = sim.folder / "ca.pem"
+    authority.write_text(sim.server.certificates.pem(sim.host(0)))
+    async with running(engine) as one, running(engine) as other:
+        await other.states()
+        await one.ask(SetPool("p1", verify=f"ca:{authority}"))
+        hidden = authority.rename(sim.folder / "elsewhere.pem")
+        await other.controller.sync_pools()
+        assert not other.controller.tools.pools.links
+        hidden.rename(authority)
+        assert await other.states() == ["up", "up"]
+
+
+async def test_the_urls_host_is_not_followed_into_another_pool(sim: Simulation, engine: Engine) -> None:
+    """It left while no controller ran. The pool is found at its other hosts, and `pool set` still knows it."""
+    with engine.begin() as connection:  # the second pool stands in for the one that the host is in now
+        verify = f"pin:{sim.fingerprint(0, 1)}"
+        connection.execute(POOLS.update().values(url=url(sim, 0, 1), verify=verify))
+        known = known_hosts.load(connection, PoolSecrets(bytes(32)), pool_id := connection.scalar(select(POOLS.c.id)))
+        hosts = tuple(replace(host, address=f"{host.address}:{sim.port}") for host in known.hosts)
+        known_hosts.save(connection, PoolSecrets(bytes(32)), pool_id, replace(known, hosts=hosts))
+    async with running(engine) as cloud:
+        await cloud.states()
+        assert cloud.link.inventory.pool == sim.pool().row.uuid
+        await cloud.ask(SetPool("p1", url=url(sim, 0)))

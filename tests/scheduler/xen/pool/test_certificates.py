@@ -136,3 +136,22 @@ async def test_a_verified_pool_is_never_reached_in_plain_text(sim: Simulation) -
     plain = Address("http", sim.host(1)["address"], sim.port)
     with pytest.raises(CertificateRefused, match="no certificate"):
         PoolSession(sim.pool_settings()).connection(plain, float("inf")).connect()
+
+
+@pytest.mark.parametrize("member_is_down", [False, True])
+async def test_a_pool_that_was_set_up_anew_is_followed_if_all_hosts_say_so(
+    sim: Simulation, member_is_down: bool
+) -> None:
+    """A host that does not answer may be all that is left of the remembered pool."""
+    first, restarted = sim.xen_pool(), sim.xen_pool()
+    await first.inventory()
+    await first.close()
+    sim.pool().row.values["uuid"] = "another"
+    restarted.access.remember(first.access.known)
+    if member_is_down:
+        sim.site.kill(sim.pool(), sim.host(1))
+        with pytest.raises(Unreachable, match="another pool"):
+            await restarted.inventory()
+    else:
+        assert (await restarted.inventory()).pool == "another"
+    await restarted.close()
