@@ -27,6 +27,7 @@ from scheduler.exercise.server_steps import VCPU_COUNT_MAX
 from scheduler.exercise.steps import AREA, STEPS, failed, first_cause, run_steps
 from scheduler.lifecycle import from_image
 from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.requests import memory_claim_mib
 from scheduler.lifecycle.task_data import PoolCheckData
 from scheduler.lifecycle.tools import Job, LostLease, Outcome
 from scheduler.placement.claim import Batch, Claim, DiskShare, HostShare, Role
@@ -177,7 +178,7 @@ async def _guest(job: Job, image_id: str) -> Guest:
 async def _claim(job: Job, state: PoolCheckData, pool: Hypervisor, guest: Guest) -> tuple[Place, Place | None]:
     """Claim a place, and a second one as the target of a move. Raises Problem."""
     owner, claims, inventory = job.task.subject, job.tools.claims, await pool.inventory(fresh=True)
-    needs = guest.memory_bytes_max, guest.disk_bytes_max
+    needs = memory_claim_mib(guest.memory_bytes_max // MIB, VCPU_COUNT_MAX) * MIB, guest.disk_bytes_max
 
     def first_granted(places: list[Place], role: Role) -> Place | None:
         for place in places:

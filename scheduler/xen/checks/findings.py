@@ -1,6 +1,6 @@
 """From what a pool says of itself to findings. Pure.
 
-Invariant: no finding names a VM, a disk or a project's network.
+Invariant: no finding holds the name that a user gave to a VM, a disk or a network.
 """
 
 from __future__ import annotations
@@ -13,7 +13,9 @@ from typing import Final
 
 from scheduler.drivers.checks import Finding, Status
 from scheduler.xen.checks.remedies import FREE_SR, LOG_IN_AGAIN, PLUG_SR, SUSPEND_SR
-from scheduler.xen.pool.facts import DISKLESS_SR_TYPES, mapping, network_facts, refs, sr_facts, text
+from scheduler.xen.pool import tags
+from scheduler.xen.pool.facts import DISKLESS_SR_TYPES, mapping, network_facts, refs, sr_facts, text, uuid_of
+from scheduler.xen.pool.names import METADATA_BACKUP, disk_label, metadata_backup_uuid
 from scheduler.xen.pool.picture import Picture
 from scheduler.xen.pool.tags import Record
 
@@ -89,8 +91,9 @@ def expiry(host: Record, expires: datetime, now: datetime) -> Finding:
     if expires - now > EXPIRY_NOTICE:
         return Finding("certificates", host_name(host), Status.OK, seen)
     remedy = (
-        f"Renew it: `xe host-reset-server-certificate host={text(host, 'name_label')}`, or"
-        " `xe host-server-certificate-install` for one that an authority signs. Then run this check again."
+        f"Renew it: `xe host-reset-server-certificate host={text(host, 'uuid')}`, or"
+        " `xe host-server-certificate-install host=HOST certificate=FILE private-key=FILE` for one that an authority signs."
+        " Then run this check again."
     )
     return Finding("certificates", host_name(host), Status.FAILURE if expires <= now else Status.WARNING, seen, remedy)
 
@@ -131,6 +134,28 @@ def _sr(picture: Picture, sr: Record, features: Mapping[str, str] | None) -> Ite
         yield Finding("storage", facts.name, status, seen, remedy)
 
 
+def metadata_disks(picture: Picture) -> Iterator[Finding]:
+    """Of each disk with Ringstead's keys that passes for the pool's metadata backup. Copies count: a user wrote them too."""
+    for vdi in sorted(picture.table("VDI").values(), key=lambda each: text(each, "uuid")):
+        if tags.CLUSTER not in mapping(vdi, "other_config"):
+            continue
+        uuid = text(vdi, "uuid")
+        if uuid == metadata_backup_uuid(uuid_of(picture, "SR", text(vdi, "SR"))):
+            seen = (
+                f"a user's disk has the UUID of {METADATA_BACKUP!r}: hosts mount it and write the pool's database to it"
+            )
+            remedy = (
+                "Copy the volume and delete it; a new name does not change the UUID. Until then, don't run"
+                " `xe-backup-metadata` or `xe-restore-metadata`. If a metadata backup has run since the disk was made,"
+                " change the secrets in the pool's database."
+            )
+            yield Finding("storage", f"disk {uuid}", Status.FAILURE, seen, remedy)
+        elif text(vdi, "name_label") == METADATA_BACKUP:
+            seen = f"a user's disk is called {METADATA_BACKUP!r}, so a copy of it can get the UUID that hosts mount"
+            remedy = f'Rename it: `xe vdi-param-set uuid={uuid} name-label="{disk_label(METADATA_BACKUP)}"`.'
+            yield Finding("storage", f"disk {uuid}", Status.WARNING, seen, remedy)
+
+
 def networks(picture: Picture, pool: str) -> Iterator[Finding]:
     """Of each network that has interfaces, and of NBD."""
     hosts = {text(host, "uuid"): text(host, "name_label") for host in picture.table("host").values()}
@@ -154,4 +179,9 @@ def networks(picture: Picture, pool: str) -> Iterator[Finding]:
         yield Finding("networks", "NBD", Status.OK, "backups can read changed blocks only")
     else:
         remedy = "Run `xe network-param-add uuid=NETWORK param-name=purpose param-key=nbd`."
+        if any("insecure_nbd" in refs(network, "purpose") for network, _ in every):
+            remedy += (
+                " The pool refuses that while any network offers NBD without TLS, so first run"
+                " `xe network-param-remove uuid=NETWORK param-name=purpose param-key=insecure_nbd` for each."
+            )
         yield Finding("networks", "NBD", Status.WARNING, "off, so each backup reads whole disks", remedy)

@@ -70,9 +70,8 @@ _FOR_CODES: Final = {
     "HA_OPERATION_WOULD_BREAK_FAILOVER_PLAN": (
         "High availability reserves the remaining memory. Free some, or lower the pool's ha-host-failures-to-tolerate."
     ),
-    "HOST_DISABLED HOST_DISABLED_UNTIL_REBOOT HOST_DISABLED_INDEFINITELY": (
-        "End the host's maintenance: `xe host-enable host=HOST`."
-    ),
+    "HOST_DISABLED HOST_DISABLED_INDEFINITELY": "End the host's maintenance: `xe host-enable host=HOST`.",
+    "HOST_DISABLED_UNTIL_REBOOT": "The host stays disabled until a reboot. Empty it, and run `xe host-reboot host=HOST`.",
     "CANNOT_CONTACT_HOST HOST_OFFLINE HOST_NOT_LIVE HOST_STILL_BOOTING": (
         "The master does not reach the host. Check its power and management network, or run `xe-toolstack-restart` on it."
     ),

@@ -97,6 +97,7 @@ class Checks:
                 nursery.start_soon(run, index)
         found += [*findings.versions(picture), *findings.networks(picture, self._context.name)]
         found += [each for index in sorted(results) for each in results[index]]
+        found += findings.metadata_disks(picture)
         return sorted(found, key=lambda each: _AREAS.index(each.area))
 
     async def _part(self, area: str, subject: str, check: Callable[[], Awaitable[Iterable[Finding]]]) -> list[Finding]:

@@ -12,14 +12,17 @@ Rejected: a prefix on every name (scripts look VMs up by name); refusing the nam
 from __future__ import annotations
 
 import re
+import uuid
 from collections.abc import Collection
 from typing import Final
 
 from scheduler.xen.pool import tags
 
 SUFFIX: Final = " (Ringstead)"
+METADATA_BACKUP: Final = "Pool Metadata Backup"
+_METADATA_NAMESPACE: Final = uuid.UUID("e93e0639-2bdb-4a59-8b46-352b3f408c19")  # uuidx.ml, Hash
 _DISKS: Final = (
-    re.compile("Pool Metadata Backup"),  # xapi_vdi.ml, create; VDI.copy passes the name of its source on to that
+    re.compile(METADATA_BACKUP),  # xapi_vdi.ml, create; VDI.copy passes the name of its source on to that
     re.compile(r"sysprep-.*\.iso"),  # vm_sysprep.ml, find_vdi: inserted into the VM that is being prepared
     re.compile("base copy"),  # the storage manager's name for the hidden parents of a chain
     re.compile("XO CloudConfigDrive"),  # Xen Orchestra's clients hide or delete it
@@ -40,3 +43,8 @@ def disk_label(name: str) -> str:
 def vm_label(name: str, templates: Collection[str] = ()) -> str:
     """For a VM or a snapshot. Snapshots have `is_a_template`, so they must not take the name of one of the `templates`."""
     return name + SUFFIX if name in templates or any(each.fullmatch(name) for each in _VMS) else name
+
+
+def metadata_backup_uuid(sr_uuid: str) -> str:
+    """The UUID that a disk gets if it is created on that SR as METADATA_BACKUP."""
+    return str(uuid.uuid5(_METADATA_NAMESPACE, sr_uuid))

@@ -13,6 +13,7 @@ from scheduler.drivers.hypervisor import DiskSpec
 from scheduler.exercise.cleanup import remove_scratch
 from scheduler.lifecycle import machine
 from scheduler.lifecycle.actions.pool_check import REMOVAL
+from scheduler.lifecycle.requests import memory_claim_mib
 from scheduler.lifecycle.tools import LostLease
 from scheduler.placement.claim import Batch, Claim, HostShare
 from scheduler.service import images
@@ -48,6 +49,7 @@ async def test_a_stopped_exercise_removes_what_it_made(cloud: CheckedCloud, monk
     started = await hang_at(cloud, "VM.set_name_label", "-server")
     assert (await cloud.ask(WatchExercise(started.task_id))).step == "rename a server"
     assert len({claim.host.host_id for claim in cloud.tools.claims.all()}) == 2
+    assert {claim.host.memory_mib for claim in cloud.tools.claims.all()} == {memory_claim_mib(384, 2)}
     with pytest.raises(ServiceError, match="pool p1 is busy: task 1, check pool"):
         await cloud.ask(ExercisePool("p1"))
     *_, interrupted, removal = await cloud.ended(started, stop=True)
@@ -146,7 +148,7 @@ async def test_an_exercise_takes_only_unclaimed_room(cloud: CheckedCloud, monkey
         cloud.tools.claims.commit(Batch(share.host_id, (Claim(share.host_id, "demo", share),)))
     full, removal = await cloud.exercise()
     assert cloud.tools.pools.host(share.host_id).name in places[1]
-    assert (full.status, full.seen[:33]) == (Status.FAILURE, "no open host has 384 MiB of memor")
+    assert (full.status, f"no open host has {memory_claim_mib(384, 2)} MiB of" in full.seen) == (Status.FAILURE, True)
     assert removal.status is Status.OK
 
 

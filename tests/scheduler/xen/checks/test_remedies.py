@@ -55,3 +55,8 @@ def test_remedies_name_only_commands_and_options_that_exist() -> None:
 def test_secrets_are_taken_out(text: str, password: str, shown: str) -> None:
     """The pool's password, references, and what storage plugins quote of their configuration."""
     assert remedies.without_secrets(text, password) == shown
+
+
+def test_a_host_that_waits_for_its_reboot_is_not_sent_to_host_enable() -> None:
+    """`xe host-enable` fails with this very error."""
+    assert "xe host-reboot" in remedies.remedy(failure(["HOST_DISABLED_UNTIL_REBOOT", "OpaqueRef:h"], "p1"), "p1")

@@ -15,6 +15,7 @@ from scheduler.xen.api.settings import Address
 from scheduler.xen.checks import verbs
 from scheduler.xen.verbs.traffic import cookie_prefix
 from scheduler.xensim.layout import BRANDS
+from scheduler.xensim.model import storage
 from scheduler.xensim.model.pool import Account
 from scheduler.xensim.network import certificate, server
 from tests.scheduler.checked import CheckedCloud, checked_cloud, only_steps, with_status
@@ -105,6 +106,8 @@ PROBLEMS: dict[str, tuple[Callable[[CheckedCloud], object], str, str, str]] = {
     "half a VLAN": (half_a_vlan, "warning networks DMZ", "pool1-h2", "xe pif-list"),
     "no NBD": (lambda c: c.change(c.named("network", "Pool-wide"), purpose=()), "warning networks NBD", "whole disks",
                "param-key=nbd"),
+    "plain NBD": (lambda c: c.change(c.named("network", "Pool-wide"), purpose=("insecure_nbd",)), "warning networks NBD",
+                  "whole disks", "network-param-remove uuid=NETWORK param-name=purpose param-key=insecure_nbd"),
 }  # fmt: skip
 """How each is caused; status, area and subject of its finding; words of what is seen and of the remedy."""
 
@@ -126,10 +129,36 @@ async def test_a_certificate_near_its_end_is_reported(
 ) -> None:
     """For that host alone."""
     monkeypatch.setattr(certificate, "_DAYS", days)
+    cloud.change(cloud.sim.host(1), name_label="rack 2")
     cloud.sim.pool().renew_certificate(cloud.sim.host(1))
     (found,) = with_status(await cloud.inspect(), Status.WARNING, Status.FAILURE).values()
-    assert (found.status, found.area, found.subject) == (status, "certificates", "host pool1-h2")
-    assert "xe host-reset-server-certificate host=pool1-h2" in found.remedy
+    assert (found.status, found.area, found.subject) == (status, "certificates", "host rack 2")
+    assert f"xe host-reset-server-certificate host={cloud.sim.host(1).uuid}`" in found.remedy
+
+
+async def test_a_users_disk_that_passes_for_the_metadata_backup_is_reported(cloud: CheckedCloud) -> None:
+    """By its name or, after a rename, by its UUID. The pool's own backup disk is not."""
+    pool, name, ours = cloud.sim.pool(), "Pool Metadata Backup", {"ringstead-cluster": "c"}
+    shared, local = cloud.named("SR", "Shared"), cloud.named("SR", "Local")
+
+    def disk(sr: Any, *, created_as: str, **fields: Any) -> str:
+        special = storage.special_uuid(pool, sr, {"type": "user", "name_label": created_as})
+        return pool.database.add("VDI", SR=sr.ref, managed=True, **special, **fields).uuid
+
+    disk(local, created_as=name, name_label=name)
+    disk(local, created_as="x", name_label=f"{name} (Ringstead)", other_config=ours)
+    renamed = disk(shared, created_as=name, name_label="a user's secret", other_config=ours)
+    named = disk(shared, created_as="x", name_label=name, other_config=ours)
+    cloud.sim.settle()
+    findings = await cloud.inspect()
+    found = with_status(findings, Status.WARNING, Status.FAILURE)
+    assert {subject: each.status for subject, each in found.items()} == {
+        f"disk {renamed}": Status.FAILURE,
+        f"disk {named}": Status.WARNING,
+    }
+    assert "Copy" in found[f"disk {renamed}"].remedy
+    assert f"xe vdi-param-set uuid={named} name-label=" in found[f"disk {named}"].remedy
+    assert "user's secret" not in repr(findings)
 
 
 async def test_a_renewed_master_is_trusted_as_the_controller_trusts_it(
