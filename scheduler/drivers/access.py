@@ -19,7 +19,7 @@ from scheduler.drivers.hypervisor import Hypervisor
 
 OPENSSL_COMMAND: Final = "openssl x509 -in /etc/xensource/xapi-ssl.pem -noout -fingerprint -sha256"
 FINGERPRINT: Final = re.compile(r"[0-9a-f]{64}")
-_LABEL: Final = re.compile(r"(?:[a-z0-9-]*fingerprint=)?", re.IGNORECASE)
+_LABEL: Final = re.compile(r"(?:[a-z0-9-]*fingerprint=|sha256:)?", re.IGNORECASE)
 _OTHER_DIGESTS: Final = {32: "an MD5", 40: "a SHA-1", 96: "a SHA-384", 128: "a SHA-512"}
 
 

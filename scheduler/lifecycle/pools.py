@@ -136,7 +136,8 @@ class Pools:
                 found |= _offering(link.inventory, template, link.record.networks.get(network, network))
         if not found and self.links and all(link.inventory is not None for link in self.links.values()):
             wanted = [f"{noun} {name!r}" for noun, name in (("template", template), ("network", network)) if name]
-            raise RequestError(f"no pool has {' and '.join(wanted)}; `ringstead pool list --json` names what each has")
+            command = "pool list --json" if network else "template list"
+            raise RequestError(f"no pool has {' and '.join(wanted)}; `ringstead {command}` names what each has")
         return frozenset(found)
 
     def network_in(self, pool_id: str, name: str) -> str:

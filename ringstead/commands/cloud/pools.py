@@ -253,8 +253,10 @@ def host_set(name: str, vcpu_ratio: float, data: Path, config: Path | None, as_j
 def host_list(zone: str | None, data: Path, config: Path | None, as_json: bool) -> None:
     """List hosts with what is claimed of them."""
     from scheduler.service.hosts import ListHosts
+    from scheduler.service.pools import ListPools
 
-    hosts = Controller(data, config).send(ListHosts(**given(zone=zone)))["hosts"]
+    controller = Controller(data, config)
+    hosts = controller.send(ListHosts(**given(zone=zone)))["hosts"]
     show_list(
         hosts,
         {
@@ -273,6 +275,9 @@ def host_list(zone: str | None, data: Path, config: Path | None, as_json: bool) 
     for each in hosts:
         if each.get("problem") and each["state"] != "pool down" and not as_json:
             click.echo(f"ringstead: host {each['name']}: {each['problem']}", err=True)
+    for each in () if as_json or zone else controller.send(ListPools())["pools"]:
+        if each["problem"] and not each["hosts"]:
+            click.echo(f"ringstead: the hosts of pool {each['name']} are not listed: {each['problem']}", err=True)
 
 
 def _host_switch(verb: str, help_text: str, done: str) -> None:

@@ -63,5 +63,5 @@ class Trust:
             command = f"ringstead pool set {settings.name} --fingerprint" if self.known.pool else "--fingerprint"
             raise CertificateRefused(
                 f"pool {settings.name}: the certificate of {address} has the unknown fingerprint {found}; compare it with"
-                f" the host's own, and give it and the master's with `{command}`"
+                f" the host's own, and give it with `{command}`. If this host is not the master, give the master's too"
             )

@@ -34,7 +34,7 @@ _NEEDS: Final = (
     ),
     (
         "pool-operator",
-        "address locks, VLANs, secure boot, disabling hosts and marks of tasks",
+        "VLANs, secure boot, disabling hosts, disowning locked servers and marks of tasks",
         Status.WARNING,
         ("VIF.set_locking_mode", "VLAN.create", "host.disable"),
     ),

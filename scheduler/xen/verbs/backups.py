@@ -141,7 +141,8 @@ class Backups:
     async def replace_disk(self, disk_id: str, scratch_id: str) -> None:
         """See `BackupVerbs.replace_disk`."""
         context = self._context
-        picture = await context.now()
+        await self._disks.released(scratch_id)  # it has just been read back
+        picture = await self._disks.released(disk_id)
         if context.find_disk(picture, scratch_id) is None:
             context.disk(picture, disk_id)
             return

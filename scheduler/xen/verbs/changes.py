@@ -86,7 +86,7 @@ class Changes:
     async def write_disk(self, server_id: str, spec: DiskSpec) -> None:
         """See `ChangeVerbs.write_disk`. In place, since the disk's snapshots move only together with it."""
         assert spec.image is not None
-        picture = await self._context.now()
+        picture = await self._disks.released(spec.disk_id)
         self._halted(picture, server_id)
         found = self._own_disk(picture, server_id, spec.disk_id)
         if found is None or tags.is_unfinished(found[1], self._context.cluster):
@@ -98,7 +98,7 @@ class Changes:
     async def remove_disk(self, server_id: str, disk_id: str) -> None:
         """See `ChangeVerbs.remove_disk`. Snapshots share their VM's CD, so it is ejected from them too."""
         context = self._context
-        picture = await context.now()
+        picture = await self._disks.released(disk_id)
         found = self._own_disk(picture, server_id, disk_id)
         if found is None:
             return

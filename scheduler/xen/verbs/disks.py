@@ -32,6 +32,7 @@ from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import NULL, is_left_over, number, refs, text
 from scheduler.xen.pool.names import disk_label
+from scheduler.xen.pool.ownership import Owned
 from scheduler.xen.pool.picture import Picture
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.image_cache import ImageCache
@@ -194,6 +195,21 @@ class Disks:
                 if trio.current_time() + RELEASE_RETRY_S > deadline:
                     message = f"pool {self._context.name}: a host is still reading or writing the disk (VDI_IN_USE)"
                     raise TryAgain(message, error.code) from None
+            await trio.sleep(RELEASE_RETRY_S)
+
+    async def released(self, disk_id: str) -> Owned:
+        """The pool once no control domain has the disk plugged, as it has for some seconds after an export. TryAgain."""
+        context, deadline = self._context, trio.current_time() + RELEASE_S_MAX
+        while True:
+            picture = await context.now()
+            found = context.find_disk(picture, disk_id)
+            holders = (
+                picture.table("VM")[text(vbd, "VM")] for _, vbd in self.attachments(picture, found[1] if found else {})
+            )
+            if not any(vm.get("is_control_domain") is True for vm in holders):
+                return picture
+            if trio.current_time() + RELEASE_RETRY_S > deadline:
+                raise TryAgain(f"pool {context.name}: a host is still reading or writing disk {disk_id}", "VDI_IN_USE")
             await trio.sleep(RELEASE_RETRY_S)
 
     def owned_by(self, picture: Picture, server_id: str) -> list[str]:

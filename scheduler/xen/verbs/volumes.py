@@ -65,7 +65,7 @@ class Volumes:
     async def resize(self, disk_id: str, size_bytes: int) -> DiskFacts:
         """See `Hypervisor.resize_disk`."""
         context = self._context
-        picture = await context.now()
+        picture = await self._disks.released(disk_id)
         ref, vdi = context.disk(picture, disk_id)
         has = number(vdi, "virtual_size")
         if size_bytes < has:

@@ -12,7 +12,7 @@ PAIRS = ":".join(["AB"] * 32)
 @pytest.mark.parametrize(
     "text",
     ["ab" * 32, PAIRS, f"SHA256 Fingerprint={PAIRS}\n", f"sha256 Fingerprint={PAIRS}\r\n", f"Fingerprint={PAIRS}",
-     f"  sha2-256 fingerprint = {PAIRS.lower()} ", PAIRS.replace(":", " ")],
+     f"  sha2-256 fingerprint = {PAIRS.lower()} ", PAIRS.replace(":", " "), f"SHA256:{PAIRS}"],
 )  # fmt: skip
 def test_fingerprints_are_taken_as_openssl_prints_them(text: str) -> None:
     """OpenSSL 1 and 3 label them differently; case and white space do not matter."""

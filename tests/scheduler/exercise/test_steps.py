@@ -18,6 +18,7 @@ from scheduler.exercise import scratch, steps
 from scheduler.lifecycle.observed import repair
 from scheduler.xen.driver import XenPool
 from scheduler.xensim.model import guest, storage
+from scheduler.xensim.model.latency import Latencies
 from scheduler.xensim.model.schema import NULL
 from tests.scheduler.checked import CheckedCloud, checked_cloud, only_steps, with_status
 from tests.scheduler.xen.simulated import free_port
@@ -81,7 +82,8 @@ class Recorded:
 async def test_an_exercise_passes_and_uses_every_operation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Or the operation is listed with a reason. Meanwhile no card leaves its host, and the reconciler finds nothing."""
     used: set[str] = set()
-    async with checked_cloud(tmp_path) as cloud:
+    # Hosts keep a disk for a while after each export, as real ones do.
+    async with checked_cloud(tmp_path, latencies=Latencies(factor=0.001, release_s=500.0)) as cloud:
         checks, before = cloud.tools.pools.hypervisor("p1").checks, cloud.contents()
         connect, run = checks.scratch, steps._run
         monkeypatch.setattr(checks, "scratch", lambda: Recorded(connect(), "Hypervisor", used))
@@ -99,7 +101,7 @@ async def test_an_exercise_passes_and_uses_every_operation(tmp_path: Path, monke
         monkeypatch.setattr(steps, "_run", run_and_compare)
         monkeypatch.setattr(cloud.sim.server, "_note", note_cards)
         findings = await cloud.exercise("debian")
-        assert with_status(findings, Status.FAILURE, Status.WARNING) == {}
+        assert not (wrong := with_status(findings, Status.FAILURE, Status.WARNING)), repr(wrong)
         assert with_status(findings, Status.SKIPPED).keys() == {"disable a host", "declare a host dead"}
         assert (cloud.contents(), differences, joined) == (before, [], {0})
     assert interface() - used == {f"Hypervisor.{name}" for name in steps.NEVER_EXERCISED}

@@ -133,6 +133,14 @@ def test_a_mac_follows_from_the_seed(client: Client) -> None:
     client("VIF.create", {**record, "device": "2", "MAC": "02:00:00:00:00:09"})
 
 
+def test_a_new_bridge_sorts_before_the_management_network(slow: World) -> None:
+    """So the first network by bridge is not always `xenbr0`, which has the hosts' addresses."""
+    client = slow.one
+    made = client.get("network", client("network.create", {"name_label": "x"}), "bridge")
+    management = {pif["network"] for pif in client("PIF.get_all_records").values() if pif["management"]}
+    assert [made, *(client.get("network", each, "bridge") for each in management)] == sorted(["xenbr0", made])
+
+
 def test_bridges_of_two_pools_have_the_same_names(slow: World) -> None:
     """`xapi0` here and `xapi0` there are different networks."""
     names = [client.get("network", client("network.create", {"name_label": "x"}), "bridge") for client in slow.clients]
