@@ -400,7 +400,7 @@ def revert_in_one_stage() -> Iterator[None]:
     """A revert starts the server before it records that the disks are back."""
 
     async def revert(job: Job) -> Outcome:
-        await servers.revert_server(job)
+        await servers.revert_server(replace(job, task=tasks.with_data(job.task, {"cards": []})))
         return await servers.revert_server(replace(job, task=tasks.with_data(job.task, {"reverted": True})))
 
     with patch.dict(ACTIONS, revert_server=revert):

@@ -27,6 +27,7 @@ def test_a_check_an_interrupted_exercise_and_a_failure(own_cloud: Cloud, tmp_pat
     assert "cannot write" in call(cli, [*words, "--exercise", "--report", str(tmp_path / "no" / "file")]).error
 
     command = [sys.executable, "-m", "ringstead", *words, "--exercise", "--image", "debian"]
+    command = ["env", "--default-signal=INT", *command]  # a test run in a shell's background inherits SIGINT ignored
     with subprocess.Popen(
         command, cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
     ) as process:
