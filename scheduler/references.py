@@ -9,9 +9,10 @@ use does not exist for it: the error is the one for a name that nothing has.
 Invariants:
 - An id comes before any name, so no project can catch another's references by the names that it chooses.
 - A pool's own names are for the operator. A project reaches a pool's network or template only if it was offered.
-- A chosen id never is, and never was, that of something else.
+- A chosen id is refused if anything has it now, or if the records show that another project had it.
 
-Rejected: checking all references before the request is carried out. The answer could be out of date by then.
+Rejected: checking all references before the request is carried out. The answer could be out of date by then. Only
+templates are checked beforehand, because the pools' inventories are not part of any transaction.
 
 `tests/scheduler/service/test_isolation.py` tries every field of every request with another project's objects.
 """

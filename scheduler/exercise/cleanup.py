@@ -63,9 +63,8 @@ async def remove_scratch(
             await attempt(partial(pool.remove_disk, disk.uuid))
     if (networking := networking_of(pool)) is not None:
         for network_id in {each.network_id for each in before.networks if each.network_id.startswith(PREFIX)}:
-            await attempt(
-                partial(networking.delete_vlan, network_id)
-            )  # the driver passes over other clusters' networks
+            # The driver leaves other clusters' networks alone.
+            await attempt(partial(networking.delete_vlan, network_id))
     if (marks := mark_verbs(pool)) is not None and before.task_marks:
         await marks.read()
         await attempt(partial(marks.write, f"{PREFIX}end", [*before.task_marks, f"{PREFIX}end"]))

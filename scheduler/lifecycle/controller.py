@@ -181,9 +181,8 @@ class Controller:
                     await self._use_login(record, stamp)
                 except (SchedulerError, HypervisorError, ValueError) as error:
                     log.warning("a pool cannot be used", pool=record.name, reason=str(error))
-                    if (
-                        link and link.record.verify != record.verify
-                    ):  # the operator has withdrawn the trust that it uses
+                    # The old connection must not go on with trust that the operator has withdrawn.
+                    if link and link.record.verify != record.verify:
                         await self.unlink(record.id)
 
     async def _use_login(self, record: PoolRecord, stamp: bytes) -> None:

@@ -44,7 +44,7 @@ from scheduler.records.types import HostRecord, PoolRecord, SrRecord
 MIB: Final = 1 << 20
 UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 VM_OVERHEAD_MIB: Final = 8
-"""The least that is counted for a VM that is not ours beside its memory."""
+"""The minimum overhead that is added to the memory of a foreign VM."""
 SYSTEM_SR_TYPES: Final = frozenset({"iso", "udev"})
 """SRs of these types hold media, not disks."""
 THIN_SR_TYPES: Final = frozenset({"ext", "nfs", "smb", "file", "linstor", "zfs", "xfs", "cephfs", "btrfs", "gfs2"})

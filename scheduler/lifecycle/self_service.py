@@ -25,7 +25,10 @@ class SelfService:
     image_bytes_max: int = 100 << 30
 
     def usual_protection(self, *, shared: bool, external: bool) -> Protection:
-        """For a network that asks for none in particular. One that is for routers alone locks them to their addresses:
-        security groups don't apply to routers, and a project can put any image into its router."""
+        """The protection of a network whose request names none.
+
+        An unshared external network has only routers on it, and gets address locks: security groups don't apply to routers,
+        and a project can put any image into its router.
+        """
         for_routers = external and not shared and self.protection is Protection.SECURITY_GROUPS
         return Protection.ANTI_SPOOFING if for_routers else self.protection

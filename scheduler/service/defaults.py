@@ -29,10 +29,8 @@ def with_defaults(connection: Connection, wanted: NewServer, *, operator: bool) 
         wanted = replace(wanted, first_boot=replace(wanted.first_boot, hostname=hostname_for(wanted.name)))
     cards = tuple(wanted.cards)
     if wanted.network:
-        if (
-            references.named_network(connection, wanted.network, wanted.project, pools_too=operator and not cards)
-            is None
-        ):
+        pools_too = operator and not cards
+        if references.named_network(connection, wanted.network, wanted.project, pools_too=pools_too) is None:
             return wanted
         cards = (NewCard(wanted.network), *cards)
     elif not cards and not wanted.no_network:

@@ -55,6 +55,11 @@ class HostDetails:
     problem: str = ""
     """Why it or its pool cannot be reached."""
 
+    @property
+    def is_down(self) -> bool:
+        """Whether the controller cannot use the host, as opposed to an operator's having closed it."""
+        return self.state in ("dead", "unverified", "pool down")
+
 
 @dataclass(frozen=True)
 class ListHosts(Request[tuple[HostDetails, ...]]):

@@ -96,12 +96,14 @@ class CreateServer(Request[ServerWork]):
         wanted, pools = self.wanted, context.inventories()
 
         def earlier(transaction: TransactionContext) -> tuple[ServerRecord, TaskRecord] | None:
-            known = references.repeated(transaction.connection, ServerRecord, wanted.id, wanted.project, pools)
-            begun = known and operations.first_task(transaction, known.id)
-            return (known, begun) if known and begun else None
+            for known in store.all_of(transaction.connection, ServerRecord, id=wanted.id, project=wanted.project):
+                if begun := operations.first_task(transaction, known.id):
+                    return known, begun
+            return None
 
         def create(transaction: TransactionContext) -> tuple[ServerRecord, TaskRecord]:
-            return earlier(transaction) or operations.create_server(transaction, wanted)
+            known = references.repeated(transaction.connection, ServerRecord, wanted.id, wanted.project, pools)
+            return (known and earlier(transaction)) or operations.create_server(transaction, wanted)
 
         # A repeated request gets its first answer, also if it would be refused by now.
         found = await context.request(earlier) if operations.check_id(wanted.id) else None

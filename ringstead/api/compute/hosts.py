@@ -33,7 +33,7 @@ def _id(call: Call, host: HostDetails) -> str | int:
 
 def _condition(host: HostDetails) -> Json:
     return {
-        "state": "down" if host.state in ("dead", "unverified", "pool down") else "up",
+        "state": "down" if host.is_down else "up",
         "status": "disabled" if host.state in ("disabled", "maintenance") else "enabled",
     }
 

@@ -198,7 +198,10 @@ class Disks:
             await trio.sleep(RELEASE_RETRY_S)
 
     async def released(self, disk_id: str) -> Owned:
-        """The pool once no control domain has the disk plugged, as it has for some seconds after an export. TryAgain."""
+        """Wait until no control domain has the disk plugged, and return the pool's records. Raises TryAgain.
+
+        A control domain keeps a disk for some seconds after an export.
+        """
         context, deadline = self._context, trio.current_time() + RELEASE_S_MAX
         while True:
             picture = await context.now()

@@ -29,8 +29,7 @@ routes = Routes()
 
 def host_state(host: HostDetails) -> Badge:
     """Red if it does not answer, yellow if it takes no servers."""
-    down = host.state in ("dead", "unverified", "pool down")
-    return Badge(host.state, "good" if host.state == "up" else "bad" if down else "warn")
+    return Badge(host.state, "good" if host.state == "up" else "bad" if host.is_down else "warn")
 
 
 def host_memory(host: HostDetails) -> Meter:
