@@ -21,6 +21,8 @@ from scheduler.xen.api.trust import unchecked_context
 from tests.support.xensim import Xensim, running_xensim
 
 MIB = 1 << 20
+CUT = (http.client.HTTPException, ConnectionError, ssl.SSLEOFError)
+"""How a client sees a cut connection. Which of them depends on whether it was sending or receiving."""
 
 
 @pytest.fixture(scope="module")
@@ -175,7 +177,7 @@ def test_an_upload_that_is_too_large_fails_its_task(xensim: Xensim, session: Ses
         task = session.call("task.create", "upload", "")
         kind = "raw" if len(body) > MIB else "vhd"
         query = {"session_id": session.ref, "vdi": vdi, "task_id": task, "format": kind}
-        with pytest.raises((http.client.HTTPException, ConnectionError)):
+        with pytest.raises(CUT):
             transfer(xensim.urls[0], "PUT", "/import_raw_vdi", query, body)
         assert session.call("task.get_status", task) == "failure"
         assert session.call("task.get_error_info", task)[0] == code
@@ -194,7 +196,7 @@ def test_a_full_sr_ends_an_upload(xensim: Xensim, session: Session) -> None:
     assert transfer(xensim.urls[0], "PUT", "/import_raw_vdi", query, b"x" * (5 * MIB))[0] == 200
     task = session.call("task.create", "upload", "")
     query = {"session_id": session.ref, "vdi": second, "task_id": task}
-    with pytest.raises((http.client.HTTPException, ConnectionError)):
+    with pytest.raises(CUT):
         transfer(xensim.urls[0], "PUT", "/import_raw_vdi", query, b"x" * (8 * MIB))
     assert session.call("task.get_error_info", task)[0] == "SR_FULL"
 
@@ -249,7 +251,7 @@ def test_a_connection_is_cut_around_a_call(xensim: Xensim, session: Session, cut
     name = f"cut {cut}"
     xensim.control("POST", "/faults", {"method": "network.create", "cut": cut, "count": 1})
     body = xmlrpc.client.dumps((session.ref, {"name_label": name}), "network.create").encode()
-    with pytest.raises((http.client.HTTPException, ConnectionError)):
+    with pytest.raises(CUT):
         transfer(xensim.urls[0], "POST", "/", {}, body)
     assert len(session.call("network.get_by_name_label", name)) == done
 
@@ -281,7 +283,7 @@ def test_a_dead_master_answers_nothing_but_its_control(own_xensim: Xensim) -> No
     host = session.call("host.get_all")[1]
     assert xensim.control("POST", "/hosts/pool1-h1/kill", {}, at=1) == {"host": "pool1-h1", "done": "kill"}
     try:
-        with pytest.raises((http.client.HTTPException, ConnectionError)):
+        with pytest.raises(CUT):
             session.call("host.get_all")
         hosts = xensim.control("GET", "/", at=0)["pools"][0]["hosts"]
         assert [each["state"] for each in hosts] == ["dead", "up", "up"]
