@@ -66,6 +66,10 @@ class PoolLink:
     """Of the stored login that the driver uses."""
     known: KnownHosts = field(default_factory=KnownHosts)
     """The driver's knowledge of the hosts when it was last stored or loaded."""
+    fresh_reads: int = 0
+    """How many were begun."""
+    as_of_read: int = 0
+    """The inventory has all that the pool had changed before the fresh read of this number."""
 
 
 @dataclass
@@ -82,16 +86,23 @@ class Pools:
         return self.links[pool_id].hypervisor
 
     async def look(self, pool_id: str, *, fresh: bool = False) -> PoolInventory:
-        """What the pool holds now. Raises Unreachable, Refused, Gone."""
+        """What the pool holds now. Raises Unreachable, Refused, Gone.
+
+        Reads overlap and end in any order. One that may be older than a fresh one does not replace it.
+        """
         link = self.links.get(pool_id)
         if link is None:
             raise Gone(f"pool {pool_id} is not there (any more)")
+        link.fresh_reads += fresh
+        as_of_read = link.fresh_reads if fresh else link.as_of_read
         try:
-            link.inventory = await link.hypervisor.inventory(fresh=fresh)
+            inventory = await link.hypervisor.inventory(fresh=fresh)
         except HypervisorError as error:
             link.problem = str(error)
             raise
         link.problem = ""
+        if link.inventory is None or as_of_read >= link.as_of_read:
+            link.inventory, link.as_of_read = inventory, as_of_read
         return link.inventory
 
     def seen(self, pool_id: str) -> PoolInventory:

@@ -87,8 +87,9 @@ class Follower:
 
     @property
     def is_current(self) -> bool:
-        """Whether events keep the picture: the last answer is no older than a long poll takes."""
-        return self._following and self.trouble is None and trio.current_time() - self._heard_at < LONG_POLL_S + 5
+        """Whether events keep the picture: it is filled, and the last answer is no older than a long poll takes."""
+        is_kept = self._following and self.trouble is None and self.picture.token != ""
+        return is_kept and trio.current_time() - self._heard_at < LONG_POLL_S + 5
 
     async def now(self) -> Picture:
         """The picture with all that the pool had changed when this was called. Raises Unreachable, Refused."""

@@ -80,6 +80,20 @@ async def test_lost_events(sim: Simulation, pool: XenPool) -> None:
     assert [host.enabled for host in (await pool.inventory(fresh=True)).hosts] == [True, False]
 
 
+async def test_a_pool_is_not_empty_while_it_is_read_again(
+    sim: Simulation, pool: XenPool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After lost events the picture starts empty, and an inventory waits until it is filled."""
+    before = await pool.inventory(fresh=True)
+    forget, forgotten = pool._follower._forget, trio.Event()
+    monkeypatch.setattr(pool._follower, "_forget", lambda: (forget(), forgotten.set()))
+    sim.fault("event.from", count=1, error=["EVENTS_LOST"])
+    sim.pool().database.set(sim.host(1), enabled=False)
+    sim.settle()
+    await forgotten.wait()
+    assert [host.uuid for host in (await pool.inventory()).hosts] == [host.uuid for host in before.hosts]
+
+
 async def test_errors_and_cuts_of_events_pass(sim: Simulation, pool: XenPool) -> None:
     """The loop goes on after whatever the pool does to it."""
     for what in (
