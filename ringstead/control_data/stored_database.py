@@ -23,8 +23,9 @@ from typing import Final, NamedTuple
 import msgpack
 import xxhash
 
-from proxy.store.model import NoSuchObject, PutObjectRequest, Unavailable
+from proxy.store.model import NoSuchObject, PreconditionFailed, PutObjectRequest, Unavailable
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
+from proxy.store.records.stored import Unconfirmed
 from proxy.store.sealing import Sealer
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
@@ -80,6 +81,11 @@ def blocks_of(image: bytes, head: Head) -> tuple[Block, ...]:
     return tuple(blocks)
 
 
+def is_locked(error: Exception) -> bool:
+    """Whether the head could not be read or written because of another writer's lock."""
+    return isinstance(error, (PreconditionFailed, Unconfirmed)) and error.racing
+
+
 class StoredDatabase:
     """The copy in one cluster's store. Methods raise StoreError."""
 
@@ -92,6 +98,8 @@ class StoredDatabase:
         try:
             record = await self._store.records.read(_HEAD)
         except Unavailable as error:
+            if is_locked(error):
+                raise
             raise Unavailable("too few devices answer to tell which controller is active") from error
         if record.data is None:
             return None

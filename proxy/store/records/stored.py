@@ -60,10 +60,16 @@ class Record:
 
 
 class Unconfirmed(Unavailable):
-    """No majority confirms the record. Retry when more devices are back."""
+    """No majority confirms the record. Retry when more devices are back, or when the other writer has ended."""
 
-    def __init__(self) -> None:
-        super().__init__("too few devices that should have this record answer; retry")
+    def __init__(self, *, racing: bool = False) -> None:
+        super().__init__(
+            "another writer is changing this record; retry"
+            if racing
+            else "too few devices that should have this record answer; retry"
+        )
+        self.racing = racing
+        """The devices answer, but the lock of another writer is in the way."""
 
 
 class StoredRecords:
@@ -85,14 +91,17 @@ class StoredRecords:
         If it has `known_etag`, its data is not fetched and is left empty. `final` costs one more read, and ends all
         failed writes: every later version is then based on this one.
         """
-        version = None
+        version, racing = None, False
         for _ in range(_READ_ATTEMPTS):
-            version = await find_version(self._cluster, name.key, data=not known_etag)
+            version, racing = await find_version(self._cluster, name.key, data=not known_etag), False
             if version.degraded:
                 break
             try:
                 record = await self._confirm(name, version, known_etag, final)
-            except (RecordChanged, Overwritten):
+            except RecordChanged as error:
+                racing = error.racing
+                continue
+            except Overwritten:
                 continue
             except Unavailable:
                 break
@@ -105,7 +114,7 @@ class StoredRecords:
         assert version is not None
         if _timestamp(version.entry) > self._seen.get(name, math.inf):
             raise Outdated("the record has changed, and too few of its devices answer to confirm it; retry")
-        raise Unconfirmed
+        raise Unconfirmed(racing=racing)
 
     async def read_degraded(self, name: ObjectName) -> Record:
         """The record as any replica has it, but not older than this process has seen. It must not decide anything."""

@@ -39,8 +39,8 @@ A = TypeVar("A")
 F = TypeVar("F", bound=Callable[..., Any])
 
 CONTROLLER: Final = "controller"
-CONNECT_TIMEOUT_S: Final = 15.0
-"""How long a controller that does not answer yet is waited for."""
+CONNECT_TIMEOUT_S: Final = 30.0
+"""How long a controller that does not answer yet is waited for. After a crash it can take 20 s to get its lease."""
 DEATHS_MAX: Final = 4
 """One that has died so often is not waited for."""
 ANSWER_TIMEOUT_S: Final = 90.0

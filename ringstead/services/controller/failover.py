@@ -20,10 +20,11 @@ import trio
 
 from proxy.monitoring.node_metrics import GAUGE, Family, leave, take_away
 from proxy.store.model import StoreError
+from proxy.store.replicas.locking import LEASE_MS
 from proxy.store.store import ObjectStore
 from ringstead.control_data.replication import RENEW_SHARE, Replaced, Replication
 from ringstead.control_data.sqlite_file import SqliteFile
-from ringstead.control_data.stored_database import StoredDatabase
+from ringstead.control_data.stored_database import StoredDatabase, is_locked
 from ringstead.errors import RingsteadError
 from ringstead.processes.control import Answer, Operation, Refused, control_path, serve_control
 from ringstead.processes.life import Stop
@@ -36,6 +37,9 @@ COPY_INTERVAL_S: Final = 1.0
 LAST_COPY_S_MAX: Final = 5.0
 STORE_WAIT_S: Final = 5.0
 """How long a controller that starts together with the store waits for it, before it stands by."""
+LOCK_WAIT_S: Final = LEASE_MS / 1000 + STORE_WAIT_S
+"""The same while the lease is locked. A controller that is killed while it renews the lease leaves its lock behind."""
+LOCKED: Final = f"the lease is locked by a write that has not ended; such a lock runs out after {LEASE_MS / 1000:g} s"
 STORE_RETRY_S: Final = 0.2
 FIGURES_INTERVAL_S: Final = 5.0
 _FAILURES: Final = (StoreError, RingsteadError, OSError)
@@ -67,8 +71,10 @@ class Failover:
         """Wait until this controller is the active one; False if it is told to stop first."""
         if with_api := self._config.api_file.exists():
             from ringstead.api.service import serve_api  # takes seconds, so before a lease has to be renewed
-        until_s = trio.current_time() + STORE_WAIT_S
-        while not await self._try_to_activate() and self._problem and trio.current_time() < until_s and not stop.asked:
+        started_s = trio.current_time()
+        while not await self._try_to_activate() and self._problem and not stop.asked:
+            if trio.current_time() - started_s >= (LOCK_WAIT_S if self._problem == LOCKED else STORE_WAIT_S):
+                break
             with trio.move_on_after(STORE_RETRY_S):
                 await stop.wait()
         if self._active:
@@ -144,14 +150,14 @@ class Failover:
         return self._active
 
     def _failed(self, event: str, error: Exception) -> None:
-        reason = str(error) or type(error).__name__
+        reason = LOCKED if is_locked(error) else str(error) or type(error).__name__
         if not self._problem:
             log.warning(event, reason=reason)
         self._problem = reason
 
     def _standby_text(self) -> str:
         head = self._replication.seen
-        if self._problem and self._replication.may_start_without_store:
+        if self._problem not in ("", LOCKED) and self._replication.may_start_without_store:
             advice = "If no other controller has taken over: `ringstead controller promote --keep-local`"
             return f"stands by: {self._problem}. {advice}"
         if self._problem:

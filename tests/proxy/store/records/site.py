@@ -87,6 +87,25 @@ def fails_on(device: int, *, after: int = 0) -> Iterator[None]:
 
 
 @contextmanager
+def killed_while_writing(*written_on: int) -> Iterator[list[Hold]]:
+    """The block's conditional write reaches only these devices, and leaves its lock on the others. Gives that lock."""
+    left: list[Hold] = []
+
+    async def die(hold: Hold, operation: Any, *rest: Any) -> Any:
+        for replica in hold.placement.primaries:
+            if replica.device.id in written_on:
+                done = trio.Event()
+                replica.client.submit(operation, lambda _, done=done: done.set(), 60)
+                await done.wait()
+        left.append(hold)
+        raise Unavailable("killed")
+
+    with pytest.MonkeyPatch.context() as patch, pytest.raises(Unavailable, match="killed"):  # noqa: PT012
+        patch.setattr(Hold, "commit", die)
+        yield left
+
+
+@contextmanager
 def full(*nodes: Node) -> Iterator[None]:
     """In the block, these devices take only deletions."""
     with pytest.MonkeyPatch.context() as patch:

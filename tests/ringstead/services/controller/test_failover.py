@@ -5,6 +5,8 @@ from __future__ import annotations
 import contextlib
 import io
 import json
+import math
+import sqlite3
 import subprocess
 import sys
 import time
@@ -23,6 +25,7 @@ from ringstead.processes.control import Refused
 from ringstead.processes.life import Stop
 from ringstead.services.controller.failover import Failover
 from ringstead.settings.config import ControllerConfig
+from tests.proxy.store.records.site import A, B, killed_while_writing, site_of
 from tests.support.cluster import TestCluster, free_port
 from tests.support.small_cluster import CLUSTER_KEY, small_cluster
 from tests.support.waiting import until
@@ -99,6 +102,38 @@ async def test_automatic_failover_stops_a_controller_without_the_store(memory_pa
         with trio.fail_after(120), pytest.raises(ExceptionGroup) as ended:
             await failover.replicate()
     assert ended.group_contains(RingsteadError, match="lease was not renewed in time")
+
+
+@pytest.mark.parametrize("written_on", [(), (A,)], ids=["locked", "half written"])
+async def test_a_restart_waits_for_the_lock_of_a_killed_controller(
+    memory_path: Path, monkeypatch: pytest.MonkeyPatch, written_on: tuple[int, ...]
+) -> None:
+    """That lock outlasts the wait for the store. The next process neither stands by nor advises --keep-local."""
+    monkeypatch.setattr("ringstead.services.controller.failover.STORE_WAIT_S", 0.0)
+    monkeypatch.setattr("ringstead.services.controller.failover.LOCK_WAIT_S", math.inf)
+    monkeypatch.setattr("proxy.store.records.ballots.HOLD_ATTEMPTS", 3)
+    monkeypatch.setattr("proxy.store.replicas.locking.LEASE_MS", 600_000)
+    config, path = ControllerConfig(socket_dir=memory_path), memory_path / "controller.db"
+    with contextlib.closing(sqlite3.connect(path)) as database:
+        database.execute("create table things (name)")
+    async with site_of() as site:
+        killed = Failover(config, path, await site.proxy(A, B), CLUSTER_KEY)
+        assert await killed.stand_by(Stop(lambda: config), lambda: None)
+        with killed_while_writing(*written_on) as left:
+            await killed._replication.copy()
+        restarted, told = Failover(config, path, await site.proxy(A, B), CLUSTER_KEY), []
+        attempt = restarted._try_to_activate
+
+        async def attempt_and_unlock() -> bool:
+            active = await attempt()
+            told.append((await restarted.operations()["controller.role"]({}))["text"])
+            await left[0].release()
+            return active
+
+        monkeypatch.setattr(restarted, "_try_to_activate", attempt_and_unlock)
+        assert await restarted.stand_by(Stop(lambda: config), lambda: told.append("serves as a standby"))
+    assert "serves as a standby" not in told
+    assert told[0] == "stands by: the lease is locked by a write that has not ended; such a lock runs out after 15 s"
 
 
 async def test_promote_says_what_to_do_without_a_copy(memory_path: Path) -> None:
