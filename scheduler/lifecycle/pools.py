@@ -66,10 +66,10 @@ class PoolLink:
     """Of the stored login that the driver uses."""
     known: KnownHosts = field(default_factory=KnownHosts)
     """The driver's knowledge of the hosts when it was last stored or loaded."""
-    fresh_reads: int = 0
-    """How many were begun."""
-    as_of_read: int = 0
-    """The inventory has all that the pool had changed before the fresh read of this number."""
+    reads: int = 0
+    """How many reads of the inventory have started."""
+    read_order: tuple[int, int] = (0, 0)
+    """The number of the last fresh read that the inventory is at least as new as, and the number of its own read."""
 
 
 @dataclass
@@ -88,21 +88,22 @@ class Pools:
     async def look(self, pool_id: str, *, fresh: bool = False) -> PoolInventory:
         """What the pool holds now. Raises Unreachable, Refused, Gone.
 
-        Reads overlap and end in any order. One that may be older than a fresh one does not replace it.
+        Reads overlap and end in any order. The later one counts, but one that is not fresh may lag behind the pool, so
+        it never replaces a fresh one that it overlapped.
         """
         link = self.links.get(pool_id)
         if link is None:
             raise Gone(f"pool {pool_id} is not there (any more)")
-        link.fresh_reads += fresh
-        as_of_read = link.fresh_reads if fresh else link.as_of_read
+        link.reads += 1
+        order = (link.reads if fresh else link.read_order[0], link.reads)
         try:
             inventory = await link.hypervisor.inventory(fresh=fresh)
         except HypervisorError as error:
             link.problem = str(error)
             raise
         link.problem = ""
-        if link.inventory is None or as_of_read >= link.as_of_read:
-            link.inventory, link.as_of_read = inventory, as_of_read
+        if link.inventory is None or order > link.read_order:
+            link.inventory, link.read_order = inventory, order
         return link.inventory
 
     def seen(self, pool_id: str) -> PoolInventory:

@@ -93,8 +93,11 @@ class Follower:
 
     async def now(self) -> Picture:
         """The picture with all that the pool had changed when this was called. Raises Unreachable, Refused."""
-        await self._catch_up()
-        return self.picture
+        for _ in range(MISCOUNTS_MAX + 2):
+            await self._catch_up()
+            if self.picture.token:  # the reader may have started anew while this task waited for its turn
+                return self.picture
+        raise NoAnswer(f"pool {self._session.settings.name}: its events are lost again and again")
 
     async def _read_on(self) -> None:
         """Bring the picture up to this moment."""

@@ -25,8 +25,10 @@ class SlowPool:
 
 
 @pytest.mark.parametrize("answer_order", [(0, 1), (1, 0)])
-@pytest.mark.parametrize(("fresh", "kept"), [((False, True), "1"), ((True, False), "0"), ((True, True), "1")])
-async def test_a_fresh_read_is_not_replaced_by_an_older_one(
+@pytest.mark.parametrize(
+    ("fresh", "kept"), [((False, False), "1"), ((False, True), "1"), ((True, False), "0"), ((True, True), "1")]
+)
+async def test_a_read_is_not_replaced_by_an_older_one(
     fresh: tuple[bool, bool], kept: str, answer_order: tuple[int, int]
 ) -> None:
     """A read that is not fresh may show the pool as it was before a fresh one that began earlier."""

@@ -94,6 +94,23 @@ async def test_a_pool_is_not_empty_while_it_is_read_again(
     assert [host.uuid for host in (await pool.inventory()).hosts] == [host.uuid for host in before.hosts]
 
 
+async def test_a_picture_that_is_dropped_right_after_a_read_is_read_again(
+    sim: Simulation, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Callers that share a read get its result one after the other, and events may be lost in between."""
+    pool = sim.xen_pool()
+    catch_up = pool._follower._catch_up
+
+    async def catch_up_and_forget() -> None:
+        await catch_up()
+        monkeypatch.setattr(pool._follower, "_catch_up", catch_up)
+        pool._follower._forget()
+
+    monkeypatch.setattr(pool._follower, "_catch_up", catch_up_and_forget)
+    assert len((await pool.inventory(fresh=True)).hosts) == 2
+    await pool.close()
+
+
 async def test_errors_and_cuts_of_events_pass(sim: Simulation, pool: XenPool) -> None:
     """The loop goes on after whatever the pool does to it."""
     for what in (
