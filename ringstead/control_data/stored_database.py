@@ -23,9 +23,9 @@ from typing import Final, NamedTuple
 import msgpack
 import xxhash
 
-from proxy.store.model import NoSuchObject, PreconditionFailed, PutObjectRequest, Unavailable
+from proxy.store.model import NoSuchObject, PutObjectRequest, Unavailable
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
-from proxy.store.records.stored import Unconfirmed
+from proxy.store.records.stored import is_locked
 from proxy.store.sealing import Sealer
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
@@ -79,11 +79,6 @@ def blocks_of(image: bytes, head: Head) -> tuple[Block, ...]:
         old = head.blocks[number] if number < len(head.blocks) else Block("", number, 1, b"")
         blocks.append(old if old.digest == digest else Block(head.term, number, 1 - old.slot, digest))
     return tuple(blocks)
-
-
-def is_locked(error: Exception) -> bool:
-    """Whether the head could not be read or written because of another writer's lock."""
-    return isinstance(error, (PreconditionFailed, Unconfirmed)) and error.racing
 
 
 class StoredDatabase:

@@ -60,16 +60,17 @@ class Record:
 
 
 class Unconfirmed(Unavailable):
-    """No majority confirms the record. Retry when more devices are back, or when the other writer has ended."""
+    """No majority confirms the record. Retry when more devices are back."""
 
-    def __init__(self, *, racing: bool = False) -> None:
-        super().__init__(
-            "another writer is changing this record; retry"
-            if racing
-            else "too few devices that should have this record answer; retry"
-        )
-        self.racing = racing
-        """The devices answer, but the lock of another writer is in the way."""
+    def __init__(self) -> None:
+        super().__init__("too few devices that should have this record answer; retry")
+
+
+def is_locked(error: BaseException | None) -> bool:
+    """Whether a read or write of a record failed because another writer's lock was in the way."""
+    if isinstance(error, (Outdated, Unconfirmed)):
+        error = error.__cause__
+    return isinstance(error, RecordChanged) and error.racing
 
 
 class StoredRecords:
@@ -91,17 +92,15 @@ class StoredRecords:
         If it has `known_etag`, its data is not fetched and is left empty. `final` costs one more read, and ends all
         failed writes: every later version is then based on this one.
         """
-        version, racing = None, False
+        version = cause = None
         for _ in range(_READ_ATTEMPTS):
-            version, racing = await find_version(self._cluster, name.key, data=not known_etag), False
+            version, cause = await find_version(self._cluster, name.key, data=not known_etag), None
             if version.degraded:
                 break
             try:
                 record = await self._confirm(name, version, known_etag, final)
-            except RecordChanged as error:
-                racing = error.racing
-                continue
-            except Overwritten:
+            except (RecordChanged, Overwritten) as error:
+                cause = error
                 continue
             except Unavailable:
                 break
@@ -113,8 +112,8 @@ class StoredRecords:
             return record
         assert version is not None
         if _timestamp(version.entry) > self._seen.get(name, math.inf):
-            raise Outdated("the record has changed, and too few of its devices answer to confirm it; retry")
-        raise Unconfirmed(racing=racing)
+            raise Outdated("the record has changed, and too few of its devices answer to confirm it; retry") from cause
+        raise Unconfirmed from cause
 
     async def read_degraded(self, name: ObjectName) -> Record:
         """The record as any replica has it, but not older than this process has seen. It must not decide anything."""

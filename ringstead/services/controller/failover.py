@@ -12,6 +12,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,11 +21,12 @@ import trio
 
 from proxy.monitoring.node_metrics import GAUGE, Family, leave, take_away
 from proxy.store.model import StoreError
+from proxy.store.records.stored import is_locked
 from proxy.store.replicas.locking import LEASE_MS
 from proxy.store.store import ObjectStore
 from ringstead.control_data.replication import RENEW_SHARE, Replaced, Replication
 from ringstead.control_data.sqlite_file import SqliteFile
-from ringstead.control_data.stored_database import StoredDatabase, is_locked
+from ringstead.control_data.stored_database import StoredDatabase
 from ringstead.errors import RingsteadError
 from ringstead.processes.control import Answer, Operation, Refused, control_path, serve_control
 from ringstead.processes.life import Stop
@@ -150,7 +152,7 @@ class Failover:
         return self._active
 
     def _failed(self, event: str, error: Exception) -> None:
-        reason = LOCKED if is_locked(error) else str(error) or type(error).__name__
+        reason = _reason(error)
         if not self._problem:
             log.warning(event, reason=reason)
         self._problem = reason
@@ -190,10 +192,18 @@ class Failover:
 
     async def _promote(self, message: Mapping[str, Any]) -> Answer:
         """One attempt. The command repeats it until the lease has run out, or its holder shows that it lives."""
-        keep_local = bool(message.get("keep_local"))
+        activate = partial(self._replication.activate, promoted=True, keep_local=bool(message.get("keep_local")))
+        until_s = trio.current_time() + LOCK_WAIT_S
         async with self._turn:
-            try:
-                self._active = self._active or await self._replication.activate(promoted=True, keep_local=keep_local)
-            except _FAILURES as error:
-                raise Refused(f"this controller cannot take over: {error}") from error
-        return await self._role(message)
+            while True:
+                try:
+                    self._active = self._active or await activate()
+                    return await self._role(message)
+                except _FAILURES as error:
+                    if not is_locked(error) or trio.current_time() >= until_s:
+                        raise Refused(f"this controller cannot take over: {_reason(error)}") from error
+                await trio.sleep(STORE_RETRY_S)
+
+
+def _reason(error: Exception) -> str:
+    return LOCKED if is_locked(error) else str(error) or type(error).__name__

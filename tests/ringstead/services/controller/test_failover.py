@@ -18,6 +18,8 @@ import pytest
 import requests
 import trio
 
+from proxy.store.replicas.locking import Hold
+from proxy.store.store import ObjectStore
 from ringstead.cli import cli
 from ringstead.control_data.stored_database import Head, StoredDatabase
 from ringstead.errors import RingsteadError
@@ -104,36 +106,74 @@ async def test_automatic_failover_stops_a_controller_without_the_store(memory_pa
     assert ended.group_contains(RingsteadError, match="lease was not renewed in time")
 
 
-@pytest.mark.parametrize("written_on", [(), (A,)], ids=["locked", "half written"])
-async def test_a_restart_waits_for_the_lock_of_a_killed_controller(
-    memory_path: Path, monkeypatch: pytest.MonkeyPatch, written_on: tuple[int, ...]
-) -> None:
-    """That lock outlasts the wait for the store. The next process neither stands by nor advises --keep-local."""
+@pytest.fixture
+def lasting_locks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Locks stay until the test releases them, and outlast the wait for the store."""
     monkeypatch.setattr("ringstead.services.controller.failover.STORE_WAIT_S", 0.0)
     monkeypatch.setattr("ringstead.services.controller.failover.LOCK_WAIT_S", math.inf)
     monkeypatch.setattr("proxy.store.records.ballots.HOLD_ATTEMPTS", 3)
     monkeypatch.setattr("proxy.store.replicas.locking.LEASE_MS", 600_000)
-    config, path = ControllerConfig(socket_dir=memory_path), memory_path / "controller.db"
+
+
+async def active_controller(config: ControllerConfig, path: Path, store: ObjectStore) -> Failover:
+    """With a database that is in the store."""
     with contextlib.closing(sqlite3.connect(path)) as database:
         database.execute("create table things (name)")
+    failover = Failover(config, path, store, CLUSTER_KEY)
+    assert await failover.stand_by(Stop(lambda: config), lambda: None)
+    await failover._replication.copy()
+    return failover
+
+
+def release_after_a_failure(failover: Failover, lock: Hold) -> list[Exception]:
+    """The lock ends once it has made an attempt to become active fail. Gives the errors."""
+    activate, errors = failover._replication.activate, []
+
+    async def attempt(**how: bool) -> bool:
+        try:
+            return await activate(**how)
+        except Exception as error:
+            errors.append(error)
+            await lock.release()
+            raise
+
+    failover._replication.activate = attempt
+    return errors
+
+
+@pytest.mark.usefixtures("lasting_locks")
+@pytest.mark.parametrize("read_before", [False, True])
+@pytest.mark.parametrize("written_on", [(), (A,)], ids=["locked", "half written"])
+async def test_a_restart_waits_for_the_lock_of_a_killed_controller(
+    memory_path: Path, written_on: tuple[int, ...], read_before: bool
+) -> None:
+    """The next process does not serve as a standby meanwhile, which would refuse commands and advise --keep-local."""
+    config, path = ControllerConfig(socket_dir=memory_path), memory_path / "controller.db"
     async with site_of() as site:
-        killed = Failover(config, path, await site.proxy(A, B), CLUSTER_KEY)
-        assert await killed.stand_by(Stop(lambda: config), lambda: None)
+        killed, store = await active_controller(config, path, await site.proxy(A, B)), await site.proxy(A, B)
+        if read_before:
+            await StoredDatabase(store, CLUSTER_KEY).head()
         with killed_while_writing(*written_on) as left:
-            await killed._replication.copy()
-        restarted, told = Failover(config, path, await site.proxy(A, B), CLUSTER_KEY), []
-        attempt = restarted._try_to_activate
+            await killed._replication.copy(release=True)
+        restarted = Failover(config, path, store, CLUSTER_KEY)
+        errors = release_after_a_failure(restarted, left[0])
+        assert await restarted.stand_by(Stop(lambda: config), lambda: pytest.fail("it stands by"))
+    assert errors
 
-        async def attempt_and_unlock() -> bool:
-            active = await attempt()
-            told.append((await restarted.operations()["controller.role"]({}))["text"])
-            await left[0].release()
-            return active
 
-        monkeypatch.setattr(restarted, "_try_to_activate", attempt_and_unlock)
-        assert await restarted.stand_by(Stop(lambda: config), lambda: told.append("serves as a standby"))
-    assert "serves as a standby" not in told
-    assert told[0] == "stands by: the lease is locked by a write that has not ended; such a lock runs out after 15 s"
+@pytest.mark.usefixtures("lasting_locks")
+async def test_promote_waits_for_the_lock_of_a_killed_controller(memory_path: Path) -> None:
+    """A short lease runs out before that lock does."""
+    config = ControllerConfig(socket_dir=memory_path)
+    async with site_of() as site:
+        killed = await active_controller(config, memory_path / "a.db", await site.proxy(A, B))
+        await killed._replication.copy(release=True)  # so that its lease has run out
+        with killed_while_writing() as left:
+            await killed._replication.copy(release=True)
+        standby = Failover(config, memory_path / "b.db", await site.proxy(A, B), CLUSTER_KEY)
+        errors = release_after_a_failure(standby, left[0])
+        assert (await standby.operations()["controller.promote"]({}))["active"]
+    assert errors
 
 
 async def test_promote_says_what_to_do_without_a_copy(memory_path: Path) -> None:
