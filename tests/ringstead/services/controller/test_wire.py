@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import json
 import types
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import MISSING, fields, is_dataclass
 from enum import Enum
+from functools import partial
 from itertools import count
 from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
 
@@ -19,32 +20,33 @@ from scheduler.service.servers import CreateServer
 from scheduler.service.service import Request
 
 CLASSES = wire.request_classes()
-NUMBERS = count(2)
 CHECKED = {"Disk": {"storage": "local"}, "Device": {"kind": "host"}, "Host": {"vcpu_ratio": 2.0}}
 """Values for the fields that a constructor checks."""
 
 
-def example(annotation: Any, *, full: bool) -> Any:
+def example(annotation: Any, *, full: bool, numbers: Iterator[int] | None = None) -> Any:
     """A value of that type. A full one has no empty part; the other has only the fields that are required."""
+    numbers = numbers or count(2)
+    part_of = partial(example, full=full, numbers=numbers)
     origin, parts = get_origin(annotation), get_args(annotation)
     if is_dataclass(annotation):
         hints = get_type_hints(annotation)
         wanted = [f for f in fields(annotation) if f.init and (full or f.default is f.default_factory is MISSING)]
-        values = {f.name: example(hints[f.name], full=full) for f in wanted if f.name != "stored"}
+        values = {f.name: part_of(hints[f.name]) for f in wanted if f.name != "stored"}
         return annotation(**values | CHECKED.get(annotation.__name__, {}))
     if origin in (Union, types.UnionType):
-        return example(parts[0], full=full) if full or type(None) not in parts else None
+        return part_of(parts[0]) if full or type(None) not in parts else None
     if origin in (dict, Mapping):
-        return {example(parts[0], full=full): example(parts[1], full=full)}
+        return {part_of(parts[0]): part_of(parts[1])}
     if origin is tuple and parts[-1] is not Ellipsis:
-        return tuple(example(part, full=full) for part in parts)
+        return tuple(part_of(part) for part in parts)
     if origin in (tuple, Sequence, list, frozenset):
-        return (tuple if origin is Sequence else origin)([example(parts[0], full=full)])
+        return (tuple if origin is Sequence else origin)([part_of(parts[0])])
     if origin is Literal:
         return parts[-1]
     if isinstance(annotation, type) and issubclass(annotation, Enum):
         return list(annotation)[-1]
-    number = next(NUMBERS)
+    number = next(numbers)
     simple = {int: number, float: number + 0.5, bool: full, bytes: b"\xff\x00\n", type(None): None, None: None}
     return f"word{number}" if annotation in (str, Any, object) else simple[annotation]
 
