@@ -76,6 +76,7 @@ from storage_node.wire.operations import (
     WriteOperation,
     Written,
 )
+from storage_node.wire.remembered import is_old_copy
 
 __all__ = [
     "CHUNK_BYTES",
@@ -668,7 +669,8 @@ class Device:
         parts = self._parts
         lost = parts.history.lacks(operation.known, parts.state.position)
         if not lost:
-            return Written(Status.APPLIED)
+            # Another peer may have found the loss since this one's handshake.
+            return Written(Status.NEWER, detail=OLD_STATE) if is_old_copy(parts.filling) else Written(Status.APPLIED)
         if OLD_STATE not in self.notes:
             self.notes.append(OLD_STATE)
         try:

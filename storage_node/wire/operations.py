@@ -422,8 +422,8 @@ class GetStatistics(NamedTuple):
 class CheckProgress(NamedTuple):
     """Hold the device against what a peer remembers of it (Statistics.progress). -> Written
 
-    APPLIED: the device has at least that. NEWER: it does not, so its directory was put back to an older state; it is being
-    filled from now on. Since version 2 of the protocol.
+    APPLIED: the device has at least that. NEWER: its directory was put back to an older state, as this question or an
+    earlier one has shown, and it is being filled. Since version 2 of the protocol.
     """
 
     known: bytes

@@ -71,6 +71,23 @@ def test_an_older_copy_is_noticed_once(memory_path: Path) -> None:
     device.close()
 
 
+def test_every_peer_is_told_of_an_older_copy(memory_path: Path) -> None:
+    """Peers connect at once, so their handshakes come before the first question. Each learns it from its own answer."""
+    device, peers = make_device(memory_path / "d"), [Remembered(), Remembered(), Remembered()]
+    check(device, peers[2])  # this one remembers no more than the copy has
+    device.close()
+    shutil.copytree(memory_path / "d", memory_path / "copy")
+    device = open_device(memory_path / "d")
+    put(device, 1)
+    for peer in peers[:2]:
+        check(device, peer)
+    device.close()
+
+    device = open_device(memory_path / "copy")
+    assert [check(device, peer) for peer in peers] == [Status.NEWER] * 3
+    device.close()
+
+
 def test_a_copy_of_the_newest_state_is_no_older_one(memory_path: Path) -> None:
     """What was moved to another disk as it was lacks nothing."""
     device, peer = make_device(memory_path / "d"), Remembered()
