@@ -68,6 +68,8 @@ log = structlog.get_logger("ringstead.controller")
 
 SIMULATOR_USER: Final = "root"
 SIMULATOR_PASSWORD: Final = "root"
+SIMULATOR_WAIT_S: Final = 10.0
+"""How long the first start waits for the simulator's pools before it reports ready. They are still added later."""
 SIMULATOR_TRIES: Final = 60
 FIRST_FLAVORS: Final = (
     CreateFlavor("tiny", 256, 1, 1 << 30),
@@ -214,7 +216,10 @@ async def _control(
 
             await nursery.start(serve_api, load(ApiConfig, config.api_file), cluster, cloud, stop)
         if config.simulator:
-            nursery.start_soon(_add_simulated, cloud, config.simulator)
+            added = trio.Event()
+            nursery.start_soon(_add_simulated, cloud, config.simulator, added)
+            with trio.move_on_after(SIMULATOR_WAIT_S):
+                await added.wait()
         ready()
         await stop.wait()
         nursery.cancel_scope.cancel()
@@ -247,9 +252,10 @@ def pool_settings(record: PoolRecord, password: str) -> PoolSettings:
     )
 
 
-async def _add_simulated(cloud: CloudService, url: str) -> None:
+async def _add_simulated(cloud: CloudService, url: str, added: trio.Event) -> None:
     """At the first start: the simulator's pools, one a zone, and a few flavors to begin with."""
     if await cloud.ask(OPERATOR, ListPools()):
+        added.set()
         return
     if not await cloud.ask(OPERATOR, ListFlavors()):
         for flavor in FIRST_FLAVORS:
@@ -267,6 +273,7 @@ async def _add_simulated(cloud: CloudService, url: str) -> None:
             await trio.sleep(1.0)
         else:
             log.info("the simulator's pools are added", pools=len(masters))
+            added.set()
             return
 
 
