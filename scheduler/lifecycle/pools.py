@@ -69,7 +69,7 @@ class PoolLink:
     reads: int = 0
     """How many reads of the inventory have started."""
     read_order: tuple[int, int] = (0, 0)
-    """The number of the last fresh read that the inventory is at least as new as, and the number of its own read."""
+    """Ranks the inventory against other reads: (number of the last fresh read that it includes, its own number)."""
 
 
 @dataclass

@@ -69,7 +69,7 @@ log = structlog.get_logger("ringstead.controller")
 SIMULATOR_USER: Final = "root"
 SIMULATOR_PASSWORD: Final = "root"
 SIMULATOR_WAIT_S: Final = 10.0
-"""How long the first start waits for the simulator's pools before it reports ready. They are still added later."""
+"""How long the first start waits for the simulator's pools. After that it reports ready and keeps trying."""
 SIMULATOR_TRIES: Final = 60
 FIRST_FLAVORS: Final = (
     CreateFlavor("tiny", 256, 1, 1 << 30),
