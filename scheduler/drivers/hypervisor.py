@@ -34,6 +34,7 @@ from typing import Literal, Protocol, TypeAlias
 
 import trio
 
+from scheduler.drivers.traits import Traits
 from scheduler.records.types import Firmware
 
 ImageFormat: TypeAlias = Literal["raw", "vhd"]
@@ -126,6 +127,10 @@ class HostFacts:
     """Why it fails the driver's probes, and what to do."""
     unverified: bool = False
     """It is not `live` because its certificate is refused. It answers, so its servers may well be running."""
+    zone: tuple[int, int] | None = None
+    """Region and zone, where the host knows its own; otherwise it is in its pool's."""
+    hypervisor: str = ""
+    """What runs its guests, where a pool's hosts can differ: `kvm`, `xen` or `emulation`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,6 +149,8 @@ class SrFacts:
     hosts: frozenset[str]
     """Uuids of the hosts that reach it now: a PBD that is attached."""
     tags: frozenset[str] = frozenset()
+    thin: bool | None = None
+    """Whether a disk takes only what was written to it; None where the driver does not say."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -260,6 +267,7 @@ class PoolInventory:
     """See `scheduler.drivers.capabilities.MarkVerbs`."""
     blank_templates: tuple[str, ...] = ()
     """Those of `templates` that came with the hypervisor and have no disks, so that they hold nobody's data."""
+    traits: Traits = field(default_factory=Traits)
 
 
 # ---------------------------------------------------------------------------------------------------------- what is asked
