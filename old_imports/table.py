@@ -316,6 +316,7 @@ RENAMED = {
         "new_server": "ringstead.services.controller.old_messages.compute.new_server",
         "new_volume": "ringstead.services.controller.old_messages.compute.new_volume",
     },
+    "ringstead.services.controller.service": {"pool_settings": "scheduler.xen.connect.pool_settings"},
     "ringstead.services.daemons.control": {"Desk": "ringstead.services.daemons.control.DaemonControl"},
     "ringstead.services.daemons.store_daemons": {
         "StoreGraves": "ringstead.services.daemons.store_daemons.StoreDeletedAccounts"

@@ -36,9 +36,10 @@ from scheduler.drivers.hypervisor import (
     Unreachable,
     VmFacts,
 )
+from scheduler.drivers.table import is_own_nodes
 from scheduler.errors import RequestError
 from scheduler.lifecycle.requests import memory_claim_mib
-from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO, Host, Sr
+from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO, Host, Sr, Zone
 from scheduler.records.types import HostRecord, PoolRecord, SrRecord
 
 MIB: Final = 1 << 20
@@ -236,6 +237,17 @@ def _offering(inventory: PoolInventory, template: str, network: str) -> set[str]
     named = [each for each in inventory.networks if network in (each.name, each.uuid)]
     # A network without any interface lies within each host, and so does for all of them.
     return {host for each in named for host in (each.hosts or hosts)} & hosts
+
+
+def zone_of_host(pool: PoolRecord, facts: HostFacts | None) -> Zone:
+    """The zone that a host reports, or else its pool's."""
+    return (facts and facts.zone) or (pool.region, pool.zone)
+
+
+def zones_of_pool(pool: PoolRecord, inventory: PoolInventory | None) -> set[Zone]:
+    """The zones of its hosts; before it has any, the zone that it was added in, if it takes one."""
+    found = {zone_of_host(pool, host) for host in inventory.hosts} if inventory else set()
+    return found or (set() if is_own_nodes(pool.url) else {(pool.region, pool.zone)})
 
 
 def device_of_host(record: HostRecord, pool: PoolRecord, facts: HostFacts | None) -> Device:

@@ -165,7 +165,8 @@ class ImageRecord:
 
 @dataclass(frozen=True, slots=True)
 class PoolRecord:
-    """A Xen pool. Its password is elsewhere (`scheduler.records.secrets`)."""
+    """A pool. Its password is elsewhere (`scheduler.records.secrets`). `region` and `zone` are those of its hosts that
+    report none."""
 
     id: str
     name: str

@@ -1,4 +1,4 @@
-"""Xen pools, the networks in them, and whether all in them is as it is recorded.
+"""Pools, the networks in them, and whether all in them is as it is recorded.
 
 A pool is connected to before it is recorded: a wrong password, a certificate that nobody vouches for, a host that does not
 answer or speaks nonsense is the answer to `AddPool`, and nothing else notices. The same holds for a change of its login.
@@ -15,12 +15,13 @@ from sqlalchemy import Connection
 
 from scheduler.drivers.access import KnownHosts, access_verbs, parse_fingerprint, without_label
 from scheduler.drivers.hypervisor import PoolInventory, Unreachable
+from scheduler.drivers.table import is_own_nodes
 from scheduler.errors import RequestError
 from scheduler.lifecycle import known_hosts
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.observed.reconcile import Difference, Foreign, foreign
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
-from scheduler.lifecycle.pools import PoolLink
+from scheduler.lifecycle.pools import PoolLink, zones_of_pool
 from scheduler.lifecycle.requests import parse_zone
 from scheduler.placement.resources import zone_name
 from scheduler.records import store
@@ -29,6 +30,8 @@ from scheduler.records.types import HostRecord, PoolRecord, ServerRecord, SrReco
 from scheduler.service.service import Context, Request
 
 PROBE_TIMEOUT_S: Final = 25.0
+BY_CLUSTER_KEY: Final = "cluster-key"
+"""`PoolRecord.verify` of a pool of the cluster's own nodes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,37 +57,50 @@ class PoolDetails:
 
     @property
     def zone(self) -> str:
-        """Its availability zone, `r1z2`."""
-        return zone_name((self.record.region, self.record.zone))
+        """Its availability zone, `r1z2`; several are joined by commas."""
+        return ",".join(self.zones)
+
+    @property
+    def zones(self) -> tuple[str, ...]:
+        """The zones of its hosts."""
+        return tuple(map(zone_name, sorted(zones_of_pool(self.record, self.inventory))))
 
 
 @dataclass(frozen=True)
 class AddPool(Request[PoolDetails]):
-    """Connect to a pool, look at it, and only then record it. `verify` is how its certificate is checked."""
+    """Connect to a pool, look at it, and only then record it. `verify` is how its certificate is checked.
+
+    A pool of the cluster's own nodes takes no user, password, zone or `verify`.
+    """
 
     action: ClassVar[str] = "pool.create"
     name: str
     url: str
-    user: str
-    password: str = field(repr=False)
+    user: str = ""
+    password: str = field(default="", repr=False)
     zone: str = ""
     verify: str = "system"
 
     async def perform(self, context: Context) -> PoolDetails:
         controller = context.controller
-        zone = parse_zone(self.zone)
-        if zone is None:
-            raise RequestError("a pool is in an availability zone: --zone z2")
+        name = check_name("pool", self.name)
         record = PoolRecord(
-            controller.tools.new_id(),
-            check_name("pool", self.name),
-            self.url,
-            check_name("user", self.user),
-            _checked_verify(self.verify),
-            *zone,
-            controller.tools.now_s(),
+            controller.tools.new_id(), name, self.url, *self._login_and_zone(), controller.tools.now_s()
         )
         return await self._add(context, record)
+
+    def _login_and_zone(self) -> tuple[str, str, int, int]:
+        """User, `verify`, region and zone, as they are recorded."""
+        zone = parse_zone(self.zone)
+        if not is_own_nodes(self.url):
+            if zone is None:
+                raise RequestError("a pool is in an availability zone: --zone z2")
+            return check_name("user", self.user), _checked_verify(self.verify), *zone
+        if zone is not None:
+            raise RequestError(f"{self.url} takes no zone: each host is in the zone of its node")
+        if self.user or self.password or self.verify != "system":
+            raise _no_login(self.url)
+        return "", BY_CLUSTER_KEY, 0, 0
 
     async def _add(self, context: Context, record: PoolRecord) -> PoolDetails:
         controller = context.controller
@@ -102,6 +118,10 @@ class AddPool(Request[PoolDetails]):
         await controller.sync_pools()
         await controller.refresher.look()
         return PoolDetails.of(record, controller.tools.pools.links.get(record.id))
+
+
+def _no_login(url: str) -> RequestError:
+    return RequestError(f"{url} takes no user, password or certificate: its hosts prove the cluster key")
 
 
 def _checked_verify(verify: str) -> str:
@@ -235,6 +255,10 @@ class SetPool(Request[PoolDetails]):
     def _stored_login(self, connection: Connection, secrets: PoolSecrets) -> _Login:
         """With the new password, if there is one: the old one may be unreadable."""
         pool = store.named(connection, PoolRecord, self.name, lock=True)
+        if is_own_nodes(pool.url):
+            raise _no_login(pool.url) if self.url is None else RequestError(f"the URL of {pool.url} cannot change")
+        if self.url is not None and is_own_nodes(self.url):
+            raise RequestError(f"{self.url} is another pool than {pool.name}; `ringstead pool add` adds it")
         password = secrets.open(connection, pool.id) if self.password is None else self.password
         return _Login(pool, password, known_hosts.load(connection, secrets, pool.id), login_stamp(connection, pool.id))
 
@@ -343,10 +367,10 @@ class ListPoolNetworks(Request[tuple[NetworkDetails, ...]]):
             there |= {name for name, called in pool.record.networks.items() if called in there | uuids}
             for name in there:
                 having.setdefault(name, []).append(pool)
-        found = [
-            NetworkDetails(name, tuple(pool.name for pool in pools), tuple(sorted({pool.zone for pool in pools})))
-            for name, pools in sorted(having.items())
-        ]
+        found = []
+        for name, pools in sorted(having.items()):
+            zones = {zone for pool in pools for zone in pool.zones}
+            found.append(NetworkDetails(name, tuple(pool.name for pool in pools), tuple(sorted(zones))))
         return context.visible("network", found)
 
 

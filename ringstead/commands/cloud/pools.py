@@ -37,7 +37,7 @@ TASK_NUMBER_MAX: Final = (1 << 31) - 1
 
 @click.group()
 def pool() -> None:
-    """Xen pools."""
+    """Pools of hosts: XCP-ng, XenServer, or this cluster's own nodes."""
 
 
 pool.add_command(pool_check)
@@ -70,15 +70,15 @@ def _login_options(function: F) -> F:
 @pool.command(name="add")
 @click.argument("name")
 @click.argument("url")
-@click.option("--zone", required=True, metavar="ZONE", help="The availability zone that it stands in: z2, or r1z2.")
-@click.option("--user", default="root", show_default=True, help="The pool's user.")
+@click.option("--zone", metavar="ZONE", help="The zone that a XenAPI pool stands in: z2, or r1z2.")
+@click.option("--user", help="The user of a XenAPI pool.  [default: root]")
 @_login_options
 @cloud_command
 def pool_add(
     name: str,
     url: str,
-    zone: str,
-    user: str,
+    zone: str | None,
+    user: str | None,
     password_file: Path | None,
     pins: tuple[str, ...],
     ca_file: Path | None,
@@ -87,14 +87,25 @@ def pool_add(
     config: Path | None,
     as_json: bool,
 ) -> None:
-    """Add the pool at URL (https://HOST of any of its hosts). Its hosts and SRs enter the topology."""
+    """Add the pool at URL. Its hosts and SRs enter the topology.
+
+    A XenAPI pool's URL is https://HOST of any of its hosts; it needs --zone and a password. libvirt://cluster is the pool
+    of this cluster's compute nodes, and takes neither.
+    """
+    from scheduler.drivers.table import is_own_nodes
     from scheduler.service.pools import AddPool
 
     verify = _verify(pins, ca_file, insecure) or "system"
-    password = _password(name, password_file)
-    answer = Controller(data, config).send(AddPool(name, url, user, password, zone, verify))
+    if is_own_nodes(url):
+        password = _password(name, password_file) if password_file else ""
+    elif zone is None:
+        raise UsageError("a XenAPI pool is in an availability zone: give --zone z2")
+    else:
+        user, password = "root" if user is None else user, _password(name, password_file)
+    answer = Controller(data, config).send(AddPool(name, url, user or "", password, zone or "", verify))
     found = answer["pool"]
-    say(answer, f"pool {name}: {found['hosts']} hosts in {found['zone']}, {found['vms']} VMs", as_json=as_json)
+    where = f" in {found['zone']}" if found["zone"] else ""
+    say(answer, f"pool {name}: {found['hosts']} hosts{where}, {found['vms']} VMs", as_json=as_json)
 
 
 def _verify(pins: tuple[str, ...], ca_file: Path | None, insecure: bool) -> str | None:

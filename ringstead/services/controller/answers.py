@@ -219,6 +219,7 @@ def pool(details: PoolDetails) -> Answer:
         "user": record.user,
         "verify": record.verify,
         "zone": details.zone,
+        "zones": list(details.zones),
         "state": "not connected" if not details.connected else "up" if not details.problem else "down",
         "problem": details.problem,
         "version": "" if seen is None else seen.version,

@@ -12,13 +12,13 @@ import time
 import uuid
 from collections.abc import Callable
 from functools import cache, partial
-from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
 import structlog
 import trio
 
+from old_imports import renamed_in
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
 from ringstead.api.core.rights import may
@@ -41,6 +41,7 @@ from ringstead.settings.config_file import load
 from ringstead.settings.wire_tls import client_context
 from scheduler.claims.sql import SqlClaims
 from scheduler.database import Database
+from scheduler.drivers import table
 from scheduler.drivers.hypervisor import Hypervisor
 from scheduler.errors import SchedulerError
 from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
@@ -60,11 +61,10 @@ from scheduler.service.errors import ServiceError
 from scheduler.service.images import CreateFlavor, ListFlavors
 from scheduler.service.pools import AddPool, ListPools
 from scheduler.service.service import CloudService
-from scheduler.xen.api.settings import Address, PoolSettings
-from scheduler.xen.driver import XenPool
 from storage_node.cluster_time import MajorityClock
 
 log = structlog.get_logger("ringstead.controller")
+__getattr__ = renamed_in(__name__)
 
 SIMULATOR_USER: Final = "root"
 SIMULATOR_PASSWORD: Final = "root"
@@ -175,10 +175,10 @@ async def _control(
         settings=placement_settings(config),
     )
     database = Database(engine)
-    owner = hashlib.sha256(b"ringstead cluster id" + key).hexdigest()[:16]
+    drivers = table.DriverContext(hashlib.sha256(b"ringstead cluster id" + key).hexdigest()[:16])
 
     def connect(record: PoolRecord, password: str) -> Hypervisor:
-        return XenPool(pool_settings(record, password), owner)
+        return table.connect(record, password, drivers)
 
     def reconnect(record: PoolRecord) -> Hypervisor:
         with engine.begin() as connection:
@@ -224,32 +224,6 @@ async def _control(
         await stop.wait()
         nursery.cancel_scope.cancel()
     engine.dispose()
-
-
-def pool_settings(record: PoolRecord, password: str) -> PoolSettings:
-    """A record as the driver wants it. ValueError where it makes no sense."""
-    verify, ca_file = True, None
-    fingerprints: tuple[str, ...] = ()
-    kind, _, value = record.verify.partition(":")
-    if kind == "off":
-        verify = False
-    elif kind == "pin":
-        fingerprints = tuple(value.split(","))
-    elif kind == "ca":
-        ca_file = value
-        if not Path(value).is_file():
-            raise ValueError(f"there is no file {value} with authorities to trust")
-    elif kind != "system":
-        raise ValueError(f"verify {record.verify!r} is none of system, off, pin:FINGERPRINT, ca:FILE")
-    return PoolSettings(
-        record.name,
-        (Address.parse(record.url),),
-        record.user,
-        password,
-        verify=verify,
-        ca_file=ca_file,
-        fingerprints=fingerprints,
-    )
 
 
 async def _add_simulated(cloud: CloudService, url: str, added: trio.Event) -> None:

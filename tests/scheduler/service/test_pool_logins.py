@@ -14,7 +14,6 @@ import pytest
 import trio
 from sqlalchemy import Engine, delete, select
 
-from ringstead.services.controller.service import pool_settings
 from scheduler.claims.sql import SqlClaims
 from scheduler.database import Database
 from scheduler.lifecycle import known_hosts
@@ -30,6 +29,7 @@ from scheduler.service.hosts import ListHosts
 from scheduler.service.pool_check import CheckPool
 from scheduler.service.pools import AddPool, RemovePool, SetPool
 from scheduler.service.service import Caller, CloudService, Request
+from scheduler.xen.connect import pool_settings
 from scheduler.xen.driver import XenPool
 from scheduler.xensim.model.pool import Account
 from tests.scheduler.lifecycle.world import Shelf, memory_engine

@@ -21,6 +21,7 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
+from scheduler.drivers.table import LIBVIRT
 from scheduler.service.hosts import DisableHost, EnableHost, EvacuateHost, HostDetails, ListHosts, Rebalance, SetHost
 from scheduler.service.pools import AddPool, ListPools, Reconcile, Reconciled, RemovePool
 
@@ -125,17 +126,18 @@ async def pools(visit: Visit) -> Page:
                 Badge("connected", "good") if pool.connected else Badge("down", "bad"),
                 pool.problem,
             ),
-            "Zone": lambda pool: Link(pool.zone, "/topology", {"zone": pool.zone}),
+            "Zone": lambda pool: tuple(Link(zone, "/topology", {"zone": zone}) for zone in pool.zones),
             "Address": lambda pool: pool.record.url,
             "Version": lambda pool: pool.inventory.version if pool.inventory else "",
             "Hosts": lambda pool: len(pool.inventory.hosts) if pool.inventory else "",
         },
-        empty="Add an XCP-ng or XenServer pool to run servers.",
+        empty="Add a pool to run servers.",
         key=lambda pool: {"name": pool.name},
         actions=["/pools/remove"],
     )
-    buttons = [Button("/pools/add", primary=True), Button("/pools/reconcile")]
-    return Page("Pools", [table], subtitle="XCP-ng and XenServer pools.", buttons=buttons)
+    own = [] if any(pool.record.url == LIBVIRT.url for pool in found) else [Button("/pools/add-own")]
+    buttons = [Button("/pools/add", primary=True), *own, Button("/pools/reconcile")]
+    return Page("Pools", [table], subtitle="Groups of hosts that are managed together.", buttons=buttons)
 
 
 _ADD_FORM: Final = Form(
@@ -156,6 +158,17 @@ async def add_pool(visit: Visit) -> Done:
     name, address, user, zone = map(visit.text, ("name", "address", "user", "zone"))
     await visit.ask(AddPool(name, address, user, visit.exact("password"), zone, visit.text("verify", "system")))
     return Done(f"Added the pool {name}")
+
+
+_ADD_OWN_FORM: Final = Form(
+    [Field("name", "Name", value="hosts", required=True)],
+    "The compute nodes of this cluster become one pool. Each host is in the zone of its node.",
+)
+
+
+@routes.action("/pools/add-own", "Add compute nodes", CLOUD_ADMIN, form=_ADD_OWN_FORM)
+async def add_own_pool(visit: Visit) -> Done:
+    return Done(f"Added the pool {(await visit.ask(AddPool(visit.text('name'), LIBVIRT.url))).name}")
 
 
 @routes.action("/pools/remove", "Remove", CLOUD_ADMIN, form=Form(intro="What runs there is left alone."), danger=True)
