@@ -246,6 +246,8 @@ class VmFacts:
     """Network name, MAC and IP address, as a running guest reports them."""
     memory_overhead_bytes: int = field(default=0, compare=False)
     """What the hypervisor takes for it beyond `memory_bytes`, mostly for page tables; 0 where the pool does not say."""
+    home: str = ""
+    """Uuid of the host that keeps it, also while it is halted. Empty where the pool itself keeps its VMs."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,6 +19,7 @@ from sqlalchemy.exc import DBAPIError
 from scheduler.database import open_engine
 from scheduler.errors import SchedulerError
 from scheduler.postgresql import allow_long_work
+from scheduler.records.pool_notes import POOL_NOTES
 from scheduler.records.pool_templates import POOL_TEMPLATES
 
 _MIGRATIONS = str(Path(__file__).resolve().parent.parent / "migrations")
@@ -92,3 +93,4 @@ def migrate(connection: Connection) -> None:
     config.attributes["connection"] = connection
     command.upgrade(config, "head")
     POOL_TEMPLATES.create(connection, checkfirst=True)
+    POOL_NOTES.create(connection, checkfirst=True)

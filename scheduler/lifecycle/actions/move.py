@@ -132,7 +132,7 @@ async def move_server(job: Job) -> Outcome:
         raise Gone(f"server {server.name} is in none of the pools of its move")
     pool_id, inventory, vm = place
     moving = await disks_to_move(job, server, volumes, inventory, vm)
-    if pool_id == data.pool and not moving and vm.host in ("", data.host):
+    if pool_id == data.pool and not moving and (vm.host or vm.home) in ("", data.host):
         return Outcome(data=MoveData(power=vm.power))
     ticket = None
     networks: dict[str, str] = {}
@@ -232,7 +232,7 @@ async def abort_move(job: Job) -> Outcome:
     if place is not None:
         pool_id, inventory, vm = place
         data = job.task.data
-        there = pool_id == data.pool and (pool_id != data.from_pool or vm.host == data.host)
+        there = pool_id == data.pool and (pool_id != data.from_pool or (vm.host or vm.home) == data.host)
         if there and not await disks_to_move(job, server, volumes, inventory, vm):
             return Outcome(Event.ARRIVED, data=MoveData(power=vm.power))
     owners = [server.id, *(volume.id for volume in volumes)]

@@ -1,0 +1,40 @@
+"""What a driver remembers of its pool across restarts of the controller.
+
+Notes are in the controller's database, which can go back in time. So no note may be the only guard of anybody's data.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Protocol
+
+
+class Notes(Protocol):
+    """Of one pool. Raises TryAgain while the database does not answer."""
+
+    async def read(self) -> Mapping[str, bytes]:
+        """All of them, by key."""
+        ...
+
+    async def write(self, key: str, value: bytes | None) -> None:
+        """Store one, or remove it."""
+        ...
+
+
+@dataclass
+class MemoryNotes:
+    """For a connection that need not remember anything."""
+
+    values: dict[str, bytes] = field(default_factory=dict)
+
+    async def read(self) -> Mapping[str, bytes]:
+        """See `Notes.read`."""
+        return dict(self.values)
+
+    async def write(self, key: str, value: bytes | None) -> None:
+        """See `Notes.write`."""
+        if value is None:
+            self.values.pop(key, None)
+        else:
+            self.values[key] = value

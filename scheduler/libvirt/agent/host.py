@@ -1,0 +1,163 @@
+"""One host as its handlers see it: libvirt, the records of VMs, the storage, and locks.
+
+A server's lock is taken before a disk's. A disk that a VM has changes only under that server's lock.
+"""
+
+from __future__ import annotations
+
+import errno
+import time
+import uuid
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from typing import Any
+
+import trio
+
+from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Refused, TryAgain, WrongState
+from scheduler.libvirt.agent.connection import Domain, Libvirt
+from scheduler.libvirt.agent.files import read_record, write_record
+from scheduler.libvirt.agent.machine import MIB, OVERHEAD_MIB, Machine, boot_id, default_uri, read_machine
+from scheduler.libvirt.agent.settings import AgentSettings
+from scheduler.libvirt.agent.storage.base import Running, Storage
+from scheduler.libvirt.agent.vms import Vms
+from scheduler.libvirt.locks import Locks
+from scheduler.libvirt.model import Disk, Vm, device_name, disk_prefix
+from scheduler.libvirt.wire import Access
+
+
+@dataclass(frozen=True)
+class Identity:
+    """What a host remembers of itself."""
+
+    uuid: str
+    boot: str = ""
+    booted_s: float = 0.0
+    """When the agent first ran after this boot."""
+    enabled: bool = True
+
+
+class Host:
+    """Created once in the agent's process."""
+
+    def __init__(self, settings: AgentSettings, access: Access) -> None:
+        """Reads the host's folder, and creates it at the first start. Raises Unreadable, OSError."""
+        self.settings = settings
+        self.access = access
+        self.name = settings.name
+        self.vms = Vms(settings.folder / "vms")
+        self._identity_file = settings.folder / "host.json"
+        self.identity = read_record(self._identity_file, Identity) or Identity(str(uuid.uuid4()))
+        if self.identity.boot != (boot := boot_id()):
+            self.set_identity(boot=boot, booted_s=max(time.time(), self.identity.booted_s + 3600))
+        self.uuid = self.identity.uuid
+        self.libvirt = Libvirt(settings.libvirt_uri or default_uri(), settings.name, self.changed)
+        self.storages: dict[str, Storage] = {}
+        """By uuid."""
+        self.locks = Locks()
+        self.generation = uuid.uuid4().hex
+        self.next_change = trio.Event()
+        self._machine: tuple[Any, Machine] | None = None
+
+    def set_identity(self, **changes: Any) -> None:
+        """Blocks."""
+        identity = replace(self.identity, **changes)
+        write_record(self._identity_file, identity)
+        self.identity = identity
+
+    def changed(self) -> None:
+        """Wake whoever waits for a change of the report."""
+        self.generation = uuid.uuid4().hex
+        self.next_change.set()
+        self.next_change = trio.Event()
+
+    async def machine(self) -> Machine:
+        """Raises Unreachable, Refused."""
+        connection = self.libvirt.connection
+        if self._machine is None or self._machine[0] is not connection:
+            self._machine = connection, await self.libvirt.call(read_machine, connection, self.settings.hypervisor)
+        return self._machine[1]
+
+    async def overhead_bytes(self) -> int:
+        """What each VM takes here beyond its own memory."""
+        return OVERHEAD_MIB[(await self.machine()).hypervisor] * MIB
+
+    def error_of(self, error: OSError) -> HypervisorError:
+        """A failed system call, for the controller."""
+        text = f"host {self.name}: {f'{error.filename}: ' if error.filename else ''}{error.strerror or error}"
+        return (NextSr if error.errno in (errno.ENOSPC, errno.EDQUOT) else Refused)(text)
+
+    # ------------------------------------------------------------------------------------------------------------- VMs
+
+    @asynccontextmanager
+    async def locked_vm(self, server_id: str) -> AsyncIterator[Vm]:
+        """A finished VM whose home this is, under its lock. Raises Gone, WrongState, and TryAgain while it moves."""
+        self._refuse_if_moving(self.vms.get(server_id))
+        async with self.locks[server_id]:
+            vm = self.vms.get(server_id)
+            self._refuse_if_moving(vm)
+            if vm.unfinished:
+                raise WrongState(f"the VM of server {vm.name} is not finished")
+            yield vm
+
+    @staticmethod
+    def _refuse_if_moving(vm: Vm) -> None:
+        if vm.move is not None and not vm.move.committed:
+            raise TryAgain(f"server {vm.name} is being moved")
+
+    async def domain(self, vm: Vm) -> Domain | None:
+        """Its domain, while it runs or is paused."""
+        return await self.libvirt.domain(vm.uuid)
+
+    async def is_suspended(self, vm: Vm) -> bool:
+        """Whether it has saved memory, with which its disks must stay in step."""
+        return await trio.Path(self.vms.files(vm.server_id).memory).exists()
+
+    async def require_halted(self, vm: Vm) -> None:
+        """Raises WrongState."""
+        if await self.domain(vm) is not None or await self.is_suspended(vm):
+            raise WrongState(f"server {vm.name} must be stopped for this")
+
+    # ----------------------------------------------------------------------------------------------------------- disks
+
+    def storage(self, sr: str) -> Storage:
+        """Raises NextSr."""
+        if sr not in self.storages:
+            raise NextSr(f"host {self.name} does not reach storage {sr}")
+        return self.storages[sr]
+
+    async def disk(self, sr: str, disk_id: str) -> Disk:
+        """Raises Gone, NextSr."""
+        if (disk := await self.storage(sr).find(disk_id)) is None:
+            raise Gone(f"storage {self.storage(sr).name} has no disk {disk_id}")
+        return disk
+
+    def require_holder(self, disk: Disk) -> None:
+        """Raises TryAgain if another host may be writing to it."""
+        if disk.holder not in ("", self.uuid):
+            raise TryAgain(f"disk {disk.name} is in use on another host")
+
+    @asynccontextmanager
+    async def locked_disk(self, sr: str, disk_id: str) -> AsyncIterator[Disk]:
+        """A disk that no other host holds, under its own lock and that of the server that has it. Raises Gone, TryAgain."""
+        while True:
+            server_id = (await self.disk(sr, disk_id)).attached_to
+            if (vm := self.vms.find(server_id)) is not None:
+                self._refuse_if_moving(vm)
+            async with self.locks[server_id or f"{disk_id} is in no server"], self.locks[disk_id]:
+                disk = await self.disk(sr, disk_id)
+                if disk.attached_to == server_id:
+                    self.require_holder(disk)
+                    if (vm := self.vms.find(server_id)) is not None:
+                        self._refuse_if_moving(vm)
+                    yield disk
+                    return
+
+    async def running(self, disk: Disk) -> Running | None:
+        """The domain that has this disk open as a disk. None for a CD, which is never written."""
+        vm = self.vms.find(disk.attached_to)
+        slot = None if vm is None else vm.slot_of(disk.disk_id)
+        if vm is None or slot is None or slot is vm.cd or (domain := await self.domain(vm)) is None:
+            return None
+        return Running(self.libvirt, domain, device_name(slot.position, disk_prefix((await self.machine()).hypervisor)))

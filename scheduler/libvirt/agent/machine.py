@@ -1,0 +1,77 @@
+"""What the machine can do for guests: its hypervisor, its memory, and which boot this is."""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+from xml.etree import ElementTree
+
+from scheduler.drivers.hypervisor import Refused
+
+MIB: Final = 1 << 20
+OVERHEAD_MIB: Final = {"kvm": 64, "xen": 16, "emulation": 128}
+"""What a VM takes beyond its own memory. Under emulation, QEMU took 104 MiB for a guest of 128 MiB."""
+DOMAIN_TYPES: Final = {"kvm": "kvm", "xen": "xen", "emulation": "qemu"}
+"""By hypervisor, the best first."""
+
+
+@dataclass(frozen=True)
+class Machine:
+    """As libvirt describes it. It is read once for each connection."""
+
+    hypervisor: str
+    memory_bytes: int
+    cpu_count: int
+    version: str
+
+
+def default_uri() -> str:
+    """Xen's driver in Xen's control domain, otherwise QEMU's."""
+    with suppress(OSError):
+        if "control_d" in Path("/proc/xen/capabilities").read_text():
+            return "xen:///system"
+    return "qemu:///system"
+
+
+def has_virtualization(cpuinfo: str) -> bool:
+    """Whether the CPU can run KVM. Some virtual machines have a /dev/kvm without that, and its guests crash."""
+    return re.search(r"^flags\s*:.*\b(vmx|svm)\b", cpuinfo, re.MULTILINE) is not None
+
+
+def choose_hypervisor(capabilities: str, can_virtualize: bool, wanted: str = "") -> str:
+    """From libvirt's capabilities. Raises Refused."""
+    types = {
+        each.get("type") for each in ElementTree.fromstring(capabilities).findall("guest/arch[@name='x86_64']/domain")
+    }
+    usable = [name for name, kind in DOMAIN_TYPES.items() if kind in types and (name != "kvm" or can_virtualize)]
+    if not usable:
+        raise Refused("libvirt offers no hypervisor for x86-64 guests; install qemu-system-x86")
+    if wanted and wanted not in usable:
+        raise Refused(f"the hypervisor is set to {wanted}, but this machine offers only {' and '.join(usable)}")
+    return wanted or usable[0]
+
+
+def read_machine(connection: Any, wanted: str) -> Machine:
+    """Blocks. Raises libvirt's errors, Refused."""
+    can_virtualize = has_virtualization(Path("/proc/cpuinfo").read_text())
+    hypervisor = choose_hypervisor(connection.getCapabilities(), can_virtualize, wanted)
+    _, memory_mib, cpu_count, *_ = connection.getInfo()
+    version = (
+        f"libvirt {_dotted(connection.getLibVersion())}, {connection.getType()} {_dotted(connection.getVersion())}"
+    )
+    return Machine(hypervisor, memory_mib * MIB, cpu_count, version)
+
+
+def _dotted(version: int) -> str:
+    return f"{version // 1_000_000}.{version // 1000 % 1000}.{version % 1000}"
+
+
+def boot_id() -> str:
+    """The kernel's id of this boot. A host in a PID namespace shares that, so the start of process 1 counts too."""
+    found = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    with suppress(OSError):
+        found += "-" + Path("/proc/1/stat").read_text().rpartition(")")[2].split()[19]
+    return found

@@ -1,0 +1,140 @@
+"""The host's report, and the calls about the host itself."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+import libvirt
+import trio
+
+from scheduler.drivers.hypervisor import HostFacts, PowerState, VmFacts
+from scheduler.libvirt.agent.channel import Channel, Handlers
+from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.agent.machine import MIB
+from scheduler.libvirt.calls.host import AwaitChange, Describe, SetEnabled
+from scheduler.libvirt.model import Report, Vm, VmReport
+from scheduler.records.types import Firmware
+
+_POWER: Final = {
+    libvirt.VIR_DOMAIN_PAUSED: PowerState.PAUSED,
+    libvirt.VIR_DOMAIN_PMSUSPENDED: PowerState.PAUSED,
+    libvirt.VIR_DOMAIN_SHUTOFF: PowerState.HALTED,
+}
+"""In every other state a domain has a process, and may write to its disks."""
+_PASSING_PAUSES: Final = (
+    libvirt.VIR_DOMAIN_PAUSED_MIGRATION,
+    libvirt.VIR_DOMAIN_PAUSED_SAVE,
+    libvirt.VIR_DOMAIN_PAUSED_SNAPSHOT,
+    libvirt.VIR_DOMAIN_PAUSED_SHUTTING_DOWN,
+    libvirt.VIR_DOMAIN_PAUSED_STARTING_UP,
+)
+
+
+@dataclass(frozen=True)
+class DomainFacts:
+    """A domain of any owner."""
+
+    name: str
+    power: PowerState
+    memory_bytes: int
+    vcpu_count: int
+
+
+def read_domains(connection: Any) -> dict[str, DomainFacts]:
+    """By uuid, without Xen's control domain. Blocks."""
+    found = {}
+    for domain in connection.listAllDomains():
+        try:
+            (state, reason), (_, memory_kib, _, vcpu_count, _) = domain.state(), domain.info()
+        except libvirt.libvirtError as error:
+            if error.get_error_code() == libvirt.VIR_ERR_NO_DOMAIN:
+                continue
+            raise
+        is_passing = state == libvirt.VIR_DOMAIN_PAUSED and reason in _PASSING_PAUSES
+        power = PowerState.RUNNING if is_passing else _POWER.get(state, PowerState.RUNNING)
+        if domain.ID() != 0:
+            found[domain.UUIDString()] = DomainFacts(domain.name(), power, memory_kib << 10, vcpu_count)
+    return found
+
+
+async def memory_of(host: Host, domains: Mapping[str, DomainFacts]) -> tuple[int, int]:
+    """The host's memory, and what is left of it for guests."""
+    settings, overhead_bytes = host.settings, await host.overhead_bytes()
+    total = settings.memory_mib * MIB or (await host.machine()).memory_bytes
+    taken = sum(each.memory_bytes + overhead_bytes for each in domains.values() if each.power is not PowerState.HALTED)
+    return total, max(0, total - settings.reserved_memory_mib * MIB - taken)
+
+
+async def describe(host: Host, call: Describe, channel: Channel) -> Report:
+    """See `Describe`."""
+    generation, machine, settings = host.generation, await host.machine(), host.settings
+    before = {vm.uuid for vm in host.vms}
+    domains = await host.libvirt.call(read_domains, host.libvirt.connection)
+    vms, overhead_bytes = list(host.vms), await host.overhead_bytes()
+    ours = before | {vm.uuid for vm in vms}
+    total, free = await memory_of(host, domains)
+    facts = HostFacts(
+        host.uuid,
+        host.name,
+        settings.address or host.name,
+        total,
+        free,
+        min(total, settings.reserved_memory_mib * MIB),
+        machine.cpu_count,
+        enabled=host.identity.enabled,
+        live=True,
+        tags=frozenset({machine.hypervisor}),
+        booted_s=host.identity.booted_s,
+        zone=settings.zone,
+        hypervisor=machine.hypervisor,
+    )
+    reports = await trio.to_thread.run_sync(lambda: [_vm_report(host, vm, domains, overhead_bytes) for vm in vms])
+    return Report(
+        facts,
+        host.identity.boot,
+        generation,
+        machine.version,
+        settings.bridges,
+        tuple([await storage.report() for storage in list(host.storages.values())]),
+        tuple(reports),
+        tuple(_foreign(host, uuid, each, overhead_bytes) for uuid, each in domains.items() if uuid not in ours),
+    )
+
+
+def _vm_report(host: Host, vm: Vm, domains: Mapping[str, DomainFacts], overhead_bytes: int) -> VmReport:
+    files = host.vms.files(vm.server_id)
+    if vm.uuid in domains:
+        power = domains[vm.uuid].power
+    else:
+        power = PowerState.SUSPENDED if files.memory.exists() else PowerState.HALTED
+    return VmReport(vm, power, overhead_bytes, b"" if vm.firmware is Firmware.BIOS else files.read_nvram())
+
+
+def _foreign(host: Host, uuid: str, domain: DomainFacts, overhead_bytes: int) -> VmFacts:
+    return VmFacts(
+        uuid,
+        domain.name,
+        domain.power,
+        "" if domain.power is PowerState.HALTED else host.uuid,
+        domain.memory_bytes,
+        domain.vcpu_count,
+        memory_overhead_bytes=overhead_bytes,
+    )
+
+
+async def await_change(host: Host, call: AwaitChange, channel: Channel) -> bool:
+    """See `AwaitChange`."""
+    if host.generation == call.generation:
+        with trio.move_on_after(call.wait_s):
+            await host.next_change.wait()
+    return host.generation != call.generation
+
+
+async def set_enabled(host: Host, call: SetEnabled, channel: Channel) -> None:
+    """See `SetEnabled`."""
+    await trio.to_thread.run_sync(lambda: host.set_identity(enabled=call.enabled))
+
+
+HANDLERS: Final[Handlers] = {Describe: describe, AwaitChange: await_change, SetEnabled: set_enabled}

@@ -1,0 +1,75 @@
+"""The agent's process: it listens, answers calls, and runs its background work.
+
+Guests belong to libvirt, not to this process. It can be killed at any moment, and they go on.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import socket
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from scheduler.drivers.hypervisor import Refused
+from scheduler.libvirt.agent import report
+from scheduler.libvirt.agent.channel import Handlers, answer
+from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.agent.settings import AgentSettings
+from scheduler.libvirt.wire import UNIX, Access, split_address
+
+HANDLERS: Final[Handlers] = {
+    **report.HANDLERS,
+}
+PREPARATIONS: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = ()
+"""They run in this order before the first call is taken. libvirt may be down."""
+BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = ()
+"""Each runs for as long as the agent does, or until it returns, and raises nothing."""
+
+
+async def serve(
+    settings: AgentSettings, access: Access, *, task_status: trio.TaskStatus[Host] = trio.TASK_STATUS_IGNORED
+) -> None:
+    """Run until cancelled; started once it listens. Raises OSError and Refused if it cannot begin."""
+    settings.folder.mkdir(parents=True, exist_ok=True)
+    with (settings.folder / "agent.lock").open("a") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise Refused(f"another agent runs in {settings.folder}") from None
+        host = Host(settings, access)
+        for prepare in PREPARATIONS:
+            await prepare(host)
+        listeners = await _listen(settings.listen, access)
+        async with trio.open_nursery() as nursery:
+            await nursery.start(host.libvirt.run)
+            for work in BACKGROUND:
+                nursery.start_soon(work, host)
+            await nursery.start(trio.serve_listeners, partial(answer, host, HANDLERS), listeners)
+            task_status.started(host)
+
+
+async def _listen(address: str, access: Access) -> list[Any]:
+    if address.startswith(UNIX):
+        return [await listen_at(Path(address.removeprefix(UNIX)))]
+    host, port = split_address(address)
+    listeners = await trio.open_tcp_listeners(port, host=host)
+    if access.server_tls is None:
+        return listeners
+    return [trio.SSLListener(each, access.server_tls, https_compatible=True) for each in listeners]
+
+
+async def listen_at(path: Path) -> trio.SocketListener:
+    """At a Unix socket, in the place of an old one."""
+    await trio.Path(path).unlink(missing_ok=True)
+    listening = trio.socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    try:
+        await listening.bind(str(path))
+        listening.listen()
+    except BaseException:
+        listening.close()
+        raise
+    return trio.SocketListener(listening)

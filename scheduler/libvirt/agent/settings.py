@@ -1,0 +1,33 @@
+"""The settings of one host's agent."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+
+
+@dataclass(frozen=True)
+class AgentSettings:
+    """Nothing here imports libvirt."""
+
+    name: str
+    folder: Path
+    """Where the records of VMs and the local disks are. QEMU must be able to reach it."""
+    listen: str
+    """`HOST:PORT` or `unix:PATH`."""
+    zone: tuple[int, int] = (1, 1)
+    """Region and zone."""
+    address: str = ""
+    """The machine's IP address in the topology."""
+    libvirt_uri: str = ""
+    """Empty: Xen's driver on a Xen host, otherwise `qemu:///system`."""
+    hypervisor: str = ""
+    """`kvm`, `xen` or `emulation`. Empty: the best that works."""
+    cpu_model: str = ""
+    """The CPU that guests see, by libvirt's name. Empty: the host's own, or a fixed one under emulation."""
+    bridges: tuple[str, ...] = ()
+    """The bridges that servers may be on."""
+    memory_mib: int = 0
+    """The memory that this host counts as its own. 0: all of the machine's."""
+    reserved_memory_mib: int = 1024
+    """What is kept from guests, for the system and the object store."""

@@ -1,0 +1,96 @@
+"""What a host needs of a kind of storage.
+
+A storage keeps each disk's record together with its data, so every host that reaches the data sees who may write it.
+
+Invariants that each kind keeps:
+- After a crash at any instruction, a finished disk has its old or its new content and record. A repetition finishes it.
+- It deletes only what a record of ours names or marks as ours. What else is there is reported as foreign.
+- Storage that is away (not mounted, no answer) raises; it never looks empty.
+
+Methods raise HypervisorError or OSError. Callers hold the lock of the disk, or of the server that has it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Protocol
+from xml.etree.ElementTree import Element
+
+from scheduler.libvirt.model import Disk, SrReport
+
+if TYPE_CHECKING:
+    from scheduler.libvirt.agent.connection import Domain, Libvirt
+
+
+@dataclass(frozen=True)
+class Running:
+    """A domain that has a disk open, and the name of that disk in it: `vda`."""
+
+    libvirt: Libvirt
+    domain: Domain
+    device: str
+
+
+@dataclass(frozen=True)
+class QemuImage:
+    """How `qemu-img` and `qemu-nbd` open a disk: the text for `--image-opts`, and further arguments, such as secrets."""
+
+    options: str
+    arguments: tuple[str, ...] = ()
+
+
+class Storage(Protocol):
+    """One storage, on one host."""
+
+    uuid: str
+    """The same on all hosts that share it."""
+    name: str
+    shared: bool
+
+    async def report(self) -> SrReport:
+        """Its size and disks, read now. Raises nothing: an error becomes the report's `problem`."""
+        ...
+
+    async def find(self, disk_id: str) -> Disk | None:
+        """That disk's record, read now."""
+        ...
+
+    async def change(self, disk_id: str, change: Callable[[Disk], Disk]) -> Disk:
+        """Read, change and write a record, with no other host's change in between. `change` may raise. Raises Gone."""
+        ...
+
+    async def create(self, disk: Disk) -> None:
+        """Make a disk that reads as zeros. Its record is unfinished, and is written first. Raises NextSr."""
+        ...
+
+    async def element(self, disk: Disk) -> Element:
+        """A `<disk type=…>` with `<driver>`, `<source>` and what else libvirt needs to open it. The caller adds the rest."""
+        ...
+
+    async def image(self, disk: Disk) -> QemuImage:
+        """For reading a snapshot, and for reading or writing a disk that no domain has open."""
+        ...
+
+    async def grow(self, disk: Disk, size_bytes: int, running: Running | None) -> None:
+        """The new part reads as zeros. Raises NextSr."""
+        ...
+
+    async def snapshot(self, disk: Disk, snapshot: Disk, running: Running | None) -> None:
+        """Keep the disk's present content under the record `snapshot`."""
+        ...
+
+    async def revert(self, disk: Disk, snapshot: Disk) -> None:
+        """Give a disk that no domain has open the content and size of one of its snapshots. All snapshots stay."""
+        ...
+
+    async def replace(self, disk_id: str, by_disk_id: str) -> None:
+        """The second disk's content, size and uuid take the first one's id and place, and the old content is deleted.
+
+        No domain has either open. Snapshots of the first stay. If the first is missing, the second only gets its id.
+        """
+        ...
+
+    async def delete(self, disk_id: str) -> None:
+        """Delete a disk or a snapshot that no domain has open. Snapshots outlive their disk. Content if it is gone."""
+        ...

@@ -1,0 +1,50 @@
+"""The cluster's libvirt hosts behind the hypervisor's interface. Each subject has its file in `verbs/`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+import trio
+
+from scheduler.drivers.hypervisor import PoolInventory, VmFacts
+from scheduler.drivers.notes import Notes
+from scheduler.libvirt.calls.host import SetEnabled
+from scheduler.libvirt.hosts import Hosts, Member
+from scheduler.libvirt.wire import Access
+
+
+class LibvirtPool:
+    """A `Hypervisor` over the agents that `members` lists."""
+
+    def __init__(
+        self, name: str, cluster: str, access: Access, members: Callable[[], Sequence[Member]], notes: Notes
+    ) -> None:
+        """`cluster` is the id that everything made is marked with. Does no I/O."""
+        self.name = name
+        self.hosts = Hosts(cluster, access, members, notes)
+
+    def __repr__(self) -> str:
+        return f"LibvirtPool({self.name!r})"
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """See `Hypervisor.run`."""
+        await self.hosts.run(task_status=task_status)
+
+    async def close(self) -> None:
+        """See `Hypervisor.close`. No connection outlasts its call."""
+
+    async def inventory(self, *, fresh: bool = False) -> PoolInventory:
+        """See `Hypervisor.inventory`."""
+        if fresh or not self.hosts.is_followed:
+            await self.hosts.refresh()
+        self.hosts.require_any()
+        return self.hosts.view.inventory(self.name)
+
+    async def find_server(self, server_id: str) -> VmFacts | None:
+        """See `Hypervisor.find_server`."""
+        found = await self.hosts.find_vm(server_id)
+        return None if found is None else self.hosts.view.vm_facts(found)
+
+    async def set_host_enabled(self, host: str, enabled: bool) -> None:
+        """See `Hypervisor.set_host_enabled`."""
+        await self.hosts.call(host, SetEnabled(enabled))

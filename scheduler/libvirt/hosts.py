@@ -1,0 +1,310 @@
+"""The agents of a pool, and the last report of each.
+
+Problem: only the hosts know what exists, and any of them can be silent, also when the controller starts.
+
+Idea: each host is followed by a call that returns when something has changed. Its report is then read again, and stored in
+the notes. A verb confirms what it finds with a new report, and reads another after its call.
+
+Invariant: a report replaces only one that was asked for earlier.
+"""
+
+from __future__ import annotations
+
+import itertools
+import zlib
+from collections.abc import AsyncIterable, Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from typing import Any, Final, TypeVar
+
+import structlog
+import trio
+
+from scheduler.drivers.hypervisor import Gone, HypervisorError, NextHost, NextSr, Progress, Unreachable
+from scheduler.drivers.notes import Notes
+from scheduler.libvirt.calls.host import AwaitChange, Describe
+from scheduler.libvirt.model import Disk, Report
+from scheduler.libvirt.view import Placed, Seen, View
+from scheduler.libvirt.wire import NO_ANSWER, Access, Agent, Call, pack, unpack
+
+A = TypeVar("A")
+
+REREAD_S: Final = 30.0
+"""How often a report is read while nothing changes: disks fill up without an event."""
+RETRY_S: Final = 1.0
+SETTLE_S: Final = 0.2
+"""Changes come in bursts, and a verb reads the report by itself."""
+REPORT_S_MAX: Final = 60.0
+MEMBERS_EVERY_S: Final = 1.0
+_NOTE: Final = "host/"
+
+log = structlog.get_logger("scheduler.libvirt")
+
+
+@dataclass(frozen=True)
+class Member:
+    """A host as the cluster lists it. `address` is `HOST:PORT` or `unix:PATH`."""
+
+    name: str
+    address: str
+
+
+@dataclass(frozen=True)
+class Note:
+    """What is remembered of a host."""
+
+    report: Report
+    dead: bool = False
+
+
+@dataclass
+class Link:
+    """One host."""
+
+    agent: Agent
+    report: Report | None = None
+    order: int = 0
+    problem: str = "not reached yet"
+    answers: bool = False
+    """Whether its agent answered the last call, even if only with an error."""
+    dead: bool = False
+    """It was declared dead, and has not answered since."""
+    noted: Any = None
+    noting: trio.Lock = field(default_factory=trio.Lock)
+    following: trio.CancelScope | None = None
+
+
+class Hosts:
+    """All hosts of the pool."""
+
+    def __init__(self, owner: str, access: Access, members: Callable[[], Sequence[Member]], notes: Notes) -> None:
+        """`members` is called every second, and must be quick."""
+        self.owner = owner
+        self.access = access
+        self.members = members
+        self.notes = notes
+        self.links: dict[str, Link] = {}
+        """By name."""
+        self._orders = itertools.count(1)
+        self._view: View | None = None
+        self._updating = trio.Lock()
+
+    @property
+    def view(self) -> View:
+        """Of the last reports."""
+        if self._view is None:
+            links = self.links.values()
+            self._view = View(self.owner, (Seen(k.report, k.order, k.problem, k.dead) for k in links if k.report))
+        return self._view
+
+    @property
+    def is_followed(self) -> bool:
+        """Whether `run` keeps the reports current."""
+        return any(link.following is not None for link in self.links.values())
+
+    def changed(self) -> None:
+        """Call this after changing a link."""
+        self._view = None
+
+    # ------------------------------------------------------------------------------------------------------- following
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Follow all hosts until cancelled."""
+        with suppress(HypervisorError):
+            await self.refresh()
+        task_status.started()
+        async with trio.open_nursery() as nursery:
+            while True:
+                with suppress(HypervisorError):
+                    await self._update_members()
+                for link in self.links.values():
+                    if link.following is None:
+                        link.following = trio.CancelScope()
+                        nursery.start_soon(self._follow, link, link.following)
+                await trio.sleep(MEMBERS_EVERY_S)
+
+    async def _update_members(self) -> None:
+        async with self._updating:
+            wanted = {member.name: Agent(member.name, member.address, self.access) for member in self.members()}
+            if wanted == {name: link.agent for name, link in self.links.items()}:
+                return
+            notes = await self.notes.read()
+            for name, agent in wanted.items():
+                link = self.links.setdefault(name, Link(agent))
+                link.agent = agent
+                if link.report is None and (stored := notes.get(_NOTE + name)):
+                    note = unpack(zlib.decompress(stored), Note)
+                    link.report, link.dead = note.report, note.dead
+            for name in self.links.keys() - wanted.keys():
+                if scope := self.links.pop(name).following:
+                    scope.cancel()
+            self.changed()
+
+    async def _follow(self, link: Link, scope: trio.CancelScope) -> None:
+        try:
+            with scope:
+                while True:
+                    if link.problem or link.report is None:
+                        await trio.sleep(RETRY_S)
+                    elif not await self._await_change(link, link.report.generation):
+                        continue
+                    await self._read(link)
+        finally:
+            link.following = None
+
+    async def _await_change(self, link: Link, generation: str) -> bool:
+        """False if a verb has read the changed report meanwhile."""
+        with suppress(HypervisorError):
+            if await link.agent.call(AwaitChange(generation, REREAD_S)):
+                await trio.sleep(SETTLE_S)
+                return link.report is None or link.report.generation == generation
+        return True
+
+    async def _read(self, link: Link) -> None:
+        order, name = next(self._orders), link.agent.name
+        report, problem, answers = None, f"host {name} did not finish its report in {REPORT_S_MAX:.0f} s", True
+        try:
+            with trio.move_on_after(REPORT_S_MAX):
+                report, problem = await link.agent.call(Describe()), ""
+        except HypervisorError as error:
+            problem, answers = str(error), error.code != NO_ANSWER
+        if order < link.order:
+            return
+        if problem and not link.problem:
+            log.warning("a host cannot be used", host=name, reason=problem)
+        if report is not None:
+            link.report, link.order = _with_last_disks(report, link.report), order
+        link.problem, link.answers, link.dead = problem, answers, link.dead and not answers
+        self.changed()
+        try:
+            await self.note(link)
+        except HypervisorError as error:  # the next report tries again
+            log.warning("a host's report was not stored", host=name, reason=str(error))
+
+    async def note(self, link: Link) -> None:
+        """Store what is known of a host, unless only its figures have changed. Raises TryAgain."""
+        async with link.noting:
+            if (report := link.report) is not None:
+                lasting = (link.dead, report.host.uuid, report.boot, report.vms, [sr.disks for sr in report.srs])
+                if lasting != link.noted:
+                    await self.notes.write(_NOTE + link.agent.name, zlib.compress(pack(Note(report, link.dead)), 1))
+                    link.noted = lasting
+
+    async def refresh(self, hosts: Iterable[str] | None = None) -> View:
+        """With new reports of these hosts, or of all. Hosts that are known to be silent are left to their followers."""
+        await self._update_members()
+        if hosts is None:
+            links = [link for link in self.links.values() if link.answers or link.following is None]
+            links = links or list(self.links.values())
+        else:
+            links = [link for link in self.links.values() if link.report and link.report.host.uuid in set(hosts)]
+        async with trio.open_nursery() as nursery:
+            for link in links:
+                nursery.start_soon(self._read, link)
+        return self.view
+
+    # --------------------------------------------------------------------------------------------------------- calling
+
+    def link(self, host: str) -> Link:
+        """By uuid. Raises Gone."""
+        for link in self.links.values():
+            if link.report is not None and link.report.host.uuid == host:
+                return link
+        raise Gone(f"the pool has no host {host}")
+
+    def agent(self, host: str) -> Agent:
+        """By uuid. Raises Gone."""
+        return self.link(host).agent
+
+    async def call(
+        self,
+        host: str,
+        call: Call[A],
+        progress: Progress = lambda done: None,
+        upload: AsyncIterable[bytes] | None = None,
+    ) -> A:
+        """Call a host's agent. Afterwards, the view shows what the call has changed."""
+        link = self.link(host)
+        try:
+            answer = await link.agent.call(call, progress, upload)
+        except HypervisorError as error:
+            if call.changes and error.code != NO_ANSWER:
+                await self._read(link)
+            raise
+        if call.changes:
+            await self._read(link)
+        return answer
+
+    # --------------------------------------------------------------------------------------------------------- finding
+
+    async def require_live(self, host: str) -> None:
+        """For a host that is to get new work. Raises NextHost, Gone."""
+        if not self.view.is_live(host) and not (await self.refresh([host] if self.view.hosts else None)).is_live(host):
+            raise NextHost(self.link(host).problem)
+
+    async def find_vm(self, server_id: str) -> Placed | None:
+        """A server's VM as its host has it now, or had it last if that is silent. Raises Unreachable if all hosts are."""
+        if (known := self.view.vms.get(server_id)) is not None and self.view.is_live(known.host):
+            found = (await self.refresh([known.host])).vms.get(server_id)
+            if found is not None and found.host == known.host and found.vm.move is None:
+                return found
+        return (await self.refresh_all()).vms.get(server_id)
+
+    async def vm(self, server_id: str) -> Placed:
+        """The same. Raises Gone."""
+        if (found := await self.find_vm(server_id)) is None:
+            raise Gone(f"the pool has no server {server_id}")
+        return found
+
+    async def find_disk(self, disk_id: str) -> Disk | None:
+        """A disk as its storage has it now, or had it last if that is away."""
+        if (known := self.view.disks.get(disk_id)) is not None:
+            live = [host for host in self.view.reach[known.sr] if self.view.is_live(host)]
+            found = (await self.refresh(live[:1])).disks.get(disk_id)
+            if live and found is not None and found.sr == known.sr:
+                return found
+        return (await self.refresh_all()).disks.get(disk_id)
+
+    async def disk(self, disk_id: str) -> Disk:
+        """The same. Raises Gone."""
+        if (found := await self.find_disk(disk_id)) is None:
+            raise Gone(f"the pool has no disk {disk_id}")
+        return found
+
+    async def refresh_all(self) -> View:
+        """With new reports of all hosts that answer. Raises Unreachable if none does."""
+        await self.refresh()
+        self.require_any()
+        return self.view
+
+    def require_any(self) -> None:
+        """Raises Unreachable if the pool has hosts, and none can be used."""
+        if self.links and all(link.problem for link in self.links.values()):
+            raise Unreachable(next(iter(self.links.values())).problem)
+
+    def host_of_sr(self, sr: str) -> str:
+        """A host that can work on a storage; the same one while it lives. Raises Gone, NextSr."""
+        view = self.view
+        if sr not in view.srs:
+            raise Gone(f"the pool has no storage {sr}")
+        if live := [host for host in view.reach[sr] if view.is_live(host)]:
+            return min(live)
+        reason = view.srs[sr].problem or view.hosts[view.reach[sr][0]].problem
+        raise NextSr(f"no host reaches storage {view.srs[sr].facts.name}: {reason}")
+
+    def host_of_disk(self, disk: Disk) -> str:
+        """The host that may work on a disk: its holder, or for a snapshot the holder of its disk. Raises Unreachable."""
+        original = self.view.disks.get(disk.snapshot_of)
+        if holder := disk.holder or (original.holder if original is not None and original.sr == disk.sr else ""):
+            return holder
+        try:
+            return self.host_of_sr(disk.sr)
+        except NextSr as error:
+            raise Unreachable(str(error)) from error
+
+
+def _with_last_disks(report: Report, last: Report | None) -> Report:
+    """A storage that is away keeps the disks that it had."""
+    before = {sr.facts.uuid: sr for sr in (last.srs if last else ())}
+    srs = (replace(before.get(sr.facts.uuid, sr), problem=sr.problem) if sr.problem else sr for sr in report.srs)
+    return replace(report, srs=tuple(srs))

@@ -1,0 +1,183 @@
+"""The records of VMs and disks, and the report in which a host lists them. Plain values.
+
+Agents store the records and send them to the controller, so a new field needs a default.
+
+`owner` is the id of the cluster that made a thing. A pool check works under a second id, and neither sees the other's.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from scheduler.drivers.hypervisor import DiskFacts, HostFacts, PowerState, SrFacts, VmFacts
+from scheduler.drivers.traits import DiskLimits
+from scheduler.records.types import Firmware
+
+SLOTS_MAX: Final = 16
+"""Disks in one VM. Disks and NICs each take one of the 32 places on the PCI bus."""
+NICS_MAX: Final = 8
+
+
+@dataclass(frozen=True, slots=True)
+class Disk:
+    """A disk, or a snapshot of one. Its record lies on its storage."""
+
+    disk_id: str
+    owner: str
+    uuid: str
+    sr: str
+    name: str
+    size_bytes: int
+    server_id: str = ""
+    """Of the server whose own disk it is; empty for volumes and their snapshots."""
+    snapshot_of: str = ""
+    unfinished: bool = False
+    holder: str = ""
+    """Uuid of the only host that may open it for writing: the home of the VM that has it. Empty while no VM has it."""
+    attached_to: str = ""
+    """Id of the server that has it, or that is about to."""
+    epoch: int = 0
+    """Raised when it is copied to other storage. Of two finished copies, the higher one is the disk."""
+    limits: DiskLimits = field(default_factory=DiskLimits)
+    used_bytes: int = field(default=0, compare=False)
+    """Physically taken. Only reports have it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Slot:
+    """A disk's place in a VM. The guest boots from position 0, and names its disks in this order."""
+
+    position: int
+    disk_id: str
+    sr: str
+    read_only: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Nic:
+    """A network interface. Its position fixes its PCI address, and with that its name in the guest."""
+
+    position: int
+    bridge: str
+    mac: str
+    managed: bool = False
+    """It belongs to a port, and `Networking.set_cards` removes it with that."""
+
+
+@dataclass(frozen=True, slots=True)
+class VmSnapshot:
+    """A snapshot of a server: each own disk's slot, with the id of that disk's snapshot."""
+
+    snapshot_id: str
+    uuid: str
+    name: str
+    disks: tuple[tuple[Slot, str], ...] = ()
+    unfinished: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Move:
+    """A migration that is not over, as both of its hosts record it."""
+
+    move_id: str
+    source: str
+    target: str
+    copied: tuple[tuple[str, str, str], ...] = ()
+    """Disk id, old SR and new SR of each disk that is copied."""
+    committed: bool = False
+    """Set by the target: the VM is its own from now on."""
+    resumes: bool = False
+    """The guest was running, and not paused, when the move began."""
+
+
+@dataclass(frozen=True, slots=True)
+class Vm:
+    """A server's VM. Its record lies on its home host, which makes a domain from it at each start."""
+
+    server_id: str
+    owner: str
+    uuid: str
+    name: str
+    build: int
+    memory_bytes: int
+    vcpu_count: int
+    epoch: int = 0
+    """Raised when it gets another home. Of two records with one uuid, the higher one is the VM."""
+    unfinished: bool = False
+    """It is being built, or being destroyed."""
+    firmware: Firmware = Firmware.BIOS
+    platform: Mapping[str, str] = field(default_factory=dict, hash=False)
+    slots: tuple[Slot, ...] = ()
+    cd: Slot | None = None
+    cd_first: bool = False
+    rescue: bool = False
+    """It boots with fresh UEFI variables, so that the old system's boot entries do not count."""
+    nics: tuple[Nic, ...] = ()
+    snapshots: tuple[VmSnapshot, ...] = ()
+    move: Move | None = None
+
+    @property
+    def media(self) -> tuple[Slot, ...]:
+        """Its disks and its CD."""
+        return self.slots if self.cd is None else (*self.slots, self.cd)
+
+    def slot_of(self, disk_id: str) -> Slot | None:
+        """Where that disk or CD is in it."""
+        return next((slot for slot in self.media if slot.disk_id == disk_id), None)
+
+    def is_arriving_at(self, host: str) -> bool:
+        """Whether that host's record is only a preparation: the VM is still the source's."""
+        return self.move is not None and self.move.target == host and not self.move.committed
+
+
+@dataclass(frozen=True, slots=True)
+class VmReport:
+    """A VM as its host sees it now."""
+
+    vm: Vm
+    power: PowerState
+    overhead_bytes: int = 0
+    nvram: bytes = field(default=b"", repr=False)
+    """Its UEFI variables, compressed: another host needs them if this one dies."""
+    addresses: tuple[tuple[str, str], ...] = field(default=(), compare=False)
+    """MAC and IP address."""
+
+
+@dataclass(frozen=True, slots=True)
+class SrReport:
+    """A storage as one host sees it now. `facts.hosts` is left empty."""
+
+    facts: SrFacts
+    disks: tuple[Disk, ...] = ()
+    foreign: tuple[DiskFacts, ...] = ()
+    problem: str = ""
+    """Why this host cannot use it. Then the report says nothing about its disks."""
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """All that a host holds."""
+
+    host: HostFacts
+    boot: str
+    """Differs after each boot of the host."""
+    generation: str
+    """Differs after each change."""
+    version: str = ""
+    """Of libvirt and the hypervisor."""
+    bridges: tuple[str, ...] = ()
+    srs: tuple[SrReport, ...] = ()
+    vms: tuple[VmReport, ...] = ()
+    foreign: tuple[VmFacts, ...] = ()
+
+
+def device_name(position: int, prefix: str = "vd") -> str:
+    """What a guest calls the disk in that position."""
+    return prefix + chr(ord("a") + position)
+
+
+def disk_prefix(hypervisor: str) -> str:
+    """How the names of disks begin on a host with that `HostFacts.hypervisor`."""
+    return "xvd" if hypervisor == "xen" else "vd"

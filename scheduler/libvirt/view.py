@@ -1,0 +1,211 @@
+"""The pool that the hosts' reports add up to. Pure.
+
+Problem: reports are of different ages, some are from hosts that are silent now, and during or after a move two hosts have a
+record of the same VM or disk.
+
+Idea: of two records the higher epoch counts. A shared storage is taken from the latest report that could read it. A silent
+host's last report stands until it answers again.
+
+Invariant: silence never makes a VM or a disk disappear, and never makes a VM count as halted. Only `dead` does that.
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
+
+from scheduler.drivers.hypervisor import (
+    AttachedDisk,
+    DiskFacts,
+    NetworkFacts,
+    PoolInventory,
+    PowerState,
+    SrFacts,
+    VmFacts,
+)
+from scheduler.drivers.traits import Traits
+from scheduler.libvirt.model import Disk, Report, Slot, SrReport, Vm, VmReport, device_name, disk_prefix
+
+_NAMESPACE = uuid.UUID("6f1f3c52-7a55-4f0e-9d43-52696e677374")
+
+
+@dataclass(frozen=True)
+class Seen:
+    """A host's last report."""
+
+    report: Report
+    order: int = 0
+    """Higher for a report that was asked for later."""
+    problem: str = ""
+    """Why the host cannot be used now."""
+    dead: bool = False
+    """It is known to be switched off."""
+
+
+@dataclass(frozen=True)
+class Placed:
+    """A VM's record on one host."""
+
+    host: str
+    report: VmReport
+
+    @property
+    def vm(self) -> Vm:
+        """The record."""
+        return self.report.vm
+
+
+def network_uuid(bridge: str) -> str:
+    """Bridges of one name are one network."""
+    return str(uuid.uuid5(_NAMESPACE, f"bridge {bridge}"))
+
+
+class View:
+    """The VMs and disks of `owner`, each once."""
+
+    def __init__(self, owner: str, seen: Iterable[Seen]) -> None:
+        self.owner = owner
+        self.hosts = {each.report.host.uuid: each for each in sorted(seen, key=lambda each: each.order)}
+        self.srs: dict[str, SrReport] = {}
+        self.reach: dict[str, list[str]] = {}
+        """By SR: the hosts that could use it at their last report."""
+        for host, each in self.hosts.items():
+            for sr in each.report.srs:
+                self.reach.setdefault(sr.facts.uuid, []).extend([] if sr.problem else [host])
+                if not sr.problem or self.srs.get(sr.facts.uuid, sr).problem:
+                    self.srs[sr.facts.uuid] = sr
+        self.records = [
+            Placed(host, replace(report, power=PowerState.HALTED) if each.dead else report)
+            for host, each in self.hosts.items()
+            for report in each.report.vms
+        ]
+        """All records, of any owner: also those that a move has left, or has only prepared."""
+        settled = [each for each in self.records if not each.vm.is_arriving_at(each.host)]
+        self._current = {each.vm.uuid: each for each in sorted(settled, key=lambda each: each.vm.epoch)}
+        ranked = sorted(self._current.values(), key=lambda each: (not each.vm.unfinished, each.vm.build))
+        self.vms = {each.vm.server_id: each for each in ranked if each.vm.owner == owner}
+        """By server id. Of two builds, the finished and then the later one."""
+        self.copies = [disk for sr in self.srs.values() for disk in sr.disks]
+        """All disks, of any owner: also those that a move has left, or is still filling."""
+        in_vms = {(slot.sr, slot.disk_id) for each in self.vms.values() for slot in each.vm.media}
+        best = sorted(
+            self.copies, key=lambda disk: ((disk.sr, disk.disk_id) in in_vms, not disk.unfinished, disk.epoch)
+        )
+        self.disks = {disk.disk_id: disk for disk in best if disk.owner == owner}
+        """By disk id."""
+        self._uuids = {(disk.sr, disk.disk_id): disk.uuid for disk in self.copies}
+
+    def is_live(self, host: str) -> bool:
+        """Whether it answered the last call for its report."""
+        return host in self.hosts and not self.hosts[host].problem
+
+    def is_current(self, placed: Placed) -> bool:
+        """Whether this record is the VM, and not one that a move has left or prepared."""
+        return placed.vm.uuid in self._current and self._current[placed.vm.uuid].host == placed.host
+
+    def inventory(self, name: str) -> PoolInventory:
+        """As `Hypervisor.inventory`."""
+        reports = [each.report for each in self.hosts.values()]
+        hosts = (replace(each.report.host, live=not each.problem, problem=each.problem) for each in self.hosts.values())
+        bridges = sorted({bridge for report in reports for bridge in report.bridges})
+        networks = (
+            NetworkFacts(network_uuid(b), b, b, frozenset(each.host.uuid for each in reports if b in each.bridges))
+            for b in bridges
+        )
+        disks = [*map(self.disk_facts, self.copies), *(disk for sr in self.srs.values() for disk in sr.foreign)]
+        vms = [
+            *map(self.vm_facts, self._current.values()),
+            *self._snapshots(),
+            *(v for r in reports for v in r.foreign),
+        ]
+        return PoolInventory(
+            str(uuid.uuid5(_NAMESPACE, "pool")),
+            name,
+            min((report.version for report in reports), default=""),
+            tuple(sorted(hosts, key=lambda host: host.name)),
+            tuple(sorted(map(self._sr_facts, self.srs), key=lambda sr: sr.name)),
+            tuple(networks),
+            tuple(sorted(disks, key=lambda disk: disk.uuid)),
+            tuple(sorted(vms, key=lambda vm: vm.uuid)),
+            traits=self.traits(),
+        )
+
+    def traits(self) -> Traits:
+        """Where hosts differ, those that hold for all of them."""
+        kinds = {each.report.host.hypervisor for each in self.hosts.values()}
+        is_xen = kinds == {"xen"}
+        return Traits(
+            kind="Xen" if is_xen else "QEMU",
+            disk_prefix=disk_prefix("xen" if is_xen else ""),
+            overhead_mib=16 if is_xen else 128 if "emulation" in kinds else 64,
+            grows_attached_disks="xen" not in kinds,
+        )
+
+    def _sr_facts(self, sr: str) -> SrFacts:
+        return replace(self.srs[sr].facts, hosts=frozenset(self.reach[sr]))
+
+    def disk_facts(self, disk: Disk) -> DiskFacts:
+        """Another owner's disk, and a copy that is not the disk, only take room."""
+        facts = DiskFacts(
+            disk.uuid,
+            disk.sr,
+            disk.name,
+            disk.size_bytes,
+            used_bytes=disk.used_bytes,
+            frozen=bool(disk.snapshot_of),
+        )
+        if self.disks.get(disk.disk_id) is not disk:
+            return replace(facts, internal=disk.owner == self.owner)
+        facts = replace(facts, disk_id=disk.disk_id, server_id=disk.server_id, snapshot_of=disk.snapshot_of)
+        return replace(facts, unfinished=disk.unfinished)
+
+    def vm_facts(self, placed: Placed) -> VmFacts:
+        """As `Hypervisor.find_server`."""
+        vm, report = placed.vm, placed.report
+        is_ours, is_up = vm.owner == self.owner, report.power in (PowerState.RUNNING, PowerState.PAUSED)
+        prefix = disk_prefix(self.hosts[placed.host].report.host.hypervisor)
+        disks = (
+            self._attached(slot, "sr0" if slot is vm.cd else device_name(slot.position, prefix), is_up, is_ours)
+            for slot in vm.media
+        )
+        bridges = {nic.mac: nic.bridge for nic in vm.nics}
+        return VmFacts(
+            vm.uuid,
+            vm.name,
+            report.power,
+            placed.host if is_up else "",
+            vm.memory_bytes,
+            vm.vcpu_count,
+            server_id=vm.server_id if is_ours else "",
+            build=vm.build,
+            unfinished=vm.unfinished,
+            disks=tuple(disks),
+            networks=tuple(network_uuid(nic.bridge) for nic in vm.nics),
+            cards=tuple((nic.mac, network_uuid(nic.bridge)) for nic in vm.nics),
+            addresses=tuple((bridges[mac], mac, ip) for mac, ip in report.addresses if mac in bridges),
+            memory_overhead_bytes=report.overhead_bytes,
+            home=placed.host,
+        )
+
+    def _attached(self, slot: Slot, device: str, plugged: bool, is_ours: bool) -> AttachedDisk:
+        return AttachedDisk(
+            self._uuids.get((slot.sr, slot.disk_id), ""), device, plugged, slot.disk_id if is_ours else ""
+        )
+
+    def _snapshots(self) -> Iterator[VmFacts]:
+        for vm in (each.vm for each in self.vms.values()):
+            for snapshot in vm.snapshots:
+                slots = (replace(slot, disk_id=frozen) for slot, frozen in snapshot.disks)
+                yield VmFacts(
+                    snapshot.uuid,
+                    snapshot.name,
+                    PowerState.HALTED,
+                    "",
+                    vm.memory_bytes,
+                    vm.vcpu_count,
+                    vm.server_id,
+                    snapshot.snapshot_id,
+                    unfinished=snapshot.unfinished,
+                    disks=tuple(self._attached(slot, "", False, True) for slot in slots),
+                )

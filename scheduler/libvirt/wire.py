@@ -1,0 +1,291 @@
+"""Calls to an agent: one connection for each, with progress, uploads, downloads and tunnels.
+
+Problem: calls last from a millisecond to hours, some carry whole disks, and a host can vanish during any of them.
+
+Idea: a call is a frozen dataclass that names its answer's type. While it runs, the agent sends a heartbeat each second, so
+one short timeout fits every call. A frame is a kind, a length and a body.
+
+Rejected: many calls on one connection. A TLS handshake costs little beside a call to libvirt, and a slow upload then
+delays nothing else.
+
+Invariant: nothing is sent or parsed before both ends have proved the cluster key.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import os
+import ssl
+import struct
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterator
+from contextlib import aclosing, asynccontextmanager, contextmanager
+from dataclasses import dataclass, field
+from enum import IntEnum
+from typing import Any, ClassVar, Final, Generic, TypeVar, cast, get_args
+
+import msgpack
+import trio
+from cattrs.preconf.msgpack import make_converter
+
+from scheduler.drivers import hypervisor
+from scheduler.drivers.hypervisor import HypervisorError, Progress, Refused, Unreachable
+
+A = TypeVar("A")
+
+UNIX: Final = "unix:"
+HEARTBEAT_S: Final = 1.0
+SILENCE_S: Final = 30.0
+"""How long a caller waits for the next heartbeat."""
+CONNECT_S: Final = 10.0
+FRAME_BYTES_MAX: Final = 64 << 20
+PIECE_BYTES: Final = 1 << 20
+BROKEN: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError)
+NO_ANSWER: Final = "NO_ANSWER"
+"""The code of an Unreachable that means: the agent itself is silent."""
+CONVERTER: Final = make_converter()
+_MAGIC: Final = b"RSC1"
+_NONCE_BYTES: Final = 32
+_HEAD: Final = struct.Struct(">BI")
+
+
+class Call(Generic[A]):
+    """A request to an agent, which answers with an `A`."""
+
+    changes: ClassVar[bool] = True
+    """Whether it may change the host's report."""
+    cancellable: ClassVar[bool] = False
+    """Whether the agent stops when the caller goes away. Otherwise it finishes the work."""
+
+
+def answer_type(kind: type[Call[Any]]) -> Any:
+    """The `A` of a call class."""
+    return get_args(cast("Any", kind).__orig_bases__[0])[0]
+
+
+@dataclass(frozen=True)
+class Access:
+    """What admits a process to agents, and an agent to callers. Without TLS contexts, only the key is proved."""
+
+    key: bytes = field(repr=False)
+    client_tls: ssl.SSLContext | None = None
+    server_tls: ssl.SSLContext | None = None
+
+
+class Kind(IntEnum):
+    """Of a frame."""
+
+    CALL = 1
+    ANSWER = 2
+    ERROR = 3
+    HEARTBEAT = 4
+    DATA = 5
+    END = 6
+    TUNNEL = 7
+    """After this frame, the connection is a plain stream of bytes."""
+
+
+class Frames:
+    """Frames over a stream. It never reads ahead, so the stream can become a tunnel. Raises one of BROKEN."""
+
+    def __init__(self, stream: trio.abc.Stream) -> None:
+        self.stream = stream
+        self._sending = trio.Lock()
+
+    async def send(self, kind: Kind, body: bytes = b"") -> None:
+        """Several tasks may send."""
+        async with self._sending:
+            await self.stream.send_all(_HEAD.pack(kind, len(body)) + body)
+
+    async def send_data(self, data: bytes) -> None:
+        """Of any length."""
+        for start in range(0, len(data), PIECE_BYTES):
+            await self.send(Kind.DATA, data[start : start + PIECE_BYTES])
+
+    async def receive(self) -> tuple[int, bytes]:
+        """The next frame."""
+        kind, length = _HEAD.unpack(await self.read(_HEAD.size))
+        if length > FRAME_BYTES_MAX:
+            raise trio.BrokenResourceError(f"a frame of {length:,} bytes is too large")
+        return kind, await self.read(length)
+
+    async def read(self, length: int) -> bytes:
+        """Exactly that many bytes."""
+        pieces = []
+        while length:
+            if not (piece := await self.stream.receive_some(length)):
+                raise trio.BrokenResourceError("the connection was closed")
+            pieces.append(piece)
+            length -= len(piece)
+        return b"".join(pieces)
+
+    async def prove_key(self, key: bytes, *, as_agent: bool) -> None:
+        """Raises Refused if the other end has another key."""
+        mine = os.urandom(_NONCE_BYTES)
+        await self.stream.send_all(_MAGIC + mine)
+        if await self.read(len(_MAGIC)) != _MAGIC:
+            raise trio.BrokenResourceError("another program answers there")
+        theirs = await self.read(_NONCE_BYTES)
+        own_role, other_role = (b"agent", b"caller") if as_agent else (b"caller", b"agent")
+        await self.stream.send_all(hmac.digest(key, b"compute " + own_role + mine + theirs, hashlib.sha256))
+        expected = hmac.digest(key, b"compute " + other_role + theirs + mine, hashlib.sha256)
+        if not hmac.compare_digest(await self.read(len(expected)), expected):
+            raise Refused("the other end has another cluster key")
+
+
+def pack(value: Any, kind: Any = None) -> bytes:
+    """A value of that type, or of its own."""
+    return cast("bytes", msgpack.packb(CONVERTER.unstructure(value, kind)))
+
+
+def unpack(data: bytes, kind: Any) -> Any:
+    """The reverse of `pack`. Unknown fields are ignored."""
+    return None if kind in (None, type(None)) else CONVERTER.structure(msgpack.unpackb(data), kind)
+
+
+def pack_error(error: HypervisorError) -> bytes:
+    """The body of an ERROR frame."""
+    name = next(kind.__name__ for kind in type(error).__mro__ if getattr(hypervisor, kind.__name__, None) is kind)
+    return pack([name, str(error), error.code])
+
+
+def _unpack_error(body: bytes) -> HypervisorError:
+    name, message, code = msgpack.unpackb(body)
+    kinds = {kind.__name__: kind for kind in HypervisorError.__subclasses__()}
+    return kinds.get(name, Refused)(message, code)
+
+
+def split_address(address: str) -> tuple[str, int]:
+    """`HOST:PORT` or `[IPV6]:PORT`. Raises ValueError."""
+    host, _, port = address.rpartition(":")
+    return host.strip("[]"), int(port)
+
+
+@contextmanager
+def first_error() -> Iterator[None]:
+    """Around a nursery: raise the error of its first failed task as it is."""
+    try:
+        yield
+    except BaseExceptionGroup as group:
+        error = group.subgroup(Exception)
+        if error is None:
+            raise
+        while isinstance(error.exceptions[0], BaseExceptionGroup):
+            error = error.exceptions[0]
+        raise error.exceptions[0] from error.exceptions[0].__cause__
+
+
+@dataclass(frozen=True)
+class Agent:
+    """The caller's end. `address` is `HOST:PORT` or `unix:PATH`. Every method raises only HypervisorError."""
+
+    name: str
+    address: str
+    access: Access
+
+    async def call(
+        self, call: Call[A], progress: Progress = lambda done: None, upload: AsyncIterable[bytes] | None = None
+    ) -> A:
+        """The answer. The agent reads `upload` from `Channel.pieces`; errors of `upload` itself pass through."""
+        async with await self._open(call) as stream:
+            frames = Frames(stream)
+            with first_error():
+                async with trio.open_nursery() as nursery:
+                    if upload is not None:
+                        nursery.start_soon(_upload, frames, upload)
+                    _, body = await self._next(frames, progress)
+                    nursery.cancel_scope.cancel()
+        return cast("A", unpack(body, answer_type(type(call))))
+
+    @asynccontextmanager
+    async def download(self, call: Call[None]) -> AsyncIterator[AsyncIterator[bytes]]:
+        """What the agent gives to `Channel.send`. An error before its first piece is raised on entering."""
+
+        async def pieces(kind: int, body: bytes) -> AsyncGenerator[bytes, None]:
+            while kind == Kind.DATA:
+                yield body
+                kind, body = await self._next(frames)
+
+        async with await self._open(call) as stream:
+            frames = Frames(stream)
+            async with aclosing(pieces(*await self._next(frames))) as found:
+                yield found
+
+    async def tunnel(self, call: Call[None]) -> trio.abc.Stream:
+        """The other end of the agent's `Channel.tunnel`. The caller closes it."""
+        stream = await self._open(call)
+        try:
+            kind, _ = await self._next(Frames(stream))
+            assert kind == Kind.TUNNEL, kind
+        except BaseException:
+            await trio.aclose_forcefully(stream)
+            raise
+        return stream
+
+    async def _open(self, call: Call[Any]) -> trio.abc.Stream:
+        with self._silence(), trio.fail_after(CONNECT_S):
+            stream: trio.abc.Stream
+            if self.address.startswith(UNIX):
+                stream = await trio.open_unix_socket(self.address.removeprefix(UNIX))
+            else:
+                host, port = split_address(self.address)
+                stream = await trio.open_tcp_stream(host, port)
+                if self.access.client_tls is not None:
+                    stream = trio.SSLStream(stream, self.access.client_tls, server_hostname=host, https_compatible=True)
+            try:
+                frames = Frames(stream)
+                await frames.prove_key(self.access.key, as_agent=False)
+                await frames.send(Kind.CALL, pack([type(call).__name__, pack(call)]))
+            except BaseException:
+                await trio.aclose_forcefully(stream)
+                raise
+            return stream
+
+    async def _next(self, frames: Frames, progress: Progress = lambda done: None) -> tuple[int, bytes]:
+        while True:
+            with self._silence(), trio.fail_after(SILENCE_S):
+                kind, body = await frames.receive()
+            if kind == Kind.ERROR:
+                raise _unpack_error(body)
+            if kind != Kind.HEARTBEAT:
+                return kind, body
+            if (done := msgpack.unpackb(body)) is not None:
+                progress(done)
+
+    @contextmanager
+    def _silence(self) -> Iterator[None]:
+        try:
+            yield
+        except BROKEN as error:
+            cause = error.__cause__ if isinstance(error.__cause__, OSError) else error
+            reason = getattr(cause, "strerror", "") or str(cause) or "timed out"
+            raise Unreachable(f"host {self.name} does not answer at {self.address}: {reason}", NO_ANSWER) from error
+
+
+async def _upload(frames: Frames, pieces: AsyncIterable[bytes]) -> None:
+    """A broken connection is left for the reader to report: the agent may have said why it closed."""
+    async for piece in pieces:
+        try:
+            await frames.send_data(piece)
+        except BROKEN:
+            return
+    try:
+        await frames.send(Kind.END)
+    except BROKEN:
+        return
+
+
+async def relay(one: trio.abc.Stream, other: trio.abc.Stream) -> None:
+    """Copy bytes both ways until either end closes."""
+
+    async def copy(source: trio.abc.Stream, target: trio.abc.Stream) -> None:
+        try:
+            while data := await source.receive_some(PIECE_BYTES):
+                await target.send_all(data)
+        except BROKEN:
+            pass
+        nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(copy, one, other)
+        nursery.start_soon(copy, other, one)

@@ -1,0 +1,38 @@
+"""A driver's notes, kept in the controller's database."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import TypeVar
+
+from sqlalchemy import Connection
+from sqlalchemy.exc import DBAPIError
+
+from scheduler.database import Database
+from scheduler.drivers.hypervisor import TryAgain
+from scheduler.records.pool_notes import read_notes, write_note
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class DatabaseNotes:
+    """`scheduler.drivers.notes.Notes` of one pool."""
+
+    database: Database
+    pool_id: str
+
+    async def read(self) -> Mapping[str, bytes]:
+        """See `Notes.read`."""
+        return await self._transact(lambda connection: read_notes(connection, self.pool_id))
+
+    async def write(self, key: str, value: bytes | None) -> None:
+        """See `Notes.write`."""
+        await self._transact(lambda connection: write_note(connection, self.pool_id, key, value))
+
+    async def _transact(self, work: Callable[[Connection], T]) -> T:
+        try:
+            return await self.database.transact(work)
+        except DBAPIError as error:
+            raise TryAgain(f"the controller's database does not answer: {error.orig}") from error
