@@ -15,13 +15,14 @@ Invariant: whatever a connection does, the pool's own invariants hold (`schedule
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import aclosing, asynccontextmanager, contextmanager
 from dataclasses import replace
 from typing import Final, TypeVar
 
 import trio
 
+from scheduler.backups import vhd
 from scheduler.drivers.hypervisor import (
     Adoption,
     AttachedDisk,
@@ -31,6 +32,7 @@ from scheduler.drivers.hypervisor import (
     HostFacts,
     HypervisorError,
     ImageFormat,
+    ImageSource,
     Migration,
     MigrationTicket,
     NextHost,
@@ -81,6 +83,41 @@ _FROM: Final = {
 async def no_fault(verb: str, step: str, subject: str) -> None:
     """The step that never fails."""
     await trio.lowlevel.checkpoint()
+
+
+async def _content_of(image: ImageSource) -> bytes:
+    """The disk in an image, up to its last block of data."""
+    async with image.open() as pieces:
+        if image.format == "raw":
+            return b"".join([piece async for piece in pieces])
+        reader = vhd.VhdReader(pieces)
+        await reader.read_table()
+        blocks = {index: data async for index, data in reader.blocks()}
+    return b"".join(blocks.get(index, vhd.ZEROS) for index in range(max(blocks, default=-1) + 1))[: reader.size_bytes]
+
+
+async def _file_of(content: bytes, size_bytes: int, image_format: ImageFormat) -> AsyncGenerator[bytes, None]:
+    """The image of a disk that begins with `content`."""
+    step = vhd.BLOCK_BYTES
+
+    def block(index: int) -> bytes:
+        return (
+            content[index * step : (index + 1) * step].ljust(step, b"\0") if index * step < len(content) else vhd.ZEROS
+        )
+
+    if image_format == "raw":
+        for offset in range(0, size_bytes, step):
+            yield block(offset // step)[: size_bytes - offset]
+        return
+    used = [index for index in range(-(-len(content) // step)) if block(index) != vhd.ZEROS]
+
+    async def blocks() -> vhd.Blocks:
+        for index in used:
+            yield index, block(index)
+
+    async with vhd.VhdImage(size_bytes, used, blocks).open() as pieces:
+        async for piece in pieces:
+            yield piece
 
 
 class MemoryMarks:
@@ -154,7 +191,7 @@ class MemoryHypervisor:
         """In the steps vm, root, disks, nics, finish, answer."""
         verb, pool = "create_server", self._pool
         await self._begin(verb, spec.server_id)
-        self._remove_older(spec)
+        self._remove_older(spec, spec.build)
         if (present := self._find(spec.server_id)) is not None:
             return present
         if spec.template and spec.template not in pool.templates:
@@ -174,13 +211,17 @@ class MemoryHypervisor:
                 build=spec.build,
                 unfinished=True,
                 networks=tuple(nic.network for nic in spec.nics),
+                cards=tuple((nic.mac, nic.network) for nic in spec.nics),
             )
             pool.vms[vm.uuid] = vm
             undo.append(lambda: pool.vms.pop(vm.uuid, None))
             await self._step(verb, "vm", spec.server_id)
             made = []
             for number, disk_spec in enumerate((spec.root, *spec.disks)):
-                disk = await self._make_disk(disk_spec, spec.server_id, host, undo)
+                if number == 0 and spec.root_is_volume:
+                    disk = self._need_disk(disk_spec.disk_id)
+                else:
+                    disk = await self._make_disk(disk_spec, spec.server_id, host, undo)
                 made.append(AttachedDisk(disk.uuid, f"xvd{'abcdefgh'[number]}", False, disk_spec.disk_id))
                 pool.disks[disk.uuid] = replace(disk, unfinished=False)
                 pool.vms[vm.uuid] = replace(pool.vms[vm.uuid], disks=tuple(made))
@@ -190,7 +231,7 @@ class MemoryHypervisor:
                 if nic.network not in pool.networks:
                     raise Refused(f"there is no network {nic.network}")
                 await self._step(verb, "nics", spec.server_id)
-            self._remove_older(spec)
+            self._remove_older(spec, spec.build - 1)
             if vm.uuid not in pool.vms:
                 raise Superseded(f"server {spec.server_id} was taken over by a later build")
             pool.vms[vm.uuid] = replace(pool.vms[vm.uuid], unfinished=False)
@@ -221,10 +262,7 @@ class MemoryHypervisor:
                 raise Refused(f"VM {uuid} is not ours")
             if vm.power is not PowerState.HALTED:
                 raise WrongState(f"VM {uuid} is {vm.power.value}")
-            for attached in vm.disks:
-                if attached.disk in self._pool.disks and self._pool.disks[attached.disk].server_id:
-                    del self._pool.disks[attached.disk]
-            del self._pool.vms[uuid]
+            self._remove(vm)
         await self._answer("remove_vm", uuid, None)
 
     async def remove_disk(self, uuid: str) -> None:
@@ -249,6 +287,10 @@ class MemoryHypervisor:
             raise Refused(f"VM {vm.uuid} or server {adoption.server_id} is taken")
         ids = {**adoption.disks, **adoption.volumes}
         for uuid, disk_id in ids.items():
+            if all(attached.disk != uuid for attached in vm.disks):
+                raise Refused(f"disk {uuid} is not in VM {vm.uuid}")
+            self._check_free(uuid, disk_id)
+        for uuid, disk_id in ids.items():
             owner = adoption.server_id if uuid in adoption.disks else ""
             disk = replace(self._pool.disks[uuid], disk_id=disk_id, server_id=owner, copy_of="", unnamed=False)
             self._pool.disks[uuid] = disk
@@ -262,10 +304,8 @@ class MemoryHypervisor:
         await self._begin("adopt_disk", disk_id)
         if uuid not in self._pool.disks:
             raise Gone(f"disk {uuid} is not in pool {self._pool.uuid}")
-        disk = self._pool.disks[uuid]
-        if disk.disk_id not in ("", disk_id):
-            raise Refused(f"disk {uuid} is {disk.disk_id} already")
-        self._pool.disks[uuid] = replace(disk, disk_id=disk_id, copy_of="", unnamed=False)
+        self._check_free(uuid, disk_id)
+        self._pool.disks[uuid] = replace(self._pool.disks[uuid], disk_id=disk_id, copy_of="", unnamed=False)
         await self._answer("adopt_disk", disk_id, None)
 
     async def power(self, server_id: str, action: PowerAction, host: str = "") -> VmFacts:
@@ -298,14 +338,14 @@ class MemoryHypervisor:
     # ----------------------------------------------------------------------------------------------------------- snapshots
 
     async def snapshot_server(self, server_id: str, snapshot_id: str, name: str) -> None:
-        """At once, as a pool does."""
+        """At once, as a pool does. Volumes are left out."""
         verb, pool = "snapshot_server", self._pool
         await self._begin(verb, server_id)
         vm = self._need(server_id)
         if any(other.snapshot_id == snapshot_id for other in pool.vms.values()):
             return
         kept = []
-        for attached in vm.disks:
+        for attached in (each for each in vm.disks if pool.disks[each.disk].server_id):
             copy = self._copy_disk(pool.disks[attached.disk], f"{snapshot_id}-{attached.disk_id[:20]}", server_id)
             kept.append(replace(attached, disk=copy.uuid, plugged=False))
         uuid = pool.new_uuid("snap")
@@ -314,17 +354,18 @@ class MemoryHypervisor:
         await self._answer(verb, server_id, None)
 
     async def revert_server(self, server_id: str, snapshot_id: str) -> None:
-        """Contents go back; sizes too."""
+        """The contents of its own disks go back."""
         await self._begin("revert_server", server_id)
         pool, vm = self._pool, self._need(server_id)
         snapshot = next((s for s in pool.vms.values() if s.snapshot_id == snapshot_id), None)
-        if snapshot is None:
+        if snapshot is None or snapshot.server_id != server_id:
             raise Gone(f"there is no snapshot {snapshot_id}")
         for kept in snapshot.disks:
             now = next((disk for disk in vm.disks if disk.disk_id == kept.disk_id), None)
-            if now is not None and kept.disk in pool.contents:
-                pool.contents[now.disk] = pool.contents[kept.disk]
-        pool.vms[vm.uuid] = replace(vm, power=PowerState.HALTED, host="")
+            if now is not None:
+                pool.contents[now.disk] = pool.contents.get(kept.disk, b"")
+        disks = tuple(replace(disk, plugged=False) for disk in vm.disks)
+        pool.vms[vm.uuid] = replace(vm, power=PowerState.HALTED, host="", disks=disks)
         await self._answer("revert_server", server_id, None)
 
     async def delete_server_snapshot(self, snapshot_id: str) -> None:
@@ -351,6 +392,7 @@ class MemoryHypervisor:
             disk = await self._make_disk(spec, "", "", undo)
             await self._step("create_disk", "made", spec.disk_id)
             self._pool.disks[disk.uuid] = replace(disk, unfinished=False)
+        progress(1.0)
         return await self._answer("create_disk", spec.disk_id, self._pool.disks[disk.uuid])
 
     async def resize_disk(self, disk_id: str, size_bytes: int) -> DiskFacts:
@@ -370,7 +412,7 @@ class MemoryHypervisor:
         await self._begin("snapshot_disk", disk_id)
         present = self._pool.disk_of(snapshot_id)
         if present is None:
-            present = self._copy_disk(self._need_disk(disk_id), snapshot_id, "")
+            present = self._copy_disk(replace(self._need_disk(disk_id), name=name), snapshot_id, "")
         return await self._answer("snapshot_disk", disk_id, present)
 
     async def delete_disk(self, disk_id: str) -> None:
@@ -410,15 +452,18 @@ class MemoryHypervisor:
 
     @asynccontextmanager
     async def export_disk(self, disk_id: str, image_format: ImageFormat) -> AsyncIterator[AsyncIterator[bytes]]:
-        """What `contents` has, or one block of zeros."""
+        """What `contents` has, and zeros up to the disk's size."""
         await self._begin("export_disk", disk_id)
         disk = self._need_disk(disk_id)
         if any(vm.power is PowerState.RUNNING for vm in self._pool.holders(disk.uuid)):
             raise WrongState(f"disk {disk_id} is in use", "VDI_IN_USE")
+        size_bytes = self._pool.snapshot_sizes.get(disk.uuid, disk.size_bytes)
 
         async def pieces() -> AsyncIterator[bytes]:
             await self._step("export_disk", "piece", disk_id)
-            yield self._pool.contents.get(disk.uuid, bytes(512))
+            async with aclosing(_file_of(self._pool.contents.get(disk.uuid, b""), size_bytes, image_format)) as file:
+                async for piece in file:
+                    yield piece
 
         yield pieces()
 
@@ -465,6 +510,7 @@ class MemoryHypervisor:
             move_vm(self._pool, target, current, migration, moving)
         finally:
             self._pool.migrating -= bool(moving)
+        progress(1.0)
         return await self._answer("migrate", server_id, ())
 
     async def set_host_enabled(self, host: str, enabled: bool) -> None:
@@ -531,15 +577,25 @@ class MemoryHypervisor:
             raise Gone(f"host {host} is not in pool {self._pool.uuid}")
         return self._pool.hosts[host]
 
-    def _remove_older(self, spec: ServerSpec) -> None:
-        """Unfinished VMs of the same server by earlier builds, with their disks."""
+    def _remove_older(self, spec: ServerSpec, build_max: int) -> None:
+        """Unfinished VMs of the same server up to that build, with their own disks."""
         for vm in [vm for vm in self._pool.vms.values() if vm.server_id == spec.server_id and vm.unfinished]:
             if vm.build > spec.build:
                 raise Superseded(f"server {spec.server_id} is built by a later task")
-            if vm.build < spec.build:
-                for attached in vm.disks:
-                    self._pool.disks.pop(attached.disk, None)
-                del self._pool.vms[vm.uuid]
+            if vm.build <= build_max:
+                self._remove(vm)
+
+    def _remove(self, vm: VmFacts) -> None:
+        for attached in vm.disks:
+            if attached.disk in self._pool.disks and self._pool.disks[attached.disk].server_id:
+                del self._pool.disks[attached.disk]
+        del self._pool.vms[vm.uuid]
+
+    def _check_free(self, uuid: str, disk_id: str) -> None:
+        """Raises Refused unless that disk can have that id."""
+        has, other = self._pool.disks[uuid].disk_id, self._pool.disk_of(disk_id)
+        if has not in ("", disk_id) or (other is not None and other.uuid != uuid):
+            raise Refused(f"disk {uuid} or the id {disk_id} is taken")
 
     def _check_sr(self, sr: str, more_bytes: int, host: str) -> None:
         facts = self._pool.srs.get(sr)
@@ -564,8 +620,7 @@ class MemoryHypervisor:
         pool.disks[disk.uuid] = disk
         undo.append(lambda: pool.disks.pop(disk.uuid, None))
         if spec.image is not None:
-            async with spec.image.open() as pieces:
-                pool.contents[disk.uuid] = b"".join([piece async for piece in pieces])
+            pool.contents[disk.uuid] = await _content_of(spec.image)
         elif source is not None and source.uuid in pool.contents:
             pool.contents[disk.uuid] = pool.contents[source.uuid]
         return disk
@@ -581,6 +636,7 @@ class MemoryHypervisor:
             size_bytes=0,
         )
         self._pool.disks[copy.uuid] = copy
+        self._pool.snapshot_sizes[copy.uuid] = disk.size_bytes
         if disk.uuid in self._pool.contents:
             self._pool.contents[copy.uuid] = self._pool.contents[disk.uuid]
         return copy

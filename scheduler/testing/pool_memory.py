@@ -47,6 +47,8 @@ class MemoryPool:
     migrating: int = 0
     numbers: Iterator[int] = field(default_factory=itertools.count)
     task_marks: set[str] = field(default_factory=set)
+    snapshot_sizes: dict[str, int] = field(default_factory=dict)
+    """What an export of a snapshot holds, by uuid. Its facts say 0, since it takes no room here."""
 
     def new_uuid(self, kind: str) -> str:
         """A uuid that nothing here had before."""
@@ -148,8 +150,9 @@ def move_vm(source: MemoryPool, target: MemoryPool, vm: VmFacts, migration: Migr
     uuid = vm.uuid if target is source else target.new_uuid("vm")
     networks = tuple(migration.networks.get(network, network) for network in vm.networks)
     host = migration.host if runs else ""
-    target.vms[uuid] = replace(vm, uuid=uuid, host=host, disks=tuple(kept), networks=networks)
-    if target is not source:
+    cards = tuple((mac, migration.networks.get(network, network)) for mac, network in vm.cards)
+    target.vms[uuid] = replace(vm, uuid=uuid, host=host, disks=tuple(kept), networks=networks, cards=cards)
+    if moving:
         for snapshot in [
             other for other in source.vms.values() if other.snapshot_id and other.server_id == vm.server_id
         ]:
@@ -157,7 +160,7 @@ def move_vm(source: MemoryPool, target: MemoryPool, vm: VmFacts, migration: Migr
 
 
 def _move_snapshot(source: MemoryPool, target: MemoryPool, snapshot: VmFacts, moving: dict[str, str]) -> None:
-    """To another pool with the server, its disks beside the server's."""
+    """With the server, its disks beside the server's."""
     kept = []
     for attached in snapshot.disks:
         disk = source.disks.pop(attached.disk)

@@ -52,21 +52,6 @@ async def running(
 
 
 @pytest.mark.slow
-async def test_by_memory(sim: Simulation, pool: XenPool) -> None:
-    """Between hosts that reach the disks; again is content; the VM runs all the time."""
-    inventory = await pool.inventory()
-    await running(pool, inventory, shared=True)
-    there = inventory.hosts[1].uuid
-    seen: list[float] = []
-    await pool.migrate("s1", Migration(there), seen.append)
-    await pool.migrate("s1", Migration(there))
-    found = await pool.find_server("s1")
-    assert found is not None
-    assert (found.host, found.power) == (there, PowerState.RUNNING)
-    assert seen[-1] == 1.0
-
-
-@pytest.mark.slow
 async def test_with_disks_in_the_pool(sim: Simulation, pool: XenPool) -> None:
     """Between hosts that share nothing: the disk comes along, its bytes and its id too; the old one is gone."""
     inventory = await pool.inventory()

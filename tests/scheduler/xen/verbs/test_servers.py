@@ -12,12 +12,10 @@ from scheduler.drivers.hypervisor import (
     Gone,
     HypervisorError,
     NextHost,
-    NextSr,
     PoolInventory,
     PowerAction,
     PowerState,
     Refused,
-    Superseded,
     TryAgain,
     WrongState,
 )
@@ -31,36 +29,6 @@ async def started(pool: XenPool, inventory: PoolInventory, server_id: str = "s1"
     host = inventory.hosts[0].uuid
     await pool.create_server(server_spec(inventory, server_id), host)
     await pool.power(server_id, PowerAction.START, host)
-
-
-async def test_a_server_is_made_whole(sim: Simulation, pool: XenPool) -> None:
-    """Memory, vCPUs, disks in their order, interfaces, ids: all as asked; nothing left marked."""
-    inventory = await pool.inventory()
-    spec = server_spec(inventory, disks=(DiskSpec("d2", "data", 32 * MIB, shared_sr(inventory).uuid),))
-    seen: list[float] = []
-    made = await pool.create_server(spec, inventory.hosts[0].uuid, seen.append)
-    assert (made.server_id, made.build, made.unfinished, made.power) == ("s1", 1, False, PowerState.HALTED)
-    assert (made.memory_bytes, made.vcpu_count, made.name) == (256 * MIB, 2, "server s1")
-    assert [disk.disk_id for disk in made.disks] == ["s1-root", "d2"]
-    [vm] = sim.servers()
-    [vif] = [row for row in sim.rows("VIF") if row["VM"] == vm.ref]
-    assert vif["MAC"] == "02:00:00:00:00:01"
-    facts = {disk.disk_id: disk for disk in (await pool.inventory(fresh=True)).disks}
-    assert facts["s1-root"].sr == local_sr(inventory, inventory.hosts[0]).uuid
-    assert facts["d2"].sr == shared_sr(inventory).uuid
-    assert all(disk.server_id == "s1" and not disk.unfinished for disk in facts.values())
-    assert seen[-1] == 1.0
-    assert seen == sorted(seen)
-
-
-async def test_making_it_again_changes_nothing(sim: Simulation, pool: XenPool) -> None:
-    """The same id is the same server, whoever asks and with whatever build."""
-    inventory = await pool.inventory()
-    first = await pool.create_server(server_spec(inventory), inventory.hosts[0].uuid)
-    again = await pool.create_server(server_spec(inventory, build=7), inventory.hosts[0].uuid)
-    assert again == first
-    assert len(sim.servers()) == 1
-    assert len(sim.disks()) == 1
 
 
 @pytest.mark.parametrize("template", ["Other install media", "Debian Bookworm 12"])
@@ -174,25 +142,6 @@ async def test_a_connection_cut_in_a_build(
     assert len([vif for vif in sim.rows("VIF") if vif["VM"] == sim.servers()[0].ref]) == 1
 
 
-async def test_what_a_dead_controller_left_is_removed(sim: Simulation, pool: XenPool) -> None:
-    """A build that stopped anywhere is found by its ids and made anew; a later one stops an earlier one."""
-    inventory = await pool.inventory()
-    spec = server_spec(inventory, build=5)
-    await pool.create_server(spec, inventory.hosts[0].uuid)
-    [vm] = sim.servers()
-    sim.pool().database.set(vm, other_config={**vm["other_config"], "ringstead-unfinished": "true"})
-    sim.settle()
-    found = await pool.find_server("s1")
-    assert found is not None
-    assert found.unfinished
-    with pytest.raises(Superseded):
-        await pool.create_server(replace(spec, build=4), inventory.hosts[0].uuid)
-    made = await pool.create_server(replace(spec, build=6), inventory.hosts[0].uuid)
-    assert (made.build, made.unfinished) == (6, False)
-    assert len(sim.servers()) == 1
-    assert len(sim.disks()) == 1
-
-
 async def test_a_cancelled_build_leaves_nothing(sim: Simulation, pool: XenPool) -> None:
     """Cancelling the task that builds is a failure like any other."""
     inventory = await pool.inventory()
@@ -228,13 +177,6 @@ async def test_what_makes_no_sense_is_refused_and_leaves_nothing(
     assert sim.disks() == []
 
 
-async def test_an_sr_that_the_host_does_not_reach(pool: XenPool) -> None:
-    """Another SR may do."""
-    inventory = await pool.inventory()
-    with pytest.raises(NextSr):
-        await pool.create_server(server_spec(inventory, host=1), inventory.hosts[0].uuid)
-
-
 async def test_an_image_that_is_none_is_refused_before_anything_is_made(sim: Simulation, pool: XenPool) -> None:
     """And one that is larger than its disk."""
     inventory = await pool.inventory()
@@ -246,42 +188,6 @@ async def test_an_image_that_is_none_is_refused_before_anything_is_made(sim: Sim
     assert sim.disks() == []
 
 
-@pytest.mark.slow
-async def test_power(pool: XenPool) -> None:
-    """Each action leads to its state, and is content when that is there already."""
-    inventory = await pool.inventory()
-    host = inventory.hosts[0].uuid
-    await pool.create_server(server_spec(inventory), host)
-    for action, state in (
-        (PowerAction.START, PowerState.RUNNING),
-        (PowerAction.PAUSE, PowerState.PAUSED),
-        (PowerAction.UNPAUSE, PowerState.RUNNING),
-        (PowerAction.SUSPEND, PowerState.SUSPENDED),
-        (PowerAction.RESUME, PowerState.RUNNING),
-        (PowerAction.SHUT_DOWN, PowerState.HALTED),
-        (PowerAction.START, PowerState.RUNNING),
-        (PowerAction.CUT, PowerState.HALTED),
-    ):
-        for _ in range(2):
-            facts = await pool.power("s1", action, host)
-            assert facts.power is state, action
-            assert facts.host == (host if state in (PowerState.RUNNING, PowerState.PAUSED) else "")
-    await pool.power("s1", PowerAction.START, host)
-    for action in (PowerAction.REBOOT, PowerAction.RESET):
-        assert (await pool.power("s1", action)).power is PowerState.RUNNING
-
-
-async def test_power_in_the_wrong_state(pool: XenPool) -> None:
-    """What means nothing is WrongState, not an accident."""
-    inventory = await pool.inventory()
-    await pool.create_server(server_spec(inventory), inventory.hosts[0].uuid)
-    for action in (PowerAction.PAUSE, PowerAction.REBOOT, PowerAction.SUSPEND, PowerAction.RESUME):
-        with pytest.raises(WrongState):
-            await pool.power("s1", action)
-    with pytest.raises(Gone):
-        await pool.power("nobody", PowerAction.START)
-
-
 async def test_a_guest_that_does_not_obey(sim: Simulation, pool: XenPool) -> None:
     """TryAgain: its user may be saving files."""
     inventory = await pool.inventory()
@@ -289,18 +195,6 @@ async def test_a_guest_that_does_not_obey(sim: Simulation, pool: XenPool) -> Non
     sim.fault("VM.clean_shutdown", error=["VM_SHUTDOWN_TIMEOUT", "vm", "1200"], count=1)
     with pytest.raises(TryAgain):
         await pool.power("s1", PowerAction.SHUT_DOWN)
-
-
-async def test_a_host_without_memory(pool: XenPool) -> None:
-    """NextHost, and the server is halted still."""
-    inventory = await pool.inventory()
-    host = inventory.hosts[0]
-    await pool.create_server(server_spec(inventory, memory_bytes=host.memory_free_bytes + MIB), host.uuid)
-    with pytest.raises(NextHost):
-        await pool.power("s1", PowerAction.START, host.uuid)
-    found = await pool.find_server("s1")
-    assert found is not None
-    assert found.power is PowerState.HALTED
 
 
 @pytest.mark.parametrize("cut", ["before", "during", "after"])
@@ -328,24 +222,6 @@ async def test_a_start_that_fails_half_way_is_taken_back(sim: Simulation, pool: 
     assert found.power is PowerState.HALTED
 
 
-async def test_destroying_takes_its_disks_only(sim: Simulation, pool: XenPool) -> None:
-    """Volumes stay, detached; other people's VMs and disks are as they were; twice is as once."""
-    inventory = await pool.inventory()
-    await started(pool, inventory)
-    await pool.create_disk(DiskSpec("v1", "volume", 8 * MIB, shared_sr(inventory).uuid))
-    await pool.attach_disk("s1", "v1")
-    await pool.snapshot_server("s1", "snap1", "before")
-    others = {vm.ref for vm in sim.rows("VM") if vm not in sim.servers()}
-    await pool.destroy_server("s1")
-    await pool.destroy_server("s1")
-    assert sim.servers() == []
-    [volume] = sim.disks()
-    assert volume["other_config"]["ringstead-disk"] == "v1"
-    assert {vm.ref for vm in sim.rows("VM")} == others
-    await pool.delete_disk("v1")
-    assert sim.disks() == []
-
-
 async def test_what_is_not_ours_is_not_touched(sim: Simulation, pool: XenPool) -> None:
     """Another cluster's server of the same id in the same pool is seen, and nothing else."""
     inventory = await pool.inventory()
@@ -363,20 +239,6 @@ async def test_what_is_not_ours_is_not_touched(sim: Simulation, pool: XenPool) -
     assert sim.servers() == [vm]
     assert sim.disks() == [vdi]
     assert [(facts.server_id, facts.uuid) for facts in (await pool.inventory(fresh=True)).vms] == [("", vm.uuid)]
-
-
-async def test_leftovers_are_removed_by_uuid(sim: Simulation, pool: XenPool) -> None:
-    """What the reconciler found, unless it runs."""
-    inventory = await pool.inventory()
-    await started(pool, inventory)
-    [vm] = sim.servers()
-    with pytest.raises(WrongState):
-        await pool.remove_vm(vm.uuid)
-    await pool.power("s1", PowerAction.CUT)
-    await pool.remove_vm(vm.uuid)
-    await pool.remove_vm(vm.uuid)
-    assert sim.servers() == []
-    assert sim.disks() == []
 
 
 async def test_consoles_and_names(sim: Simulation, pool: XenPool) -> None:

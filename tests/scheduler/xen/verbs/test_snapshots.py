@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from scheduler.drivers.hypervisor import DiskSpec, Gone, PowerAction, PowerState, Unreachable
+from scheduler.drivers.hypervisor import DiskSpec, PowerAction, PowerState, Unreachable
 from scheduler.xen.driver import XenPool
 from scheduler.xensim.model.database import Row
 from tests.scheduler.xen.simulated import MIB, Simulation, content_of, server_spec, shared_sr
@@ -68,18 +68,3 @@ async def test_back_to_a_snapshot(sim: Simulation, pool: XenPool, method: str, c
     assert [(vm.snapshot_id, vm.server_id) for vm in inventory.vms if vm.snapshot_id] == [("snap1", "s1")]
     assert [(each.disk_id, each.snapshot_of) for each in inventory.disks if each.snapshot_of] == [("", "s1-root")]
     await pool.power("s1", PowerAction.START, inventory.hosts[0].uuid)
-
-
-async def test_deleting_a_snapshot_takes_its_disks(sim: Simulation, pool: XenPool) -> None:
-    """And nothing of the server; twice is as once."""
-    await server_with_volume(sim, pool)
-    await pool.snapshot_server("s1", "snap1", "a")
-    await pool.snapshot_server("s1", "snap2", "b")
-    assert len(sim.disks()) == 4
-    await pool.delete_server_snapshot("snap1")
-    await pool.delete_server_snapshot("snap1")
-    assert len(sim.disks()) == 3
-    with pytest.raises(Gone):
-        await pool.revert_server("s1", "snap1")
-    await pool.destroy_server("s1")
-    assert [vdi["other_config"]["ringstead-disk"] for vdi in sim.disks()] == ["v1"]

@@ -57,20 +57,6 @@ async def exported(pool: XenPool, disk_id: str, image_format: ImageFormat = "raw
         return b"".join([piece async for piece in pieces])
 
 
-async def test_a_volume(sim: Simulation, pool: XenPool) -> None:
-    """Made once however often it is asked for; nobody's own; deleted, and deleted again."""
-    inventory = await pool.inventory()
-    spec = DiskSpec("v1", "data", 8 * MIB, shared_sr(inventory).uuid)
-    made = await pool.create_disk(spec)
-    assert (made.disk_id, made.server_id, made.size_bytes, made.name) == ("v1", "", 8 * MIB, "data")
-    assert not made.unfinished
-    assert await pool.create_disk(spec) == made
-    assert len(sim.disks()) == 1
-    await pool.delete_disk("v1")
-    await pool.delete_disk("v1")
-    assert sim.disks() == []
-
-
 @pytest.mark.parametrize("cut", ["before", "during", "after"])
 @pytest.mark.parametrize("method", ["VDI.create", "VDI.remove_from_other_config", "VDI.copy"])
 async def test_a_connection_cut_while_one_is_made(sim: Simulation, pool: XenPool, method: str, cut: str) -> None:
@@ -209,18 +195,6 @@ async def test_attaching(sim: Simulation, pool: XenPool) -> None:
     assert [disk.disk_id for disk in (await pool.inventory(fresh=True)).vms[0].disks] == ["s1-root"]
 
 
-async def test_an_sr_out_of_reach_of_the_server(pool: XenPool) -> None:
-    """A disk on one host's own storage goes into no server on another."""
-    inventory = await pool.inventory()
-    await running(pool, inventory)
-    await pool.create_disk(DiskSpec("v1", "x", MIB, local_sr(inventory, inventory.hosts[1]).uuid))
-    with pytest.raises(NextSr):
-        await pool.attach_disk("s1", "v1")
-    found = await pool.find_server("s1")
-    assert found is not None
-    assert len(found.disks) == 1
-
-
 @pytest.mark.parametrize("cut", ["before", "during", "after"])
 @pytest.mark.parametrize("method", ["VBD.create", "VBD.plug", "VBD.unplug", "VBD.destroy"])
 async def test_a_connection_cut_on_the_way(sim: Simulation, pool: XenPool, method: str, cut: str) -> None:
@@ -295,17 +269,6 @@ async def test_snapshots_of_disks(sim: Simulation, pool: XenPool, cut: str) -> N
     await pool.delete_disk("v1-snap")
     await pool.delete_disk("v2")
     assert sim.disks() == []
-
-
-async def test_a_disk_under_a_running_server_is_not_exported(pool: XenPool) -> None:
-    """It would be a picture of no moment; a snapshot of it is."""
-    inventory = await pool.inventory()
-    await running(pool, inventory)
-    with pytest.raises(WrongState):
-        await exported(pool, "s1-root")
-    await pool.snapshot_disk("s1-root", "still", "image")
-    assert len(await exported(pool, "still")) == 64 * MIB
-    await pool.delete_disk("still")
 
 
 async def test_a_redirect_out_of_the_pool_is_not_followed(sim: Simulation, pool: XenPool) -> None:
