@@ -87,6 +87,7 @@ packages: $(DEV_STAMP) build/kubernetes/installed
 build/kubernetes/installed: WANTED = kubernetes-validate==1.37.0
 build/horizon/installed: WANTED = horizon==27.0.0
 build/ansible/installed: WANTED = ansible==12.3.0 openstacksdk==4.7.1
+build/bmc/installed: WANTED = sushy-tools==2.2.0 virtualbmc==3.3.0
 build/%/installed:
 	$(PYTHON) -m venv $(@D)
 	$(@D)/bin/pip install --quiet $(WANTED)
@@ -94,7 +95,7 @@ build/%/installed:
 
 # The whole tree for every client, 5 GiB for the large object, every crash point, 10,000 steps beside an operator of the pools:
 # more than two hours on two cores.
-long: $(DEV_STAMP) build/horizon/installed build/ansible/installed
+long: $(DEV_STAMP) build/bmc/installed build/horizon/installed build/ansible/installed
 	RINGSTEAD_HORIZON=$(CURDIR)/build/horizon RINGSTEAD_ANSIBLE=$(CURDIR)/build/ansible \
 		RINGSTEAD_TREE_FILES=5000 RINGSTEAD_LARGE_OBJECT_MIB=5120 RINGSTEAD_FAULT_TESTS=all RINGSTEAD_CRASH_POINTS=all \
 		RINGSTEAD_ALL_CLIENTS=1 RINGSTEAD_BACKUP_TESTS=all RINGSTEAD_EXERCISE_TESTS=all RINGSTEAD_POLICY_CASES=20000 RINGSTEAD_NODE_TESTS=all \

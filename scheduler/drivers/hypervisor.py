@@ -131,6 +131,8 @@ class HostFacts:
     """Region and zone, where the host knows its own; otherwise it is in its pool's."""
     hypervisor: str = ""
     """What runs its guests, where a pool's hosts can differ: `kvm`, `xen` or `emulation`."""
+    fenced: bool = False
+    """It was declared dead and has not answered since. Only drivers with `scheduler.drivers.fencing` report it."""
 
 
 @dataclass(frozen=True, slots=True)

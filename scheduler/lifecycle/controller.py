@@ -31,6 +31,7 @@ from scheduler.lifecycle import known_hosts, tasks
 from scheduler.lifecycle.backups.planner import run_planner
 from scheduler.lifecycle.chooser import RingChooser
 from scheduler.lifecycle.executor import Executor, ExecutorSettings
+from scheduler.lifecycle.fencing import Fencer
 from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.networking import keeper
 from scheduler.lifecycle.observed.image_copies import keep_sweeping
@@ -105,6 +106,7 @@ class Controller:
             thin_ratio=self._settings.thin_ratio,
         )
         self.watcher = Watcher(tools)
+        self.fencer = None if secrets is None else Fencer(tools, secrets)
         self.summaries = Summaries()
         self._scopes: dict[str, trio.CancelScope] = {}
         self._nursery: trio.Nursery | None = None
@@ -126,6 +128,8 @@ class Controller:
             nursery.start_soon(self._keep_looking)
             nursery.start_soon(self._keep_house)
             nursery.start_soon(keep_sweeping, self.tools)
+            if self.fencer is not None:
+                nursery.start_soon(self.fencer.run)
             if self.tools.backups is not None:
                 nursery.start_soon(run_planner, self.tools, lambda: audit.backups_checked)
 

@@ -19,6 +19,7 @@ from sqlalchemy.exc import DBAPIError
 from scheduler.database import open_engine
 from scheduler.errors import SchedulerError
 from scheduler.postgresql import allow_long_work
+from scheduler.records.bmcs import HOST_BMCS
 from scheduler.records.pool_notes import POOL_NOTES
 from scheduler.records.pool_templates import POOL_TEMPLATES
 
@@ -92,5 +93,6 @@ def migrate(connection: Connection) -> None:
     config.set_main_option("script_location", _MIGRATIONS)
     config.attributes["connection"] = connection
     command.upgrade(config, "head")
+    HOST_BMCS.create(connection, checkfirst=True)
     POOL_TEMPLATES.create(connection, checkfirst=True)
     POOL_NOTES.create(connection, checkfirst=True)

@@ -6,6 +6,7 @@ database is backed up, copied and looked into.
 Idea: AES-256-GCM under a key derived (HKDF) from the cluster key, which every node has in a file of its own that only its
 owner can read. The pool's id is authenticated along, so a sealed password cannot be moved to another pool's row.
 The hosts that a pool has reported are sealed the same way, in a row of their own: they decide who gets the password.
+So are the passwords of hosts' BMCs.
 
 Invariant: no password is in any record type, log line or answer; `open` is the only way to one.
 """
@@ -23,6 +24,8 @@ from scheduler.records.tables import POOL_SECRETS
 _NONCE_BYTES: Final = 12
 _HOSTS: Final = "/hosts"
 """After a pool's id, the key of the row with its hosts."""
+_BMC: Final = "/bmc"
+"""After a host's id, the key of the row with its BMC's password."""
 
 
 class SecretUnreadable(SchedulerError):
@@ -79,6 +82,23 @@ class PoolSecrets:
             return self.open(connection, pool_id + _HOSTS)
         except SecretUnreadable:
             return ""
+
+    def seal_bmc(self, connection: Connection, host_id: str, password: str) -> None:
+        """Keep the password of a host's BMC."""
+        self.seal(connection, host_id + _BMC, password)
+
+    def open_bmc(self, connection: Connection, host_id: str, host_name: str) -> str:
+        """What `seal_bmc` kept. SecretUnreadable."""
+        try:
+            return self.open(connection, host_id + _BMC)
+        except SecretUnreadable:
+            raise SecretUnreadable(
+                f"the BMC's password cannot be read; run `ringstead host set {host_name} --bmc-password`"
+            ) from None
+
+    def forget_bmc(self, connection: Connection, host_id: str) -> None:
+        """Remove the password of a host's BMC."""
+        connection.execute(delete(POOL_SECRETS).where(POOL_SECRETS.c.pool_id == host_id + _BMC))
 
     def forget(self, connection: Connection, pool_id: str) -> None:
         """Remove all that is kept for a pool."""

@@ -39,6 +39,7 @@ from scheduler.errors import SchedulerError
 from scheduler.records import first_boot, networks, tables
 from scheduler.records.aggregates import AGGREGATES, AggregateRecord
 from scheduler.records.backups import BACKUPS, SCHEDULES, BackupRecord, ScheduleRecord
+from scheduler.records.bmcs import HOST_BMCS, BmcRecord
 from scheduler.records.console_tokens import CONSOLE_TOKENS, ConsoleTokenRecord
 from scheduler.records.pool_templates import POOL_TEMPLATES, PoolTemplateRecord
 from scheduler.records.types import (
@@ -60,6 +61,7 @@ R = TypeVar("R")
 
 TABLES: Final[Mapping[type[Any], Table]] = {
     AggregateRecord: AGGREGATES,
+    BmcRecord: HOST_BMCS,
     FlavorRecord: tables.FLAVORS,
     GroupRecord: tables.GROUPS,
     HostRecord: tables.HOSTS,
@@ -81,6 +83,7 @@ TABLES: Final[Mapping[type[Any], Table]] = {
 }
 NOUNS: Final[Mapping[type[Any], str]] = {
     AggregateRecord: "host aggregate",
+    BmcRecord: "BMC",
     FlavorRecord: "flavor",
     GroupRecord: "server group",
     HostRecord: "host",

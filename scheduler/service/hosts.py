@@ -4,15 +4,18 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import ClassVar, Final
 
 from sqlalchemy import Connection, select
 
-from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.drivers.hypervisor import Gone, HostFacts, HypervisorError, Unreachable
 from scheduler.errors import RequestError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions import level
+from scheduler.lifecycle.actions.move import require_fenced
+from scheduler.lifecycle.fencing import CLOUD_PROJECT as CLOUD_PROJECT
 from scheduler.lifecycle.operations import Busy, TransactionContext, known_zone
 from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.task_data import HostsData
@@ -22,19 +25,17 @@ from scheduler.records import store
 from scheduler.records.tables import SERVERS
 from scheduler.records.types import GroupRecord, HostRecord, PoolRecord, ServerRecord, ServerState, VolumeRecord
 from scheduler.service.pools import all_pools
-from scheduler.service.server_details import ServerDetails, details_of_servers
+from scheduler.service.server_details import ServerDetails, details_of_servers, down_state
 from scheduler.service.service import Context, Request
 from scheduler.service.volumes import VolumeDetails, details_of_volumes
 
 VCPU_RATIO_MIN: Final = 0.1
-CLOUD_PROJECT: Final = "default"
-"""Whose the tasks are that concern whole hosts."""
 
 
 @dataclass(frozen=True, slots=True)
 class HostDetails:
-    """A host and its claimed capacity. `state` is `up`, `disabled`, `maintenance`, `dead`, `unverified` or `pool down`;
-    `device_id` and `node` are its place in the ring's topology."""
+    """A host and its claimed capacity. `state` is `up`, `disabled`, `maintenance`, `pool down`, or as
+    `server_details.down_state` has it; `device_id` and `node` are its place in the ring's topology."""
 
     id: str
     name: str
@@ -58,7 +59,7 @@ class HostDetails:
     @property
     def is_down(self) -> bool:
         """Whether the controller cannot use the host, as opposed to an operator's having closed it."""
-        return self.state in ("dead", "unverified", "pool down")
+        return self.state in ("dead", "silent", "fenced", "unverified", "pool down")
 
 
 @dataclass(frozen=True)
@@ -96,7 +97,7 @@ async def _all_hosts(context: Context) -> list[HostDetails]:
                 zone_name(host.zone),
                 record.node,
                 record.device_id,
-                _state(host, link, unverified=facts is not None and facts.unverified),
+                _state(host, link, facts),
                 servers[host.host_id],
                 memory_mib=taken.memory_mib if taken else 0,
                 memory_limit_mib=host.memory_limit_mib,
@@ -111,11 +112,11 @@ async def _all_hosts(context: Context) -> list[HostDetails]:
     return sorted(found, key=lambda host: (host.zone, host.pool, host.name))
 
 
-def _state(host: Host, link: PoolLink, *, unverified: bool) -> str:
+def _state(host: Host, link: PoolLink, facts: HostFacts | None) -> str:
     if link.problem:
         return "pool down"
     if not host.live:
-        return "unverified" if unverified else "dead"
+        return "dead" if facts is None else down_state(link, facts)
     if host.maintenance:
         return "maintenance"
     return "up" if host.enabled else "disabled"
@@ -240,6 +241,9 @@ async def _drain(context: Context, subject: str, hosts: list[HostRecord], *, any
         return transaction.submit("drain", subject, CLOUD_PROJECT, **data).id
 
     await context.controller.refresher.look(fresh=True)
+    if not any_zone:  # the rest of a zone is emptied all the same
+        with suppress(Gone, Unreachable):
+            require_fenced(context.controller.tools.pools, hosts[0].id)
     task_id = await context.controller.request(work)
     await context.controller.refresher.settle()
     return Drain(task_id, tuple(host.name for host in hosts))

@@ -18,6 +18,7 @@ from scheduler.drivers.hypervisor import PoolInventory, Unreachable
 from scheduler.drivers.table import is_own_nodes
 from scheduler.errors import RequestError
 from scheduler.lifecycle import known_hosts
+from scheduler.lifecycle.fencing import forget_bmc
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.observed.reconcile import Difference, Foreign, foreign
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
@@ -309,6 +310,7 @@ class RemovePool(Request[PoolDetails]):
             resources = _resources_of(transaction.connection, pool.id)
             for resource in resources:
                 store.remove(transaction.connection, HostRecord, resource)
+                forget_bmc(transaction.connection, context.secrets, resource)
                 store.remove(transaction.connection, SrRecord, resource)
             store.remove(transaction.connection, PoolRecord, pool.id)
             context.secrets.forget(transaction.connection, pool.id)

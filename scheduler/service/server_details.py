@@ -7,9 +7,12 @@ from dataclasses import dataclass, replace
 
 from sqlalchemy import Connection, Table, select
 
+from scheduler.drivers.fencing import fencing_verbs
+from scheduler.drivers.hypervisor import HostFacts
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.networking.status import ServerStatus
 from scheduler.lifecycle.pools import PoolLink
+from scheduler.lifecycle.recovery import Recovery
 from scheduler.placement.resources import zone_name
 from scheduler.records import store
 from scheduler.records.first_boot import FIRST_BOOTS, FirstBootRecord
@@ -46,6 +49,8 @@ class ServerDetails:
     key_pairs: tuple[str, ...] = ()
     status: ServerStatus | None = None
     """Cards, disks and guest; `ListServers` and `ShowServer` have it."""
+    recovery: Recovery | None = None
+    """If its host is dead and has a disk of it. The same two requests have it."""
 
 
 def server_details(connection: Connection, server: ServerRecord) -> ServerDetails:
@@ -120,4 +125,11 @@ def silence_of(server: ServerRecord, links: Mapping[str, PoolLink]) -> str:
         return "pool down"
     hosts = () if link.inventory is None else link.inventory.hosts
     down = next((host for host in hosts if host.uuid == server.host_id and not host.live), None)
-    return "" if down is None else "unverified" if down.unverified else "dead"
+    return "" if down is None else down_state(link, down)
+
+
+def down_state(link: PoolLink, host: HostFacts) -> str:
+    """Of a host that is not live: `unverified`; `dead`; or, in a pool that needs fencing, `silent` and then `fenced`."""
+    if host.unverified:
+        return "unverified"
+    return "fenced" if host.fenced else "silent" if fencing_verbs(link.hypervisor) else "dead"

@@ -22,6 +22,7 @@ from scheduler.lifecycle.labels import Labels, check_description
 from scheduler.lifecycle.networking import hosts as network_hosts
 from scheduler.lifecycle.networking.status import guests_of, status_of
 from scheduler.lifecycle.operations import NewServer, TransactionContext, known_zone
+from scheduler.lifecycle.recovery import recovery_of
 from scheduler.lifecycle.requests import request_of
 from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.networks.layout import Layout, read_layout, read_own_layout
@@ -45,13 +46,16 @@ from scheduler.service.tasks import await_adoption, await_claim
 
 
 def _observed(
-    context: Context, server: ServerDetails, layout: Layout, guests: Mapping[str, GuestFacts]
+    context: Context, connection: Connection, server: ServerDetails, layout: Layout, guests: Mapping[str, GuestFacts]
 ) -> ServerDetails:
     """The server with what its pool last said of it."""
     tools, key = context.controller.tools, server.record.id
     silence = silence_of(server.record, tools.pools.links)
     return replace(
-        server, silence=silence, status=status_of(layout, key, guests.get(key), None if silence else tools.now_s())
+        server,
+        silence=silence,
+        recovery=recovery_of(connection, tools.pools, server.record),
+        status=status_of(layout, key, guests.get(key), None if silence else tools.now_s()),
     )
 
 
@@ -238,7 +242,7 @@ class ListServers(Request[tuple[ServerDetails, ...]]):
             shown = context.visible("server", [each for each in records if {*self.tags} <= {*each.tags}])
             layout = read_layout(connection)
             return tuple(
-                _observed(context, each, layout, guests)
+                _observed(context, connection, each, layout, guests)
                 for each in details_of_servers(connection, shown)
                 if zone in ("", each.zone) and self.state in ("", each.record.state.value)
             )
@@ -278,7 +282,8 @@ class ShowServer(Request[tuple[ServerDetails, tuple[SnapshotRecord, ...]]]):
             context.require("server", server.name, server.project)
             snapshots = store.all_of(connection, SnapshotRecord, server_id=server.id)
             layout = read_own_layout(connection, server.id)
-            return _observed(context, server_details(connection, server), layout, guests), tuple(snapshots)
+            details = server_details(connection, server)
+            return _observed(context, connection, details, layout, guests), tuple(snapshots)
 
         return await context.controller.read(read)
 

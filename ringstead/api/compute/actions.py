@@ -28,6 +28,7 @@ from scheduler.records.types import (
 )
 from scheduler.service import changes
 from scheduler.service.consoles import CreateConsoleToken
+from scheduler.service.fencing import EvacuateServer
 from scheduler.service.images import CaptureImage
 from scheduler.service.security_groups import ChangeServerGroups
 from scheduler.service.servers import (
@@ -116,6 +117,15 @@ async def _migrate(call: Call, server: ServerRecord, body: Fields) -> None:
     await call.ask(MigrateServer(server.id, server.project, host))
 
 
+async def _evacuate(call: Call, server: ServerRecord, body: Fields) -> Response:
+    """Nova rebuilds a server with local disks from its image. That loses its data, so it is refused here."""
+    if not call.admin:
+        raise ApiError(403, "evacuating a server needs the role admin")
+    host = body.only("host", "onSharedStorage", force=False, adminPass="").text("host", "")
+    await call.ask(EvacuateServer(server.id, server.project, host))
+    return Response(status_code=200) if at_least(call, 14) else json_response({})
+
+
 async def _create_image(call: Call, server: ServerRecord, body: Fields) -> Response:
     name, properties = body.only("name", "metadata").text("name"), body.text_map("metadata")
     properties |= {"image_type": "snapshot", "instance_uuid": server.id}
@@ -172,6 +182,7 @@ _ACTIONS: Final[Mapping[str, Action]] = {
     "unrescue": _plain(changes.UnrescueServer),
     "migrate": _migrate,
     "os-migrateLive": _migrate,
+    "evacuate": _evacuate,
     "createImage": _create_image,
     "lock": _lock,
     "unlock": _plain(partial(LockServer, locked=False)),
@@ -184,7 +195,6 @@ _REFUSED: Final = {
     "os-getConsoleOutput": "XenAPI offers no console log; open the VNC console",
     "changePassword": "passwords can't be set from outside the guest; use a key pair or user data",
     "shelveOffload": "a shelved server keeps its place; save an image and delete the server to free it",
-    "evacuate": "`ringstead host evacuate` restarts all servers of a failed host",
     "createBackup": "use `ringstead backup create`",
     "os-resetState": "states follow the pool; `ringstead reconcile` repairs differences",
     **dict.fromkeys(("addFloatingIp", "removeFloatingIp", "addFixedIp", "removeFixedIp"), "use the Network API"),

@@ -16,6 +16,7 @@ from ringstead.api.core.cloud import (
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered, listing
 from ringstead.api.core.routes import Routes, Rule
+from scheduler.service.fencing import ForceHostDown
 from scheduler.service.hosts import DisableHost, EnableHost, HostDetails, ListHosts
 from scheduler.service.servers import (
     SummarizeServers,
@@ -145,7 +146,7 @@ def _service(call: Call, host: HostDetails) -> Json:
         "updated_at": None,
         "disabled_reason": "maintenance" if host.state == "maintenance" else None,
         **_condition(host),
-        **since(call, 11, forced_down=False),
+        **since(call, 11, forced_down=host.state == "fenced"),
     }
 
 
@@ -162,7 +163,15 @@ async def _switch_service(call: Call) -> Json:
     body, word = await call.body(), call.path("service")
     if at_least(call, 53):
         name = (await _find(call, word)).id
-        enable = body.only("status", forced_down=False).choice("status", ("enabled", "disabled")) == "enabled"
+        if body.only("status", "forced_down").flag("forced_down", False) or "status" not in body:
+            forced = await _force_down(call, name, body.flag("forced_down"))
+            if "status" not in body:
+                return forced
+        enable = body.choice("status", ("enabled", "disabled")) == "enabled"
+    elif word == "force-down" and at_least(call, 11):
+        return await _force_down(
+            call, body.only("host", "forced_down", binary=_BINARY).text("host"), body.flag("forced_down")
+        )
     elif word in ("enable", "disable"):
         name, enable = body.only("host", binary=_BINARY).text("host"), word == "enable"
     else:
@@ -170,3 +179,15 @@ async def _switch_service(call: Call) -> Json:
     record = (await call.ask(EnableHost(name) if enable else DisableHost(name))).record
     host = await _find(call, record.id if at_least(call, 53) else str(record.device_id))
     return {"service": _service(call, host) | {"status": "enabled" if enable else "disabled"}}
+
+
+async def _force_down(call: Call, name: str, down: bool) -> Json:
+    """`forced_down` is the operator's word that the host is off. It ends when the host answers, and only then."""
+    if down:
+        await call.ask(ForceHostDown(name))
+    host = next((each for each in await call.ask(ListHosts()) if name in (each.id, each.name)), None)
+    if host is None:
+        raise ApiError(404, f"there is no host {name!r}")
+    if not down and host.state == "fenced":
+        raise ApiError(409, f"host {host.name} stays forced down until it answers again")
+    return {"service": _service(call, host)}

@@ -6,11 +6,13 @@ import json
 import os
 import sys
 from collections.abc import Callable
+from dataclasses import asdict
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
+from ringstead.commands.cloud.backups import Duration
 from ringstead.commands.cloud.client import (
     LIMIT,
     Controller,
@@ -21,6 +23,7 @@ from ringstead.commands.cloud.client import (
     say,
     short,
     show_list,
+    show_pairs,
     table,
     wait_option,
 )
@@ -29,8 +32,14 @@ from ringstead.commands.output import count_text
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import short_size_text
 
+if TYPE_CHECKING:
+    from scheduler.records.bmcs import BmcRecord
+    from scheduler.service.fencing import SetHostBmc
+
 F = TypeVar("F", bound=Callable[..., Any])
 PASSWORD_VARIABLE: Final = "RINGSTEAD_POOL_PASSWORD"
+BMC_PASSWORD_VARIABLE: Final = "RINGSTEAD_BMC_PASSWORD"
+_FILE: Final = click.Path(path_type=Path, exists=True, dir_okay=False)
 PASSWORD_BYTES_MAX: Final = 4096
 TASK_NUMBER_MAX: Final = (1 << 31) - 1
 
@@ -45,10 +54,9 @@ pool.add_command(pool_check)
 
 def _login_options(function: F) -> F:
     """Where the password comes from, and which certificates to trust."""
-    file = click.Path(path_type=Path, exists=True, dir_okay=False)
     options = [
         click.option(
-            "--password-file", type=file, help=f"File with its password.  [${PASSWORD_VARIABLE}, or asked for]"
+            "--password-file", type=_FILE, help=f"File with its password.  [${PASSWORD_VARIABLE}, or asked for]"
         ),
         click.option(
             "--fingerprint",
@@ -57,7 +65,7 @@ def _login_options(function: F) -> F:
             metavar="SHA256",
             help="Trust this certificate, as openssl prints it. The master's is enough.",
         ),
-        click.option("--ca-file", type=file, help="Trust these authorities, instead of the system's."),
+        click.option("--ca-file", type=_FILE, help="Trust these authorities, instead of the system's."),
         click.option(
             "--insecure", is_flag=True, help="Do not verify its certificate. Anybody on the way can read the password."
         ),
@@ -119,7 +127,7 @@ def _verify(pins: tuple[str, ...], ca_file: Path | None, insecure: bool) -> str 
     return "off" if insecure else None
 
 
-def _password(name: str, file: Path | None) -> str:
+def _password(name: str, file: Path | None, *, of_bmc: bool = False) -> str:
     """From a file, the environment, or a person; never from the command line, which others can see."""
     if file is not None:
         try:
@@ -134,11 +142,13 @@ def _password(name: str, file: Path | None) -> str:
         if not password or len(content) > PASSWORD_BYTES_MAX:
             raise UsageError(f"{file} holds no password")
         return password
-    if PASSWORD_VARIABLE in os.environ:
-        return os.environ[PASSWORD_VARIABLE]
+    variable = BMC_PASSWORD_VARIABLE if of_bmc else PASSWORD_VARIABLE
+    whose, option = (f"the BMC of {name}", "--bmc-password-file") if of_bmc else (f"pool {name}", "--password-file")
+    if variable in os.environ:
+        return os.environ[variable]
     if not sys.stdin.isatty():
-        raise UsageError(f"the password of pool {name}: give --password-file or ${PASSWORD_VARIABLE}")
-    entered: str = click.prompt(f"Password of pool {name}", hide_input=True, err=True)
+        raise UsageError(f"the password of {whose}: give {option} or ${variable}")
+    entered: str = click.prompt(f"Password of {whose}", hide_input=True, err=True)
     return entered
 
 
@@ -246,16 +256,128 @@ def host() -> None:
 
 @host.command(name="set")
 @click.argument("name")
+@click.option("--vcpu-ratio", type=float, help="vCPUs given out per processor; 0: as controller.toml has it.")
+@click.option("--bmc", metavar="URL", help="Its BMC: redfish://HOST[/redfish/v1/Systems/ID] or ipmi://HOST.")
+@click.option("--bmc-user", metavar="NAME", help="A user of the BMC who may cut the power.")
+@click.option("--bmc-password", is_flag=True, help=f"Ask for a new password, or take ${BMC_PASSWORD_VARIABLE}.")
 @click.option(
-    "--vcpu-ratio", type=float, required=True, help="vCPUs given out per processor; 0: as controller.toml has it."
+    "--bmc-password-file", type=_FILE, help=f"File with its password.  [${BMC_PASSWORD_VARIABLE}, or asked for]"
 )
+@click.option("--fingerprint", metavar="SHA256", help="Redfish: trust this certificate, as openssl prints it.")
+@click.option("--ca-file", type=_FILE, help="Redfish: trust these authorities, instead of the system's.")
+@click.option("--insecure", is_flag=True, help="Redfish: do not verify. Anybody on the way can read the password.")
+@click.option("--system-ca", is_flag=True, help="Redfish: trust the system's authorities again.")
+@click.option("--no-bmc", is_flag=True, help="Forget its BMC.")
+@click.option("--fence-after", type=Duration(), help="Fence it after this silence, such as 5m, or never.  [never]")
 @cloud_command
-def host_set(name: str, vcpu_ratio: float, data: Path, config: Path | None, as_json: bool) -> None:
-    """Say how many vCPUs a host gives out."""
+def host_set(name: str, vcpu_ratio: float | None, data: Path, config: Path | None, as_json: bool, **bmc: Any) -> None:
+    """Say how many vCPUs a host gives out, and how it is fenced. A BMC's login is tested before it is stored."""
     from scheduler.service.hosts import SetHost
 
-    answer = Controller(data, config).send(SetHost(name, vcpu_ratio))
-    say(answer, f"host {name} is set", as_json=as_json)
+    request = _bmc_request(name, **bmc)
+    if request is None and vcpu_ratio is None:
+        raise UsageError("nothing to set: give --vcpu-ratio, --bmc or --fence-after; see --help")
+    controller, answer, text = Controller(data, config), dict[str, Any](), f"host {name} is set"
+    if request is not None:
+        found = controller.call(request)
+        answer = {"bmc": found.bmc and asdict(found.bmc)}
+        text += f"; it is fenced {_fencing_text(found.bmc)}"
+    if vcpu_ratio is not None:
+        answer |= controller.send(SetHost(name, vcpu_ratio))
+    say(answer, text, as_json=as_json)
+
+
+def _bmc_request(
+    name: str,
+    bmc: str | None,
+    bmc_user: str | None,
+    bmc_password: bool,
+    bmc_password_file: Path | None,
+    fingerprint: str | None,
+    ca_file: Path | None,
+    insecure: bool,
+    system_ca: bool,
+    no_bmc: bool,
+    fence_after: int | None,
+) -> SetHostBmc | None:
+    from scheduler.bmc.login import BmcAddress
+    from scheduler.service.fencing import SetHostBmc
+
+    verify = _verify((fingerprint,) if fingerprint else (), ca_file, insecure)
+    if system_ca and verify is not None:
+        raise UsageError("--fingerprint, --ca-file, --system-ca and --insecure: one of them")
+    verify = "system" if system_ca else verify
+    new_login = bmc_password or (bmc, bmc_user, bmc_password_file, verify) != (None,) * 4
+    if no_bmc:
+        if new_login or fence_after:
+            raise UsageError("--no-bmc goes with no other option of the BMC")
+        return SetHostBmc(name, url="")
+    if not new_login and fence_after is None:
+        return None
+    if bmc is not None:
+        BmcAddress.parse(bmc)
+    password = _password(name, bmc_password_file, of_bmc=True) if new_login else None
+    return SetHostBmc(name, bmc, bmc_user, password, verify, fence_after)
+
+
+def _fencing_text(bmc: BmcRecord | None) -> str:
+    if bmc is None:
+        return "on your word only"
+    return f"through {bmc.url}, " + (
+        f"after {bmc.fence_after_s:.0f} s of silence" if bmc.fence_after_s else "on request"
+    )
+
+
+@host.command(name="show")
+@click.argument("name")
+@cloud_command
+def host_show(name: str, data: Path, config: Path | None, as_json: bool) -> None:
+    """Show a host, how it is fenced, and what can be done for servers with a disk on it if it is dead."""
+    from scheduler.service.fencing import ShowHostFencing
+    from scheduler.service.hosts import ListHosts
+
+    controller = Controller(data, config)
+    fencing = controller.call(ShowHostFencing(name))
+    found = next((each for each in controller.send(ListHosts())["hosts"] if each["id"] == fencing.host_id), None)
+    if found is None:
+        raise RingsteadError(f"host {fencing.host} is in no pool that answers; see `ringstead pool list`")
+    if as_json:
+        click.echo(json.dumps({**found, **{key: asdict(fencing)[key] for key in ("bmc", "obstacle", "stranded")}}))
+        return
+    advice = f"if it is dead, `ringstead host fence {found['name']}` restarts its servers"
+    show_pairs(
+        [
+            *((key, found[key]) for key in ("id", "name", "zone", "pool", "state", "problem", "servers")),
+            ("memory", f"{found['memory_mib']}/{found['memory_limit_mib']}M"),
+            ("vCPUs", f"{found['vcpus']}/{found['vcpu_limit']}"),
+            ("tags", ", ".join(found["tags"])),
+            ("fencing", _fencing_text(fencing.bmc)),
+            ("not fenced", fencing.obstacle),
+            ("next", advice if found["state"] == "silent" else ""),
+            *(("stranded", f"server {each.name}: {each.recovery.text}") for each in fencing.stranded),
+        ]
+    )
+
+
+@host.command()
+@click.argument("name")
+@click.option("--is-off", is_flag=True, help="You have made sure that it is off; its BMC is not asked.")
+@wait_option
+@cloud_command
+def fence(name: str, is_off: bool, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
+    """Cut the power of a host that does not answer, and restart its servers elsewhere if their disks are shared.
+
+    Never give --is-off for a host that may still run: two hosts would write to one disk.
+    """
+    from scheduler.service.fencing import FenceHost
+
+    controller = Controller(data, config)
+    if not is_off and not as_json:
+        click.echo(f"fencing host {name} ...", err=True)
+    answer = controller.send(FenceHost(name, is_off))
+    if not as_json:
+        click.echo(f"host {name} is fenced; after its repair, `ringstead host enable {name}`")
+    report_drain(controller, answer, f"host {name}", wait=wait, as_json=as_json)
 
 
 @host.command(name="list")

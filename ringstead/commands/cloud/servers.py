@@ -206,6 +206,7 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
             ),
             ("zone", found["zone"]),
             ("host", _host_text(found)),
+            ("recovery", found.get("recovery", {}).get("text")),
             ("pool", found["pool"]),
             ("flavor", found["flavor"]),
             ("vCPUs", found["vcpus"]),

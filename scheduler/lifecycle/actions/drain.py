@@ -29,6 +29,7 @@ from scheduler.errors import ClaimStateError, Conflict, KeyReused, KeySpent
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.networks import unfit_for
 from scheduler.lifecycle.machine import Event
+from scheduler.lifecycle.recovery import recovery_of
 from scheduler.lifecycle.requests import move_request_of
 from scheduler.lifecycle.task_data import DrainProgress, HostsData, MoveData, MovesProgress
 from scheduler.lifecycle.tools import Job, Outcome, Tools
@@ -59,7 +60,7 @@ async def plan_drain(job: Job) -> Outcome:
     moved = data.moved + len(data.children) - (len(failed) - len(data.failed))
     kept = DrainProgress(stranded=stranded, children=(), moved=moved, failed=tuple(failed), looks=data.looks + 1)
     if not left:
-        return _end(requests, kept)
+        return await _end(job, requests, kept)
     plan = await job.tools.database.block(lambda: job.tools.chooser.plan_evacuation(hosts, left))
     groups, broken, stuck = await _claim_groups(job, plan, kept.looks)
     children = await job.tools.database.transact(lambda c: _submit(job, c, plan, failed, groups))
@@ -72,13 +73,20 @@ async def plan_drain(job: Job) -> Outcome:
         stuck=tuple(stuck),
     )
     if not children and all(server in kept.stranded for server in left):
-        return _end(requests, kept)
+        return await _end(job, requests, kept)
     job.progress(moved / max(1, moved + len(left)))
     return Outcome(data=kept)
 
 
-def _end(requests: Mapping[str, ServerRequest], kept: DrainProgress) -> Outcome:
-    reasons = [f"{server}: {reason}" for server, reason in kept.stranded.items() if server in requests]
+async def _end(job: Job, requests: Mapping[str, ServerRequest], kept: DrainProgress) -> Outcome:
+    def recoveries(connection: Connection) -> dict[str, str]:
+        servers = filter(None, (store.find(connection, ServerRecord, key) for key in kept.stranded))
+        found = ((server, recovery_of(connection, job.tools.pools, server)) for server in servers)
+        return {server.id: f"server {server.name}: {recovery.text}" for server, recovery in found if recovery}
+
+    offers = await job.tools.database.transact(recoveries)
+    kept = replace(kept, stranded={**kept.stranded, **offers})
+    reasons = [offers.get(server, f"{server}: {why}") for server, why in kept.stranded.items() if server in requests]
     if reasons:
         return Outcome(Event.IMPOSSIBLE, f"{len(reasons)} servers cannot move; {'; '.join(reasons)}"[:1000], kept)
     return Outcome(Event.ARRIVED, data=kept)

@@ -18,6 +18,7 @@ from sqlalchemy import Connection
 
 from scheduler.disk_ids import Companion
 from scheduler.drivers.changes import change_verbs
+from scheduler.drivers.fencing import fencing_verbs
 from scheduler.drivers.hypervisor import (
     Gone,
     HypervisorError,
@@ -26,12 +27,14 @@ from scheduler.drivers.hypervisor import (
     PowerAction,
     Refused,
     VmFacts,
+    WrongState,
 )
 from scheduler.lifecycle.actions.networks import enforce_after_move, unfit_for
 from scheduler.lifecycle.actions.servers import read_server
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.networking.hosts import hosts_in, require_one
 from scheduler.lifecycle.observed.changes import STATES
+from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.pools import networks_between as networks_between
 from scheduler.lifecycle.requests import move_request_of, parse_zone
 from scheduler.lifecycle.task_data import MoveData
@@ -240,10 +243,25 @@ async def abort_move(job: Job) -> Outcome:
     return Outcome()
 
 
+def require_fenced(pools: Pools, host_id: str) -> None:
+    """Raises WrongState for a silent host that may still run its servers."""
+    host = pools.host(host_id)
+    if fencing_verbs(pools.hypervisor(pools.pool_of_host(host_id))) and not host.live and not host.fenced:
+        raise WrongState(
+            f"host {host.name} does not answer, but its servers may still run; `ringstead host fence {host.name}` "
+            "cuts its power and restarts them elsewhere"
+        )
+
+
 async def declare_dead(job: Job) -> Outcome:
     """The host that it was on counts as dead, so that it may run elsewhere."""
     data = job.data(MoveData)
-    await job.tools.pools.hypervisor(data.from_pool).declare_dead(data.from_host)
+    pools = job.tools.pools
+    if fencing_verbs(pools.hypervisor(data.from_pool)) is None:
+        await pools.hypervisor(data.from_pool).declare_dead(data.from_host)
+    else:  # only fencing declares such a host dead; the takeover is refused if it has returned
+        await pools.look(data.from_pool, fresh=True)
+        require_fenced(pools, data.from_host)
     return Outcome()
 
 
@@ -253,8 +271,10 @@ async def restart_server(job: Job) -> Outcome:
     data = job.task.data
     if data.pool != data.from_pool:
         raise Refused("a server whose host is dead can only be started in the same pool: its disks are there")
-    if server.state in (ServerState.STOPPED, ServerState.SUSPENDED):
-        return Outcome()
     hypervisor = job.tools.pools.hypervisor(data.pool)
+    verbs = fencing_verbs(hypervisor)
+    taken = await verbs.take_over(server.id, data.host) if verbs else None
+    if server.state in (ServerState.STOPPED, ServerState.SUSPENDED):
+        return Outcome(data=MoveData(power=taken.power)) if taken else Outcome()
     vm = await hypervisor.power(server.id, PowerAction.START, data.host)
     return Outcome(data=MoveData(power=vm.power))

@@ -71,6 +71,8 @@ def server_changes(
         pool_id, vm = seen[0]
         if vm.host and (vm.host not in hosts or not hosts[vm.host].live):
             continue
+        if not vm.host and server.host_id in hosts and hosts[server.host_id].fenced:
+            continue  # the record remembers that it ran, until it restarts elsewhere or with its host
         host_id = vm.host or home(pools[pool_id], server, server.host_id if pool_id == server.pool_id else "")
         change = ServerChange(STATES[vm.power], pool_id, host_id)
         if change != ServerChange(server.state, server.pool_id, server.host_id):

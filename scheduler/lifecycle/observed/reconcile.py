@@ -279,6 +279,9 @@ def _servers(picture: Picture) -> Iterable[Difference]:
         elif _is_on_dead_host(inventory, vm):
             text = f"server {server.name} is on host {vm.host}, which does not answer; evacuate it"
             yield Difference(Kind.POWER, server.id, pool_id, text, Remedy.LOOK)
+        elif any(host.uuid == server.host_id and host.fenced for host in inventory.hosts):
+            text = f"server {server.name} is on a fenced host; `ringstead server show` says what can be done"
+            yield Difference(Kind.POWER, server.id, pool_id, text, Remedy.LOOK)
         elif STATES[vm.power] is not server.state:
             text = f"server {server.name} is recorded as {server.state.value} and is {STATES[vm.power].value}"
             yield Difference(Kind.POWER, server.id, pool_id, text, Remedy.ADOPT_STATE)

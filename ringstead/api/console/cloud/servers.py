@@ -7,6 +7,7 @@ from typing import Final
 
 from ringstead.api.console.cloud import things
 from ringstead.api.console.cloud.backups import backups_of
+from ringstead.api.console.cloud.recovery import recovery_notice
 from ringstead.api.console.cloud.server_actions import ACTIONS, RESTARTS, offers
 from ringstead.api.console.cloud.things import key_of, link, state_badge
 from ringstead.api.console.frame.routes import Menu, Routes, cloud
@@ -48,6 +49,8 @@ _LIST_TABS: Final = (
 _TABS: Final = {"Overview": "/servers/show", "Console": "/servers/console", "Snapshots and backups": "/servers/copies"}
 _SILENCES: Final = {
     "dead": "Its host does not answer",
+    "silent": "Its host does not answer, but may still run it",
+    "fenced": "Its host is switched off",
     "unverified": "Its host's certificate cannot be verified",
     "pool down": "Its pool does not answer",
     "VM missing": "No pool has its VM",
@@ -62,7 +65,8 @@ _POLICIES: Final = {
 
 def _state(record: ServerRecord, silence: str) -> Badge:
     """A server that can't be seen must not look healthy."""
-    return Badge("host down" if silence == "dead" else silence, "bad") if silence else state_badge(record.state)
+    words = {"dead": "host down", "silent": "host silent", "fenced": "host fenced"}
+    return Badge(words.get(silence, silence), "bad") if silence else state_badge(record.state)
 
 
 def list_page(table: Block, buttons: Sequence[Button]) -> Page:
@@ -126,6 +130,8 @@ def _notices(server: ServerDetails) -> Iterator[Notice]:
         yield Notice("A task is running", "busy", [things.state_cell(record.state, server.task), server.task.error])
     if server.silence:
         yield Notice(_SILENCES[server.silence], "bad", [f"When it was last seen, it was {record.state.value}."])
+    if server.recovery:
+        yield recovery_notice("It cannot restart elsewhere", record.project, server.recovery)
     if record.fault:
         yield Notice("Something went wrong", "bad", [record.fault])
     if server.status and server.status.filter_problem:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from ringstead.api.console.cluster.fencing import FENCEABLE, failure_notices
 from ringstead.api.console.frame.routes import CLOUD_ADMIN, Menu, Routes
 from ringstead.api.console.frame.view import (
     Badge,
@@ -39,6 +40,12 @@ def host_memory(host: HostDetails) -> Meter:
     return Meter(host.memory_mib / (host.memory_limit_mib or 1), text)
 
 
+def _offers(host: HostDetails, path: str) -> bool:
+    if path == "/hosts/fence":
+        return host.state in FENCEABLE
+    return path != ("/hosts/enable" if host.state == "up" else "/hosts/disable")
+
+
 @routes.page("/hosts", "Hosts", CLOUD_ADMIN, menu=Menu("Cluster", "cpu-chip", 40))
 async def hosts(visit: Visit) -> Page:
     found = await visit.ask(ListHosts())
@@ -55,11 +62,12 @@ async def hosts(visit: Visit) -> Page:
         },
         empty="No hosts yet. They come with their pool.",
         key=lambda host: {"name": host.id},
-        actions=["/hosts/enable", "/hosts/disable", "/hosts/ratio", "/hosts/evacuate"],
-        offers=lambda host, path: path != ("/hosts/enable" if host.state == "up" else "/hosts/disable"),
+        actions=["/hosts/enable", "/hosts/disable", "/hosts/ratio", "/hosts/bmc", "/hosts/evacuate", "/hosts/fence"],
+        offers=_offers,
     )
     buttons = [Button("/pools/add", primary=True), Button("/hosts/level")]
     notices = [Notice(f"Host {host.name}: {host.problem}", "bad") for host in found if host.state == "unverified"]
+    notices += await failure_notices(visit, found)
     return Page("Hosts", [*notices, table], subtitle="The machines that run servers.", buttons=buttons)
 
 

@@ -1,0 +1,81 @@
+"""Host failure: a host's BMC, fencing, and the notices about hosts that are down."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from ringstead.api.console.cloud.recovery import recovery_notice
+from ringstead.api.console.frame.routes import CLOUD_ADMIN, Routes
+from ringstead.api.console.frame.view import Button, Done, Field, Form, Notice
+from ringstead.api.console.frame.visit import Visit
+from scheduler.service.fencing import FenceHost, SetHostBmc, ShowHostFencing
+from scheduler.service.hosts import HostDetails
+
+routes = Routes()
+FENCEABLE = ("silent", "dead")
+
+
+async def failure_notices(visit: Visit, hosts: Iterable[HostDetails]) -> list[Notice]:
+    """What the operator can do about those of these hosts that are down."""
+    notices = []
+    for host in hosts:
+        if host.state not in (*FENCEABLE, "fenced"):
+            continue
+        found = await visit.ask(ShowHostFencing(host.id))
+        if host.state == "silent":
+            details = [host.problem, found.obstacle and f"It is not fenced automatically: {found.obstacle}."]
+            text = f"Host {host.name} does not answer. Its servers may still run."
+            notices.append(Notice(text, "bad", [*filter(None, details)], [Button("/hosts/fence", {"name": host.id})]))
+        for server in found.stranded:
+            title = f"Server {server.name} of host {host.name} cannot restart elsewhere"
+            notices.append(recovery_notice(title, server.project, server.recovery))
+    return notices
+
+
+async def _bmc_form(visit: Visit) -> Form:
+    bmc = (await visit.ask(ShowHostFencing(visit.exact("name")))).bmc
+    after = f"{bmc.fence_after_s / 60:g}" if bmc else "0"
+    fields = [
+        Field("url", "Address", value=bmc.url if bmc else "", help="redfish://HOST or ipmi://HOST. Empty removes it."),
+        Field("user", "User", value=bmc.user if bmc else ""),
+        Field("password", "Password", "password", autocomplete="new-password", help="Needed when the login changes."),
+        Field(
+            "verify",
+            "Certificate check",
+            value=bmc.verify if bmc else "system",
+            help="For Redfish: system, pin:FINGERPRINT, ca:FILE or off.",
+        ),
+        Field("after", "Fence after this many minutes of silence", value=after, help="0: only when you ask."),
+    ]
+    return Form(fields, "Fencing cuts the host's power through its BMC. The login is tested now.", submit="Save")
+
+
+@routes.action("/hosts/bmc", "Set BMC", CLOUD_ADMIN, form=_bmc_form)
+async def set_bmc(visit: Visit) -> Done:
+    name, url, password = visit.exact("name"), visit.text("url", ""), visit.exact("password", "")
+    user, verify, after_s = visit.text("user", ""), visit.text("verify", "system"), visit.number("after") * 60
+    old = (await visit.ask(ShowHostFencing(name))).bmc
+    if old and not password and (url, user, verify) == (old.url, old.user, old.verify):
+        found = await visit.ask(SetHostBmc(name, fence_after_s=after_s))
+    else:
+        found = await visit.ask(SetHostBmc(name, url, user, password, verify, after_s))
+    return Done(f"{'Set' if found.bmc else 'Removed'} the BMC of {found.host}")
+
+
+async def _fence_form(visit: Visit) -> Form:
+    found = await visit.ask(ShowHostFencing(visit.exact("name")))
+    word = Field(
+        "is_off",
+        f"I have made sure that {found.host} is switched off",
+        "checkbox",
+        required=found.bmc is None,
+        help="If it still runs, two hosts write to the same disks and destroy their data.",
+    )
+    how = f"Its power is cut through {found.bmc.url}, unless you say that it is off." if found.bmc else "It has no BMC."
+    return Form([word], f"{how} Its servers then restart on other hosts if all their disks are shared.")
+
+
+@routes.action("/hosts/fence", "Fence", CLOUD_ADMIN, form=_fence_form, danger=True)
+async def fence(visit: Visit) -> Done:
+    drain = await visit.ask(FenceHost(visit.exact("name"), visit.flag("is_off")))
+    return Done(f"Restarting the servers of {drain.hosts[0]}", task_id=drain.task_id)

@@ -1,0 +1,40 @@
+"""What a driver offers if nothing in its pool keeps a silent host from running its guests.
+
+An XCP-ng master checks a host before it lets go of its disks. A libvirt host that does not answer may only have lost its
+agent or its network. For a driver with these verbs, the lifecycle calls `Hypervisor.declare_dead` only once the host's
+power is known to be off (`scheduler.lifecycle.fencing`). The driver then reports the host as `HostFacts.fenced`, until it
+answers again.
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from typing import Protocol, cast
+
+from scheduler.drivers.hypervisor import Hypervisor, VmFacts
+
+
+class Signs(Enum):
+    """What answers of a host that is not live. The values complete a sentence about the host."""
+
+    AGENT = "its agent answers"
+    MACHINE = "its machine answers, although its agent does not"
+    SEEN_BY_OTHERS = "other hosts reach its machine"
+    NONE = "nothing answers"
+
+
+class FencingVerbs(Protocol):
+    """For hosts that fail."""
+
+    async def signs_of_life(self, host: str) -> Signs:
+        """Probe a host now, from here and from other hosts."""
+        ...
+
+    async def take_over(self, server_id: str, host: str) -> VmFacts:
+        """Give a fenced host's server to `host`, halted. Raises Refused if a disk is not shared, NextHost, WrongState."""
+        ...
+
+
+def fencing_verbs(hypervisor: Hypervisor) -> FencingVerbs | None:
+    """None for a driver whose pool guards its disks itself."""
+    return cast("FencingVerbs | None", getattr(hypervisor, "fencing", None))

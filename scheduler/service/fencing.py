@@ -1,0 +1,227 @@
+"""Host failure: a host's BMC, fencing, and restarting the servers of a dead host."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from typing import ClassVar, Final
+
+from sqlalchemy import Connection
+
+from scheduler.bmc.login import BmcAddress, BmcError, BmcLogin
+from scheduler.drivers.fencing import fencing_verbs
+from scheduler.drivers.hypervisor import WrongState
+from scheduler.errors import RequestError
+from scheduler.lifecycle import operations
+from scheduler.lifecycle.actions.move import require_fenced
+from scheduler.lifecycle.fencing import fence, forget_bmc, stored_login, submit_restarts
+from scheduler.lifecycle.operations import TransactionContext
+from scheduler.lifecycle.recovery import Recovery, recovery_of
+from scheduler.lifecycle.task_data import MoveData
+from scheduler.records import store
+from scheduler.records.bmcs import BmcRecord
+from scheduler.records.types import HostRecord, ServerRecord, TaskRecord
+from scheduler.service.hosts import Drain
+from scheduler.service.servers import ServerWork, begin_work
+from scheduler.service.service import Context, InProject, Request
+from scheduler.service.tasks import await_claim
+
+FENCE_AFTER_S_MIN: Final = 30.0
+FENCE_AFTER_S_MAX: Final = 7 * 86400.0
+
+
+@dataclass(frozen=True, slots=True)
+class StrandedServer:
+    """A server with a disk on a dead host."""
+
+    id: str
+    name: str
+    project: str
+    recovery: Recovery
+
+
+@dataclass(frozen=True, slots=True)
+class HostFencing:
+    """How a host is fenced. `obstacle` says why the controller does not fence it by itself, although it is silent."""
+
+    host_id: str
+    host: str
+    bmc: BmcRecord | None
+    obstacle: str = ""
+    stranded: tuple[StrandedServer, ...] = ()
+
+
+@dataclass(frozen=True)
+class ShowHostFencing(Request[HostFencing]):
+    """A host's BMC, and what its failure has left. The BMC is not asked."""
+
+    action: ClassVar[str] = "host.show-fencing"
+    name: str
+
+    async def perform(self, context: Context) -> HostFencing:
+        controller = context.controller
+
+        def read(connection: Connection) -> HostFencing:
+            host = store.named(connection, HostRecord, self.name)
+            silence = controller.fencer.silences.get(host.id) if controller.fencer else None
+            stranded = [
+                StrandedServer(server.id, server.name, server.project, recovery)
+                for server in context.visible("server", store.all_of(connection, ServerRecord, host_id=host.id))
+                if (recovery := recovery_of(connection, controller.tools.pools, server))
+            ]
+            bmc = store.find(connection, BmcRecord, host.id)
+            return HostFencing(host.id, host.name, bmc, silence.obstacle if silence else "", tuple(stranded))
+
+        return await controller.read(read)
+
+
+@dataclass(frozen=True)
+class SetHostBmc(Request[HostFencing]):
+    """Record a host's BMC, after a login to it has worked. None leaves a setting as it is; an empty `url` removes the BMC.
+
+    Any change of the login needs the password again, so that the stored one is never sent to another address.
+    """
+
+    action: ClassVar[str] = "host.set-bmc"
+    name: str
+    url: str | None = None
+    user: str | None = None
+    password: str | None = field(default=None, repr=False)
+    verify: str | None = None
+    fence_after_s: float | None = None
+
+    async def perform(self, context: Context) -> HostFencing:
+        context.require_operator("set a host's BMC")
+        host = await _host(context, self.name)
+        if self.url == "":
+            await context.controller.read(lambda connection: forget_bmc(connection, context.secrets, host.id))
+            return HostFencing(host.id, host.name, None)
+        old = await context.controller.read(lambda connection: store.find(connection, BmcRecord, host.id))
+        after_s = self._fence_after_s(context, host, old)
+        login = None
+        if old is not None and (self.url, self.user, self.password, self.verify) == (None,) * 4:
+            new = replace(old, fence_after_s=after_s)
+        else:
+            login = await _tried(context, host, self._login(host, old))
+            new = BmcRecord(host.id, str(login.address), login.user, login.verify, after_s)
+
+        def save(connection: Connection) -> None:
+            store.get(connection, HostRecord, host.id, lock=True)
+            if login is None:
+                store.change(connection, BmcRecord, host.id, fence_after_s=after_s)
+                return
+            _check_unused(connection, host, login.address)
+            store.remove(connection, BmcRecord, host.id)
+            store.add(connection, new)
+            context.secrets.seal_bmc(connection, host.id, login.password)
+
+        await context.controller.read(save)
+        return HostFencing(host.id, host.name, new)
+
+    def _fence_after_s(self, context: Context, host: HostRecord, old: BmcRecord | None) -> float:
+        after_s = self.fence_after_s
+        if after_s is None:
+            return old.fence_after_s if old else 0.0
+        if after_s and not FENCE_AFTER_S_MIN <= after_s <= FENCE_AFTER_S_MAX:
+            raise RequestError(f"a host can be fenced after {FENCE_AFTER_S_MIN:g} seconds to a week of silence")
+        if after_s and fencing_verbs(context.controller.tools.pools.hypervisor(host.pool_id)) is None:
+            raise RequestError(f"only libvirt hosts are fenced automatically; use the HA of {host.name}'s pool")
+        return after_s
+
+    def _login(self, host: HostRecord, old: BmcRecord | None) -> BmcLogin:
+        url = self.url or (old.url if old else "")
+        if not url:
+            raise RequestError(f"host {host.name} has no BMC; give its URL, user and password")
+        address = BmcAddress.parse(url)
+        verify = self.verify or (old.verify if old and old.url.startswith(address.protocol) else "system")
+        return BmcLogin(address, self.user or (old.user if old else ""), self.password or "", verify)
+
+
+async def _tried(context: Context, host: HostRecord, login: BmcLogin) -> BmcLogin:
+    from scheduler.bmc.power import try_login  # commands import this module, and need no HTTP client
+
+    address, is_off = await try_login(login)
+    if is_off:
+        inventory = await context.controller.tools.pools.look(host.pool_id, fresh=True)
+        if any(each.uuid == host.id and each.live for each in inventory.hosts):
+            raise BmcError(f"{address} says that its machine is off, so it is not the BMC of the running {host.name}")
+    return replace(login, address=address)
+
+
+def _check_unused(connection: Connection, host: HostRecord, address: BmcAddress) -> None:
+    """Another host's BMC would cut the wrong power, and then confirm it."""
+    for other in store.all_of(connection, BmcRecord):
+        same = replace(BmcAddress.parse(other.url), cipher="") == replace(address, cipher="")
+        if same and other.id != host.id and (owner := store.find(connection, HostRecord, other.id)):
+            raise RequestError(f"{address} is the BMC of host {owner.name}")
+
+
+@dataclass(frozen=True)
+class FenceHost(Request[Drain]):
+    """Cut the power of a silent host and restart its servers elsewhere. `is_off`: the operator's word replaces the BMC's."""
+
+    action: ClassVar[str] = "host.fence"
+    name: str
+    is_off: bool = False
+
+    async def perform(self, context: Context) -> Drain:
+        context.require_operator("fence a host")
+        controller, host = context.controller, await _host(context, self.name)
+        by_word = f"if its power is off, say so: `ringstead host fence {host.name} --is-off`"
+        login = None if self.is_off else await controller.read(lambda c: stored_login(c, context.secrets, host))
+        if login is None and not self.is_off and not controller.tools.pools.host(host.id).fenced:
+            raise WrongState(f"host {host.name} has no BMC; {by_word}")
+        try:
+            await fence(controller.tools, host, login)
+        except BmcError as error:
+            raise BmcError(f"host {host.name} is not fenced: {error}; {by_word}") from error
+        task = await controller.request(lambda desk: submit_restarts(desk.connection, host, desk.now_s))
+        await controller.refresher.settle()
+        return Drain(task.id, (host.name,))
+
+
+@dataclass(frozen=True)
+class ForceHostDown(Request[HostRecord]):
+    """Take the operator's word that a silent host is off. Its servers stay until they are evacuated."""
+
+    action: ClassVar[str] = "host.force-down"
+    name: str
+
+    async def perform(self, context: Context) -> HostRecord:
+        context.require_operator("fence a host")
+        host = await _host(context, self.name)
+        if fencing_verbs(context.controller.tools.pools.hypervisor(host.pool_id)) is None:
+            raise RequestError(f"the pool of host {host.name} knows by itself whether it is down; evacuate its servers")
+        await fence(context.controller.tools, host, None)
+        await context.controller.refresher.settle()
+        return host
+
+
+@dataclass(frozen=True)
+class EvacuateServer(InProject[ServerWork]):
+    """Restart one server of a dead host on `host`, or wherever there is room."""
+
+    action: ClassVar[str] = "server.evacuate"
+    host: str = ""
+
+    async def perform(self, context: Context) -> ServerWork:
+        context.require_operator("evacuate a server")
+        pools = context.controller.tools.pools
+
+        def work(desk: TransactionContext) -> tuple[ServerRecord, TaskRecord]:
+            server = operations.idle_server(desk, self.name, self.project, rescued_too=True)
+            if not server.host_id or pools.host(server.host_id).live:
+                raise RequestError(f"the host of server {server.name} answers; migrate the server instead")
+            require_fenced(pools, server.host_id)
+            if recovery := recovery_of(desk.connection, pools, server):
+                raise WrongState(f"server {server.name} cannot restart elsewhere: {recovery.text}")
+            to_hosts = (store.named(desk.connection, HostRecord, self.host).id,) if self.host else ()
+            data = MoveData(to_hosts=to_hosts, copy_disks=False)
+            return server, desk.submit("evacuate", server.id, server.project, **data)
+
+        answer = await begin_work(context, work)
+        await await_claim(context.controller, answer.task_id, f"server {answer.server.record.name} stays where it is")
+        return answer
+
+
+async def _host(context: Context, name: str) -> HostRecord:
+    return await context.controller.read(lambda connection: store.named(connection, HostRecord, name))

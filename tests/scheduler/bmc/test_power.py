@@ -1,0 +1,146 @@
+"""The BMC clients: against OpenStack's emulators, and against a Redfish service with the faults that those lack."""
+
+from __future__ import annotations
+
+import json
+import ssl
+import threading
+from collections.abc import Iterator
+from dataclasses import replace
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trustme
+
+from scheduler.bmc import power
+from scheduler.bmc.login import BmcAddress, BmcError, BmcLogin
+from scheduler.errors import RequestError
+from tests.support import bmcs
+from tests.support.long_libvirt import long_libvirt
+
+SYSTEMS, ONE = "/redfish/v1/Systems", "/redfish/v1/Systems/1"
+
+
+def login(url: str, verify: str = "system") -> BmcLogin:
+    """The emulators' user."""
+    return BmcLogin(BmcAddress.parse(url), bmcs.USER, bmcs.PASSWORD, verify)
+
+
+@pytest.mark.parametrize("url", ["ipmi://bmc1", "ipmi://[fd00::1]:6230?cipher=17", f"redfish://10.0.0.1:8443{ONE}"])
+def test_an_address_is_written_as_it_was_read(url: str) -> None:
+    """Parsing loses nothing."""
+    assert str(BmcAddress.parse(url)) == url
+
+
+@pytest.mark.parametrize(
+    "url",
+    ["", "bmc1", "https://bmc1", "ipmi://-x", "ipmi://a:0", "ipmi://a:x", "ipmi://a/b", "ipmi://a?cipher=0",
+     "ipmi://[", "redfish://a/b", "redfish://root:hunter2@a"],
+)  # fmt: skip
+def test_a_wrong_address_is_refused(url: str) -> None:
+    """The error does not repeat a password."""
+    with pytest.raises(RequestError) as refused:
+        BmcAddress.parse(url)
+    assert "hunter2" not in str(refused.value)
+
+
+class Service(HTTPServer):
+    """Answers GET from `pages`, where a string redirects, and notes all requests."""
+
+    pages: dict[str, Any]
+    seen: list[str]
+    login: BmcLogin
+
+
+class Handler(BaseHTTPRequestHandler):
+    """Of `Service`."""
+
+    server: Service
+
+    def do_GET(self) -> None:
+        """A page, or 404."""
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        self.server.seen.append(f"{self.command} {self.path}")
+        page = self.server.pages.get(self.path)
+        self.send_response(404 if page is None else 308 if isinstance(page, str) else 200)
+        self.send_header("Location", str(page))
+        self.end_headers()
+        self.wfile.write(json.dumps(page).encode())
+
+    do_POST = do_GET  # noqa: N815 (the name that the base class looks for)
+
+    def log_message(self, *_: object) -> None:
+        """Quietly."""
+
+
+@pytest.fixture
+def service(tmp_path: Path) -> Iterator[Service]:
+    """One system that accepts a reset, and never gets further than powering off."""
+    authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("127.0.0.1").configure_cert(context)
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    with Service(("127.0.0.1", 0), Handler) as server:
+        server.socket = context.wrap_socket(server.socket, server_side=True)
+        system = {"PowerState": "PoweringOff", "Actions": {"#ComputerSystem.Reset": {"target": f"{ONE}/reset"}}}
+        listed = {"Members": [{"@odata.id": ONE}]}
+        server.pages, server.seen = {SYSTEMS: f"{SYSTEMS}/", f"{SYSTEMS}/": listed, ONE: system, f"{ONE}/reset": {}}, []
+        server.login = login(f"redfish://127.0.0.1:{server.server_port}", f"ca:{tmp_path / 'ca.pem'}")
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
+        yield server
+        server.shutdown()
+
+
+async def test_only_off_is_off(service: Service, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An accepted order confirms nothing; a machine that is off gets no order."""
+    with monkeypatch.context() as patch:
+        patch.setattr(power, "POWER_OFF_S", 2.0)
+        with pytest.raises(BmcError, match="has not confirmed"):
+            await power.power_off(service.login)
+    service.pages[ONE]["PowerState"], service.seen = "Off", []
+    await power.power_off(service.login)
+    assert all(each.startswith("GET") for each in service.seen)
+
+
+async def test_the_password_waits_for_the_certificate(service: Service) -> None:
+    """Nothing is sent to an unknown certificate. The error has its fingerprint, which then works."""
+    for verify in ("system", f"pin:{'0' * 64}"):
+        with pytest.raises(BmcError, match="is not trusted") as refused:
+            await power.try_login(replace(service.login, verify=verify))
+    assert service.seen == []
+    for verify in (f"pin:sha256 Fingerprint={str(refused.value).split()[-1].upper()}", "off"):
+        address, is_off = await power.try_login(replace(service.login, verify=verify))
+        assert (address.system, is_off) == (ONE, False)
+
+
+@pytest.mark.parametrize(
+    ("path", "page", "why"),
+    [
+        (SYSTEMS, {"Members": [{"@odata.id": ONE}, {"@odata.id": f"{SYSTEMS}/2"}]}, "manages 2 systems; add one"),
+        (SYSTEMS, {"Members": [7]}, "no usable '@odata.id'"),
+        (SYSTEMS, [], "does not answer with JSON"),
+        (ONE, {"PowerState": None}, "does not say whether the power is on"),
+        (ONE, {"PowerState": "On"}, "no usable 'target'"),
+        (f"{ONE}/reset", None, "status 404"),
+    ],
+)
+async def test_a_strange_answer_confirms_nothing(service: Service, path: str, page: object, why: str) -> None:
+    """It is an error of one line."""
+    service.pages[path] = page
+    with pytest.raises(BmcError, match=why):
+        await power.power_off(service.login)
+
+
+@long_libvirt
+@pytest.mark.cluster
+@pytest.mark.parametrize("start", [bmcs.redfish, bmcs.ipmi])
+async def test_an_emulated_machine_is_powered_off(tmp_path: Path, start: Any) -> None:
+    """With sushy-tools and with virtualbmc; a wrong password changes nothing."""
+    with start(tmp_path) as emulator:
+        right = login(emulator.url, f"pin:{emulator.fingerprint}" if emulator.fingerprint else "system")
+        with pytest.raises(BmcError, match="password"):
+            await power.power_off(replace(right, password="wrong"))
+        assert not (await power.try_login(right))[1]
+        await power.power_off(right)
+        assert (await power.try_login(right))[1]

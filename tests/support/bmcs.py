@@ -1,0 +1,105 @@
+"""The BMC emulators of OpenStack, on loopback: sushy-tools for Redfish and virtualbmc for IPMI.
+
+`make long` installs them into build/bmc.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import socket
+import ssl
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import trustme
+
+from tests.support.waiting import until
+
+BIN = Path(__file__).resolve().parents[2] / "build" / "bmc" / "bin"
+USER, PASSWORD = "admin", "s3cret pass"
+SYSTEM = "27946b59-9e44-4fa7-8e91-f3527a1ef094"
+
+
+@dataclass(frozen=True)
+class Emulator:
+    """A running one. The last two are for Redfish."""
+
+    url: str
+    fingerprint: str = ""
+    ca_file: Path | None = None
+
+
+def _free_port(kind: socket.SocketKind) -> int:
+    with socket.socket(type=kind) as probe:
+        probe.bind(("127.0.0.1", 0))
+        return probe.getsockname()[1]
+
+
+@contextmanager
+def _running(folder: Path, *command: str | Path) -> Iterator[subprocess.Popen[bytes]]:
+    with (folder / "emulator.log").open("wb") as log:
+        process = subprocess.Popen(command, stdout=log, stderr=log, cwd=folder)
+    try:
+        yield process
+    finally:
+        process.kill()
+        process.wait()
+
+
+@contextmanager
+def redfish(folder: Path, notify_url: str = "") -> Iterator[Emulator]:
+    """sushy-tools with one machine that is on. Before it reports a change of power, it sends a PUT to `notify_url`."""
+    folder.mkdir(exist_ok=True)
+    authority, port = trustme.CA(), _free_port(socket.SOCK_STREAM)
+    certificate = authority.issue_cert("127.0.0.1")
+    certificate.private_key_and_cert_chain_pem.write_to_path(folder / "bmc.pem")
+    authority.cert_pem.write_to_path(folder / "ca.pem")
+    hashing = f"import bcrypt; print(bcrypt.hashpw({PASSWORD.encode()!r}, bcrypt.gensalt(4)).decode())"
+    (folder / "users").write_text(f"{USER}:{subprocess.check_output([BIN / 'python', '-c', hashing], text=True)}")
+    machine = {"uuid": SYSTEM, "name": "host", "power_state": "On", "external_notifier": bool(notify_url), "nics": []}
+    settings = {
+        "SUSHY_EMULATOR_LISTEN_IP": "127.0.0.1",
+        "SUSHY_EMULATOR_LISTEN_PORT": port,
+        "SUSHY_EMULATOR_SSL_CERT": str(folder / "bmc.pem"),
+        "SUSHY_EMULATOR_SSL_KEY": str(folder / "bmc.pem"),
+        "SUSHY_EMULATOR_AUTH_FILE": str(folder / "users"),
+        "SUSHY_EMULATOR_STATE_DIR": str(folder / "state"),
+        "SUSHY_EMULATOR_FAKE_SYSTEMS": [machine],
+        "EXTERNAL_NOTIFICATION_URL": notify_url,
+    }
+    (folder / "sushy.conf").write_text("".join(f"{name} = {value!r}\n" for name, value in settings.items()))
+
+    def listens() -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", port)) == 0
+
+    with _running(folder, BIN / "sushy-emulator", "--fake", "--config", folder / "sushy.conf"):
+        until(listens, "sushy-emulator does not listen", timeout_s=300)
+        shown = ssl.PEM_cert_to_DER_cert(certificate.cert_chain_pems[0].bytes().decode())
+        yield Emulator(f"redfish://127.0.0.1:{port}", hashlib.sha256(shown).hexdigest(), folder / "ca.pem")
+
+
+_VIRTUAL_BMC = """
+import sys, libvirt
+from virtualbmc.vbmc import VirtualBMC
+user, password, port, uri = sys.argv[1:]
+keep = libvirt.open(uri)  # the test driver forgets its domains with the last connection
+bmc = VirtualBMC(user, password, int(port), "127.0.0.1", "test", uri)
+print("listening", flush=True)
+bmc.listen()
+"""
+
+
+@contextmanager
+def ipmi(folder: Path) -> Iterator[Emulator]:
+    """virtualbmc for the running domain of libvirt's test driver."""
+    folder.mkdir(exist_ok=True)
+    port = _free_port(socket.SOCK_DGRAM)
+    with _running(folder, BIN / "python", "-c", _VIRTUAL_BMC, USER, PASSWORD, str(port), "test:///default"):
+        until(
+            lambda: b"listening" in (folder / "emulator.log").read_bytes(), "virtualbmc does not listen", timeout_s=300
+        )
+        yield Emulator(f"ipmi://127.0.0.1:{port}?cipher=3")
