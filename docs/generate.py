@@ -110,6 +110,7 @@ SERVICE_TEXT: Final = {
     "api": "Serves the web console and the OpenStack APIs. A controller runs it; alone, it offers users and buckets.",
     "controller": "Looks after [servers and volumes](servers.md). The settings `placement_…` say "
     "[how a host is chosen](servers.md#how-a-host-is-chosen).",
+    "compute": "Runs servers on one machine, through its libvirt.",
 }
 
 

@@ -107,6 +107,8 @@ class NodeSettings:
             lines += ["", *comment, f"{field.name} = {literal(getattr(self.config, field.name))}"]
         lines += ["", "# A table for each service. `ringstead config show SERVICE` explains its settings."]
         for service in sorted(CONFIG_CLASSES):
+            if service == "compute" and not self.tables.get(service):
+                continue  # earlier versions refuse this table, and a node may go back to one
             lines += ["", f"[{service}]"]
             for name, value in self.tables.get(service, {}).items():
                 lines.append(f"{name} = {literal(tuple(value) if isinstance(value, list) else value)}")

@@ -20,6 +20,7 @@ from ringstead.processes.file_limit import raise_file_limit
 from ringstead.processes.life import Stop, one_failure, run_until_stopped, settle, take_ready_pipe, tie_to_supervisor
 from ringstead.settings.config import (
     ApiConfig,
+    ComputeConfig,
     ControllerConfig,
     DaemonsConfig,
     ProxyConfig,
@@ -131,8 +132,15 @@ async def _run_api(config: ApiConfig, stop: Stop, ready: Ready) -> None:
     await run_api(config, stop, ready)
 
 
+async def _run_compute(config: ComputeConfig, stop: Stop, ready: Ready) -> None:
+    from ringstead.services.compute import run_compute
+
+    await run_compute(config, stop, ready)
+
+
 _SERVICES: dict[str, Callable[[Any, Stop, Ready], Awaitable[None]]] = {
     "api": _run_api,
+    "compute": _run_compute,
     "controller": _run_controller,
     "daemons": _run_daemons,
     "proxy": _run_proxy,

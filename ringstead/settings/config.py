@@ -536,9 +536,59 @@ class ApiConfig(ServiceConfig):
     ldap_group_base: str = setting("", 'Where groups are. "": groups are not read.')
 
 
+def check_agent_address(address: str) -> None:
+    """Raises ValueError for what is no IP:PORT."""
+    found = re.fullmatch(r"[\w.:\[\]-]+:([0-9]{1,5})", address)
+    if address and not (found and 1 <= int(found[1]) <= 65535):
+        raise ValueError(f"{address!r} is no address; write it like 192.0.2.11:6300")
+
+
+def check_bridges(names: tuple[str, ...]) -> None:
+    """Raises ValueError for a name that Linux would refuse."""
+    for name in names:
+        if not re.fullmatch(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}", name):
+            raise ValueError(f"{name!r} is no name of a bridge; write it like br0")
+
+
+@dataclass(frozen=True, kw_only=True)
+class ComputeConfig(ServiceConfig):
+    """The agent that runs servers on this machine, through its libvirt."""
+
+    service: ClassVar[str] = "compute"
+
+    host_name: str = setting("", "This host's name in the pool. Empty: the machine's host name.")
+    listen: str = setting(
+        "",
+        "IP:PORT for the controller and the other hosts. Empty: the Unix socket NAME.sock in `socket_dir`.",
+        check=check_agent_address,
+    )
+    data_dir: Path = setting(
+        Path("compute"), "Where the records of servers and the local disks are. QEMU's user must be able to reach it."
+    )
+    region: int = setting(1, "The host's region.", minimum=0)
+    zone: int = setting(1, "The host's zone.", minimum=0)
+    libvirt_uri: str = setting("", "Empty: xen:///system on a Xen host, otherwise qemu:///system.")
+    hypervisor: str = setting(
+        "auto", "What runs guests. auto: the best that works.", choices=("auto", "kvm", "xen", "emulation")
+    )
+    cpu_model: str = setting(
+        "", "The CPU that guests see, by libvirt's name. Empty: the host's own, or a fixed one under emulation."
+    )
+    bridges: tuple[str, ...] = setting((), "The bridges that servers may be on.", check=check_bridges)
+    memory_mib: int = setting(0, "The memory that this host counts as its own. 0: all. MiB.", minimum=0)
+    reserved_memory_mib: int = setting(
+        1024, "Memory that is kept from guests, for the system and the object store. MiB.", minimum=0
+    )
+
+    @property
+    def address(self) -> str:
+        """Where the agent listens: `IP:PORT` or `unix:PATH`."""
+        return self.listen or f"unix:{self.socket_dir / self.title}.sock"
+
+
 CONFIG_CLASSES: dict[str, type[ServiceConfig]] = {
     config_class.service: config_class
-    for config_class in (ApiConfig, ControllerConfig, DaemonsConfig, ProxyConfig, StorageConfig)
+    for config_class in (ApiConfig, ComputeConfig, ControllerConfig, DaemonsConfig, ProxyConfig, StorageConfig)
 }
 
 

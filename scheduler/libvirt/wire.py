@@ -22,6 +22,7 @@ from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterat
 from contextlib import aclosing, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from enum import IntEnum
+from pathlib import Path
 from typing import Any, ClassVar, Final, Generic, TypeVar, cast, get_args
 
 import msgpack
@@ -162,6 +163,16 @@ def split_address(address: str) -> tuple[str, int]:
 
 
 @contextmanager
+def short_path(path: Path) -> Iterator[str]:
+    """A spelling of a Unix socket's path that fits its address of 108 bytes. Raises OSError."""
+    folder = os.open(path.parent, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        yield str(path) if len(os.fsencode(path)) < 108 else f"/proc/self/fd/{folder}/{path.name}"
+    finally:
+        os.close(folder)
+
+
+@contextmanager
 def first_error() -> Iterator[None]:
     """Around a nursery: raise the error of its first failed task as it is."""
     try:
@@ -226,7 +237,8 @@ class Agent:
         with self._silence(), trio.fail_after(CONNECT_S):
             stream: trio.abc.Stream
             if self.address.startswith(UNIX):
-                stream = await trio.open_unix_socket(self.address.removeprefix(UNIX))
+                with short_path(Path(self.address.removeprefix(UNIX))) as path:
+                    stream = await trio.open_unix_socket(path)
             else:
                 host, port = split_address(self.address)
                 stream = await trio.open_tcp_stream(host, port)

@@ -19,7 +19,7 @@ from scheduler.libvirt.agent import report
 from scheduler.libvirt.agent.channel import Handlers, answer
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.settings import AgentSettings
-from scheduler.libvirt.wire import UNIX, Access, split_address
+from scheduler.libvirt.wire import UNIX, Access, short_path, split_address
 
 HANDLERS: Final[Handlers] = {
     **report.HANDLERS,
@@ -67,7 +67,8 @@ async def listen_at(path: Path) -> trio.SocketListener:
     await trio.Path(path).unlink(missing_ok=True)
     listening = trio.socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        await listening.bind(str(path))
+        with short_path(path) as address:
+            await listening.bind(address)
         listening.listen()
     except BaseException:
         listening.close()

@@ -1,0 +1,1 @@
+"""Real libvirt hosts on one machine, for `ringstead up --hypervisor libvirt` and for tests."""

@@ -1,0 +1,118 @@
+"""One host of a one-machine cluster: libvirt's system daemons in namespaces of their own.
+
+libvirtd listens only on a Unix socket in the host's folder. QEMU runs unprivileged, as on a real host, but without
+AppArmor, SELinux or cgroups, which belong to the machine.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import socket
+import subprocess
+import sys
+import uuid
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from ringstead.errors import ServiceFailed
+from ringstead.one_machine.hosts.mounts import OWN_FOLDERS, QEMU_USER
+from ringstead.one_machine.hosts.namespaces import Namespaces, last_words
+from ringstead.one_machine.hosts.switch import Switch
+from ringstead.processes.sockets import SOCKET_PATH_BYTES_MAX
+
+POLL_S: Final = 0.05
+_MADE_AT_BOOT: Final = ("overlay", "run/lock", "lib/libvirt/images", "log/libvirt", "cache/libvirt/qemu/capabilities")
+
+
+def qemu_settings(*, as_root: bool) -> str:
+    """qemu.conf. QEMU's group is that of /dev/kvm, where the machine has a group for it."""
+    user = group = "root" if as_root else QEMU_USER
+    with suppress(OSError):
+        if not as_root and (kvm_group := Path("/dev/kvm").stat().st_gid):
+            group = f"+{kvm_group}"
+    return (
+        f'user = "{user}"\ngroup = "{group}"\n'
+        'security_driver = "none"\ncgroup_controllers = []\nnamespaces = []\nmax_core = 0\n'
+    )
+
+
+def await_socket(path: Path, daemon: subprocess.Popen[bytes], log: Path) -> None:
+    """Until the daemon listens. Raises ServiceFailed if it ends first."""
+    assert len(bytes(path)) <= SOCKET_PATH_BYTES_MAX
+    while True:
+        with socket.socket(socket.AF_UNIX) as probe:
+            if probe.connect_ex(str(path)) == 0:
+                return
+        with suppress(subprocess.TimeoutExpired):
+            daemon.wait(POLL_S)
+            raise ServiceFailed(f"libvirt does not start: {last_words(log)} (see {log})")
+
+
+class LocalHost:
+    """Methods block, and raise ServiceFailed."""
+
+    def __init__(
+        self, name: str, number: int, folder: Path, binds: Mapping[str, Path], *, qemu_as_root: bool = False
+    ) -> None:
+        """Does no I/O. `folder` takes libvirt's own files. `binds` has further folders, by their paths inside."""
+        self.name = name
+        self.number = number
+        self.folder = folder
+        self.log = folder / "libvirtd.log"
+        self.capabilities_cache = folder / "cache/libvirt/qemu/capabilities"
+        self.daemons: dict[str, subprocess.Popen[bytes]] = {}
+        self._binds = binds
+        self._qemu_as_root = qemu_as_root
+        self._namespaces: Namespaces | None = None
+
+    @property
+    def is_on(self) -> bool:
+        """Whether its namespaces exist."""
+        return self._namespaces is not None and self._namespaces.is_alive
+
+    @property
+    def namespaces(self) -> Namespaces:
+        """While it is on."""
+        assert self._namespaces is not None, f"{self.name} is off"
+        return self._namespaces
+
+    def power_on(self, switch: Switch) -> None:
+        """Make the namespaces, and start the daemons. `await_daemons` waits for them."""
+        assert not self.is_on
+        self._write_folder()
+        binds = json.dumps({inside: str(path) for inside, path in self._binds.items()})
+        mounts = (sys.executable, "-m", "ringstead.one_machine.hosts.mounts", self.name, str(self.folder), binds)
+        self._namespaces = Namespaces(self.log, mounts)
+        switch.plug(self._namespaces, self.number)
+        for daemon in ("virtlogd", "libvirtd"):
+            self.start_daemon(daemon)
+
+    def _write_folder(self) -> None:
+        shutil.rmtree(self.folder / "run", ignore_errors=True)
+        for name in (*OWN_FOLDERS.values(), *_MADE_AT_BOOT):
+            (self.folder / name).mkdir(parents=True, exist_ok=True)
+        # libvirt refuses a migration between hosts with the same uuid, and all of these have the machine's.
+        host_uuid = uuid.uuid5(uuid.NAMESPACE_DNS, self.name)
+        (self.folder / "etc/libvirtd.conf").write_text(
+            f'host_uuid = "{host_uuid}"\nunix_sock_rw_perms = "0700"\nunix_sock_ro_perms = "0700"\n'
+            'auth_unix_ro = "none"\nauth_unix_rw = "none"\nlog_outputs = "3:stderr"\n'
+        )
+        (self.folder / "etc/qemu.conf").write_text(qemu_settings(as_root=self._qemu_as_root))
+
+    def start_daemon(self, daemon: str) -> None:
+        """Start libvirtd or virtlogd, which must not be running."""
+        self.daemons[daemon] = self.namespaces.start([daemon], self.log)
+
+    def await_daemons(self) -> None:
+        """Until both listen."""
+        for daemon, name in (("virtlogd", "virtlogd-sock"), ("libvirtd", "libvirt-sock")):
+            await_socket(Path(f"/proc/{self.namespaces.pid}/root/run/libvirt/{name}"), self.daemons[daemon], self.log)
+
+    def power_cut(self) -> None:
+        """Kill everything on the host at once, guests too. Idempotent."""
+        if self._namespaces is not None:
+            self._namespaces.close()
+            self._namespaces = None

@@ -1,0 +1,65 @@
+"""The service `compute`: the agent that runs this machine's servers through libvirt.
+
+It runs on every host beside the guests, so it imports nothing of the object store or the controller.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable
+
+import trio
+
+from ringstead.errors import RingsteadError
+from ringstead.processes.control import control_path, serve_control
+from ringstead.processes.life import Stop
+from ringstead.settings.cluster_key import load_wire_key
+from ringstead.settings.config import ComputeConfig
+from ringstead.settings.wire_tls import client_context, server_context
+from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.libvirt.agent.settings import AgentSettings
+from scheduler.libvirt.wire import Access
+
+
+def agent_settings(config: ComputeConfig) -> AgentSettings:
+    """The agent's own settings, from the service's."""
+    return AgentSettings(
+        name=config.host_name or socket.gethostname(),
+        folder=config.data_dir,
+        listen=config.address,
+        zone=(config.region, config.zone),
+        address=config.node,
+        libvirt_uri=config.libvirt_uri,
+        hypervisor="" if config.hypervisor == "auto" else config.hypervisor,
+        cpu_model=config.cpu_model,
+        bridges=config.bridges,
+        memory_mib=config.memory_mib,
+        reserved_memory_mib=config.reserved_memory_mib,
+    )
+
+
+async def run_compute(config: ComputeConfig, stop: Stop, ready: Callable[[], None]) -> None:
+    """Answer the controller until told to stop. Guests keep running. Raises RingsteadError if it cannot begin."""
+    try:
+        import libvirt  # noqa: F401
+    except ImportError as error:
+        raise RingsteadError(
+            f"the Python package libvirt-python cannot be loaded ({error}); install gcc, pkg-config, libvirt-dev and "
+            "python3-dev, then run `pip install libvirt-python`"
+        ) from error
+    from scheduler.libvirt.agent.service import serve
+
+    key_file = config.cluster_key_file
+    access = Access(load_wire_key(key_file), client_context(key_file), server_context(key_file))
+    async with trio.open_nursery() as nursery:
+        try:
+            config.socket_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
+            await nursery.start(serve, agent_settings(config), access)
+        except HypervisorError as error:
+            raise RingsteadError(str(error)) from error
+        except OSError as error:
+            raise RingsteadError(f"{error.filename or config.address}: {error.strerror or error}") from error
+        await nursery.start(serve_control, control_path(config.socket_dir, config.title), {})
+        ready()
+        await stop.wait()
+        nursery.cancel_scope.cancel()

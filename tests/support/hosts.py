@@ -1,0 +1,264 @@
+"""Real libvirt hosts for tests: libvirtd, QEMU and an agent in namespaces, joined by a switch. Needs root.
+
+    pytestmark = [pytest.mark.cluster, needs_hosts]
+
+    @pytest.fixture(scope="module")
+    def hosts() -> Iterator[TestHosts]:
+        with TestHosts(2) as made:
+            yield made
+
+    async def test_something(hosts: TestHosts) -> None:
+        async with hosts.running_pool() as pool:
+            ...
+
+Paths are the same inside and outside, except for /etc, /run and /var/{lib,log,cache}. QEMU runs unprivileged, so it cannot
+reach pytest's `tmp_path`: put its files below `hosts.folder`. Methods block, and any thread may call them.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import os
+import select
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import AsyncIterator, Sequence
+from contextlib import ExitStack, asynccontextmanager
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from ringstead.one_machine.hosts import switch
+from ringstead.one_machine.hosts.host import LocalHost
+from ringstead.one_machine.hosts.namespaces import child_of, kill_inside
+from ringstead.one_machine.hosts.requirements import missing_packages
+from ringstead.processes.life import READY_LINE, READY_VARIABLE
+from ringstead.settings.cluster_key import load_wire_key, make_cluster_key
+from ringstead.settings.config import ComputeConfig
+from ringstead.settings.config_file import render
+from scheduler.drivers.notes import MemoryNotes, Notes
+from scheduler.libvirt.driver import LibvirtPool
+from scheduler.libvirt.hosts import Member
+from scheduler.libvirt.wire import Access, Agent, first_error
+from tests.support.waiting import TIMEOUT_S
+
+CLUSTER = "0123456789abcdef"
+BRIDGE = switch.BRIDGE
+SWITCH_ADDRESS = switch.ADDRESS
+"""Hosts and guests reach servers there that `TestHosts.start_in_switch` has started."""
+_CAPABILITIES = Path(__file__).parents[2] / "build" / "libvirt-capabilities"
+"""libvirt's findings about QEMU, kept between runs. libvirt checks whether they still hold."""
+
+
+@cache
+def missing() -> str:
+    """Why there can be no hosts here; "" if there can."""
+    if os.geteuid() != 0:
+        return "libvirt hosts need root"
+    if commands := missing_packages(as_root=True):
+        return f"libvirt hosts need: {commands}"
+    made = subprocess.run(["unshare", "--net", "--mount", "--pid", "--fork", "true"], capture_output=True, check=False)
+    return "libvirt hosts need the right to make namespaces" if made.returncode else ""
+
+
+needs_hosts = pytest.mark.skipif(bool(missing()), reason=missing())
+
+
+def _run(command: Sequence[str], check: bool, options: dict[str, Any]) -> subprocess.CompletedProcess[str]:
+    defaults = {"capture_output": True, "text": True, "timeout": TIMEOUT_S}
+    stdin = {} if "input" in options else {"stdin": subprocess.DEVNULL}
+    done = subprocess.run(command, check=False, **{**defaults, **stdin, **options})
+    assert not check or done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
+    return done
+
+
+class TestHost:
+    """One host. `folder` is its agent's; `config` may be replaced before `start_agent`."""
+
+    __test__ = False
+
+    def __init__(self, hosts: TestHosts, number: int, qemu_as_root: bool, settings: dict[str, Any]) -> None:
+        self.name = f"host-{number}"
+        self.address = switch.host_address(number)
+        self.folder = hosts.folder / f"h{number}"
+        self.agent_log = hosts.folder / f"{self.name}.log"
+        system = hosts.folder / f"system-{number}"
+        self.libvirt_socket = system / "run/libvirt/libvirt-sock"
+        self.libvirt_uri = f"qemu+unix:///system?socket={self.libvirt_socket}"
+        """For programs outside the host."""
+        self.local = LocalHost(self.name, number, system, {}, qemu_as_root=qemu_as_root)
+        config = ComputeConfig(
+            name=self.name,
+            host_name=self.name,
+            node=self.address,
+            cluster_key_file=hosts.key_file,
+            socket_dir=hosts.folder / "run",
+            data_dir=self.folder,
+            zone=number,
+            hypervisor="emulation",
+            bridges=(BRIDGE,),
+            memory_mib=4096,
+            reserved_memory_mib=256,
+        )
+        self.config = dataclasses.replace(config, **settings)
+        self.agent = Agent(self.name, self.config.address, hosts.access)
+        """For calls without a pool."""
+        self._hosts = hosts
+        self._process: subprocess.Popen[bytes] | None = None
+
+    @property
+    def agent_pid(self) -> int:
+        """As this machine counts."""
+        assert self._process is not None
+        return child_of(self._process.pid)
+
+    def command(self, *arguments: str | Path) -> list[str]:
+        """The command line that runs a program on this host."""
+        return self.local.namespaces.command(*arguments)
+
+    def run(self, *arguments: str | Path, check: bool = True, **options: Any) -> subprocess.CompletedProcess[str]:
+        """Run a program on this host."""
+        return _run(self.command(*arguments), check, options)
+
+    def virsh(self, *arguments: str | Path) -> str:
+        """What virsh prints on this host."""
+        return self.run("virsh", "--quiet", "--connect", "qemu:///system", *arguments).stdout.strip()
+
+    def start_agent(self, program: Sequence[str] = ("-m", "ringstead"), **environment: str) -> None:
+        """Returns once it listens. `program` is given to Python, before `serve compute`."""
+        assert self._process is None or self._process.poll() is not None
+        path = self._hosts.folder / f"{self.name}.toml"
+        path.write_text(render(self.config))
+        ready_read, ready_write = os.pipe()
+        with os.fdopen(ready_read, "rb") as pipe:
+            with os.fdopen(ready_write, "wb"):
+                self._process = self.local.namespaces.start(
+                    [sys.executable, *program, "serve", "compute", "--config", path],
+                    self.agent_log,
+                    {**os.environ, **environment, READY_VARIABLE: str(ready_write)},
+                    (ready_write,),
+                )
+            assert select.select([pipe], [], [], TIMEOUT_S)[0], self.agent_log.read_text()
+            assert pipe.readline() == READY_LINE, self.agent_log.read_text()
+
+    def kill_agent(self) -> None:
+        """kill -9."""
+        if self._process is not None:
+            kill_inside(self._process)
+
+    def kill_libvirt(self) -> None:
+        """kill -9 of libvirtd. Guests keep running."""
+        kill_inside(self.local.daemons["libvirtd"])
+
+    def start_libvirt(self) -> None:
+        """Returns once it listens. The agent connects again within a second."""
+        self.local.start_daemon("libvirtd")
+        self.local.await_daemons()
+
+    def power_cut(self) -> None:
+        """Kill the agent, libvirt and all guests at once. What they wrote stays, even if it was not synced."""
+        self.local.power_cut()
+
+    def power_on(self, *, agent: bool = True) -> None:
+        """Boot the host."""
+        if _CAPABILITIES.exists() and not self.local.capabilities_cache.exists():
+            shutil.copytree(_CAPABILITIES, self.local.capabilities_cache, ignore=shutil.ignore_patterns(".*"))
+        self.local.power_on(self._hosts.switch)
+        self.local.await_daemons()
+        if agent:
+            self.start_agent()
+
+    def keep_capabilities(self) -> None:
+        """Spare the next host libvirt's probing of QEMU."""
+        _CAPABILITIES.mkdir(parents=True, exist_ok=True)
+        for path in self.local.capabilities_cache.glob("*.xml"):
+            Path(shutil.copy(path, _CAPABILITIES / f".{os.getpid()}")).replace(_CAPABILITIES / path.name)
+
+
+class TestHosts:
+    """A context manager: hosts `host-1`, `host-2`, … in zones 1, 2, …. Nothing is left afterwards."""
+
+    __test__ = False
+    switch: switch.Switch
+
+    def __init__(
+        self, count: int, *, key_file: Path | None = None, qemu_as_root: bool = False, **settings: Any
+    ) -> None:
+        """`settings` are fields of ComputeConfig, for all hosts. `key_file` is the key of a cluster that is to use them."""
+        # Not pytest's folder: QEMU's user must reach this one, and the sockets in it need short paths.
+        self.folder = Path(tempfile.mkdtemp(prefix="rs-", dir="/tmp"))
+        self.folder.chmod(0o755)
+        self.shared = self.folder / "shared"
+        """An empty folder for shared storage."""
+        self.shared.mkdir()
+        self.key_file = key_file or self.folder / "cluster.key"
+        if key_file is None:
+            make_cluster_key(self.key_file)
+        self.access = Access(load_wire_key(self.key_file))
+        self.hosts = [TestHost(self, number, qemu_as_root, settings) for number in range(1, count + 1)]
+        self.members = [Member(host.name, host.config.address) for host in self.hosts]
+        """What pools take for the cluster's hosts. Tests may change it."""
+        self.notes = MemoryNotes()
+        self._stack = ExitStack()
+
+    def __enter__(self) -> TestHosts:
+        with ExitStack() as stack:
+            stack.callback(shutil.rmtree, self.folder)
+            self.switch = switch.Switch(self.folder / "switch")
+            stack.callback(self.switch.close)
+            for host in self.hosts:
+                stack.callback(host.keep_capabilities)
+                stack.callback(host.power_cut)
+                host.power_on()
+            self._stack = stack.pop_all()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for host in self.hosts:  # pytest shows this if a test has failed
+            print(f"--- {host.agent_log.name}\n{host.agent_log.read_text()[-4000:]}")
+        self._stack.close()
+
+    def __getitem__(self, index: int) -> TestHost:
+        return self.hosts[index]
+
+    def named(self, name: str) -> TestHost:
+        """By `HostFacts.name`."""
+        return next(host for host in self.hosts if host.name == name)
+
+    def pool(self, notes: Notes | None = None, *, cluster: str = CLUSTER) -> LibvirtPool:
+        """A new driver, as after a restart of the controller. Pass `MemoryNotes()` for one that remembers nothing."""
+        return LibvirtPool("hosts", cluster, self.access, lambda: self.members, notes or self.notes)
+
+    @asynccontextmanager
+    async def running_pool(self, notes: Notes | None = None, *, cluster: str = CLUSTER) -> AsyncIterator[LibvirtPool]:
+        """The same, following its hosts."""
+        pool = self.pool(notes, cluster=cluster)
+        with first_error():
+            async with trio.open_nursery() as nursery:
+                await nursery.start(pool.run)
+                yield pool
+                nursery.cancel_scope.cancel()
+
+    def switch_command(self, *arguments: str | Path) -> list[str]:
+        """The command line that runs a program where it reaches guests and hosts."""
+        return self.switch.namespaces.command(*arguments)
+
+    def run_in_switch(
+        self, *arguments: str | Path, check: bool = True, **options: Any
+    ) -> subprocess.CompletedProcess[str]:
+        """Run a program, such as ssh, there."""
+        return _run(self.switch_command(*arguments), check, options)
+
+    def start_in_switch(self, *arguments: str | Path, **environment: str) -> subprocess.Popen[bytes]:
+        """Start a server there. It ends with the hosts, or by `kill_inside`."""
+        return self.switch.namespaces.start(arguments, self.switch.namespaces.log, {**os.environ, **environment})
+
+    def address_of(self, mac: str) -> str:
+        """The address that DHCP gave to a NIC; "" before that."""
+        leases = self.switch.leases_file.read_text() if self.switch.leases_file.exists() else ""
+        return next((line.split()[2] for line in leases.splitlines() if f" {mac.lower()} " in line), "")
