@@ -13,7 +13,7 @@ ARGS ?=
 SEED ?= 1
 JOBS ?= 2
 BIOME := .ci/javascript/node_modules/.bin/biome
-SCRIPTS = $(shell grep -rlIE '^\#!.*\b(ba)?sh$$' .ci packaging tests --exclude-dir=node_modules)
+SCRIPTS = $(shell grep -rlIE '^\#!.*\b(ba)?sh$$' .ci packaging scheduler/images tests --exclude-dir=node_modules)
 # Container images often set this. Tests start hundreds of processes, and each would compile the whole project.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -83,6 +83,11 @@ packages: $(DEV_STAMP) build/kubernetes/installed
 	$(BIN)/python tests/packages/prepare.py $(PACKAGES_FOLDER)
 	RINGSTEAD_PACKAGES=$(PACKAGES_FOLDER) PATH="$$PATH:$(CURDIR)/build/kubernetes/bin" $(BIN)/python -m pytest -ra tests/packages $(ARGS)
 
+# The guest of the tests with real hypervisors. Its builder needs only the standard library.
+build/demo.qcow2: $(wildcard scheduler/images/demo/*.py scheduler/images/demo/guest/*)
+	@mkdir -p $(@D)
+	$(PYTHON) -m scheduler.images.demo.build $@
+
 # These programs need other versions of some libraries than ours, so each gets its own environment.
 build/kubernetes/installed: WANTED = kubernetes-validate==1.37.0
 build/horizon/installed: WANTED = horizon==27.0.0
@@ -95,7 +100,7 @@ build/%/installed:
 
 # The whole tree for every client, 5 GiB for the large object, every crash point, 10,000 steps beside an operator of the pools:
 # more than two hours on two cores.
-long: $(DEV_STAMP) build/bmc/installed build/horizon/installed build/ansible/installed
+long: $(DEV_STAMP) build/demo.qcow2 build/bmc/installed build/horizon/installed build/ansible/installed
 	RINGSTEAD_HORIZON=$(CURDIR)/build/horizon RINGSTEAD_ANSIBLE=$(CURDIR)/build/ansible \
 		RINGSTEAD_TREE_FILES=5000 RINGSTEAD_LARGE_OBJECT_MIB=5120 RINGSTEAD_FAULT_TESTS=all RINGSTEAD_CRASH_POINTS=all \
 		RINGSTEAD_ALL_CLIENTS=1 RINGSTEAD_BACKUP_TESTS=all RINGSTEAD_EXERCISE_TESTS=all RINGSTEAD_POLICY_CASES=20000 RINGSTEAD_NODE_TESTS=all \

@@ -1,0 +1,1 @@
+"""The demo image: a tiny Linux guest, built from Debian's packages."""
