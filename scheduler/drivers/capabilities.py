@@ -18,6 +18,7 @@ BACKUP_DISK: Final = "backup-"
 """How the id of a snapshot begins that a backup reads."""
 SCRATCH_DISK: Final = "scratch-"
 """How the id of a disk begins that a task fills before it takes another disk's place, or only for a test."""
+LOG_BYTES_MAX: Final = 256 << 10
 
 ReadAt: TypeAlias = Callable[[int, int], Awaitable[bytes]]
 """Reads (offset, length) of a disk."""
@@ -72,6 +73,18 @@ class ConsoleVerbs(Protocol):
         ...
 
 
+class SerialVerbs(Protocol):
+    """The first serial port of servers. What a guest writes there is untrusted."""
+
+    async def connect(self, server_id: str) -> trio.abc.Stream:
+        """Bytes to and from the port. It ends an earlier connection. Raises WrongState if the server does not run."""
+        ...
+
+    async def log(self, server_id: str) -> bytes:
+        """The end of what the guest has written, at most LOG_BYTES_MAX; also while it is halted."""
+        ...
+
+
 class DisownVerbs(Protocol):
     """The reverse of adoption."""
 
@@ -98,6 +111,11 @@ class MarkVerbs(Protocol):
 def mark_verbs(hypervisor: Hypervisor) -> MarkVerbs | None:
     """None for a driver without them."""
     return cast("MarkVerbs | None", getattr(hypervisor, "task_marks", None))
+
+
+def serial_verbs(hypervisor: Hypervisor) -> SerialVerbs | None:
+    """None for a driver without them."""
+    return cast("SerialVerbs | None", getattr(hypervisor, "serial_ports", None))
 
 
 def backup_verbs(hypervisor: Hypervisor) -> BackupVerbs:

@@ -1,7 +1,8 @@
 """Consoles without the pool's password.
 
 A browser cannot send credentials with a WebSocket. So the caller's rights are checked when a token is made, and the token
-alone opens the console: once, for one server, and only for a moment, since URLs end up in logs.
+alone opens the console: once, for one server, and only for a moment, since URLs end up in logs. The token of a
+serial console has a prefix, which its stored hash covers.
 """
 
 from __future__ import annotations
@@ -16,18 +17,25 @@ import trio
 from sqlalchemy import Connection, delete
 
 from scheduler import references
-from scheduler.drivers.capabilities import console_verbs
+from scheduler.drivers.capabilities import SerialVerbs, console_verbs, serial_verbs
+from scheduler.drivers.hypervisor import Gone
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis
 from scheduler.lifecycle.tools import Tools
 from scheduler.records import store
 from scheduler.records.console_tokens import CONSOLE_TOKENS, ConsoleTokenRecord
 from scheduler.records.types import ServerRecord, ServerState
 from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.service.guest_text import plain_text
 from scheduler.service.service import Context, InProject
 
 log = structlog.get_logger("scheduler.consoles")
 
 TOKEN_S: Final = 120.0
+_SERIAL: Final = "serial."
+
+
+class NoSerialPort(ServiceError):
+    """The server's pool offers neither a serial console nor its log."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,17 +48,21 @@ class ConsoleToken:
 
 @dataclass(frozen=True)
 class CreateConsoleToken(InProject[ConsoleToken]):
-    """For the console of a server that runs."""
+    """For the screen of a server that runs, or for its serial console."""
 
     action: ClassVar[str] = "server.console-token"
+
+    serial: bool = False
 
     async def perform(self, context: Context) -> ConsoleToken:
         def create(desk: TransactionContext) -> ConsoleToken:
             server = references.owned(desk.connection, ServerRecord, self.name, self.project)
             if server.state in (ServerState.STOPPED, ServerState.SUSPENDED) or not server.pool_id:
                 raise WrongStateForThis(f"server {server.name} is {server.state.value}: it has no console")
+            if self.serial:
+                _serial_ports(context.controller.tools, server)
             desk.connection.execute(delete(CONSOLE_TOKENS).where(CONSOLE_TOKENS.c.expires_s < desk.now_s))
-            made = ConsoleToken(secrets.token_urlsafe(32), desk.now_s + TOKEN_S)
+            made = ConsoleToken(_SERIAL * self.serial + secrets.token_urlsafe(32), desk.now_s + TOKEN_S)
             store.add(
                 desk.connection, ConsoleTokenRecord(_id_of(made.token), server.id, context.caller.user, made.expires_s)
             )
@@ -59,8 +71,42 @@ class CreateConsoleToken(InProject[ConsoleToken]):
         return await context.controller.request(create)
 
 
+@dataclass(frozen=True)
+class ShowConsoleLog(InProject[str]):
+    """What a server wrote to its serial port, as plain text: all that is kept, or the last `lines`.
+
+    Readers may not see it: guests print passwords there.
+    """
+
+    action: ClassVar[str] = "server.console-log"
+
+    lines: int | None = None
+
+    async def perform(self, context: Context) -> str:
+        if self.lines is not None and self.lines < 0:
+            raise ServiceError(ErrorKind.INVALID, "the number of lines cannot be negative")
+        server = await context.controller.read(lambda c: references.owned(c, ServerRecord, self.name, self.project))
+        if not server.pool_id:
+            raise WrongStateForThis(f"server {server.name} is {server.state.value}: it has no console log")
+        try:
+            text = plain_text(await _serial_ports(context.controller.tools, server).log(server.id))
+        except Gone:
+            if server.state is ServerState.BUILDING:
+                return ""
+            raise WrongStateForThis(f"server {server.name} has no VM, and so no console log") from None
+        lines = text.splitlines(keepends=True)
+        return text if self.lines is None else "".join(lines[max(0, len(lines) - self.lines) :])
+
+
+def _serial_ports(tools: Tools, server: ServerRecord) -> SerialVerbs:
+    if (verbs := serial_verbs(tools.pools.hypervisor(server.pool_id))) is None:
+        message = f"the pool of server {server.name} offers no console log or serial console; open its screen instead"
+        raise NoSerialPort(ErrorKind.CONFLICT, message)
+    return verbs
+
+
 async def open_console(tools: Tools, token: str) -> trio.abc.Stream:
-    """Spend a token on a connection that speaks RFB. ServiceError (FORBIDDEN), and what `explain` knows."""
+    """Spend a token on a screen (RFB) or a serial port. ServiceError (FORBIDDEN), and what `explain` knows."""
 
     def spend(connection: Connection) -> tuple[ServerRecord, str]:
         found = store.find(connection, ConsoleTokenRecord, _id_of(token), lock=True)
@@ -70,8 +116,10 @@ async def open_console(tools: Tools, token: str) -> trio.abc.Stream:
         return store.get(connection, ServerRecord, found.server_id), found.user
 
     server, user = await tools.database.transact(spend)
-    stream = await console_verbs(tools.pools.hypervisor(server.pool_id)).connect(server.id)
-    log.info("console opened", server=server.name, project=server.project, user=user)
+    serial = token.startswith(_SERIAL)
+    verbs = _serial_ports(tools, server) if serial else console_verbs(tools.pools.hypervisor(server.pool_id))
+    stream = await verbs.connect(server.id)
+    log.info("console opened", server=server.name, project=server.project, user=user, serial=serial)
     return stream
 
 

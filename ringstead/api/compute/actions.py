@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, Final
 
@@ -27,7 +28,7 @@ from scheduler.records.types import (
     ServerState,
 )
 from scheduler.service import changes
-from scheduler.service.consoles import CreateConsoleToken
+from scheduler.service.consoles import CreateConsoleToken, NoSerialPort, ShowConsoleLog
 from scheduler.service.fencing import EvacuateServer
 from scheduler.service.images import CaptureImage
 from scheduler.service.security_groups import ChangeServerGroups
@@ -54,7 +55,7 @@ async def _act(call: Call) -> Response | None:
         raise ApiError(501, f"{name} is not supported: {_REFUSED[name]}")
     if name not in _ACTIONS:
         raise ApiError(400, f"the action {name[:60]!r} is not supported")
-    with references():
+    with references(), _serial_port():
         return await _ACTIONS[name](call, server, Fields(arguments or {}, name))
 
 
@@ -154,6 +155,31 @@ async def _console(call: Call, server: ServerRecord, body: Fields) -> Json:
     return {"type": kind, "url": f"{call.url}/console/vnc?token={made.token}"}
 
 
+async def _serial_url(call: Call, server: ServerRecord, body: Fields) -> Json:
+    kind = body.choice("type", ("serial",))
+    made = await call.ask(CreateConsoleToken(server.id, server.project, serial=True))
+    return {"type": kind, "url": f"ws{call.url.removeprefix('http')}/console/serial?token={made.token}"}
+
+
+@contextmanager
+def _serial_port() -> Iterator[None]:
+    """Nova answers 501 where the hypervisor lacks a feature."""
+    try:
+        yield
+    except NoSerialPort as error:
+        raise ApiError(501, str(error)) from None
+
+
+async def _serial_console(call: Call, server: ServerRecord, body: Fields) -> Response:
+    return json_response({"console": await _serial_url(call, server, body)})
+
+
+async def _console_output(call: Call, server: ServerRecord, body: Fields) -> Response:
+    is_whole = body.only("length").values.get("length") in (None, -1, "-1")
+    lines = None if is_whole else body.integer("length")
+    return json_response({"output": await call.ask(ShowConsoleLog(server.id, server.project, lines))})
+
+
 async def _vnc_console(call: Call, server: ServerRecord, body: Fields) -> Response:
     return json_response({"console": await _console(call, server, body)})
 
@@ -161,7 +187,10 @@ async def _vnc_console(call: Call, server: ServerRecord, body: Fields) -> Respon
 @routes.post("/servers/{server}/remote-consoles", Rule.MEMBER, since=(2, 6))
 async def _remote_console(call: Call) -> Json:
     server, body = (await find_server(call)).record, await call.body("remote_console")
-    return {"remote_console": {"protocol": body.choice("protocol", ("vnc",))} | await _console(call, server, body)}
+    protocol = body.choice("protocol", ("vnc", "serial"))
+    with _serial_port():
+        console = await (_console if protocol == "vnc" else _serial_url)(call, server, body)
+    return {"remote_console": {"protocol": protocol} | console}
 
 
 _ACTIONS: Final[Mapping[str, Action]] = {
@@ -189,14 +218,15 @@ _ACTIONS: Final[Mapping[str, Action]] = {
     "addSecurityGroup": _add_group,
     "removeSecurityGroup": _remove_group,
     "os-getVNCConsole": _vnc_console,
+    "os-getSerialConsole": _serial_console,
+    "os-getConsoleOutput": _console_output,
     "forceDelete": _plain(DeleteServer),
 }
 _REFUSED: Final = {
-    "os-getConsoleOutput": "XenAPI offers no console log; open the VNC console",
     "changePassword": "passwords can't be set from outside the guest; use a key pair or user data",
     "shelveOffload": "a shelved server keeps its place; save an image and delete the server to free it",
     "createBackup": "use `ringstead backup create`",
     "os-resetState": "states follow the pool; `ringstead reconcile` repairs differences",
     **dict.fromkeys(("addFloatingIp", "removeFloatingIp", "addFixedIp", "removeFixedIp"), "use the Network API"),
-    **dict.fromkeys(("os-getSPICEConsole", "os-getRDPConsole", "os-getSerialConsole"), "open the VNC console"),
+    **dict.fromkeys(("os-getSPICEConsole", "os-getRDPConsole"), "open the VNC console"),
 }

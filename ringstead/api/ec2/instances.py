@@ -6,6 +6,7 @@ hour.
 
 from __future__ import annotations
 
+import base64
 from collections import defaultdict
 from typing import Final
 
@@ -24,6 +25,7 @@ from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.records.types import ServerState, VolumeRecord
 from scheduler.service.changes import ResizeServer
+from scheduler.service.consoles import NoSerialPort, ShowConsoleLog
 from scheduler.service.images import CaptureImage
 from scheduler.service.ports import ListPorts, PortDetails
 from scheduler.service.security_groups import ChangeServerGroups
@@ -33,6 +35,8 @@ from scheduler.service.usage import ShowUsage
 from scheduler.service.volumes import ListVolumes
 
 TERMINATED_SHOWN_S: Final = 3600.0
+CONSOLE_BYTES_MAX: Final = 64 << 10
+"""As on AWS."""
 _CODES: Final = {"pending": 0, "running": 16, "shutting-down": 32, "terminated": 48, "stopping": 64, "stopped": 80}
 _STATES: Final = {
     ServerState.BUILDING: "pending",
@@ -182,6 +186,18 @@ def _status(view: Json, server: ServerDetails) -> Json:
         "systemStatus": {"status": system},
         "instanceStatus": {"status": instance},
     }
+
+
+@actions.add("GetConsoleOutput", Rule.MEMBER, "InstanceId Latest")
+async def _console_output(call: Call, given: Fields) -> Json:
+    server, view = await INSTANCES.find(call, given.text("InstanceId"))
+    try:
+        text = await call.ask(ShowConsoleLog(server.record.id, call.project))
+    except NoSerialPort as error:
+        raise ApiError(400, str(error), "UnsupportedOperation") from None
+    end = text.encode()[-CONSOLE_BYTES_MAX:].decode(errors="ignore")
+    output = base64.b64encode(end.encode()).decode()
+    return {"instanceId": view["instanceId"], "timestamp": time_z(call.backend.clock()), "output": output}
 
 
 def _ids(given: Fields) -> tuple[str, ...]:

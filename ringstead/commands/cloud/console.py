@@ -1,4 +1,4 @@
-"""`ringstead server console`: a server's screen for a VNC viewer or a web page."""
+"""`ringstead server console` and `log`: a server's screen, its serial console, and what it wrote there."""
 
 from __future__ import annotations
 
@@ -23,10 +23,18 @@ from ringstead.errors import UsageError
 @click.option(
     "--url", "only_url", is_flag=True, help="Print a WebSocket URL for noVNC; it works once, for two minutes."
 )
+@click.option("--serial", is_flag=True, help="Join this terminal to the serial console instead, until Ctrl-].")
 @owner_option
 @cloud_command
 def console(
-    name: str, port: int | None, only_url: bool, project: str, data: Path, config: Path | None, as_json: bool
+    name: str,
+    port: int | None,
+    only_url: bool,
+    serial: bool,
+    project: str,
+    data: Path,
+    config: Path | None,
+    as_json: bool,
 ) -> None:
     """Serve a server's console at a local port for a VNC viewer, until Ctrl-C.
 
@@ -38,11 +46,16 @@ def console(
 
     if only_url and port is not None:
         raise UsageError("give --port or --url, not both")
+    if serial and not only_url and (port is not None or as_json):
+        raise UsageError("--serial uses this terminal, so it takes no --port, and --json only with --url")
     controller = Controller(data, config)
-    new_token = partial(controller.send, CreateConsoleToken(name, project))
+    new_token = partial(controller.send, CreateConsoleToken(name, project, serial))
     if only_url:
         answer = new_token()
         say(answer, answer["url"], as_json=as_json)
+        return
+    if serial:
+        _attach(name, new_token()["local_url"])
         return
     answer = controller.send(FindConsole(name, project))
     if port is None and (as_json or not sys.stdout.isatty()):  # scripts read this address
@@ -65,3 +78,34 @@ def console(
         trio.run(server.run, port or 0, ready)
     except* KeyboardInterrupt:
         click.echo(err=True)
+
+
+def _attach(name: str, url: str) -> None:
+    import trio
+
+    from ringstead.commands.cloud.serial_terminal import attach
+
+    greeting = f"connected to {name}; Enter shows its prompt, Ctrl-] disconnects"
+    escaped = True
+    try:
+        escaped = trio.run(attach, url, partial(click.echo, greeting, err=True))
+    except* KeyboardInterrupt:  # only where the input is no terminal
+        pass
+    reason = "" if escaped else ": the server stopped or moved, or somebody else connected"
+    click.echo(f"\ndisconnected{reason}", err=True)
+
+
+@click.command()
+@click.argument("name")
+@click.option("--lines", "-n", type=click.IntRange(0), metavar="COUNT", help="Only the last lines.")
+@owner_option
+@cloud_command
+def log(name: str, lines: int | None, project: str, data: Path, config: Path | None, as_json: bool) -> None:
+    """Print what a server wrote to its serial port: the last 256 KiB, as plain text."""
+    from scheduler.service.consoles import ShowConsoleLog
+
+    text = Controller(data, config).call(ShowConsoleLog(name, project, lines))
+    if text or as_json:
+        say({"log": text}, text.removesuffix("\n"), as_json=as_json)
+    elif lines != 0:
+        click.echo(f"server {name} has written nothing to its serial port", err=True)

@@ -1,4 +1,4 @@
-"""`ringstead server`: create, list, show, delete, power, migrate, snapshot, revert, console, place, group."""
+"""`ringstead server`: create, list, show, delete, power, migrate, snapshot, revert, console, log, place, group."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from ringstead.commands.cloud.client import (
     table,
     wait_option,
 )
-from ringstead.commands.cloud.console import console
+from ringstead.commands.cloud.console import console, log
 from ringstead.commands.cloud.first_boot import first_boot_options, take_first_boot
 from ringstead.commands.cloud.when import when_text
 from ringstead.errors import UsageError
@@ -103,6 +103,7 @@ for _command in CHANGE_COMMANDS:
 server.add_command(adopt)
 server.add_command(disown)
 server.add_command(console)
+server.add_command(log)
 server.add_command(nic)
 
 

@@ -1,4 +1,4 @@
-"""The console endpoint: a WebSocket at `/console?token=TOKEN` that carries a server's RFB.
+"""The console endpoint: a WebSocket at `/console?token=TOKEN` that carries a server's RFB, or its serial console.
 
 The token is all that authorises (`scheduler.service.consoles`). No cookie does, so the page's origin does not matter. The
 pool is connected before the handshake is accepted: a failure is an HTTP status with a sentence.

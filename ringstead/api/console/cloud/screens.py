@@ -1,4 +1,4 @@
-"""A server's screen in the browser: noVNC, and a WebSocket on the service's own port.
+"""A server's screen and console log in the browser: noVNC, and a WebSocket on the service's own port.
 
 A console token alone opens the WebSocket (`scheduler.service.consoles`). No cookie does, so other sites gain nothing by
 connecting. For the same reason /console/vnc, where OpenStack's console URLs lead, shows nothing of a session and may be
@@ -29,11 +29,11 @@ from ringstead.api.console.cloud.servers import server_page
 from ringstead.api.console.frame.render import environment
 from ringstead.api.console.frame.routes import PUBLIC, Routes, cloud
 from ringstead.api.console.frame.site import content_security_policy
-from ringstead.api.console.frame.view import ROOT, Custom, Done, Page, url
+from ringstead.api.console.frame.view import ROOT, Block, Custom, Done, Notice, Page, url
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core.backend import Backend
-from scheduler.service.consoles import CreateConsoleToken, open_console
-from scheduler.service.errors import explain
+from scheduler.service.consoles import CreateConsoleToken, ShowConsoleLog, open_console
+from scheduler.service.errors import ServiceError, explain
 from scheduler.service.servers import ShowServer
 from scheduler.service.service import CloudService
 
@@ -41,6 +41,7 @@ routes = Routes()
 
 SCREENS_MAX: Final = 256
 """A quarter of the service's connections."""
+LOG_LINES: Final = 1000
 _REFUSED: Final = 1008
 _REASON_BYTES_MAX: Final = 123
 """RFC 6455, section 5.5: a control frame has 125 bytes, of which the code takes two."""
@@ -62,6 +63,20 @@ async def new_token(visit: Visit) -> Done:
     )
 
 
+@routes.page("/servers/log", "Log", cloud(ShowConsoleLog.action))
+async def console_log(visit: Visit) -> Page:
+    server, _ = await visit.ask(ShowServer(*things.shown(visit)))
+    block: Block
+    try:
+        text = await visit.ask(ShowConsoleLog(server.record.id, server.record.project, LOG_LINES))
+    except ServiceError as error:
+        block = Notice("There is no log to show", "plain", [str(error)])
+    else:
+        empty = Notice("The server has written nothing to its serial port")
+        block = Custom("console_log.html", {"text": text}) if text else empty
+    return replace(server_page(visit, server, [block]), styles=["screen.css"])
+
+
 @routes.page("/vnc", "Console", PUBLIC)
 async def by_token(visit: Visit) -> Response:
     policy = content_security_policy().replace("frame-ancestors 'none'", "frame-ancestors *")
@@ -70,9 +85,10 @@ async def by_token(visit: Visit) -> Response:
 
 
 def screen_routes(backend: Backend) -> list[BaseRoute]:
-    """What is no page: noVNC's modules and the WebSocket."""
+    """What is no page: noVNC's modules and the WebSocket. The token says which console opens, not the path."""
     socket = partial(_serve, backend.cloud, trio.CapacityLimiter(SCREENS_MAX))
-    return [Route(ROOT + "/novnc/{name:path}", _novnc_module), WebSocketRoute(f"{ROOT}/vnc", socket)]
+    sockets = (WebSocketRoute(f"{ROOT}/{kind}", socket) for kind in ("vnc", "serial"))
+    return [Route(ROOT + "/novnc/{name:path}", _novnc_module), *sockets]
 
 
 @cache

@@ -46,7 +46,12 @@ _LIST_TABS: Final = (
     Link("Server groups", "/servers/groups"),
     Link("Flavors", "/servers/flavors"),
 )
-_TABS: Final = {"Overview": "/servers/show", "Console": "/servers/console", "Snapshots and backups": "/servers/copies"}
+_TABS: Final = {
+    "Overview": "/servers/show",
+    "Console": "/servers/console",
+    "Log": "/servers/log",
+    "Snapshots and backups": "/servers/copies",
+}
 _SILENCES: Final = {
     "dead": "Its host does not answer",
     "silent": "Its host does not answer, but may still run it",
