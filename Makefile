@@ -7,6 +7,10 @@ BIN := $(VENV)/bin
 INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 STAMP := $(VENV)/.ringstead-setup
 DEV_STAMP := $(VENV)/.ringstead-dev-setup
+LIBVIRT_STAMP := $(VENV)/.ringstead-libvirt-setup
+# libvirt-python is compiled against libvirt's headers, so `make dev` installs it only where they are.
+LIBVIRT ?= $(if $(shell pkg-config --exists libvirt 2>/dev/null && echo yes),yes,no)
+LIBVIRT_PIN := /^libvirt-python==/,/\# via/
 PACKAGES := old_imports ring storage_node replicator proxy scheduler ringstead
 SOURCES := $(wildcard $(PACKAGES) tests bench docs)
 ARGS ?=
@@ -17,7 +21,7 @@ SCRIPTS = $(shell grep -rlIE '^\#!.*\b(ba)?sh$$' .ci packaging scheduler/images 
 # Container images often set this. Tests start hundreds of processes, and each would compile the whole project.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup dev clients run test test-all as-user boot packages long sim check check-shell check-javascript docs lock clean bench
+.PHONY: help setup dev libvirt clients run test test-all as-user boot packages long sim check check-shell check-javascript docs lock clean bench
 
 help:
 	@echo "make run [ARGS=…]    a cluster on this machine (ARGS go to \`ringstead up\`)"
@@ -34,6 +38,7 @@ help:
 	@echo "make clients         the clients of the first steps, aws and swift, in the virtual environment"
 	@echo "make setup           the virtual environment, from the lock file (the others do it)"
 	@echo "make dev             the same with what tests and lint need"
+	@echo "make libvirt         the binding that real guests need (make dev adds it where libvirt-dev is installed)"
 	@echo "make lock            the lock files, from pyproject.toml"
 	@echo "make clean           remove the virtual environment and caches; data stays"
 
@@ -48,17 +53,28 @@ $(STAMP): requirements.lock pyproject.toml
 	@touch $@
 
 # What tests, lint and benchmarks need beside it, other people's clients among them.
-$(DEV_STAMP): $(STAMP) requirements-dev.lock
+$(DEV_STAMP): $(STAMP) requirements-dev.lock | $(if $(filter yes,$(LIBVIRT)),$(LIBVIRT_STAMP))
 	@echo "adding what the tests need to $(VENV), once; this takes a minute"
-	@$(INSTALL) --require-hashes -r requirements-dev.lock
+	@sed '$(LIBVIRT_PIN)d' requirements-dev.lock >$@.lock
+	@$(INSTALL) --require-hashes -r $@.lock
 	@touch $@
 
 dev: $(DEV_STAMP)
 
+$(LIBVIRT_STAMP): $(STAMP) requirements-dev.lock
+	@$(BIN)/python -m ringstead.one_machine.hosts.requirements $(HOST_PACKAGES)
+	@echo "compiling libvirt-python, once; this takes half a minute"
+	@sed -n '$(LIBVIRT_PIN)p' requirements-dev.lock >$@.lock
+	@$(INSTALL) --require-hashes -r $@.lock
+	@touch $@
+
+libvirt: HOST_PACKAGES = --all
+libvirt: $(LIBVIRT_STAMP)
+
 clients: $(STAMP)
 	@$(INSTALL) --require-hashes -r requirements-clients.lock
 
-run: $(STAMP)
+run: $(STAMP) $(if $(filter libvirt --hypervisor=libvirt,$(ARGS)),libvirt)
 	@exec $(BIN)/ringstead up $(ARGS)
 
 # tests/support/selection.py chooses the fast tests and the order of the files.
@@ -100,7 +116,7 @@ build/%/installed:
 
 # The whole tree for every client, 5 GiB for the large object, every crash point, 10,000 steps beside an operator of the pools:
 # more than two hours on two cores.
-long: $(DEV_STAMP) build/demo.qcow2 build/bmc/installed build/horizon/installed build/ansible/installed
+long: $(DEV_STAMP) libvirt build/demo.qcow2 build/bmc/installed build/horizon/installed build/ansible/installed
 	RINGSTEAD_HORIZON=$(CURDIR)/build/horizon RINGSTEAD_ANSIBLE=$(CURDIR)/build/ansible \
 		RINGSTEAD_TREE_FILES=5000 RINGSTEAD_LARGE_OBJECT_MIB=5120 RINGSTEAD_FAULT_TESTS=all RINGSTEAD_CRASH_POINTS=all \
 		RINGSTEAD_ALL_CLIENTS=1 RINGSTEAD_BACKUP_TESTS=all RINGSTEAD_EXERCISE_TESTS=all RINGSTEAD_POLICY_CASES=20000 RINGSTEAD_NODE_TESTS=all \
@@ -140,7 +156,7 @@ bench: $(DEV_STAMP)
 LOCK := $(BIN)/pip-compile --quiet --allow-unsafe --generate-hashes --no-emit-index-url --no-emit-find-links \
 	--strip-extras --all-build-deps
 lock: $(DEV_STAMP)
-	$(LOCK) --extra=dev --extra=clients --extra=postgresql --output-file=requirements-dev.lock pyproject.toml
+	$(LOCK) --extra=dev --extra=clients --extra=libvirt --extra=postgresql --output-file=requirements-dev.lock pyproject.toml
 	$(LOCK) --constraint=requirements-dev.lock --output-file=requirements.lock pyproject.toml
 	$(LOCK) --constraint=requirements-dev.lock --extra=clients --output-file=requirements-clients.lock pyproject.toml
 

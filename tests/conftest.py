@@ -42,6 +42,16 @@ def pytest_collection_finish() -> None:
 
 
 @pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report(collector: pytest.Collector) -> Iterator[None]:
+    """A test file that imports the optional libvirt-python is skipped where that is missing."""
+    report = yield
+    if report.failed and "No module named 'libvirt'" in str(report.longrepr):
+        report.outcome = "skipped"
+        report.longrepr = (str(collector.path), 0, "libvirt-python is missing: `make libvirt`")
+    return report
+
+
+@pytest.hookimpl(wrapper=True)
 def pytest_runtest_protocol(item: pytest.Item) -> Iterator[None]:
     """A test that starts a cluster without a mark fails, so that `make test` stays fast."""
     with pytest.MonkeyPatch.context() as patch:

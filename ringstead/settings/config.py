@@ -490,6 +490,11 @@ class ControllerConfig(ServiceConfig):
     simulator: str = setting(
         "", "URL of `ringstead xensim` whose pools are added at the first start, one a zone. Empty: none."
     )
+    hosts_file: Path | None = setting(
+        None,
+        'The list of compute hosts: a table [hosts] with lines NAME = "IP:PORT". It is read again when it changes, and its '
+        "hosts become the pool `hosts`. `ringstead up` and `ringstead node` write it.",
+    )
     api_file: Path = setting(
         Path("api.toml"), "Settings of the service `api`. If the file is there, this process runs that service too."
     )

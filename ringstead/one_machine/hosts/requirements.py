@@ -1,10 +1,17 @@
-"""What real guests need of this machine, by the names of Debian's packages."""
+"""What real guests need of this machine, by the names of Debian's packages.
+
+As a program, it fails with one line if libvirt-python cannot be compiled, or with `--all` if anything else is missing.
+"""
 
 from __future__ import annotations
 
 import importlib.util
 import os
 import shutil
+import subprocess
+import sys
+import sysconfig
+from pathlib import Path
 from typing import Final
 
 from ringstead.one_machine.hosts.namespaces import SYSTEM_PATH
@@ -18,8 +25,6 @@ PROGRAMS: Final = {
     "ssh": "openssh-client",
 }
 ROOT_PROGRAMS: Final = {"dnsmasq": "dnsmasq-base", "ip": "iproute2", "nsenter": "util-linux"}
-BINDING_PACKAGES: Final = ("gcc", "pkg-config", "libvirt-dev", "python3-dev")
-"""libvirt-python has no wheel, so pip compiles it."""
 
 
 def find_program(name: str) -> str | None:
@@ -27,11 +32,32 @@ def find_program(name: str) -> str | None:
     return shutil.which(name, path=os.pathsep.join((os.environ.get("PATH", ""), SYSTEM_PATH)))
 
 
+def _packages_to_run(*, as_root: bool) -> list[str]:
+    programs = PROGRAMS | (ROOT_PROGRAMS if as_root else {})
+    return list(dict.fromkeys(package for program, package in programs.items() if find_program(program) is None))
+
+
+def _packages_to_compile() -> list[str]:
+    """libvirt-python has no wheel."""
+    pkg_config = find_program("pkg-config")
+    present = {
+        "gcc": find_program("cc"),
+        "pkg-config": pkg_config,
+        "libvirt-dev": pkg_config and not subprocess.run([pkg_config, "--exists", "libvirt"], check=False).returncode,
+        "python3-dev": Path(sysconfig.get_path("include"), "Python.h").exists(),
+    }
+    return [package for package, is_there in present.items() if not is_there]
+
+
 def missing_packages(*, as_root: bool) -> str:
     """The commands that install what is missing; empty if nothing is."""
-    programs = PROGRAMS | (ROOT_PROGRAMS if as_root else {})
-    packages = [package for program, package in programs.items() if find_program(program) is None]
     has_binding = importlib.util.find_spec("libvirt") is not None
-    packages += [] if has_binding else BINDING_PACKAGES
-    commands = [f"apt-get install {' '.join(dict.fromkeys(packages))}"] if packages else []
+    packages = _packages_to_run(as_root=as_root) + ([] if has_binding else _packages_to_compile())
+    commands = [f"apt-get install {' '.join(packages)}"] if packages else []
     return " && ".join(commands + ([] if has_binding else ["pip install libvirt-python"]))
+
+
+if __name__ == "__main__":
+    to_run = _packages_to_run(as_root=os.geteuid() == 0) if "--all" in sys.argv else []
+    if missing := to_run + _packages_to_compile():
+        sys.exit(f"real guests need more packages: apt-get install {' '.join(missing)}")

@@ -35,6 +35,7 @@ from ringstead.services.controller.console_proxy import ConsoleProxy
 from ringstead.services.controller.control_api import OPERATOR, console_operations
 from ringstead.services.controller.failover import Failover
 from ringstead.services.controller.images import StoreImages
+from ringstead.services.controller.own_hosts import HostList, add_pool
 from ringstead.settings.cluster_key import copy_file, is_copy, load_cluster_key
 from ringstead.settings.config import ApiConfig, ControllerConfig
 from ringstead.settings.config_file import load
@@ -44,10 +45,13 @@ from scheduler.database import Database
 from scheduler.drivers import table
 from scheduler.drivers.hypervisor import Hypervisor
 from scheduler.errors import SchedulerError
+from scheduler.libvirt.connect import ClusterHosts
+from scheduler.libvirt.wire import Access
 from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.controller import Controller, ControllerSettings
 from scheduler.lifecycle.executor import ExecutorSettings
 from scheduler.lifecycle.networking.subnets import VLAN_MAX
+from scheduler.lifecycle.pool_notes import DatabaseNotes
 from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.tasks import database_clock
@@ -175,7 +179,11 @@ async def _control(
         settings=placement_settings(config),
     )
     database = Database(engine)
-    drivers = table.DriverContext(hashlib.sha256(b"ringstead cluster id" + key).hexdigest()[:16])
+    host_list = HostList(config.hosts_file)
+    hosts = ClusterHosts(
+        Access(key, client_context(config.cluster_key_file)), host_list, partial(DatabaseNotes, database)
+    )
+    drivers = table.DriverContext(hashlib.sha256(b"ringstead cluster id" + key).hexdigest()[:16], (hosts,))
 
     def connect(record: PoolRecord, password: str) -> Hypervisor:
         return table.connect(record, password, drivers)
@@ -215,6 +223,8 @@ async def _control(
             from ringstead.api.service import serve_api
 
             await nursery.start(serve_api, load(ApiConfig, config.api_file), cluster, cloud, stop)
+        if config.hosts_file is not None:
+            nursery.start_soon(add_pool, cloud, host_list, FIRST_FLAVORS)
         if config.simulator:
             added = trio.Event()
             nursery.start_soon(_add_simulated, cloud, config.simulator, added)

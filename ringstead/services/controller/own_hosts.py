@@ -1,0 +1,86 @@
+"""The cluster's own compute hosts: the controller follows their list, and makes them a pool.
+
+Invariant: a list that cannot be read is never taken for an empty one, or the hosts' servers would seem to be gone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import structlog
+import trio
+
+from ringstead.errors import ConfigError
+from ringstead.services.controller.control_api import OPERATOR
+from ringstead.settings.hosts_file import read_hosts
+from scheduler.drivers.hypervisor import Unreachable
+from scheduler.drivers.table import LIBVIRT, is_own_nodes
+from scheduler.libvirt.hosts import Member
+from scheduler.service.errors import ServiceError
+from scheduler.service.images import CreateFlavor, ListFlavors
+from scheduler.service.pools import AddPool, ListPools
+from scheduler.service.service import CloudService
+
+POOL: Final = "hosts"
+RETRY_S: Final = 1.0
+
+log = structlog.get_logger("ringstead.controller")
+
+
+class HostList:
+    """The hosts in a file, which is read again when it changes."""
+
+    def __init__(self, path: Path | None) -> None:
+        self._path = path
+        self._stamp: object = None
+        self._members: list[Member] | None = None
+        self._problem = "" if path else "the controller has no setting hosts_file"
+
+    def __call__(self) -> Sequence[Member]:
+        """The last list that could be read. Raises Unreachable while there has been none."""
+        if self._path is not None:
+            self._reread(self._path)
+        if self._members is None:
+            raise Unreachable(f"the cluster's hosts are not known: {self._problem}")
+        return self._members
+
+    def _reread(self, path: Path) -> None:
+        try:
+            about = path.stat()
+            if (stamp := (about.st_ino, about.st_ctime_ns, about.st_size)) != self._stamp:
+                self._members = [Member(name, address) for name, address in read_hosts(path).items()]
+                self._stamp, self._problem = stamp, ""
+        except (OSError, ConfigError) as error:
+            problem = f"{path}: {error.strerror}" if isinstance(error, OSError) else str(error)
+            if problem != self._problem:
+                log.warning("the list of hosts cannot be read", reason=problem)
+            self._problem = problem
+
+
+async def add_pool(cloud: CloudService, hosts: HostList, flavors: Sequence[CreateFlavor]) -> None:
+    """Once a first host answers, add the pool, and the flavors if there are none. Returns when the pool is there."""
+    problem = ""
+    while True:
+        try:
+            with suppress(Unreachable):
+                if hosts():
+                    await _add_pool(cloud, flavors)
+                    return
+        except ServiceError as error:
+            if str(error) != problem:
+                log.info("the hosts are not a pool yet", reason=str(error))
+            problem = str(error)
+        await trio.sleep(RETRY_S)
+
+
+async def _add_pool(cloud: CloudService, flavors: Sequence[CreateFlavor]) -> None:
+    if any(is_own_nodes(pool.record.url) for pool in await cloud.ask(OPERATOR, ListPools())):
+        return
+    if not await cloud.ask(OPERATOR, ListFlavors()):
+        for flavor in flavors:
+            await cloud.ask(OPERATOR, flavor)
+    await cloud.ask(OPERATOR, AddPool(POOL, LIBVIRT.url))
+    log.info("the hosts are added as a pool", pool=POOL)
