@@ -109,6 +109,20 @@ groups:
         annotations:
           summary: "The scheduler's newest records are only on {{ $labels.instance }}"
           description: "`ringstead controller status` there says why."
+      - alert: RingsteadHostSilent
+        expr: max by (pool, host) (ringstead_host_up) == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Host {{ $labels.host }} of pool {{ $labels.pool }} does not answer"
+          description: Its servers may still run. `ringstead host list` says what is wrong.
+      - alert: RingsteadStorageFull
+        expr: max by (pool, host, storage, storage_id) (ringstead_storage_used_bytes / ringstead_storage_size_bytes) > 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.storage }} of {{ or $labels.host $labels.pool }} is {{ $value | humanizePercentage }} full"
+          description: Guests cannot write to thin disks on full storage. Move or delete volumes and snapshots, or add storage.
       - alert: RingsteadNoMetrics
         expr: absent(ringstead_cluster_status)
         for: 2m

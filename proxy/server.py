@@ -26,7 +26,7 @@ from proxy.iam.app import is_iam_request
 from proxy.monitoring.health import minio_probes
 from proxy.monitoring.health.verdict import Verdict
 from proxy.monitoring.metrics import Metrics, dialect_of, wants_legacy
-from proxy.networks import PRIVATE_NETWORKS, is_within, parse_networks
+from proxy.networks import PRIVATE_NETWORKS, THIS_MACHINE, is_within, parse_networks
 
 __all__ = ["PRIVATE_NETWORKS", "ProxyServer", "host_of"]
 
@@ -58,6 +58,7 @@ class ProxyServer:
         websites: tuple[Callable[[Request], bytes], Handler] | None = None,
         cluster_health: Callable[[], Verdict | None] = lambda: None,
         iam: Handler | None = None,
+        server_metrics_networks: Sequence[str] = THIS_MACHINE,
     ) -> None:
         self._swift = swift
         self._s3 = s3
@@ -73,6 +74,7 @@ class ProxyServer:
         if access_log is not None:
             self.observe = _both(metrics.record, access_log)
         self._metrics_networks = parse_networks(metrics_networks)
+        self._server_metrics_networks = parse_networks(server_metrics_networks)
         self._proxies = proxies or TrustedProxies()
 
     async def handle(self, request: Request) -> Response:
@@ -106,7 +108,9 @@ class ProxyServer:
         secret = self._kept_from(request)
         if secret:
             return Refusal(403, secret, [_TEXT])
-        return Response(200, [_EXPOSITION], await self._metrics.page(legacy=wants_legacy(request.query)))
+        servers = request.client == UNIX or is_within(host_of(request.client), self._server_metrics_networks)
+        page = await self._metrics.page(legacy=wants_legacy(request.query), servers=servers)
+        return Response(200, [_EXPOSITION], page)
 
     def _health_page(self, request: Request) -> Response:
         """503 only where this worker can't serve: load balancers act on it, and the others reach the same devices."""

@@ -36,7 +36,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from proxy.monitoring.node_metrics import COUNTER, Family, left_here
+from proxy.monitoring.node_metrics import COUNTER, SERVERS_SUFFIX, Family, left_here
 
 log = structlog.get_logger("proxy.monitoring.metrics")
 
@@ -160,8 +160,8 @@ class Metrics:
                 with suppress(OSError):
                     self._path(self._folder).unlink()
 
-    async def page(self, *, legacy: bool = True) -> bytes:
-        """The exposition of this worker's counts and of those that the others have left."""
+    async def page(self, *, legacy: bool = True, servers: bool = False) -> bytes:
+        """The exposition of this worker's counts and of those that the others have left; with `servers`, theirs too."""
         own = self.snapshot()
         others: list[dict[str, Any]] = []
         families: list[Family] = []
@@ -174,7 +174,8 @@ class Metrics:
         registry = CollectorRegistry(auto_describe=False)
         registry.register(_Snapshots([own, *others]))
         registry.register(_Left([*shown, *(family for family in families if family.name not in names)], legacy))
-        return generate_latest(registry)
+        page = generate_latest(registry)
+        return page + await servers_page(self._folder, self._clock) if servers and self._folder else page
 
     def _path(self, folder: Path) -> Path:
         return folder / f"{self.worker}{SUFFIX}"
@@ -227,6 +228,20 @@ async def node_page(folder: Path, clock: Callable[[], float] = time.time, *, leg
     registry = CollectorRegistry(auto_describe=False)
     registry.register(_Left(families, legacy))
     return generate_latest(registry)
+
+
+async def servers_page(folder: Path, clock: Callable[[], float] = time.time) -> bytes:
+    """The exposition of the figures of servers. It is made in a thread, because there may be thousands."""
+
+    def render() -> bytes:
+        families = left_here(folder, clock(), suffix=SERVERS_SUFFIX)
+        for family in families:  # a server can be in two files for a moment, while the controller renews them
+            family.samples = list({tuple(labels.items()): (labels, value) for labels, value in family.samples}.values())
+        registry = CollectorRegistry(auto_describe=False)
+        registry.register(_Left(families, False))
+        return generate_latest(registry)
+
+    return await trio.to_thread.run_sync(render)
 
 
 def _checked(snapshot: dict[str, Any]) -> dict[str, Any]:

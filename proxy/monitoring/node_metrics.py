@@ -25,6 +25,8 @@ from typing import Any, Final
 import orjson
 
 SUFFIX: Final = ".figures.json"
+SERVERS_SUFFIX: Final = ".servers.json"
+"""Of files with the figures of projects' servers, which fewer clients may read."""
 STALE_S: Final = 30.0
 FILE_BYTES_MAX: Final = 4 * 1024 * 1024
 GAUGE: Final = "gauge"
@@ -49,13 +51,13 @@ class Family:
         self.samples.append((labels, float(value)))
 
 
-def leave(folder: Path, service: str, families: Sequence[Family], now_s: float) -> None:
+def leave(folder: Path, service: str, families: Sequence[Family], now_s: float, *, suffix: str = SUFFIX) -> None:
     """Replace what a service left before. Raises OSError."""
     content = {
         "written_s": now_s,
         "families": [[family.name, family.text, family.kind, family.samples] for family in families],
     }
-    path = folder / f"{service}{SUFFIX}"
+    path = folder / f"{service}{suffix}"
     draft = path.with_name(f".{path.name}.{os.getpid()}")
     draft.write_bytes(orjson.dumps(content))
     draft.replace(path)
@@ -66,10 +68,10 @@ def take_away(folder: Path, service: str) -> None:
     (folder / f"{service}{SUFFIX}").unlink(missing_ok=True)
 
 
-def left_here(folder: Path, now_s: float) -> list[Family]:
+def left_here(folder: Path, now_s: float, *, suffix: str = SUFFIX) -> list[Family]:
     """What all living services have left, one family a name."""
     found: dict[str, Family] = {}
-    for path in sorted(folder.glob(f"*{SUFFIX}")):
+    for path in sorted(folder.glob(f"*{suffix}")):
         try:
             if path.stat().st_size > FILE_BYTES_MAX:
                 continue

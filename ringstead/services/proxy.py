@@ -136,6 +136,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         cluster_health=lambda: health.verdict,
         access_log=log_access if config.access_log else None,
         metrics_networks=config.metrics_networks,
+        server_metrics_networks=config.server_metrics_networks,
         iam=IamApp(store, identity, issuers, clock=now_s).handle,
         proxies=TrustedProxies(config.trusted_proxies),
     )

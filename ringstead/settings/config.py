@@ -199,6 +199,11 @@ class ProxyConfig(ServiceConfig):
         "Addresses and networks that may read /metrics. Behind a reverse proxy the client's own address counts.",
         check=parse_networks,
     )
+    server_metrics_networks: tuple[str, ...] = setting(
+        THIS_MACHINE,
+        "Those of metrics_networks that also get the series of servers, which name all projects. Add your Prometheus.",
+        check=parse_networks,
+    )
     s3_domains: tuple[str, ...] = setting(
         ("localhost",),
         'Domains under which buckets are host names: "s3.example.com" makes BUCKET.s3.example.com work.',
@@ -289,6 +294,9 @@ class DaemonsConfig(ServiceConfig):
     metrics_listen: str = setting(
         "",
         "IP:PORT to show this node's metrics at, for a machine without a proxy. Empty: its proxies show them at /metrics.",
+    )
+    server_metrics_networks: tuple[str, ...] = setting(
+        THIS_MACHINE, "Addresses and networks that get the series of servers at metrics_listen.", check=parse_networks
     )
     replicator_interval_s: float = setting(
         10.0, "How often all replicas are compared. Seconds.", minimum=0.1, maximum=86400.0

@@ -33,6 +33,7 @@ from scheduler.lifecycle.chooser import RingChooser
 from scheduler.lifecycle.executor import Executor, ExecutorSettings
 from scheduler.lifecycle.fencing import Fencer
 from scheduler.lifecycle.machine import MACHINES
+from scheduler.lifecycle.metrics.monitor import Monitor
 from scheduler.lifecycle.networking import keeper
 from scheduler.lifecycle.observed.image_copies import keep_sweeping
 from scheduler.lifecycle.observed.refresh import Refresher
@@ -108,6 +109,8 @@ class Controller:
         self.watcher = Watcher(tools)
         self.fencer = None if secrets is None else Fencer(tools, secrets)
         self.summaries = Summaries()
+        self.monitor = Monitor(tools.pools)
+        """Measures only while somebody runs it."""
         self._scopes: dict[str, trio.CancelScope] = {}
         self._nursery: trio.Nursery | None = None
 

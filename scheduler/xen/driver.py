@@ -38,6 +38,7 @@ from scheduler.drivers.hypervisor import (
     VmFacts,
     WrongState,
 )
+from scheduler.drivers.metrics import MetricVerbs
 from scheduler.xen.api.session import PoolSession
 from scheduler.xen.api.settings import PoolSettings
 from scheduler.xen.api.tasks import nothing
@@ -57,6 +58,7 @@ from scheduler.xen.verbs.changes import Changes
 from scheduler.xen.verbs.consoles import Consoles
 from scheduler.xen.verbs.disks import Disks
 from scheduler.xen.verbs.disowning import Disowning
+from scheduler.xen.verbs.metrics import Metrics
 from scheduler.xen.verbs.migration import Migrations
 from scheduler.xen.verbs.servers import Servers
 from scheduler.xen.verbs.snapshots import Snapshots
@@ -94,6 +96,7 @@ class XenPool:
         self.backups: BackupVerbs = Backups(context, disks, self._volumes)
         self.consoles: ConsoleVerbs = Consoles(context, self._servers)
         self.changes: ChangeVerbs = Changes(context, disks, self._attachments, transfers)
+        self.metrics: MetricVerbs = Metrics(context)
         self.task_marks: MarkVerbs = TaskMarks(context)
         self.checks: CheckVerbs = Checks(context, traffic, XenPool)
         self._usable: dict[str, int] = {}

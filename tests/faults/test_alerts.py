@@ -29,6 +29,9 @@ DASHBOARD = ROOT / "packaging" / "grafana" / "ringstead.json"
 OF_SEVERAL_MACHINES = {"ClockWrong", "DeletionWaitsForClocks"}
 """One machine can't cause these. They are tried on given series."""
 
+OF_POOLS = {"HostSilent", "StorageFull"}
+"""Tried on given series too."""
+
 
 def lint(page: str) -> str:
     done = subprocess.run(["promtool", "check", "metrics"], input=page, capture_output=True, text=True, check=False)
@@ -58,8 +61,29 @@ def test_the_alerts_on_clocks_fire_for_wrong_and_unknown_time(tmp_path: Path) ->
         firing.format("ClockWrong", 'node="behind"'),
         firing.format("DeletionWaitsForClocks", 'instance="alone"'),
     ]
+    check_alerts(tmp_path, OF_SEVERAL_MACHINES, series, expected)
+
+
+def test_the_alerts_on_pools_fire_for_a_silent_host_and_full_storage(tmp_path: Path) -> None:
+    """A host that one of two controllers reaches does not fire, nor does storage that is 80% full."""
+    series = {
+        'ringstead_host_up{host="silent", controller="a"}': "0x20",
+        'ringstead_host_up{host="reached", controller="a"}': "0x20",
+        'ringstead_host_up{host="reached", controller="b"}': "1x20",
+        **{f'ringstead_storage_size_bytes{{storage="{name}"}}': "100x20" for name in ("full", "roomy")},
+        'ringstead_storage_used_bytes{storage="full"}': "95x20",
+        'ringstead_storage_used_bytes{storage="roomy"}': "80x20",
+    }
+    expected = [
+        'ALERTS{alertname="RingsteadHostSilent", alertstate="firing", severity="critical", host="silent"}',
+        'ALERTS{alertname="RingsteadStorageFull", alertstate="firing", severity="warning", storage="full"}',
+    ]
+    check_alerts(tmp_path, OF_POOLS, series, expected)
+
+
+def check_alerts(tmp_path: Path, names: set[str], series: dict[str, str], expected: list[str]) -> None:
     check = {
-        "expr": f'ALERTS{{alertname=~"Ringstead({"|".join(OF_SEVERAL_MACHINES)})"}}',
+        "expr": f'ALERTS{{alertname=~"Ringstead({"|".join(names)})"}}',
         "eval_time": "18m",
         "exp_samples": [{"labels": labels, "value": 1} for labels in expected],
     }
@@ -149,7 +173,9 @@ def test_each_fault_raises_its_alert(small_disk: Path, tmp_path: Path) -> None: 
                     assert prometheus.query(expression), panel["title"]
             (small_disk / "filler").unlink()
             faults_of_processes(cluster, prometheus, ask)
-        assert prometheus.caused | OF_SEVERAL_MACHINES == set(re.findall(r"alert: Ringstead(\w+)", RULES.read_text()))
+        assert prometheus.caused | OF_SEVERAL_MACHINES | OF_POOLS == set(
+            re.findall(r"alert: Ringstead(\w+)", RULES.read_text())
+        )
     finally:
         cluster.kill_all()
 

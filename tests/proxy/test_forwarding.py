@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 from botocore.auth import HmacV1Auth, S3SigV4Auth, S3SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
@@ -10,6 +12,7 @@ from proxy.forwarding import TrustedProxies, other_ports
 from proxy.http.message import Request, Response
 from proxy.identity.user_store import BytesBody
 from proxy.monitoring.metrics import Metrics
+from proxy.monitoring.node_metrics import GAUGE, SERVERS_SUFFIX, Family, leave
 from proxy.server import ProxyServer
 from tests.proxy.s3.client import S3World, s3_world
 
@@ -137,3 +140,23 @@ async def test_metrics_are_for_the_configured_networks(client: str, headers: dic
     server = ProxyServer(nobody, nobody, Metrics("w1"), metrics_networks=("10.1.0.0/16",))
     request = Request("GET", b"/metrics?x=y", dict(headers), BytesBody(b""), client, "tx1")
     assert (await server.handle(request)).status == status
+
+
+@pytest.mark.parametrize(
+    ("client", "headers", "shown"),
+    [
+        ("127.0.0.1:5", {}, True),
+        ("10.1.2.3:5", {}, False),
+        ("127.0.0.1:5", {b"x-forwarded-for": b"10.1.2.3"}, False),
+    ],
+)
+async def test_series_of_servers_are_not_for_all_private_networks(
+    client: str, headers: dict[bytes, bytes], shown: bool, tmp_path: Path
+) -> None:
+    """Guests live there. They get the page without those series."""
+    family = Family("ringstead_server_cpus", "vCPUs.", GAUGE, [({"project": "secret"}, 1)])
+    leave(tmp_path, "controller", [family], 0, suffix=SERVERS_SUFFIX)
+    metrics = Metrics("w1", tmp_path, lambda: 0)
+    server = ProxyServer(nobody, nobody, metrics, proxies=TrustedProxies(("127.0.0.1",)))
+    response = await server.handle(Request("GET", b"/metrics", dict(headers), BytesBody(b""), client, "tx1"))
+    assert (response.status, b"secret" in response.body) == (200, shown)

@@ -11,7 +11,19 @@ from ringstead.api.console.admin import access_keys, audit_log, event_targets, p
 from ringstead.api.console.buckets import pages as buckets
 from ringstead.api.console.cloud import pages as cloud
 from ringstead.api.console.cloud.screens import screen_routes
-from ringstead.api.console.cluster import devices, fencing, hosts, nodes, overview, ring_changes, services, topology
+from ringstead.api.console.cluster import (
+    devices,
+    fencing,
+    host,
+    hosts,
+    nodes,
+    overview,
+    ring_changes,
+    server_metrics,
+    services,
+    storage,
+    topology,
+)
 from ringstead.api.console.frame.site import Site
 from ringstead.api.console.frame.view import ROOT, url
 from ringstead.api.console.security import account, sign_in
@@ -28,6 +40,9 @@ ROUTES: Final = (
     *ring_changes.routes,
     *hosts.routes,
     *fencing.routes,
+    *host.routes,
+    *storage.routes,
+    *server_metrics.routes,
     *services.routes,
     *users.routes,
     *projects.routes,

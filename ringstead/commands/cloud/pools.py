@@ -28,6 +28,7 @@ from ringstead.commands.cloud.client import (
     wait_option,
 )
 from ringstead.commands.cloud.pool_check import pool_check
+from ringstead.commands.cloud.stats import host_stats
 from ringstead.commands.output import count_text
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import short_size_text
@@ -252,6 +253,9 @@ def pool_remove(name: str, data: Path, config: Path | None, as_json: bool) -> No
 @click.group()
 def host() -> None:
     """Hosts of the pools."""
+
+
+host.add_command(host_stats)
 
 
 @host.command(name="set")

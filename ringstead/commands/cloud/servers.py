@@ -39,6 +39,7 @@ from ringstead.commands.cloud.client import (
 )
 from ringstead.commands.cloud.console import console, log
 from ringstead.commands.cloud.first_boot import first_boot_options, take_first_boot
+from ringstead.commands.cloud.stats import server_stats
 from ringstead.commands.cloud.when import when_text
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import short_size_text
@@ -105,6 +106,7 @@ server.add_command(disown)
 server.add_command(console)
 server.add_command(log)
 server.add_command(nic)
+server.add_command(server_stats)
 
 
 @server.command()

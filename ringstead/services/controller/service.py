@@ -34,6 +34,7 @@ from ringstead.services.controller.backup_store import StoreBackups
 from ringstead.services.controller.console_proxy import ConsoleProxy
 from ringstead.services.controller.control_api import OPERATOR, console_operations
 from ringstead.services.controller.failover import Failover
+from ringstead.services.controller.figures import leave_cloud_figures
 from ringstead.services.controller.images import StoreImages
 from ringstead.services.controller.own_hosts import HostList, add_pool
 from ringstead.settings.cluster_key import copy_file, is_copy, load_cluster_key
@@ -215,6 +216,8 @@ async def _control(
         if failover is not None:
             nursery.start_soon(failover.replicate)
         await nursery.start(controller.run)
+        nursery.start_soon(controller.monitor.run)
+        nursery.start_soon(leave_cloud_figures, cloud, config.socket_dir, config.title)
         url = await nursery.start(ConsoleProxy(tools).run, config.console_address, config.console_port)
         operations = console_operations(cloud, url, config.console_url or url)
         operations |= failover.operations() if failover else {}

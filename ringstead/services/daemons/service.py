@@ -210,16 +210,24 @@ async def serve_metrics(nursery: trio.Nursery, config: DaemonsConfig) -> None:
 
     The HTTP server is loaded only where it is wanted.
     """
+    from proxy.forwarding import host_of, is_forwarded, may_hide_client
     from proxy.http.listeners import open_listeners
     from proxy.http.message import Request, Response
     from proxy.http.server import HttpServer
-    from proxy.monitoring.metrics import node_page, wants_legacy
+    from proxy.monitoring.metrics import node_page, servers_page, wants_legacy
+    from proxy.networks import is_within, parse_networks
+
+    trusted = parse_networks(config.server_metrics_networks)
 
     async def show(request: Request) -> Response:
         if request.method not in ("GET", "HEAD") or request.path != b"/metrics":
             return Response(404, [(b"Content-Type", b"text/plain; charset=utf-8")], b"there is /metrics\n")
         kind = (b"Content-Type", b"text/plain; version=0.0.4; charset=utf-8")
-        return Response(200, [kind], await node_page(config.socket_dir, legacy=wants_legacy(request.query)))
+        page = await node_page(config.socket_dir, legacy=wants_legacy(request.query))
+        relayed = is_forwarded(request.headers) or may_hide_client(request.headers)
+        if not relayed and is_within(host_of(request.client), trusted):
+            page += await servers_page(config.socket_dir)
+        return Response(200, [kind], page)
 
     host, _, port = config.metrics_listen.rpartition(":")
     if not host or not port.isdecimal() or not 1 <= int(port) <= 65535:

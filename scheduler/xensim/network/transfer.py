@@ -45,6 +45,8 @@ async def handle(server: Settles, pool: Pool, host: Row, exchange: Exchange) -> 
             await consoles.serve(pool, host, exchange)
         case "GET", "/rrd_updates":
             _authorise(pool, exchange, "http/rrd_updates")
+            if "start" not in exchange.query:
+                raise Refused(400, "/rrd_updates needs `start`")
             body, content_type = rrd.updates(pool, host, exchange.query)
             await exchange.answer(200, body, content_type)
         case "GET", "/":

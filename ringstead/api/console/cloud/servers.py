@@ -48,6 +48,7 @@ _LIST_TABS: Final = (
 )
 _TABS: Final = {
     "Overview": "/servers/show",
+    "Metrics": "/servers/metrics",
     "Console": "/servers/console",
     "Log": "/servers/log",
     "Snapshots and backups": "/servers/copies",
@@ -194,12 +195,13 @@ async def show(visit: Visit) -> Page:
 
 def _facts(visit: Visit, server: ServerDetails, status: ServerStatus) -> Block:
     record = server.record
+    host = Link(f"{server.host} in pool {server.pool}", "/hosts/show", {"name": record.host_id})
     machine: dict[str, Cell] = {
         "Flavor": f"{record.flavor} ({things.hardware(record.vcpus, record.memory_mib)})",
         "Root disk": "a volume" if record.boots_from_volume else Size(record.disk_bytes),
         "Image": server.image or record.template,
         "Zone": server.zone,
-        **({"Host": server.host and f"{server.host} in pool {server.pool}"} if visit.admin else {}),
+        **({"Host": server.host and host} if visit.admin else {}),
         "Guest": status.guest_system,
         "Guest tools": status.guest_tools,
         "Uptime": "" if status.uptime_s is None else age_text(status.uptime_s),

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from itertools import groupby
+from statistics import fmean
+from typing import Final, NamedTuple
 
 from ringstead.api.console.frame.view import Custom
 from ringstead.settings.figures import age_text
@@ -11,24 +13,60 @@ from ringstead.settings.figures import age_text
 POINTS_MAX: Final = 120
 
 
+class _Line(NamedTuple):
+    name: str
+    latest: str
+    summary: str
+    """What the line shows, for those who cannot see it."""
+    pieces: list[tuple[str, str]]
+    """The points of the line and of the area below it, for each stretch without a gap."""
+
+
 def chart(
     title: str,
     times_s: Sequence[float],
-    series: Mapping[str, Sequence[float]],
+    series: Mapping[str, Sequence[float | None]],
     text: Callable[[float], str],
     note: str,
+    *,
+    scale: float = 0,
 ) -> Custom:
-    """One or two series over the same times, which end now. The scale begins at zero."""
-    top = max((value for values in series.values() for value in values), default=0) or 1
-    lines = [(name, text(values[-1]), _points(times_s, values, top)) for name, values in series.items() if values]
+    """One or two series over the same times, which end now. None is a gap.
+
+    The axis goes from zero to the peak, and at least to `scale`. Without a scale, a series of zeros draws nothing.
+    """
+    top = max([scale, *(value or 0 for values in series.values() for value in values)]) or 1
+    lines = [
+        _Line(
+            name,
+            "\N{EN DASH}" if values[-1] is None else text(values[-1]),
+            _summary(name, values, text),
+            _pieces(times_s, values, top) if scale or any(values) else [],
+        )
+        for name, values in series.items()
+        if values
+    ]
     span = f"{age_text(times_s[-1] - times_s[0])} ago" if times_s else ""
-    return Custom("chart.html", {"title": title, "lines": lines, "top": text(top), "span": span, "note": note})
+    ticks = [text(top), text(top / 2), text(0)]
+    return Custom("chart.html", {"title": title, "lines": lines, "ticks": ticks, "span": span, "note": note})
 
 
-def _points(times_s: Sequence[float], values: Sequence[float], top: float) -> str:
-    """In a box of 100 by 100. Where samples are merged, the peak stays. A series of zeros draws nothing."""
-    if not any(values):
-        return ""
-    step, span_s = -(-len(values) // POINTS_MAX), times_s[-1] - times_s[0] or 1
-    points = [((times_s[at] - times_s[0]) / span_s, max(values[at : at + step])) for at in range(0, len(values), step)]
-    return " ".join(f"{100 * x:.1f},{100 - 100 * value / top:.1f}" for x, value in [*points, (1, values[-1])])
+def _summary(name: str, values: Sequence[float | None], text: Callable[[float], str]) -> str:
+    known = [value for value in values if value is not None]
+    return f"{name}: average {text(fmean(known))}, peak {text(max(known))}." if known else f"{name}: not measured."
+
+
+def _pieces(times_s: Sequence[float], values: Sequence[float | None], top: float) -> list[tuple[str, str]]:
+    """In a box of 100 by 100. Where samples are merged, the peak stays."""
+    step, span_s = -(-(len(values) - 1) // POINTS_MAX) or 1, times_s[-1] - times_s[0] or 1
+    merged = [
+        ((times_s[at] - times_s[0]) / span_s, max((v for v in values[at : at + step] if v is not None), default=None))
+        for at in range(0, len(values), step)
+    ]
+    pieces = []
+    for _, stretch in groupby([*merged, (1, values[-1])], key=lambda point: point[1] is None):
+        if points := [(100 * x, 100 - 100 * value / top) for x, value in stretch if value is not None]:
+            # The first point is doubled, so that a lone sample shows as a dot.
+            line = " ".join(f"{x:.1f},{y:.1f}" for x, y in (points[0], *points))
+            pieces.append((line, f"{points[0][0]:.1f},100 {line} {points[-1][0]:.1f},100"))
+    return pieces

@@ -26,7 +26,16 @@ from scheduler.drivers.table import LIBVIRT
 from scheduler.service.hosts import DisableHost, EnableHost, EvacuateHost, HostDetails, ListHosts, Rebalance, SetHost
 from scheduler.service.pools import AddPool, ListPools, Reconcile, Reconciled, RemovePool
 
+ACTIONS: Final = ("/hosts/enable", "/hosts/disable", "/hosts/ratio", "/hosts/bmc", "/hosts/evacuate", "/hosts/fence")
+
 routes = Routes()
+
+
+def offers(host: HostDetails, path: str) -> bool:
+    """Whether one of ACTIONS applies to a host."""
+    if path == "/hosts/fence":
+        return host.state in FENCEABLE
+    return path != ("/hosts/enable" if host.state == "up" else "/hosts/disable")
 
 
 def host_state(host: HostDetails) -> Badge:
@@ -40,10 +49,9 @@ def host_memory(host: HostDetails) -> Meter:
     return Meter(host.memory_mib / (host.memory_limit_mib or 1), text)
 
 
-def _offers(host: HostDetails, path: str) -> bool:
-    if path == "/hosts/fence":
-        return host.state in FENCEABLE
-    return path != ("/hosts/enable" if host.state == "up" else "/hosts/disable")
+def host_vcpus(host: HostDetails) -> Meter:
+    """What servers have claimed."""
+    return Meter(host.vcpus / (host.vcpu_limit or 1), f"{host.vcpus} of {host.vcpu_limit}")
 
 
 @routes.page("/hosts", "Hosts", CLOUD_ADMIN, menu=Menu("Cluster", "cpu-chip", 40))
@@ -52,18 +60,18 @@ async def hosts(visit: Visit) -> Page:
     table = Table(
         found,
         {
-            "Host": lambda host: host.name,
+            "Host": lambda host: Link(host.name, "/hosts/show", {"name": host.id}),
             "State": host_state,
             "Zone": lambda host: Link(host.zone, "/topology", {"zone": host.zone}),
             "Pool": lambda host: host.pool,
             "Servers": lambda host: host.servers,
             "Memory": host_memory,
-            "vCPUs": lambda host: Meter(host.vcpus / (host.vcpu_limit or 1), f"{host.vcpus} of {host.vcpu_limit}"),
+            "vCPUs": host_vcpus,
         },
         empty="No hosts yet. They come with their pool.",
         key=lambda host: {"name": host.id},
-        actions=["/hosts/enable", "/hosts/disable", "/hosts/ratio", "/hosts/bmc", "/hosts/evacuate", "/hosts/fence"],
-        offers=_offers,
+        actions=ACTIONS,
+        offers=offers,
     )
     buttons = [Button("/pools/add", primary=True), Button("/hosts/level")]
     notices = [Notice(f"Host {host.name}: {host.problem}", "bad") for host in found if host.state == "unverified"]

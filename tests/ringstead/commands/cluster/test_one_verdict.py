@@ -23,7 +23,13 @@ COMPARISON = re.compile(r"(ringstead_\w+)\)? (==|>) ([0-9]+)")
 OPERATORS = {"==": operator.eq, ">": operator.gt}
 WITH_A_CERTIFICATE = {"ringstead_proxy_certificate_expiry_time_seconds"}
 """Shown only by proxies that serve HTTPS."""
-WITH_A_CONTROLLER = {"ringstead_controller_active", "ringstead_controller_replication_lag_seconds"}
+WITH_A_CONTROLLER = {
+    "ringstead_controller_active",
+    "ringstead_controller_replication_lag_seconds",
+    "ringstead_host_up",
+    "ringstead_storage_used_bytes",
+    "ringstead_storage_size_bytes",
+}
 
 
 def page(cluster: TestCluster, path: str) -> str:

@@ -208,7 +208,7 @@ def test_measurements_are_told(xensim: Xensim, session: Session) -> None:
     assert any(entry.endswith(":memory_free_kib") for entry in first["meta"]["legend"])
     assert first["meta"]["rows"] == len(first["data"]) > 10
     assert all(len(row["values"]) == first["meta"]["columns"] for row in first["data"])
-    query["json"] = "false"
+    del query["json"]
     assert transfer(xensim.urls[1], "GET", "/rrd_updates", query)[2].startswith(b"<xport><meta><start>")
 
 

@@ -1,0 +1,155 @@
+"""The load of hosts and servers and the usage of storage, as metrics for this machine's proxies to show.
+
+Series of servers name other people's projects, and guests usually live in the private networks that may read `/metrics`. So
+they go into files of their own, which a proxy shows only to `server_metrics_networks`.
+
+Names follow Prometheus: base units, and counters rather than rates. What was not measured just now has no series.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import structlog
+import trio
+from sqlalchemy.exc import DBAPIError
+
+from proxy.monitoring.node_metrics import COUNTER, GAUGE, SERVERS_SUFFIX, Family, leave, take_away
+from ringstead.services.controller.control_api import OPERATOR
+from scheduler.drivers.metrics import Load
+from scheduler.lifecycle.metrics.history import Totals
+from scheduler.service.errors import ServiceError
+from scheduler.service.service import CloudService
+from scheduler.service.stats import (
+    HostStats,
+    ListHostStats,
+    ListServerStats,
+    ListStorageUsage,
+    ServerStats,
+    StorageUsage,
+)
+
+log = structlog.get_logger("ringstead.figures")
+
+WRITE_S: Final = 10.0
+SERVERS_PER_FILE: Final = 500
+"""Keeps a file below the size that proxies read, also with the longest names."""
+_COUNTERS: Final = (
+    ("cpu_s", "cpu_seconds", "Processor time used."),
+    ("read_bytes", "disk_read_bytes", "Bytes read from disks."),
+    ("written_bytes", "disk_written_bytes", "Bytes written to disks."),
+    ("received_bytes", "network_receive_bytes", "Bytes received."),
+    ("sent_bytes", "network_transmit_bytes", "Bytes sent."),
+)
+
+
+async def leave_cloud_figures(cloud: CloudService, folder: Path, controller: str) -> None:
+    """Renew the files until cancelled; then take them away."""
+    files, failing = _Files(folder, controller), False
+    try:
+        while True:
+            try:
+                hosts = await cloud.ask(OPERATOR, ListHostStats())
+                storage = await cloud.ask(OPERATOR, ListStorageUsage())
+                servers = await cloud.ask(OPERATOR, ListServerStats())
+                await trio.to_thread.run_sync(files.write, hosts, storage, servers)
+                failing = False
+            except (OSError, DBAPIError, ServiceError) as error:
+                if not failing:
+                    log.warning("the figures of hosts and servers can't be left for the proxies", reason=str(error))
+                failing = True
+            await trio.sleep(WRITE_S)
+    finally:
+        with suppress(OSError):
+            files.remove()
+
+
+class _Files:
+    def __init__(self, folder: Path, controller: str) -> None:
+        self._folder, self._controller = folder, controller
+        self._name = f"{controller}.cloud"
+
+    def write(
+        self, hosts: Sequence[HostStats], storage: Sequence[StorageUsage], servers: Sequence[ServerStats]
+    ) -> None:
+        shared = [*host_families(hosts, self._controller), *storage_families(storage, hosts, self._controller)]
+        leave(self._folder, self._name, shared, time.time())
+        measured, written = [each for each in servers if each.load], set()
+        for first in range(0, len(measured), SERVERS_PER_FILE):
+            families = server_families(measured[first : first + SERVERS_PER_FILE], self._controller)
+            leave(self._folder, f"{self._name}-{first}", families, time.time(), suffix=SERVERS_SUFFIX)
+            written.add(f"{self._name}-{first}{SERVERS_SUFFIX}")
+        self._remove_servers(but=written)
+
+    def remove(self) -> None:
+        take_away(self._folder, self._name)
+        self._remove_servers(but=set())
+
+    def _remove_servers(self, but: set[str]) -> None:
+        for path in self._folder.glob(f"*{SERVERS_SUFFIX}"):
+            if path.name.startswith(f"{self._name}-") and path.name not in but:
+                path.unlink(missing_ok=True)
+
+
+def host_families(hosts: Sequence[HostStats], controller: str) -> list[Family]:
+    """A host that is down has only `up` and its size."""
+    up = Family("ringstead_host_up", "1 if the controller reaches the host and its pool.", GAUGE)
+    cpus = Family("ringstead_host_cpus", "Hardware threads.", GAUGE)
+    memory = Family("ringstead_host_memory_size_bytes", "Memory that it has.", GAUGE)
+    loads = []
+    for each in hosts:
+        host = each.host
+        labels = {"host": host.name, "host_id": host.id, "pool": host.pool, "zone": host.zone, "controller": controller}
+        up.add(not host.is_down, **labels)
+        cpus.add(host.processors, **labels)
+        memory.add(each.memory_bytes, **labels)
+        loads.append((labels, each.load, each.totals))
+    return [up, cpus, memory, *_load_families("host", loads)]
+
+
+def server_families(servers: Sequence[ServerStats], controller: str) -> list[Family]:
+    """Of servers that were measured."""
+    cpus = Family("ringstead_server_cpus", "vCPUs.", GAUGE)
+    memory = Family("ringstead_server_memory_size_bytes", "Memory that it has.", GAUGE)
+    loads = []
+    for each in servers:
+        labels = {"server": each.name, "server_id": each.id, "project": each.project, "host": each.host}
+        labels["controller"] = controller
+        cpus.add(each.vcpus, **labels)
+        memory.add(each.memory_bytes, **labels)
+        loads.append((labels, each.load, each.totals))
+    return [cpus, memory, *_load_families("server", loads)]
+
+
+def _load_families(noun: str, loads: Iterable[tuple[Mapping[str, str], Load | None, Totals | None]]) -> list[Family]:
+    memory = Family(f"ringstead_{noun}_memory_used_bytes", "Memory in use.", GAUGE)
+    counters = {field: Family(f"ringstead_{noun}_{name}", text, COUNTER) for field, name, text in _COUNTERS}
+    for labels, load, totals in loads:
+        if load is None or totals is None:
+            continue
+        if load.memory_bytes is not None:
+            memory.add(round(load.memory_bytes), **labels)
+        for field, family in counters.items():
+            if (total := getattr(totals, field)) is not None:
+                family.add(round(total, 3), **labels)
+    return [memory, *counters.values()]
+
+
+def storage_families(storage: Sequence[StorageUsage], hosts: Sequence[HostStats], controller: str) -> list[Family]:
+    """Local SRs often share one name, so they have their host as a label."""
+    size = Family("ringstead_storage_size_bytes", "Size of a storage repository.", GAUGE)
+    used = Family("ringstead_storage_used_bytes", "What is physically taken of it.", GAUGE)
+    promised = Family("ringstead_storage_promised_bytes", "The sizes of all its disks.", GAUGE)
+    names = {each.host.id: each.host.name for each in hosts}
+    for each in storage:
+        sr = each.storage
+        host = "" if sr.shared or not sr.host_ids else names.get(sr.host_ids[0], "")
+        labels = {"storage": sr.name, "storage_id": sr.id, "pool": sr.pool, "host": host, "controller": controller}
+        size.add(sr.size_bytes, **labels)
+        used.add(each.used_bytes, **labels)
+        promised.add(each.promised_bytes, **labels)
+    return [size, used, promised]

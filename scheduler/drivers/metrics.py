@@ -1,0 +1,61 @@
+"""What a driver may measure: the CPU, memory, disk and network load of a host and of its VMs.
+
+Drivers report rates over a span of time, not counters. XenAPI has only rates, and only a driver can know when a counter
+began anew.
+
+Invariant: a value that was not measured is None. It is never guessed, and never computed across a reboot or a migration.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, fields
+from typing import Final, Protocol, cast
+
+from scheduler.drivers.hypervisor import Hypervisor
+
+
+@dataclass(frozen=True, slots=True)
+class Load:
+    """Of one host or VM, summed over its processors, disks and NICs."""
+
+    cpus: float | None = None
+    """CPU seconds a second: 1.5 is one and a half busy processors."""
+    memory_bytes: float | None = None
+    """In use. For a guest that does not report this, what it takes of its host."""
+    read_bytes_per_s: float | None = None
+    written_bytes_per_s: float | None = None
+    received_bytes_per_s: float | None = None
+    sent_bytes_per_s: float | None = None
+
+    def values(self) -> tuple[float | None, ...]:
+        """In the order of LOAD_FIELDS."""
+        return tuple(getattr(self, name) for name in LOAD_FIELDS)
+
+
+LOAD_FIELDS: Final = tuple(each.name for each in fields(Load))
+
+
+@dataclass(frozen=True, slots=True)
+class Sample:
+    """Averages over the last `span_s` seconds. `vms` is by uuid, and may have VMs that are not this cluster's."""
+
+    span_s: float
+    host: Load
+    vms: Mapping[str, Load] = field(default_factory=dict)
+
+
+class MetricVerbs(Protocol):
+    """The measurements of one pool."""
+
+    async def sample(self, host: str) -> Sample | None:
+        """The load since the last call for this host; None if nothing new is known. Raises Unreachable, Refused, Gone.
+
+        Calls for different hosts run at the same time, and none waits for another.
+        """
+        ...
+
+
+def metric_verbs(hypervisor: Hypervisor) -> MetricVerbs | None:
+    """None for a driver without them."""
+    return cast("MetricVerbs | None", getattr(hypervisor, "metrics", None))
