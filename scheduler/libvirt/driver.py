@@ -6,10 +6,11 @@ from collections.abc import Callable, Sequence
 
 import trio
 
-from scheduler.drivers.hypervisor import PoolInventory, VmFacts
+from scheduler.drivers.hypervisor import AttachedDisk, PoolInventory, PowerAction, VmFacts
 from scheduler.drivers.notes import Notes
 from scheduler.libvirt.calls.host import SetEnabled
 from scheduler.libvirt.hosts import Hosts, Member
+from scheduler.libvirt.verbs.servers import Limits, Servers
 from scheduler.libvirt.wire import Access
 
 
@@ -22,6 +23,8 @@ class LibvirtPool:
         """`cluster` is the id that everything made is marked with. Does no I/O."""
         self.name = name
         self.hosts = Hosts(cluster, access, members, notes)
+        self.servers = Servers(self.hosts)
+        self.limits = Limits(self.hosts)
 
     def __repr__(self) -> str:
         return f"LibvirtPool({self.name!r})"
@@ -44,6 +47,26 @@ class LibvirtPool:
         """See `Hypervisor.find_server`."""
         found = await self.hosts.find_vm(server_id)
         return None if found is None else self.hosts.view.vm_facts(found)
+
+    async def power(self, server_id: str, action: PowerAction, host: str = "") -> VmFacts:
+        """See `Hypervisor.power`."""
+        return await self.servers.power(server_id, action, host)
+
+    async def set_name(self, server_id: str, name: str) -> None:
+        """See `Hypervisor.set_name`."""
+        await self.servers.set_name(server_id, name)
+
+    async def console_url(self, server_id: str) -> str:
+        """See `Hypervisor.console_url`."""
+        return await self.servers.console_url(server_id)
+
+    async def attach_disk(self, server_id: str, disk_id: str, *, read_only: bool = False) -> AttachedDisk:
+        """See `Hypervisor.attach_disk`."""
+        return await self.servers.attach(server_id, disk_id, read_only=read_only)
+
+    async def detach_disk(self, server_id: str, disk_id: str) -> None:
+        """See `Hypervisor.detach_disk`."""
+        await self.servers.detach(server_id, disk_id)
 
     async def set_host_enabled(self, host: str, enabled: bool) -> None:
         """See `Hypervisor.set_host_enabled`."""

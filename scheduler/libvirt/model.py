@@ -84,12 +84,22 @@ class Move:
     move_id: str
     source: str
     target: str
+    source_agent: tuple[str, str]
+    """Name and address."""
+    target_agent: tuple[str, str]
     copied: tuple[tuple[str, str, str], ...] = ()
     """Disk id, old SR and new SR of each disk that is copied."""
+    power: PowerState = PowerState.HALTED
+    """When the move began."""
+    prepared: bool = False
+    """Set by the source: from now on it may ask the target to commit."""
     committed: bool = False
     """Set by the target: the VM is its own from now on."""
-    resumes: bool = False
-    """The guest was running, and not paused, when the move began."""
+
+    @property
+    def is_live(self) -> bool:
+        """Whether a domain moves."""
+        return self.power in (PowerState.RUNNING, PowerState.PAUSED)
 
 
 @dataclass(frozen=True, slots=True)

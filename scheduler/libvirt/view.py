@@ -28,6 +28,7 @@ from scheduler.drivers.traits import Traits
 from scheduler.libvirt.model import Disk, Report, Slot, SrReport, Vm, VmReport, device_name, disk_prefix
 
 _NAMESPACE = uuid.UUID("6f1f3c52-7a55-4f0e-9d43-52696e677374")
+POOL_UUID = str(uuid.uuid5(_NAMESPACE, "pool"))
 
 
 @dataclass(frozen=True)
@@ -120,7 +121,7 @@ class View:
             *(v for r in reports for v in r.foreign),
         ]
         return PoolInventory(
-            str(uuid.uuid5(_NAMESPACE, "pool")),
+            POOL_UUID,
             name,
             min((report.version for report in reports), default=""),
             tuple(sorted(hosts, key=lambda host: host.name)),

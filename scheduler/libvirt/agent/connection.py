@@ -8,9 +8,10 @@ Invariant: a call that has begun is waited for, even when its task is cancelled.
 from __future__ import annotations
 
 import threading
+from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cache
+from functools import cache, partial
 from typing import Any, Final, TypeAlias
 
 import libvirt
@@ -62,6 +63,8 @@ class Libvirt:
         self._connection: Any = None
         self._problem = "not connected yet"
         self._threads = trio.CapacityLimiter(THREADS_MAX)
+        self.reboots: Counter[str] = Counter()
+        """By uuid: how often each domain was seen to reboot."""
 
     @property
     def connection(self) -> Any:
@@ -97,12 +100,22 @@ class Libvirt:
             with suppress(trio.RunFinishedError):
                 token.run_sync_soon(function)
 
+        def rebooted(uuid: str) -> None:
+            self.reboots[uuid] += 1
+            self._changed()
+
         connection = libvirt.open(self.uri)
         connection.setKeepAlive(10, 6)
         connection.registerCloseCallback(lambda *_: soon(closed.set), None)
-        connection.domainEventRegisterAny(
-            None, libvirt.VIR_DOMAIN_EVENT_ID_LIFECYCLE, lambda *_: soon(self._changed), None
-        )
+        for event, callback in (
+            (libvirt.VIR_DOMAIN_EVENT_ID_LIFECYCLE, lambda *_: soon(self._changed)),
+            (libvirt.VIR_DOMAIN_EVENT_ID_DEVICE_REMOVED, lambda *_: soon(self._changed)),
+            (libvirt.VIR_DOMAIN_EVENT_ID_REBOOT, lambda _, domain, __: soon(partial(rebooted, domain.UUIDString()))),
+        ):
+            try:
+                connection.domainEventRegisterAny(None, event, callback, None)
+            except libvirt.libvirtError as error:
+                log.warning("libvirt does not report one kind of event", event_id=event, reason=str(error))
         return connection
 
     async def call(self, function: Callable[..., Any], *arguments: Any) -> Any:

@@ -103,7 +103,7 @@ class Host:
 
     @staticmethod
     def _refuse_if_moving(vm: Vm) -> None:
-        if vm.move is not None and not vm.move.committed:
+        if vm.move is not None:
             raise TryAgain(f"server {vm.name} is being moved")
 
     async def domain(self, vm: Vm) -> Domain | None:

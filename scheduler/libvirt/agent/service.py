@@ -6,7 +6,6 @@ Guests belong to libvirt, not to this process. It can be killed at any moment, a
 from __future__ import annotations
 
 import fcntl
-import socket
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
@@ -15,18 +14,23 @@ from typing import Any, Final
 import trio
 
 from scheduler.drivers.hypervisor import Refused
-from scheduler.libvirt.agent import report
+from scheduler.libvirt.agent import attaching, building, changes, power, report
 from scheduler.libvirt.agent.channel import Handlers, answer
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.settings import AgentSettings
-from scheduler.libvirt.wire import UNIX, Access, short_path, split_address
+from scheduler.libvirt.agent.sockets import listen_at
+from scheduler.libvirt.wire import UNIX, Access, split_address
 
 HANDLERS: Final[Handlers] = {
+    **attaching.HANDLERS,
+    **building.HANDLERS,
+    **changes.HANDLERS,
+    **power.HANDLERS,
     **report.HANDLERS,
 }
 PREPARATIONS: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = ()
 """They run in this order before the first call is taken. libvirt may be down."""
-BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = ()
+BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (attaching.release_leftovers,)
 """Each runs for as long as the agent does, or until it returns, and raises nothing."""
 
 
@@ -60,17 +64,3 @@ async def _listen(address: str, access: Access) -> list[Any]:
     if access.server_tls is None:
         return listeners
     return [trio.SSLListener(each, access.server_tls, https_compatible=True) for each in listeners]
-
-
-async def listen_at(path: Path) -> trio.SocketListener:
-    """At a Unix socket, in the place of an old one."""
-    await trio.Path(path).unlink(missing_ok=True)
-    listening = trio.socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    try:
-        with short_path(path) as address:
-            await listening.bind(address)
-        listening.listen()
-    except BaseException:
-        listening.close()
-        raise
-    return trio.SocketListener(listening)

@@ -27,6 +27,8 @@ class AgentSettings:
     """The CPU that guests see, by libvirt's name. Empty: the host's own, or a fixed one under emulation."""
     bridges: tuple[str, ...] = ()
     """The bridges that servers may be on."""
+    migration_folder: Path = Path("/run/ringstead/moves")
+    """For QEMU's sockets during a live migration. Source and target need the same path."""
     memory_mib: int = 0
     """The memory that this host counts as its own. 0: all of the machine's."""
     reserved_memory_mib: int = 1024

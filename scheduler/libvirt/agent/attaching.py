@@ -1,0 +1,144 @@
+"""Disks into and out of a VM, also while it runs, and their limits.
+
+The record is what the VM should have. A repetition compares the domain with it, so it finishes what a crash has left.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+from xml.etree.ElementTree import Element, fromstring
+
+import libvirt
+import structlog
+import trio
+
+from scheduler.drivers.hypervisor import Gone, HypervisorError, PowerState, Refused, TryAgain, Unreachable, WrongState
+from scheduler.libvirt.agent import holding
+from scheduler.libvirt.agent.channel import Channel, Handlers
+from scheduler.libvirt.agent.connection import Domain
+from scheduler.libvirt.agent.domain_xml import disk_element, find_disk, text_of
+from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.agent.power import state_of, until
+from scheduler.libvirt.calls.servers import Attach, Detach, SetLimits
+from scheduler.libvirt.model import SLOTS_MAX, Slot, Vm, device_name, disk_prefix
+
+RELEASE_AGAIN_S: Final = 5.0
+
+log = structlog.get_logger("scheduler.agent")
+
+
+def free_position(vm: Vm) -> int:
+    """The first after the boot disk's. Raises Refused."""
+    taken = {slot.position for slot in vm.slots}
+    for position in range(1 if vm.slots else 0, SLOTS_MAX):
+        if position not in taken:
+            return position
+    raise Refused(f"server {vm.name} has {SLOTS_MAX} disks, which is the most; detach one first")
+
+
+def with_slot(vm: Vm, slot: Slot) -> Vm:
+    """With that disk in that place, and nowhere else."""
+    slots = (*without_disk(vm, slot.disk_id).slots, slot)
+    return replace(vm, slots=tuple(sorted(slots, key=lambda each: each.position)))
+
+
+def without_disk(vm: Vm, disk_id: str) -> Vm:
+    """Whether it was a disk or the CD."""
+    vm = replace(vm, slots=tuple(slot for slot in vm.slots if slot.disk_id != disk_id))
+    return replace(vm, cd=None, cd_first=False) if vm.cd is not None and vm.cd.disk_id == disk_id else vm
+
+
+async def _plugged(host: Host, domain: Domain, slot: Slot) -> Element | None:
+    """The disk in that slot of the domain."""
+    try:
+        xml = await host.libvirt.call(domain.XMLDesc, 0)
+    except Gone:
+        return None
+    return find_disk(fromstring(xml), device_name(slot.position, disk_prefix((await host.machine()).hypervisor)))
+
+
+async def attach(host: Host, call: Attach, channel: Channel) -> None:
+    """See `Attach`."""
+    async with host.locked_vm(call.server_id) as before:
+        state, domain = await state_of(host, before)
+        vm, slot = before, before.slot_of(call.disk_id)
+        if slot is None:
+            if state is PowerState.SUSPENDED:
+                raise WrongState(f"server {vm.name} is suspended; resume or stop it first")
+            slot = Slot(free_position(vm), call.disk_id, call.sr, call.read_only)
+            await holding.take(host, vm, call.sr, call.disk_id)
+            vm = await host.vms.save(with_slot(vm, slot))
+        if domain is None or slot is vm.cd or await _plugged(host, domain, slot) is not None:
+            return
+        try:
+            element = disk_element(vm, slot, await holding.medium(host, vm, slot))
+            await host.libvirt.call(domain.attachDeviceFlags, text_of(element), libvirt.VIR_DOMAIN_AFFECT_LIVE)
+        except Unreachable:
+            raise
+        except HypervisorError:
+            await host.vms.save(without_disk(vm, call.disk_id))
+            await holding.release(host, vm.server_id, call.sr, call.disk_id)
+            raise
+
+
+async def detach(host: Host, call: Detach, channel: Channel) -> None:
+    """See `Detach`."""
+    if host.vms.find(call.server_id) is None:
+        return
+    async with host.locked_vm(call.server_id) as vm:
+        if (slot := vm.slot_of(call.disk_id)) is not None:
+            state, domain = await state_of(host, vm)
+            if state in (PowerState.PAUSED, PowerState.SUSPENDED):
+                raise WrongState(f"server {vm.name} is {state.value}, so its guest cannot release the disk")
+            if domain is not None:
+                await _unplug(host, vm, domain, slot, call.wait_s)
+            await host.vms.save(without_disk(vm, call.disk_id))
+        await holding.release(host, vm.server_id, call.sr, call.disk_id)
+
+
+async def _unplug(host: Host, vm: Vm, domain: Domain, slot: Slot, wait_s: float) -> None:
+    """libvirt only asks the guest. It returns after five seconds whether or not the disk is out."""
+
+    async def is_out() -> bool:
+        return await _plugged(host, domain, slot) is None
+
+    reason = "its guest does not answer"
+    with trio.move_on_after(wait_s):
+        while (element := await _plugged(host, domain, slot)) is not None:
+            try:
+                await host.libvirt.call(domain.detachDeviceFlags, text_of(element), libvirt.VIR_DOMAIN_AFFECT_LIVE)
+            except (Gone, WrongState, Refused) as error:  # also while an earlier request is open
+                reason = str(error)
+            with trio.move_on_after(RELEASE_AGAIN_S):
+                await until(host, is_out)
+    if not await is_out():
+        raise TryAgain(f"server {vm.name} has not released the disk ({reason}); unmount it, or stop the server")
+
+
+async def set_limits(host: Host, call: SetLimits, channel: Channel) -> None:
+    """See `SetLimits`."""
+    async with host.locked_disk(call.sr, call.disk_id) as disk:
+        await host.storage(call.sr).change(call.disk_id, lambda disk: replace(disk, limits=call.limits))
+        if (running := await host.running(disk)) is not None:
+            limits = {"total_iops_sec": call.limits.iops, "total_bytes_sec": call.limits.bytes_per_s}
+            await host.libvirt.call(
+                running.domain.setBlockIoTune, running.device, limits, libvirt.VIR_DOMAIN_AFFECT_LIVE
+            )
+
+
+async def release_leftovers(host: Host) -> None:
+    """After a start of the agent: release volumes that a crash has left taken, although their VM's record lacks them."""
+    for storage in list(host.storages.values()):
+        for disk in (await storage.report()).disks:
+            if disk.holder == host.uuid and not disk.server_id:
+                with suppress(HypervisorError, OSError):
+                    async with host.locked_vm(disk.attached_to) as vm:
+                        if vm.slot_of(disk.disk_id) is None:
+                            await holding.release(host, vm.server_id, disk.sr, disk.disk_id)
+                            log.info("a volume that was half attached is released", disk=disk.name)
+                            host.changed()
+
+
+HANDLERS: Final[Handlers] = {Attach: attach, Detach: detach, SetLimits: set_limits}

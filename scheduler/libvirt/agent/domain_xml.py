@@ -1,0 +1,220 @@
+"""From a VM's record to libvirt's description of its domain. Pure.
+
+A domain is made anew at each start, and a guest names its NICs and disks after their PCI addresses. So every device has a
+fixed address, which follows from its position.
+
+The machine is `pc`, which hot-plugs into any slot. Secure boot needs `q35`, where each such device has a root port.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from copy import deepcopy
+from dataclasses import dataclass
+from typing import Final
+from xml.etree.ElementTree import Element, SubElement, fromstring, tostring
+
+from scheduler.drivers.traits import DiskLimits
+from scheduler.libvirt.agent.machine import DOMAIN_TYPES
+from scheduler.libvirt.agent.vms import VmFiles
+from scheduler.libvirt.model import NICS_MAX, SLOTS_MAX, Nic, Slot, Vm, device_name
+from scheduler.records.types import Firmware
+
+GUEST_AGENT: Final = "org.qemu.guest_agent.0"
+EMULATED_CPU: Final = "Westmere"
+"""The oldest model that has all of x86-64-v2, which current distributions need, and AES."""
+CD_DEVICES: Final = ("hdc", "sdc")
+"""On `pc` and on `q35`."""
+_FIRST_SLOT: Final = 0x03
+_VIDEO, _SERIAL, _RANDOM, _USB, _BALLOON = 0x02, 0x1B, 0x1C, 0x1D, 0x1E
+_NOT_IN_XML: Final = re.compile("[^\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
+
+
+@dataclass(frozen=True)
+class Platform:
+    """What the host adds to a VM's record."""
+
+    hypervisor: str
+    cpu_model: str
+    files: VmFiles
+
+
+@dataclass(frozen=True)
+class Medium:
+    """A disk as its storage describes it: see `Storage.element`."""
+
+    element: Element
+    limits: DiskLimits
+
+
+def text_of(element: Element) -> str:
+    """For libvirt."""
+    return tostring(element, encoding="unicode")
+
+
+def add(parent: Element, tag: str, text: object = None, /, **attributes: object) -> Element:
+    """A new last child."""
+    child = SubElement(parent, tag, {name: str(value) for name, value in attributes.items()})
+    child.text = None if text is None else str(text)
+    return child
+
+
+def machine_type(firmware: Firmware) -> str:
+    """QEMU's name for it."""
+    return "q35" if firmware is Firmware.SECURE_BOOT else "pc"
+
+
+def domain_xml(vm: Vm, platform: Platform, media: Mapping[str, Medium]) -> str:
+    """`media` has each of the VM's disks by its id."""
+    domain = Element("domain", type=DOMAIN_TYPES[platform.hypervisor])
+    add(domain, "name", f"ringstead-{vm.server_id}")
+    add(domain, "uuid", vm.uuid)
+    add(domain, "title", _NOT_IN_XML.sub(" ", vm.name))
+    add(domain, "memory", -(-vm.memory_bytes // 1024), unit="KiB")
+    add(domain, "vcpu", vm.vcpu_count)
+    _add_firmware(domain, vm, platform.files)
+    _add_cpu(domain, vm, platform)
+    clock = add(domain, "clock", offset="utc")
+    add(clock, "timer", name="rtc", tickpolicy="catchup")
+    add(clock, "timer", name="pit", tickpolicy="delay")
+    sleep_states = add(domain, "pm")  # nothing would wake a guest that sleeps
+    add(sleep_states, "suspend-to-mem", enabled="no")
+    add(sleep_states, "suspend-to-disk", enabled="no")
+    devices = add(domain, "devices")
+    devices.extend(disk_element(vm, slot, media[slot.disk_id]) for slot in vm.slots)
+    if vm.cd is not None:
+        devices.append(cd_element(vm, media[vm.cd.disk_id]))
+    devices.extend(nic_element(vm, nic) for nic in vm.nics)
+    _add_fixed_devices(devices, vm, platform.files)
+    return text_of(domain)
+
+
+def _add_firmware(domain: Element, vm: Vm, files: VmFiles) -> None:
+    system = add(domain, "os")
+    add(system, "type", "hvm", arch="x86_64", machine=machine_type(vm.firmware))
+    features = add(domain, "features")
+    add(features, "acpi")
+    add(features, "apic")
+    if vm.firmware is not Firmware.BIOS:
+        is_secure = "yes" if vm.firmware is Firmware.SECURE_BOOT else "no"
+        system.set("firmware", "efi")
+        wanted = add(system, "firmware")
+        add(wanted, "feature", name="secure-boot", enabled=is_secure)
+        add(wanted, "feature", name="enrolled-keys", enabled=is_secure)
+        add(system, "nvram", files.rescue_nvram if vm.rescue else files.nvram)
+    if vm.firmware is Firmware.SECURE_BOOT:
+        add(features, "smm", state="on")
+
+
+def _add_cpu(domain: Element, vm: Vm, platform: Platform) -> None:
+    is_emulated = platform.hypervisor == "emulation"
+    if model := platform.cpu_model or (EMULATED_CPU if is_emulated else ""):
+        cpu = add(domain, "cpu", mode="custom", match="exact", check="none" if is_emulated else "partial")
+        add(cpu, "model", model, fallback="forbid")
+        if is_emulated:
+            add(cpu, "feature", name="rdrand", policy="require")  # or a guest waits for randomness at boot
+    else:
+        cpu = add(domain, "cpu", mode="host-model")
+    add(cpu, "topology", sockets=1, cores=vm.vcpu_count, threads=1)  # desktop Windows uses at most two sockets
+
+
+def _add_fixed_devices(devices: Element, vm: Vm, files: VmFiles) -> None:
+    if machine_type(vm.firmware) == "q35":
+        add(devices, "controller", type="pci", index=0, model="pcie-root")
+        for place in range(NICS_MAX + SLOTS_MAX):
+            port = add(devices, "controller", type="pci", index=place + 1, model="pcie-root-port")
+            address = _pci(port, _FIRST_SLOT + place // 8, function=place % 8)
+            if place % 8 == 0:
+                address.set("multifunction", "on")
+    add(add(devices, "serial", type="pty"), "log", file=files.console_log, append="on")
+    add(add(devices, "graphics", type="vnc"), "listen", type="none")
+    video = add(devices, "video")
+    add(video, "model", type="vga")
+    _pci(video, _VIDEO)
+    _pci(add(devices, "controller", type="usb", model="qemu-xhci"), _USB)
+    add(devices, "input", type="tablet", bus="usb")
+    _pci(add(devices, "controller", type="virtio-serial"), _SERIAL)
+    add(add(devices, "channel", type="unix"), "target", type="virtio", name=GUEST_AGENT)
+    random = add(devices, "rng", model="virtio")
+    add(random, "backend", "/dev/urandom", model="random")
+    _pci(random, _RANDOM)
+    balloon = add(devices, "memballoon", model="virtio")
+    add(balloon, "stats", period=10)
+    _pci(balloon, _BALLOON)
+
+
+def _pci(device: Element, slot: int, *, bus: int = 0, function: int = 0) -> Element:
+    return add(device, "address", type="pci", domain=0, bus=bus, slot=slot, function=function)
+
+
+def _pluggable(device: Element, vm: Vm, place: int) -> None:
+    if machine_type(vm.firmware) == "q35":
+        _pci(device, 0, bus=place + 1)
+    else:
+        _pci(device, _FIRST_SLOT + place)
+
+
+def disk_element(vm: Vm, slot: Slot, medium: Medium) -> Element:
+    """The serial number is the disk's id. A guest sees its first 20 characters, as on OpenStack."""
+    disk = deepcopy(medium.element)
+    disk.set("device", "disk")
+    add(disk, "target", dev=device_name(slot.position), bus="virtio")
+    add(disk, "serial", slot.disk_id[:20])
+    if slot.read_only:
+        add(disk, "readonly")
+    if medium.limits != DiskLimits():
+        limits = add(disk, "iotune")
+        add(limits, "total_iops_sec", medium.limits.iops)
+        add(limits, "total_bytes_sec", medium.limits.bytes_per_s)
+    if slot.position == 0:
+        add(disk, "boot", order=2 if vm.cd_first else 1)
+    _pluggable(disk, vm, NICS_MAX + slot.position)
+    return disk
+
+
+def cd_element(vm: Vm, medium: Medium | None) -> Element:
+    """The drive, with that disk in it or empty."""
+    drive = Element("disk", type="file") if medium is None else deepcopy(medium.element)
+    drive.set("device", "cdrom")
+    is_q35 = machine_type(vm.firmware) == "q35"
+    add(drive, "target", dev=CD_DEVICES[is_q35], bus="sata" if is_q35 else "ide")
+    add(drive, "readonly")
+    add(drive, "boot", order=1 if vm.cd_first else 2)
+    return drive
+
+
+def nic_element(vm: Vm, nic: Nic) -> Element:
+    """Without a boot ROM: a guest with an empty disk would try the network for ever."""
+    interface = Element("interface", type="bridge")
+    add(interface, "source", bridge=nic.bridge)
+    add(interface, "mac", address=nic.mac)
+    add(interface, "model", type="virtio")
+    add(interface, "rom", enabled="no")
+    _pluggable(interface, vm, nic.position)
+    return interface
+
+
+def find_disk(domain: Element, device: str) -> Element | None:
+    """The `<disk>` of that name in a domain's description."""
+    return domain.find(f"devices/disk/target[@dev='{device}']/..")
+
+
+def relocated(xml: str, vm: Vm, files: VmFiles, media: Mapping[str, Medium]) -> str:
+    """The description of a domain that has run, with this host's paths. All that the guest can see stays as it is."""
+    domain = fromstring(xml)
+    places = {device_name(slot.position): slot for slot in vm.slots}
+    places |= dict.fromkeys(CD_DEVICES, vm.cd) if vm.cd is not None else {}
+    for device, slot in places.items():
+        if (disk := find_disk(domain, device)) is not None:
+            new = media[slot.disk_id].element
+            for tag in ("driver", "source", "backingStore", "auth"):
+                for old in disk.findall(tag):
+                    disk.remove(old)
+            disk.set("type", new.get("type", "file"))
+            disk.extend(deepcopy(child) for child in new)
+    for log in domain.findall("devices/*/log"):
+        log.set("file", str(files.console_log))
+    for nvram in domain.findall("os/nvram"):
+        nvram.text = str(files.rescue_nvram if vm.rescue else files.nvram)
+    return text_of(domain)

@@ -1,0 +1,221 @@
+"""A VM's power: starting a domain from its record, and stopping, pausing and suspending it.
+
+Domains are transient, so libvirt forgets one when it stops, and nothing but this file can start it.
+
+Invariant: saved memory is resumed at most once. Its disks have moved on after that.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+import libvirt
+import structlog
+import trio
+
+from scheduler.drivers.hypervisor import (
+    Gone,
+    HypervisorError,
+    NextHost,
+    PowerAction,
+    PowerState,
+    Refused,
+    TryAgain,
+    Unreachable,
+    WrongState,
+)
+from scheduler.libvirt.agent import holding
+from scheduler.libvirt.agent.channel import Channel, Handlers
+from scheduler.libvirt.agent.connection import Domain
+from scheduler.libvirt.agent.domain_xml import Platform, domain_xml, relocated
+from scheduler.libvirt.agent.files import sync
+from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.agent.report import memory_of, read_domains
+from scheduler.libvirt.calls.servers import Power
+from scheduler.libvirt.model import Vm
+
+ASK_AGAIN_S: Final = 5.0
+"""A guest that is still booting misses the power button."""
+_FROM: Final = {
+    PowerAction.START: {PowerState.HALTED},
+    PowerAction.SHUT_DOWN: {PowerState.RUNNING},
+    PowerAction.CUT: set(PowerState),
+    PowerAction.REBOOT: {PowerState.RUNNING},
+    PowerAction.RESET: {PowerState.RUNNING, PowerState.PAUSED},
+    PowerAction.PAUSE: {PowerState.RUNNING},
+    PowerAction.UNPAUSE: {PowerState.PAUSED},
+    PowerAction.SUSPEND: {PowerState.RUNNING},
+    PowerAction.RESUME: {PowerState.SUSPENDED},
+}
+_CONTENT_WITH: Final = {
+    PowerAction.START: PowerState.RUNNING,
+    PowerAction.SHUT_DOWN: PowerState.HALTED,
+    PowerAction.PAUSE: PowerState.PAUSED,
+    PowerAction.UNPAUSE: PowerState.RUNNING,
+    PowerAction.SUSPEND: PowerState.SUSPENDED,
+    PowerAction.RESUME: PowerState.RUNNING,
+}
+
+log = structlog.get_logger("scheduler.agent")
+
+
+async def state_of(host: Host, vm: Vm) -> tuple[PowerState, Domain | None]:
+    """Its power state, and its domain if it has one."""
+    if (domain := await host.domain(vm)) is not None:
+        with suppress(Gone):
+            state, _ = await host.libvirt.call(domain.state)
+            return PowerState.PAUSED if state == libvirt.VIR_DOMAIN_PAUSED else PowerState.RUNNING, domain
+    return PowerState.SUSPENDED if await host.is_suspended(vm) else PowerState.HALTED, None
+
+
+async def power(host: Host, call: Power, channel: Channel) -> None:
+    """See `Power`."""
+    action = call.action
+    async with host.locked_vm(call.server_id) as vm:
+        state, domain = await state_of(host, vm)
+        if state is _CONTENT_WITH.get(action):
+            return
+        if state not in _FROM[action]:
+            raise WrongState(f"server {vm.name} is {state.value}: cannot {action.value} it")
+        if action not in (PowerAction.SHUT_DOWN, PowerAction.REBOOT):
+            with trio.CancelScope(shield=True):
+                await _switch(host, vm, action, state, domain)
+            return
+    # Without the lock, so that its power can be cut meanwhile.
+    await _ask_guest(host, vm, domain, action, call.wait_s)
+
+
+async def _switch(host: Host, vm: Vm, action: PowerAction, state: PowerState, domain: Domain) -> None:
+    if action is PowerAction.START:
+        await _start(host, vm)
+    elif action is PowerAction.RESUME:
+        await _resume(host, vm)
+    elif action is PowerAction.CUT:
+        await cut(host, vm)
+    elif action is PowerAction.SUSPEND:
+        await _suspend(host, vm, domain)
+    elif action is PowerAction.PAUSE:
+        await host.libvirt.call(domain.suspend)
+    else:
+        if action is PowerAction.RESET:
+            await host.libvirt.call(domain.reset)
+        if state is PowerState.PAUSED:
+            await host.libvirt.call(domain.resume)
+
+
+async def cut(host: Host, vm: Vm) -> None:
+    """Stop it at once, from any state."""
+    if (domain := await host.domain(vm)) is not None:
+        with suppress(Gone, WrongState):  # it has just stopped by itself
+            await host.libvirt.call(domain.destroy)
+        if await host.domain(vm) is not None:
+            raise TryAgain(f"the process of server {vm.name} on host {host.name} has not ended yet")
+    if await host.is_suspended(vm):
+        await trio.to_thread.run_sync(_remove, host.vms.files(vm.server_id).memory)
+
+
+def _remove(path: Path) -> None:
+    path.unlink(missing_ok=True)
+    sync(path.parent)
+
+
+def _rename(old: Path, new: Path) -> None:
+    old.replace(new)
+    sync(new.parent)
+
+
+def require_bridges(host: Host, vm: Vm) -> None:
+    """Raises NextHost."""
+    for nic in vm.nics:
+        if nic.bridge not in host.settings.bridges:
+            raise NextHost(f"host {host.name} does not have the network {nic.bridge}")
+
+
+async def require_room(host: Host, vm: Vm) -> None:
+    """Raises NextHost unless the VM can run here now."""
+    if not host.identity.enabled:
+        raise NextHost(f"host {host.name} is disabled")
+    require_bridges(host, vm)
+    _, free = await memory_of(host, await host.libvirt.call(read_domains, host.libvirt.connection))
+    if (needed := vm.memory_bytes + await host.overhead_bytes()) > free:
+        raise NextHost(f"host {host.name} has {free >> 20} MiB of memory free; {vm.name} needs {needed >> 20} MiB")
+
+
+async def _start(host: Host, vm: Vm) -> None:
+    await require_room(host, vm)
+    files = host.vms.files(vm.server_id)
+    platform = Platform((await host.machine()).hypervisor, host.settings.cpu_model, files)
+    xml = domain_xml(vm, platform, await holding.media(host, vm))
+    await trio.Path(files.console_log).touch(0o640)  # or it would belong to libvirt alone
+    await host.libvirt.call(host.libvirt.connection.createXML, xml, 0)
+
+
+async def _suspend(host: Host, vm: Vm, domain: Domain) -> None:
+    """libvirt marks the file as whole only at the end, and syncs it before it stops the domain."""
+    memory = host.vms.files(vm.server_id).memory
+    await trio.Path(memory).touch(0o660)
+    try:
+        await host.libvirt.call(domain.save, str(memory))
+    except Unreachable:
+        raise
+    except HypervisorError:
+        await trio.to_thread.run_sync(_remove, memory)
+        raise
+    await trio.to_thread.run_sync(sync, memory.parent)
+
+
+async def _resume(host: Host, vm: Vm) -> None:
+    await require_room(host, vm)
+    files, connection = host.vms.files(vm.server_id), host.libvirt.connection
+    try:
+        saved = await host.libvirt.call(connection.saveImageGetXMLDesc, str(files.memory), 0)
+    except Refused as error:
+        if error.code != str(libvirt.VIR_ERR_OPERATION_FAILED):
+            raise
+        log.warning("saved memory is incomplete, so the server boots", server=vm.name, reason=str(error))
+        await cut(host, vm)
+        await _start(host, vm)
+        return
+    xml = relocated(saved, vm, files, await holding.media(host, vm))
+    used = files.memory.with_suffix(".used")
+    await trio.to_thread.run_sync(_rename, files.memory, used)
+    try:
+        await host.libvirt.call(connection.restoreFlags, str(used), xml, libvirt.VIR_DOMAIN_SAVE_RUNNING)
+    except HypervisorError as error:
+        if not isinstance(error, Unreachable):  # then the guest has not run
+            await trio.to_thread.run_sync(_rename, used, files.memory)
+        raise
+    await trio.to_thread.run_sync(_remove, used)
+
+
+async def _ask_guest(host: Host, vm: Vm, domain: Domain, action: PowerAction, wait_s: float) -> None:
+    reboots = host.libvirt.reboots[vm.uuid]
+
+    async def has_obeyed() -> bool:
+        if action is PowerAction.REBOOT:
+            return host.libvirt.reboots[vm.uuid] > reboots
+        return (now := await host.domain(vm)) is None or now.ID() != domain.ID()
+
+    with trio.move_on_after(wait_s):
+        while not await has_obeyed():
+            with suppress(Gone, WrongState):
+                await host.libvirt.call(domain.reboot if action is PowerAction.REBOOT else domain.shutdown)
+            with trio.move_on_after(ASK_AGAIN_S):
+                await until(host, has_obeyed)
+        return
+    raise TryAgain(f"server {vm.name} did not {action.value} within {wait_s:.0f} s; its guest ignores the power button")
+
+
+async def until(host: Host, condition: Callable[[], Awaitable[bool]]) -> None:
+    """Wait for something that one of libvirt's events announces."""
+    while True:
+        change = host.next_change
+        if await condition():
+            return
+        await change.wait()
+
+
+HANDLERS: Final[Handlers] = {Power: power}

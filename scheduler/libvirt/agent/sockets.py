@@ -1,0 +1,24 @@
+"""Unix sockets at which the agent listens."""
+
+from __future__ import annotations
+
+import socket
+from pathlib import Path
+
+import trio
+
+from scheduler.libvirt.wire import short_path
+
+
+async def listen_at(path: Path) -> trio.SocketListener:
+    """At a Unix socket, in the place of an old one."""
+    await trio.Path(path).unlink(missing_ok=True)
+    listening = trio.socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    try:
+        with short_path(path) as address:
+            await listening.bind(address)
+        listening.listen()
+    except BaseException:
+        listening.close()
+        raise
+    return trio.SocketListener(listening)
