@@ -7,9 +7,11 @@ from collections.abc import Callable, Sequence
 import trio
 
 from scheduler.drivers.hypervisor import AttachedDisk, PoolInventory, PowerAction, VmFacts
+from scheduler.drivers.metrics import MetricVerbs
 from scheduler.drivers.notes import Notes
 from scheduler.libvirt.calls.host import SetEnabled
 from scheduler.libvirt.hosts import Hosts, Member
+from scheduler.libvirt.verbs.metrics import Metrics
 from scheduler.libvirt.verbs.servers import Limits, Servers
 from scheduler.libvirt.wire import Access
 
@@ -25,6 +27,7 @@ class LibvirtPool:
         self.hosts = Hosts(cluster, access, members, notes)
         self.servers = Servers(self.hosts)
         self.limits = Limits(self.hosts)
+        self.metrics: MetricVerbs = Metrics(self.hosts)
 
     def __repr__(self) -> str:
         return f"LibvirtPool({self.name!r})"

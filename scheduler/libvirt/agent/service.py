@@ -14,7 +14,7 @@ from typing import Any, Final
 import trio
 
 from scheduler.drivers.hypervisor import Refused
-from scheduler.libvirt.agent import attaching, building, changes, power, report
+from scheduler.libvirt.agent import attaching, building, changes, metrics, power, report
 from scheduler.libvirt.agent.channel import Handlers, answer
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.settings import AgentSettings
@@ -27,6 +27,7 @@ HANDLERS: Final[Handlers] = {
     **changes.HANDLERS,
     **power.HANDLERS,
     **report.HANDLERS,
+    **metrics.HANDLERS,
 }
 PREPARATIONS: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = ()
 """They run in this order before the first call is taken. libvirt may be down."""
