@@ -144,6 +144,7 @@ MOVED = {
     "scheduler.lifecycle.volume_actions": "scheduler.lifecycle.actions.volumes",
     "scheduler.networks.backend": "scheduler.drivers.networking",
     "scheduler.pool_memory": "scheduler.testing.pool_memory",
+    "scheduler.xen.api.nbd": "scheduler.drivers.nbd",
     "scheduler.xen.arrivals": "scheduler.xen.verbs.arrivals",
     "scheduler.xen.attachments": "scheduler.xen.verbs.attachments",
     "scheduler.xen.building": "scheduler.xen.verbs.building",

@@ -23,6 +23,7 @@ _ALL_SECTORS: Final = b"\xff" * (BLOCK_BYTES // _SECTOR // 8)
 _UNUSED: Final = 0xFFFFFFFF
 _DYNAMIC: Final = 3
 _BLOCK_COUNT_MAX: Final = 1 << 20
+_BLOCK_BYTES_MAX: Final = 16 << 20
 _FOOTER: Final = struct.Struct(">8sIIQI4sIIQQHBBI448x")
 _HEADER: Final = struct.Struct(">8sQQIII988x")
 
@@ -37,19 +38,25 @@ class VhdReader:
         self._pieces = pieces
         self._buffer = bytearray()
         self._position = 0
+        self._block_bytes = BLOCK_BYTES
         self.size_bytes = 0
         self.offsets: dict[int, int] = {}
         """Where each block is in the file, in the order in which they come."""
 
-    async def read_table(self) -> None:
-        """Find out the disk's size and which blocks follow."""
+    async def read_table(self, *, any_block_size: bool = False) -> None:
+        """Find out the disk's size and which blocks follow. With `any_block_size`, only `extents` reads them."""
         footer = _FOOTER.unpack(await self._read(0, _FOOTER.size))
         if footer[0] != b"conectix" or footer[-1] != _DYNAMIC:
             raise Refused("the pool's export is no dynamic VHD")
         self.size_bytes = footer[9]
         cookie, _, table_at, _, entries, block_bytes = _HEADER.unpack(await self._read(footer[3], _HEADER.size))
-        count = -(-self.size_bytes // BLOCK_BYTES)
-        if cookie != b"cxsparse" or block_bytes != BLOCK_BYTES or count > min(entries, _BLOCK_COUNT_MAX):
+        if any_block_size:
+            if not 0 < block_bytes <= _BLOCK_BYTES_MAX:
+                raise Refused(f"the VHD has blocks of {block_bytes:,} bytes; convert it with `qemu-img convert -O vpc`")
+            self._block_bytes = block_bytes
+        count = -(-self.size_bytes // self._block_bytes)
+        count_max = entries if any_block_size else min(entries, _BLOCK_COUNT_MAX)
+        if cookie != b"cxsparse" or block_bytes != self._block_bytes or count > count_max:
             raise Refused("the pool's export is no VHD with blocks of 2 MiB")
         table = struct.unpack(f">{count}I", await self._read(table_at, 4 * count))
         used = sorted((sector, index) for index, sector in enumerate(table) if sector != _UNUSED)
@@ -57,10 +64,18 @@ class VhdReader:
 
     async def blocks(self) -> Blocks:
         """All blocks. The stream is read to its end, where the pool says whether the export succeeded."""
+        async with aclosing(self.extents()) as extents:
+            async for offset, data in extents:
+                yield offset // BLOCK_BYTES, data.ljust(BLOCK_BYTES, b"\0")
+
+    async def extents(self) -> AsyncGenerator[tuple[int, bytes], None]:
+        """The same as offsets in the disk and data, which ends where the disk does."""
+        block_bytes = self._block_bytes
+        bitmap_bytes = -(-block_bytes // (8 * _SECTOR * _SECTOR)) * _SECTOR
         for index, offset in self.offsets.items():
-            bitmap = await self._read(offset, len(_ALL_SECTORS))
-            data = _masked(await self._read(offset + len(bitmap), BLOCK_BYTES), bitmap)
-            yield index, data[: self.size_bytes - index * BLOCK_BYTES].ljust(BLOCK_BYTES, b"\0")
+            bitmap = await self._read(offset, bitmap_bytes)
+            data = _masked(await self._read(offset + bitmap_bytes, block_bytes), bitmap)
+            yield index * block_bytes, data[: self.size_bytes - index * block_bytes]
         async for _ in self._pieces:
             pass
 
@@ -81,11 +96,11 @@ class VhdReader:
 
 def _masked(data: bytes, bitmap: bytes) -> bytes:
     """A sector whose bit is not set is zeros, whatever the file holds."""
-    if bitmap == _ALL_SECTORS:
+    if not bitmap[: len(data) // _SECTOR // 8].strip(b"\xff"):
         return data
     return b"".join(
         data[sector * _SECTOR : (sector + 1) * _SECTOR] if bitmap[sector // 8] & 0x80 >> sector % 8 else bytes(_SECTOR)
-        for sector in range(BLOCK_BYTES // _SECTOR)
+        for sector in range(len(data) // _SECTOR)
     )
 
 

@@ -2,17 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractAsyncContextManager
 
 import trio
 
-from scheduler.drivers.hypervisor import AttachedDisk, PoolInventory, PowerAction, VmFacts
+from scheduler.drivers.hypervisor import (
+    AttachedDisk,
+    DiskFacts,
+    DiskSpec,
+    ImageFormat,
+    PoolInventory,
+    PowerAction,
+    Progress,
+    VmFacts,
+)
 from scheduler.drivers.metrics import MetricVerbs
 from scheduler.drivers.notes import Notes
 from scheduler.libvirt.calls.host import SetEnabled
 from scheduler.libvirt.hosts import Hosts, Member
 from scheduler.libvirt.verbs.metrics import Metrics
 from scheduler.libvirt.verbs.servers import Limits, Servers
+from scheduler.libvirt.verbs.volumes import Volumes
 from scheduler.libvirt.wire import Access
 
 
@@ -25,6 +36,7 @@ class LibvirtPool:
         """`cluster` is the id that everything made is marked with. Does no I/O."""
         self.name = name
         self.hosts = Hosts(cluster, access, members, notes)
+        self.volumes = Volumes(self.hosts)
         self.servers = Servers(self.hosts)
         self.limits = Limits(self.hosts)
         self.metrics: MetricVerbs = Metrics(self.hosts)
@@ -70,6 +82,26 @@ class LibvirtPool:
     async def detach_disk(self, server_id: str, disk_id: str) -> None:
         """See `Hypervisor.detach_disk`."""
         await self.servers.detach(server_id, disk_id)
+
+    async def create_disk(self, spec: DiskSpec, progress: Progress = lambda done: None) -> DiskFacts:
+        """See `Hypervisor.create_disk`."""
+        return await self.volumes.create(spec, progress)
+
+    async def resize_disk(self, disk_id: str, size_bytes: int) -> DiskFacts:
+        """See `Hypervisor.resize_disk`."""
+        return await self.volumes.resize(disk_id, size_bytes)
+
+    async def delete_disk(self, disk_id: str) -> None:
+        """See `Hypervisor.delete_disk`."""
+        await self.volumes.delete(disk_id)
+
+    async def remove_disk(self, uuid: str) -> None:
+        """See `Hypervisor.remove_disk`."""
+        await self.volumes.remove(uuid)
+
+    def export_disk(self, disk_id: str, image_format: ImageFormat) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
+        """See `Hypervisor.export_disk`."""
+        return self.volumes.export(disk_id, image_format)
 
     async def set_host_enabled(self, host: str, enabled: bool) -> None:
         """See `Hypervisor.set_host_enabled`."""

@@ -164,6 +164,7 @@ class SrReport:
     foreign: tuple[DiskFacts, ...] = ()
     problem: str = ""
     """Why this host cannot use it. Then the report says nothing about its disks."""
+    caches_images: bool = False
 
 
 @dataclass(frozen=True, slots=True)

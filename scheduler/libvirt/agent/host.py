@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 import time
 import uuid
+from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
@@ -56,6 +57,8 @@ class Host:
         self.storages: dict[str, Storage] = {}
         """By uuid."""
         self.locks = Locks()
+        self.readers: Counter[tuple[str, str]] = Counter()
+        """By SR and disk id: how many exports and copies read a disk."""
         self.generation = uuid.uuid4().hex
         self.next_change = trio.Event()
         self._machine: tuple[Any, Machine] | None = None

@@ -14,7 +14,7 @@ from typing import Any, Final
 import trio
 
 from scheduler.drivers.hypervisor import Refused
-from scheduler.libvirt.agent import attaching, building, changes, metrics, power, report
+from scheduler.libvirt.agent import attaching, building, changes, metrics, power, report, volumes
 from scheduler.libvirt.agent.channel import Handlers, answer
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.settings import AgentSettings
@@ -28,8 +28,9 @@ HANDLERS: Final[Handlers] = {
     **power.HANDLERS,
     **report.HANDLERS,
     **metrics.HANDLERS,
+    **volumes.HANDLERS,
 }
-PREPARATIONS: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = ()
+PREPARATIONS: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (volumes.open_local_storage,)
 """They run in this order before the first call is taken. libvirt may be down."""
 BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (attaching.release_leftovers,)
 """Each runs for as long as the agent does, or until it returns, and raises nothing."""

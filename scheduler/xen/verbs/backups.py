@@ -20,7 +20,7 @@ import trio
 
 from scheduler.drivers.capabilities import ReadAt
 from scheduler.drivers.hypervisor import HypervisorError, Refused, TryAgain, Unreachable, WrongState
-from scheduler.xen.api.nbd import NbdClient
+from scheduler.drivers.nbd import NbdClient
 from scheduler.xen.pool import tags
 from scheduler.xen.pool.context import Context
 from scheduler.xen.pool.facts import mapping, number, refs, text

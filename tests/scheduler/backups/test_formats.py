@@ -16,7 +16,7 @@ import trio
 
 from scheduler.backups.vhd import BLOCK_BYTES, ZEROS, Blocks, VhdImage, VhdReader
 from scheduler.drivers.hypervisor import Refused, TryAgain, Unreachable
-from scheduler.xen.api.nbd import NbdClient
+from scheduler.drivers.nbd import NbdClient
 from scheduler.xensim.network.certificate import certificate
 from tests.scheduler.site import Site
 from tests.scheduler.xen.simulated import Image

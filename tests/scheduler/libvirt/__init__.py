@@ -1,0 +1,1 @@
+"""Tests of the libvirt driver and its agent."""

@@ -1,0 +1,131 @@
+"""What a new disk is filled with: an uploaded image or another disk, as it streams by.
+
+Problem: an image is a user's file, and it can be larger than the host's free space. Given to QEMU, a VHD could name a parent
+file, and one that is cut short reads as zeros.
+
+Idea: QEMU never sees the image. A VHD's table is checked here, and only the blocks' data goes to `qemu-nbd`, which works on
+every kind of storage. Zeros are left out, since a new disk reads as zeros.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+from scheduler.backups.vhd import BLOCK_BYTES, VhdReader
+from scheduler.drivers.hypervisor import Progress, Refused, TryAgain
+from scheduler.drivers.nbd import NbdClient
+from scheduler.images import vhd
+from scheduler.libvirt.agent.storage import qemu
+from scheduler.libvirt.agent.storage.base import QemuImage
+from scheduler.libvirt.blocks import allocated_blocks, read_block
+from scheduler.libvirt.calls.disks import Upload
+from scheduler.xen.verbs.images import HEAD_BYTES, disk_bytes
+
+SECTOR_BYTES: Final = 512
+_GRAIN_BYTES: Final = 64 << 10
+"""A qcow2 cluster: smaller runs of zeros save no space."""
+_ZEROS: Final = bytes(_GRAIN_BYTES)
+
+Extents: TypeAlias = AsyncGenerator[tuple[int, bytes], None]
+"""Offset and data."""
+
+
+@dataclass(frozen=True)
+class Content:
+    """A disk of `size_bytes`, which is zeros outside `extents`. These add up to about `data_bytes`."""
+
+    size_bytes: int
+    data_bytes: int
+    extents: Extents
+
+
+async def uploaded(upload: Upload, pieces: AsyncIterator[bytes]) -> Content:
+    """Reads the beginning of an image. Raises Refused if it is not of its format; later, TryAgain if its length is wrong."""
+    whole = _of_length(pieces, upload.size_bytes)
+    start = bytearray()
+    try:
+        async for piece in whole:
+            start += piece
+            if len(start) >= max(HEAD_BYTES, vhd.metadata_bytes(bytes(start)) if upload.format == "vhd" else 0):
+                break
+        size_bytes = disk_bytes(bytes(start[:HEAD_BYTES]), upload.size_bytes, upload.format)
+        if upload.format == "vhd" and (fault := vhd.stream_fault(bytes(start), upload.size_bytes)):
+            raise Refused(f"the image's VHD cannot be imported: {fault}; create the image again, which converts it")
+    finally:
+        await whole.aclose()
+    file = _of_length(pieces, upload.size_bytes, bytes(start))
+    if upload.format == "raw":
+        return Content(size_bytes, size_bytes, _consecutive(file))
+    return Content(size_bytes, upload.size_bytes, _unpacked(file))
+
+
+async def _of_length(pieces: AsyncIterator[bytes], size_bytes: int, start: bytes = b"") -> AsyncGenerator[bytes, None]:
+    seen_bytes = len(start)
+    if start:
+        yield start
+    async for piece in pieces:
+        seen_bytes += len(piece)
+        if seen_bytes > size_bytes:
+            break
+        yield piece
+    if seen_bytes != size_bytes:
+        raise TryAgain(f"the image was to have {size_bytes:,} bytes, and {seen_bytes:,} arrived")
+
+
+async def _consecutive(file: AsyncGenerator[bytes, None]) -> Extents:
+    offset, held = 0, bytearray()
+    async with aclosing(file):
+        async for piece in file:
+            held += piece
+            while len(held) >= BLOCK_BYTES:
+                yield offset, bytes(held[:BLOCK_BYTES])
+                del held[:BLOCK_BYTES]
+                offset += BLOCK_BYTES
+    yield offset, bytes(held)
+
+
+async def _unpacked(file: AsyncGenerator[bytes, None]) -> Extents:
+    async with aclosing(file):
+        reader = VhdReader(file)
+        await reader.read_table(any_block_size=True)
+        async with aclosing(reader.extents()) as extents:
+            async for extent in extents:
+                yield extent
+
+
+async def copied(source: NbdClient) -> Content:
+    """Of another disk."""
+    indexes = await allocated_blocks(source)
+
+    async def extents() -> Extents:
+        for index in indexes:
+            yield index * BLOCK_BYTES, await read_block(source, index)
+
+    return Content(source.size_bytes, len(indexes) * BLOCK_BYTES, extents())
+
+
+async def fill(image: QemuImage, content: Content, progress: Progress) -> None:
+    """Write content, durably, to a disk that reads as zeros. Raises NextSr if the storage is full."""
+    async with qemu.served(image, writable=True) as stream, aclosing(NbdClient(stream, "the new disk")) as target:
+        await target.handshake("", None)
+        done_bytes = 0
+        async with aclosing(content.extents) as extents:
+            async for offset, data in extents:
+                for start, end in data_runs(data):
+                    await target.write(offset + start, data[start:end])
+                done_bytes += len(data)
+                progress(min(1.0, done_bytes / max(1, content.data_bytes)))
+        await target.flush()
+
+
+def data_runs(data: bytes) -> list[tuple[int, int]]:
+    """Start and end of each part that is not zeros, in whole grains."""
+    runs: list[tuple[int, int]] = []
+    for start in range(0, len(data), _GRAIN_BYTES):
+        end = min(start + _GRAIN_BYTES, len(data))
+        if not data.startswith(_ZEROS[: end - start], start):
+            runs.append((runs.pop()[0] if runs and runs[-1][1] == start else start, end))
+    return runs

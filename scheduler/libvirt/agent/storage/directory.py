@@ -1,0 +1,372 @@
+"""Storage in a directory, local or shared: each disk is a chain of qcow2 files.
+
+Problem: a snapshot of a running disk changes our records and the domain, and a crash can come between the two.
+
+Idea: the records change first. They then name an empty overlay on the layer that the domain still writes to, which reads the
+same, so a start from the records is right at every moment. The domain is switched afterwards, at the latest by the next
+operation on the disk (`settle`), and only then is the snapshot finished.
+
+Invariants:
+- A finished snapshot's content never changes.
+- Only a disk and its snapshots share layers, apart from cached images. A copy is independent of its source.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import uuid
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Final, TypeVar
+from xml.etree.ElementTree import Element, SubElement
+
+import libvirt
+import trio
+
+from scheduler.disk_ids import cached_image
+from scheduler.drivers.hypervisor import DiskFacts, HypervisorError, NextSr, Progress, Refused, SrFacts, TryAgain
+from scheduler.libvirt.agent.files import sync
+from scheduler.libvirt.agent.storage import live, qemu
+from scheduler.libvirt.agent.storage.base import QemuImage, Running
+from scheduler.libvirt.agent.storage.content import Content, fill
+from scheduler.libvirt.agent.storage.folder import JOURNAL, LABEL, LOCK_S_MAX, Folder, Locked
+from scheduler.libvirt.agent.storage.layers import CHAIN_MAX, NAME, Entry, Layer, image_name, mergeable, new_name
+from scheduler.libvirt.model import Disk, SrReport
+
+T = TypeVar("T")
+
+REPORT_S_MAX: Final = 25.0
+"""A file server that hangs must not make the whole host silent."""
+FREE_BYTES_MIN: Final = 16 << 20
+_LOCK_RETRY_S: Final = 0.02
+
+
+class Directory:
+    """A `Storage`. `path` is absolute, and `folder.label` has been called on it by some host."""
+
+    def __init__(self, path: Path, sr: str, name: str, host: str, *, shared: bool) -> None:
+        """`sr` and `host` are uuids. Does no I/O."""
+        self.uuid = sr
+        self.name = name
+        self.shared = shared
+        self.folder = Folder(path, sr, host)
+        self._thread = trio.CapacityLimiter(1)
+        self._cache_mode = ""
+
+    async def transact(self, work: Callable[[], T], *, abandon: bool = False) -> T:
+        """Run a function that uses `folder` under the directory's lock."""
+
+        def locked() -> T:
+            with self.folder.locked():
+                return work()
+
+        deadline = trio.current_time() + LOCK_S_MAX
+        while True:
+            try:
+                return await trio.to_thread.run_sync(locked, limiter=self._thread, abandon_on_cancel=abandon)
+            except Locked:
+                if trio.current_time() > deadline:
+                    raise
+            await trio.sleep(_LOCK_RETRY_S)
+
+    # --------------------------------------------------------------------------------------------------------- reading
+
+    async def report(self) -> SrReport:
+        """See `Storage.report`."""
+        problem = f"{self.folder.path} did not answer in {REPORT_S_MAX:.0f} s"
+        with trio.move_on_after(REPORT_S_MAX):
+            try:
+                return await self.transact(self._report, abandon=True)
+            except HypervisorError as error:
+                problem = str(error)
+            except OSError as error:
+                problem = f"{error.filename or self.folder.path}: {error.strerror}"
+        return SrReport(self._facts(0, 0, 0), problem=problem, caches_images=True)
+
+    def _facts(self, size_bytes: int, used_bytes: int, virtual_bytes: int) -> SrFacts:
+        kind = "nfs" if self.shared else "dir"
+        return SrFacts(
+            self.uuid, self.name, kind, self.shared, size_bytes, used_bytes, virtual_bytes, frozenset(), thin=True
+        )
+
+    def _report(self) -> SrReport:
+        entries, layers = self.folder.entries().values(), dict(_files(self.folder.layers))
+        taken = {name: found.st_blocks * 512 for name, found in layers.items()}
+        disks = tuple(replace(entry.disk, used_bytes=taken.get(entry.top, 0)) for entry in entries)
+        tops = {entry.top for entry in entries}
+        others = [(f"layers/{name}", found) for name, found in layers.items() if name not in tops]
+        others += [(name, found) for name, found in _files(self.folder.path) if name not in (LABEL, JOURNAL, "merges")]
+        space = os.statvfs(self.folder.path)
+        used_bytes = (space.f_blocks - space.f_bfree) * space.f_frsize
+        size_bytes = used_bytes + space.f_bavail * space.f_frsize
+        facts = self._facts(size_bytes, used_bytes, sum(disk.size_bytes for disk in disks if not disk.snapshot_of))
+        return SrReport(facts, disks, tuple(self._foreign(*each) for each in sorted(others)), caches_images=True)
+
+    def _foreign(self, name: str, found: os.stat_result) -> DiskFacts:
+        """A hidden layer, or somebody else's file."""
+        is_layer = bool(NAME.fullmatch(name.removeprefix("layers/")))
+        shown = os.fsencode(name).decode(errors="replace")
+        file_uuid = str(uuid.uuid5(uuid.NAMESPACE_URL, f"{self.uuid}/{shown}"))
+        used_bytes = found.st_blocks * 512
+        return DiskFacts(
+            file_uuid, self.uuid, shown, found.st_size, used_bytes=used_bytes, frozen=is_layer, internal=is_layer
+        )
+
+    async def find(self, disk_id: str) -> Disk | None:
+        """See `Storage.find`."""
+        entry = await self.transact(lambda: self.folder.find(disk_id))
+        return None if entry is None else entry.disk
+
+    async def chain(self, disk_id: str) -> list[Layer]:
+        """A disk's layers from the top down. Raises Gone."""
+        return await self.transact(lambda: self.folder.chain(self.folder.get(disk_id).top))
+
+    async def element(self, disk: Disk) -> Element:
+        """See `Storage.element`. The whole chain is given, so libvirt reads no header."""
+        chain = await self.chain(disk.disk_id)
+        self._cache_mode = self._cache_mode or await trio.to_thread.run_sync(_cache_mode, self.folder.path / LABEL)
+        element = parent = Element("disk", type="file")
+        SubElement(element, "driver", name="qemu", type="qcow2", cache=self._cache_mode, discard="unmap")
+        for layer in chain:
+            if layer is not chain[0]:
+                parent = SubElement(parent, "backingStore", type="file")
+                SubElement(parent, "format", type="qcow2")
+            SubElement(parent, "source", file=str(self.folder.layers / layer.name))
+        SubElement(parent, "backingStore")
+        return element
+
+    async def image(self, disk: Disk) -> QemuImage:
+        """See `Storage.image`."""
+        return qemu.qcow2(self.folder.layers / (await self.chain(disk.disk_id))[0].name)
+
+    # ---------------------------------------------------------------------------------------------------------- making
+
+    @asynccontextmanager
+    async def working_on(self, name: str) -> AsyncIterator[Path]:
+        """Where to make a layer. It is deleted afterwards, unless a change has moved it into place."""
+        path = self.folder.work / name
+        try:
+            yield path
+        finally:
+            with trio.CancelScope(shield=True), suppress(OSError):
+                await trio.Path(path).unlink()
+
+    @asynccontextmanager
+    async def new_layer(self, size_bytes: int, backing: str = "", name: str = "") -> AsyncIterator[str]:
+        """The name of an empty layer, for `Folder.commit`. The directory has been locked before, which checks its label."""
+        async with self.working_on(name or new_name()) as path:
+            below = ("-u", "-F", "qcow2", "-b", backing) if backing else ()
+            await qemu.img("create", "-q", "-f", "qcow2", "-o", "compat=1.1", *below, path, str(size_bytes))
+            await trio.to_thread.run_sync(seal, path)
+            yield path.name
+
+    def require_room(self, size_bytes: int) -> None:
+        """Disks are thin, so only one that could never be filled is refused. Blocks. Raises NextSr."""
+        space = os.statvfs(self.folder.path)
+        if space.f_bavail * space.f_frsize < FREE_BYTES_MIN:
+            raise NextSr(f"storage {self.name} is full")
+        if size_bytes > space.f_blocks * space.f_frsize:
+            raise NextSr(f"storage {self.name} is smaller than a disk of {size_bytes:,} bytes")
+
+    def require_free(self, disk_id: str) -> None:
+        """Needs the lock. Raises TryAgain."""
+        if self.folder.find(disk_id) is not None:
+            raise TryAgain(f"storage {self.name} has a disk {disk_id} already")
+
+    async def create(self, disk: Disk) -> None:
+        """See `Storage.create`."""
+        await self._add(replace(disk, unfinished=True), "")
+
+    async def clone(self, copy: Disk, disk: Disk) -> Disk:
+        """Make a finished disk as an overlay on a cached image."""
+        await self._add(disk, image_name(copy.owner, cached_image(copy.disk_id)))
+        return disk
+
+    async def _add(self, disk: Disk, backing: str) -> None:
+        def add(top: str) -> None:
+            self.require_free(disk.disk_id)
+            if backing and not (self.folder.layers / backing).exists():
+                raise TryAgain(f"the cached image of disk {disk.name} was just deleted")
+            self.folder.commit(Entry(disk, top), added=[top])
+
+        await self.transact(lambda: self.require_room(disk.size_bytes))
+        async with self.new_layer(disk.size_bytes, backing) as top:
+            await self.transact(lambda: add(top))
+
+    async def cache(self, copy: Disk, content: Content, progress: Progress) -> Disk:
+        """Keep an image under the record `copy`. It appears whole or not at all, and of two hosts the first one wins."""
+        name = image_name(copy.owner, cached_image(copy.disk_id))
+
+        def add() -> Disk:
+            if self.folder.find(copy.disk_id) is None:
+                self.folder.commit(Entry(copy, name), added=[] if (self.folder.layers / name).exists() else [name])
+            return self.folder.get(copy.disk_id).disk
+
+        await self.transact(lambda: self.require_room(copy.size_bytes))
+        async with self.new_layer(copy.size_bytes, name=name):
+            await fill(qemu.qcow2(self.folder.work / name), content, progress)
+            return await self.transact(add)
+
+    # -------------------------------------------------------------------------------------------------------- changing
+
+    async def change(self, disk_id: str, change: Callable[[Disk], Disk]) -> Disk:
+        """See `Storage.change`. `change` runs in another thread."""
+
+        def work() -> Disk:
+            entry = self.folder.get(disk_id)
+            if (disk := change(entry.disk)) != entry.disk:
+                self.folder.commit(replace(entry, disk=disk))
+            return disk
+
+        return await self.transact(work)
+
+    async def settle(self, disk_id: str, running: Running | None) -> Entry:
+        """Finish what a crash has left between a disk's record and its domain."""
+        entry = await self.transact(lambda: self.folder.get(disk_id))
+        if running is not None:
+            await live.switch([(running, self.folder.layers / entry.top)])
+        return entry
+
+    async def push(self, entry: Entry, size_bytes: int = 0, snapshot: Disk | None = None) -> Path:
+        """Give a settled disk a new, empty top. The old one becomes the snapshot, or hidden."""
+        below = await self.transact(lambda: self._top_with_room(entry))
+        size_bytes = max(size_bytes, below.size_bytes)
+
+        def work(top: str) -> None:
+            now = self._unchanged(entry)
+            written = [replace(now, top=top, disk=replace(now.disk, size_bytes=size_bytes))]
+            if snapshot is not None:
+                self.require_free(snapshot.disk_id)
+                written.append(Entry(replace(snapshot, size_bytes=below.size_bytes), entry.top))
+            self.folder.commit(*written, added=[top])
+
+        async with self.new_layer(size_bytes, entry.top) as top:
+            await self.transact(lambda: work(top))
+        return self.folder.layers / top
+
+    def _top_with_room(self, entry: Entry) -> Layer:
+        chain = self.folder.chain(entry.top)
+        if len(chain) >= CHAIN_MAX:
+            tops = {each.top for each in self.folder.entries().values()}
+            if any(each.name != entry.top for each in mergeable(self.folder.all_layers(), tops, entry.top)):
+                raise TryAgain(f"deleted snapshots of disk {entry.disk.name} are still being merged")
+            raise Refused(
+                f"disk {entry.disk.name} has {CHAIN_MAX} layers, which is the limit; delete some of its snapshots"
+            )
+        return chain[0]
+
+    def _unchanged(self, entry: Entry) -> Entry:
+        if (now := self.folder.get(entry.disk.disk_id)) != entry:
+            raise TryAgain(f"another host has just changed disk {entry.disk.name}")
+        return now
+
+    async def grow(self, disk: Disk, size_bytes: int, running: Running | None) -> None:
+        """See `Storage.grow`. Without a domain a larger overlay does it, since that takes effect with the record."""
+        await self.transact(lambda: self.require_room(size_bytes))
+        entry = await self.settle(disk.disk_id, running)
+        if running is None:
+            await self.push(_same_holder(entry, disk), size_bytes)
+            return
+        # An earlier attempt may have asked for more, and QEMU would cut the disk.
+        size_bytes = max(size_bytes, (await self.chain(disk.disk_id))[0].size_bytes)
+        await running.libvirt.call(
+            running.domain.blockResize, running.device, size_bytes, libvirt.VIR_DOMAIN_BLOCK_RESIZE_BYTES
+        )
+        await self.change(disk.disk_id, lambda found: replace(found, size_bytes=size_bytes))
+
+    async def snapshot(self, disk: Disk, snapshot: Disk, running: Running | None) -> None:
+        """See `Storage.snapshot`."""
+        if (found := await self.find(snapshot.disk_id)) is not None:
+            if not found.unfinished:
+                return
+            await self.delete(snapshot.disk_id)
+        if running is None:
+            await self.push(_same_holder(await self.settle(disk.disk_id, None), disk), snapshot=snapshot)
+            return
+        await live.switch([(running, await self.begin_snapshot(disk, snapshot, running))])
+        await self.change(snapshot.disk_id, lambda found: replace(found, unfinished=snapshot.unfinished))
+
+    async def begin_snapshot(self, disk: Disk, snapshot: Disk, running: Running) -> Path:
+        """Record an unfinished snapshot. The caller switches the domain to the returned layer, and then finishes it."""
+        return await self.push(await self.settle(disk.disk_id, running), snapshot=replace(snapshot, unfinished=True))
+
+    async def revert(self, disk: Disk, snapshot: Disk) -> None:
+        """See `Storage.revert`."""
+        entry = _same_holder(await self.settle(disk.disk_id, None), disk)
+        kept = await self.transact(lambda: self.folder.get(snapshot.disk_id))
+
+        def work(top: str) -> None:
+            self._unchanged(entry)
+            self._unchanged(kept)
+            reverted = Entry(replace(entry.disk, size_bytes=kept.disk.size_bytes), top)
+            self.folder.commit(reverted, added=[top], released=[entry.top])
+
+        async with self.new_layer(kept.disk.size_bytes, kept.top) as top:
+            await self.transact(lambda: work(top))
+
+    async def replace(self, disk_id: str, by_disk_id: str) -> None:
+        """See `Storage.replace`."""
+
+        def work() -> None:
+            old, new = self.folder.find(disk_id), self.folder.find(by_disk_id)
+            if new is None:
+                self.folder.get(disk_id)
+                return
+            place = replace(new.disk, disk_id=disk_id) if old is None else old.disk
+            disk = replace(place, uuid=new.disk.uuid, size_bytes=new.disk.size_bytes, unfinished=new.disk.unfinished)
+            snapshots = [
+                replace(each, disk=replace(each.disk, snapshot_of=disk_id))
+                for each in self.folder.entries().values()
+                if each.disk.snapshot_of == by_disk_id
+            ]
+            self.folder.commit(replace(new, disk=disk), *snapshots, removed=[by_disk_id], released=_held(old))
+
+        await self.transact(work)
+
+    async def delete(self, disk_id: str) -> None:
+        """See `Storage.delete`. Layers that others read through stay, hidden."""
+
+        def work() -> None:
+            if (entry := self.folder.find(disk_id)) is not None:
+                self.folder.commit(removed=[disk_id], released=_held(entry))
+
+        await self.transact(work)
+
+
+def _held(entry: Entry | None) -> list[str]:
+    return [] if entry is None else [name for name in (entry.top, entry.merging) if name]
+
+
+def _same_holder(entry: Entry, disk: Disk) -> Entry:
+    """On shared storage another host can take a disk that nobody holds, after the caller has looked."""
+    if entry.disk.holder != disk.holder:
+        raise TryAgain(f"another host has just taken disk {disk.name}")
+    return entry
+
+
+def seal(path: Path) -> None:
+    """Make a new layer durable, and keep other users out. Blocks."""
+    path.chmod(0o660)
+    sync(path)
+
+
+def _files(folder: Path) -> Iterator[tuple[str, os.stat_result]]:
+    with os.scandir(folder) as found:
+        for each in found:
+            with suppress(FileNotFoundError):
+                if not each.name.startswith(".") and stat.S_ISREG((facts := each.stat(follow_symlinks=False)).st_mode):
+                    yield each.name, facts
+
+
+def _cache_mode(file: Path) -> str:
+    """QEMU bypasses the host's cache where it can. Live migration over shared storage is safe only then."""
+    try:
+        os.close(os.open(file, os.O_RDONLY | os.O_DIRECT | os.O_CLOEXEC))
+    except FileNotFoundError:
+        raise
+    except OSError:
+        return "writeback"
+    return "none"

@@ -1,0 +1,108 @@
+"""The qcow2 files of a directory storage as a tree of layers, and what may be deleted or merged in it. Pure.
+
+A disk's record names its top layer, and each layer's header names the one below. A snapshot is a record that names a layer
+which is no longer written to. A layer that no record names is hidden: it exists for the layers above it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import struct
+import uuid
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final, TypeAlias
+
+from scheduler.libvirt.agent.files import Unreadable
+from scheduler.libvirt.model import Disk
+
+CHAIN_MAX: Final = 64
+"""Layers under one disk. Each costs an open file and a cache in QEMU, and libvirt stops at 200."""
+HEADER_BYTES: Final = 4096
+NAME: Final = re.compile(r"(image-)?[0-9a-f]{32}\.qcow2")
+_HEADER: Final = struct.Struct(">4s4xQI4xQ")
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """The file that describes a disk or a snapshot."""
+
+    disk: Disk
+    top: str
+    stamp: str = ""
+    """Differs after each write."""
+    merging: str = ""
+    """A layer below the top, which a running domain was told to merge into the one below that."""
+
+
+@dataclass(frozen=True, slots=True)
+class Layer:
+    """What a layer's header says."""
+
+    name: str
+    backing: str
+    size_bytes: int
+
+
+Layers: TypeAlias = Mapping[str, Layer]
+"""By name."""
+
+
+def new_name() -> str:
+    """For a disk's layer."""
+    return f"{uuid.uuid4().hex}.qcow2"
+
+
+def image_name(owner: str, image_id: str) -> str:
+    """For a cached image. It is the same on every storage, so an overlay can be copied as it is."""
+    return f"image-{hashlib.sha256(f'{owner}/{image_id}'.encode()).hexdigest()[:32]}.qcow2"
+
+
+def is_image(name: str) -> bool:
+    """Whether a layer is a cached image, which never changes."""
+    return name.startswith("image-")
+
+
+def parse_header(name: str, header: bytes, where: object) -> Layer:
+    """From a file's first HEADER_BYTES. Raises Unreadable, naming `where`."""
+    magic, backing_at, backing_bytes, size_bytes = _HEADER.unpack_from(header.ljust(_HEADER.size))
+    backing = header[backing_at : backing_at + backing_bytes].decode(errors="replace").rpartition("/")[2]
+    if magic != b"QFI\xfb" or (backing_at and not NAME.fullmatch(backing)):
+        raise Unreadable(f"{where} is damaged; restore it from a backup, or delete its disk")
+    return Layer(name, backing if backing_at else "", size_bytes)
+
+
+def chain(layers: Layers, top: str) -> list[str]:
+    """From the top down, as far as the layers are there."""
+    names: list[str] = []
+    while top in layers and top not in names:
+        names.append(top)
+        top = layers[top].backing
+    return names
+
+
+def unused(layers: Layers, tops: Collection[str], candidates: Iterable[str]) -> list[str]:
+    """Those candidates that no record and no other layer reads through. A layer whose record is lost keeps its chain."""
+    names = list(dict.fromkeys(candidates))
+    used = {name for top in {*tops, *(layers.keys() - set(names))} for name in (top, *chain(layers, top))}
+    return [name for name in names if name not in used]
+
+
+def mergeable(layers: Layers, tops: Collection[str], top: str) -> list[Layer]:
+    """The layers in a chain that can be merged into the one below, lowest first.
+
+    The lower one must be hidden and have no other layer on it. Then everybody reads it through the upper one, and cannot
+    see a change in what that covers.
+    """
+    above = Counter(layer.backing for layer in layers.values())
+    uppers = (layers[name] for name in reversed(chain(layers, top)))
+    return [
+        upper
+        for upper in uppers
+        if upper.backing in layers
+        and above[upper.backing] == 1
+        and upper.backing not in tops
+        and not is_image(upper.backing)
+    ]

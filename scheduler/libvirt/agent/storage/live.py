@@ -1,0 +1,51 @@
+"""Changing the chain of a disk that a domain has open."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from xml.etree.ElementTree import Element, SubElement, fromstring, tostring
+
+import libvirt
+
+from scheduler.libvirt.agent.storage.base import Running
+
+_SWITCH = (
+    libvirt.VIR_DOMAIN_SNAPSHOT_CREATE_DISK_ONLY
+    | libvirt.VIR_DOMAIN_SNAPSHOT_CREATE_REUSE_EXT
+    | libvirt.VIR_DOMAIN_SNAPSHOT_CREATE_NO_METADATA
+    | libvirt.VIR_DOMAIN_SNAPSHOT_CREATE_ATOMIC
+)
+
+
+async def _disks(running: Running) -> dict[str, Element]:
+    """By device."""
+    domain = fromstring(await running.libvirt.call(running.domain.XMLDesc, 0))
+    return {target.attrib["dev"]: disk for disk in domain.iterfind("devices/disk") for target in disk.iter("target")}
+
+
+def _files(disk: Element) -> list[str]:
+    return [Path(source.attrib["file"]).name for source in disk.iter("source") if "file" in source.attrib]
+
+
+async def open_layers(running: Running) -> list[str]:
+    """The layers that the domain has open for a disk, from the top down. Empty if it lacks that device."""
+    disk = (await _disks(running)).get(running.device)
+    return [] if disk is None else _files(disk)
+
+
+async def switch(tops: Sequence[tuple[Running, Path]]) -> None:
+    """Make a domain write to these overlays of its disks from one instant on. Those that it has already are left out."""
+    if not tops:
+        return
+    first, wanted = tops[0][0], {running.device: path for running, path in tops}
+    snapshot = Element("domainsnapshot")
+    listed = SubElement(snapshot, "disks")
+    for device, disk in (await _disks(first)).items():
+        is_behind = device in wanted and disk.find("readonly") is None and _files(disk)[0] != wanted[device].name
+        element = SubElement(listed, "disk", name=device, snapshot="external" if is_behind else "no")
+        if is_behind:
+            SubElement(element, "driver", type="qcow2")
+            SubElement(element, "source", file=str(wanted[device]))
+    if listed.find("disk/source") is not None:
+        await first.libvirt.call(first.domain.snapshotCreateXML, tostring(snapshot, "unicode"), _SWITCH)

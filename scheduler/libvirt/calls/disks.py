@@ -1,0 +1,71 @@
+"""Calls about disks and their snapshots."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from scheduler.drivers.hypervisor import ImageFormat
+from scheduler.libvirt.model import Disk
+from scheduler.libvirt.wire import Call
+
+
+@dataclass(frozen=True)
+class Upload:
+    """The image that the caller sends with a call."""
+
+    format: ImageFormat
+    size_bytes: int
+
+
+@dataclass(frozen=True)
+class Source:
+    """A disk, and the agent through which it is read."""
+
+    host_name: str
+    address: str
+    sr: str
+    disk_id: str
+
+
+@dataclass(frozen=True)
+class MakeDisk(Call[Disk | None]):
+    """Make and fill a disk, and answer with its record. A finished one is left as it is; an unfinished one is made again.
+
+    With `image_id` and no `upload`, the answer is None unless the storage has that image cached.
+    `disk.size_bytes` may be 0 for the size of the content.
+    """
+
+    cancellable = True
+
+    disk: Disk
+    image_id: str = ""
+    upload: Upload | None = None
+    copy_of: Source | None = None
+
+
+@dataclass(frozen=True)
+class GrowDisk(Call[Disk]):
+    """See `Hypervisor.resize_disk`."""
+
+    sr: str
+    disk_id: str
+    size_bytes: int
+
+
+@dataclass(frozen=True)
+class DeleteDisk(Call[None]):
+    """Delete a disk or snapshot that no VM has, if it still has that uuid."""
+
+    sr: str
+    disk_id: str
+    uuid: str
+
+
+@dataclass(frozen=True)
+class OpenDisk(Call[None]):
+    """A tunnel to a read-only NBD server for a disk. Raises WrongState while a running server writes to it."""
+
+    changes = False
+
+    sr: str
+    disk_id: str
