@@ -34,6 +34,9 @@ class Checksum:
     algorithm: str
     digest: str
 
+    def __str__(self) -> str:
+        return f"{self.algorithm}:{self.digest}"
+
     @classmethod
     def parse(cls, text: str) -> Checksum:
         """From `sha256:HEX`, bare hex, or a line of `sha256sum`. RequestError."""
@@ -78,6 +81,8 @@ def download(url: str, target: Path, progress: Callable[[float], None]) -> None:
             while max(promised, file.tell()) <= room_bytes and (piece := answer.read(_PIECE_BYTES)):
                 file.write(piece)
                 progress(file.tell() / promised if promised else 0.0)
+    except BadImage:  # from `progress`; it is a ValueError too
+        raise
     except urllib.error.HTTPError as error:
         raise BadImage(f"the server answers with status {error.code}; check the URL") from None
     except urllib.error.URLError as error:

@@ -11,6 +11,7 @@ from scheduler.records.types import ImageRecord
 from scheduler.references import find_image as find_image  # released versions have these two here
 from scheduler.references import usable as usable
 
+IMAGE_RAM_MIB_MAX: Final = 1 << 30
 LABELS_MAX: Final = 128
 """Of properties, and of tags."""
 KEY_CHARACTERS_MAX: Final = 255

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from typing import ClassVar, get_args
+from typing import Any, ClassVar, get_args
 
 from sqlalchemy import Connection
 
 from scheduler.drivers.hypervisor import ImageFormat
 from scheduler.errors import RequestError
 from scheduler.lifecycle import operations, volume_operations
-from scheduler.lifecycle.image_catalog import check_labels
+from scheduler.lifecycle.image_catalog import IMAGE_RAM_MIB_MAX, check_labels
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.records import store
 from scheduler.records.templates import Template, data_images
@@ -111,10 +111,16 @@ class RegisterImage(Request[ImageRecord]):
     checksum: str
     firmware: Firmware = Firmware.DEFAULT
     template: Template | None = None
+    properties: Mapping[str, str] = field(default_factory=dict)
+    min_ram_mib: int = 0
 
     async def perform(self, context: Context) -> ImageRecord:
-        return await context.controller.request(
-            lambda transaction: volume_operations.register_image(
+        check_labels(self.properties)
+        if not 0 <= self.min_ram_mib <= IMAGE_RAM_MIB_MAX:
+            raise RequestError(f"an image's minimum of memory is 0 to {IMAGE_RAM_MIB_MAX:,} MiB")
+
+        def work(transaction: TransactionContext) -> ImageRecord:
+            image = volume_operations.register_image(
                 transaction,
                 self.name,
                 self.format,
@@ -125,7 +131,11 @@ class RegisterImage(Request[ImageRecord]):
                 self.firmware,
                 self.template,
             )
-        )
+            further: dict[str, Any] = {"properties": self.properties, "min_ram_mib": self.min_ram_mib}
+            store.change(transaction.connection, ImageRecord, image.id, **further)
+            return replace(image, **further)
+
+        return await context.controller.request(work)
 
 
 @dataclass(frozen=True)

@@ -19,7 +19,7 @@ from scheduler.errors import RequestError, SchedulerError
 from scheduler.images import receive
 from scheduler.images.formats import BadImage
 from scheduler.lifecycle.display_names import displayed, names_for
-from scheduler.lifecycle.image_catalog import check_labels
+from scheduler.lifecycle.image_catalog import IMAGE_RAM_MIB_MAX, check_labels
 from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis, check_name
 from scheduler.records import store
 from scheduler.records.types import Firmware, ImageRecord, ImageState, Visibility
@@ -29,7 +29,7 @@ from scheduler.service.service import Context, InProject, Request
 
 IMAGES_MAX: Final = 1000
 """Of one project."""
-MEMORY_MIB_MAX: Final = 1 << 30
+MEMORY_MIB_MAX: Final = IMAGE_RAM_MIB_MAX
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,8 +10,8 @@ import os
 import sys
 import tempfile
 import uuid
-from collections.abc import AsyncIterator, Callable
-from dataclasses import dataclass, replace
+from collections.abc import AsyncIterator, Callable, Mapping
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -45,6 +45,14 @@ class Upload:
     format: str
     checksum: str | None
     firmware: str
+    properties: Mapping[str, str] = field(default_factory=dict)
+    min_ram_mib: int = 0
+
+
+def scratch_folder() -> tempfile.TemporaryDirectory[str]:
+    """A temporary folder on a disk: /tmp is often in memory, and images are large."""
+    parent = "/var/tmp" if "TMPDIR" not in os.environ and os.access("/var/tmp", os.W_OK) else None
+    return tempfile.TemporaryDirectory(prefix="ringstead-image-", dir=parent)
 
 
 def upload(wanted: Upload, data: Path, config: Path | None, *, quiet: bool) -> dict[str, Any]:
@@ -53,12 +61,10 @@ def upload(wanted: Upload, data: Path, config: Path | None, *, quiet: bool) -> d
     images = controller.send(ListImages())["images"]  # the service checks the name too, but only after the upload
     if any(each["name"] == wanted.name and not each.get("project") for each in images):
         raise RingsteadError(f"there is an image {wanted.name!r} already")
-    settings, progress = cluster_settings(data, config), _Steps(quiet)
+    settings, progress = cluster_settings(data, config), Steps(quiet)
     shown = public_part(wanted.source) if is_url(wanted.source) else wanted.source
-    # /tmp is often in memory, and images are large.
-    parent = "/var/tmp" if "TMPDIR" not in os.environ and os.access("/var/tmp", os.W_OK) else None
     try:
-        with tempfile.TemporaryDirectory(prefix="ringstead-image-", dir=parent) as folder:
+        with scratch_folder() as folder:
             path = Path(wanted.source)
             if is_url(wanted.source):
                 download(wanted.source, path := Path(folder, "download"), partial(progress, "downloading"))
@@ -123,6 +129,8 @@ def _store(
                 md5,
                 Firmware(wanted.firmware) or prepared.firmware,
                 prepared.template and replace(prepared.template, data_disks=further),
+                wanted.properties,
+                wanted.min_ram_mib,
             )
         )
     except ClusterDown:
@@ -142,7 +150,7 @@ async def _pieces(path: Path, progress: Callable[[float], None]) -> AsyncIterato
             progress(sent / size_bytes)
 
 
-class _Steps:
+class Steps:
     """Progress on standard error: one line that is rewritten on a terminal, a line for each step elsewhere."""
 
     def __init__(self, quiet: bool) -> None:
@@ -150,8 +158,9 @@ class _Steps:
         self._terminal = sys.stderr.isatty() and not quiet
         self._shown = ""
 
-    def __call__(self, step: str, done: float) -> None:
-        line = f"\r\x1b[K{step} {done:.0%}" if self._terminal else f"{step}\n"
+    def __call__(self, step: str, done: float | None) -> None:
+        share = "" if done is None else f" {done:.0%}"
+        line = f"\r\x1b[K{step}{share}" if self._terminal else f"{step}\n"
         if line != self._shown and not self._quiet:
             click.echo(line, nl=False, err=True)
         self._shown = line

@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from ringstead.commands.cloud import storage
+from ringstead.commands.cloud import image_sources, storage
 from ringstead.commands.cloud.changes import firmware_option
 from ringstead.commands.cloud.client import (
     SIZE,
@@ -274,6 +274,10 @@ def image_create(
     assert file is not None
     answer = upload(Upload(name, file, image_format, checksum, firmware or ""), data, config, quiet=as_json)
     finish(controller, answer, "image", wait=True, as_json=as_json)
+
+
+image.add_command(image_sources.image_demo)
+image.add_command(image_sources.image_pull)
 
 
 @image.command(name="show")

@@ -133,14 +133,9 @@ def _fill_root(tree: Unpacked, root: Path) -> None:
     shutil.copyfile(GUEST_FILES / "inittab", root / "etc/inittab")
     shutil.copyfile(GUEST_FILES / "grub.cfg", root / "boot/grub/grub.cfg")
     for name in ("start", "hotplug", "dhcp-lease", "shutdown"):
-        _copy_script(name, root / "usr/sbin" / name)
+        shutil.copyfile(GUEST_FILES / name, root / "usr/sbin" / name).chmod(0o755)
     (root / "etc/acpi/PWRF").mkdir(parents=True)
     (root / "etc/acpi/PWRF/00000080").symlink_to("/usr/sbin/shutdown")  # what BusyBox's acpid runs for the power button
-
-
-def _copy_script(name: str, target: Path) -> None:
-    shutil.copyfile(GUEST_FILES / name, target)
-    target.chmod(0o755)
 
 
 def _add_kernel(tree: Unpacked, root: Path, initramfs: Path) -> None:
@@ -151,16 +146,21 @@ def _add_kernel(tree: Unpacked, root: Path, initramfs: Path) -> None:
     (root / "boot/vmlinux.gz").write_bytes(gzip.compress(_unpacked_kernel(tree, kernel.read_bytes()), 1))
 
     tree.run("depmod", "-b", tree.root, version)
-    early = _module_files(tree, version, DISK_MODULES)
-    _copy_modules(early, initramfs / "modules")
-    _copy_modules(
-        [each for each in _module_files(tree, version, OTHER_MODULES) if each not in early], root / "usr/lib/modules"
+    early = module_files(tree, version, DISK_MODULES)
+    copy_modules(early, initramfs / "modules")
+    copy_modules(
+        [each for each in module_files(tree, version, OTHER_MODULES) if each not in early], root / "usr/lib/modules"
     )
-    shutil.copy(tree.program("busybox"), initramfs)
-    _copy_script("init", initramfs / "init")
-    names = "".join(f"{path.relative_to(initramfs)}\n" for path in sorted(initramfs.rglob("*")))
-    archive = run(tree.program("busybox"), "cpio", "-o", "-H", "newc", "-R", "0:0", cwd=initramfs, given=names.encode())
-    (root / "boot/initrd").write_bytes(archive)  # not compressed: an emulated CPU reads faster than it unpacks
+    (root / "boot/initrd").write_bytes(pack_initramfs(tree, initramfs, (GUEST_FILES / "init").read_text()))
+
+
+def pack_initramfs(tree: Unpacked, folder: Path, init: str) -> bytes:
+    """The folder with BusyBox and an init script, not compressed: an emulated CPU reads faster than it unpacks."""
+    shutil.copy(tree.program("busybox"), folder)
+    (folder / "init").write_text(init)
+    (folder / "init").chmod(0o755)
+    names = "".join(f"{path.relative_to(folder)}\n" for path in sorted(folder.rglob("*")))
+    return run(tree.program("busybox"), "cpio", "-o", "-H", "newc", "-R", "0:0", cwd=folder, given=names.encode())
 
 
 def _unpacked_kernel(tree: Unpacked, image: bytes) -> bytes:
@@ -173,14 +173,14 @@ def _unpacked_kernel(tree: Unpacked, image: bytes) -> bytes:
     return tree.run("zstd" if payload.startswith(b"\x28\xb5\x2f\xfd") else "lz4", "-dc", given=payload)
 
 
-def _module_files(tree: Unpacked, version: str, names: Sequence[str]) -> list[Path]:
+def module_files(tree: Unpacked, version: str, names: Sequence[str]) -> list[Path]:
     """The files of the modules and of those that they need, in the order of loading."""
     listing = tree.run("modprobe", "-C", os.devnull, "-d", tree.root, "-S", version, "--show-depends", "-a", *names)
     lines = dict.fromkeys(line for line in listing.decode().splitlines() if line.startswith("insmod "))
     return [Path(line[len("insmod ") : line.rindex(".ko")] + line[line.rindex(".ko") :].split()[0]) for line in lines]
 
 
-def _copy_modules(files: Sequence[Path], folder: Path) -> None:
+def copy_modules(files: Sequence[Path], folder: Path) -> None:
     """Numbers the modules, so that a shell pattern lists them in the order of loading."""
     folder.mkdir(parents=True)
     for index, file in enumerate(files):

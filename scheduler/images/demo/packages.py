@@ -84,7 +84,15 @@ class Unpacked:
         make_root(root)
         for archive in archives:
             content = run("dpkg-deb", "--fsys-tarfile", archive)
-            run("tar", "-x", "--keep-directory-symlink", "--exclude=./usr/share/[dlm]*", cwd=root, given=content)
+            run(
+                "tar",
+                "-x",
+                "--keep-directory-symlink",
+                "--exclude=./usr/share/doc",
+                "--exclude=./usr/share/locale",
+                cwd=root,
+                given=content,
+            )
         return cls(root)
 
     def program(self, name: str) -> Path:

@@ -26,6 +26,8 @@ from scheduler.images.formats import BadImage
 DOWNLOADS_MAX: Final = 8
 _PIECE_BYTES: Final = 1 << 20
 Store: TypeAlias = Callable[[AsyncIterator[bytes], int], Awaitable[object]]
+Expected: TypeAlias = Checksum | Callable[[Path], Checksum]
+"""A checksum, or a blocking function that downloads it into a folder."""
 
 
 @dataclass
@@ -47,7 +49,7 @@ class ImageDownloads:
         self._nursery = backend.cluster.background
         self.listed: dict[str, ImageDownload] = {}
 
-    def start(self, name: str, url: str, checksum: Checksum, store: Store) -> None:
+    def start(self, name: str, url: str, checksum: Expected, store: Store) -> None:
         """Begin one; it replaces a failed one of that name. Raises Refused."""
         if name in self.listed and not self.listed[name].error:
             raise Refused(f"{name} is being downloaded already.", 409, field="new_name")
@@ -63,14 +65,15 @@ class ImageDownloads:
             raise Refused("This download has ended meanwhile.", 404)
         self.listed.pop(name).scope.cancel()
 
-    async def _run(self, job: ImageDownload, url: str, checksum: Checksum, store: Store) -> None:
+    async def _run(self, job: ImageDownload, url: str, checksum: Expected, store: Store) -> None:
         def progress(step: str, share: float) -> None:
             trio.from_thread.check_cancelled()
             job.step, job.share = step, share
 
         def fetch(path: Path) -> int:
+            expected = checksum if isinstance(checksum, Checksum) else checksum(path.parent)
             download(url, path, partial(progress, "downloading"))
-            checksum.verify(path, partial(progress, "verifying"))
+            expected.verify(path, partial(progress, "verifying"))
             progress("storing", 1.0)
             return path.stat().st_size
 

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 import trio
@@ -22,6 +23,7 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.api.core.image_transfer import Download, uploaded_pieces
 from scheduler.errors import RequestError
 from scheduler.images.download import Checksum, is_url, public_part
+from scheduler.images.publishers import CATALOGUE, SOURCE_CHECKSUM, cloud_image
 from scheduler.lifecycle.display_names import displayed
 from scheduler.records.types import Firmware, ImageRecord, ImageState, Visibility
 from scheduler.service.errors import ServiceError
@@ -75,7 +77,7 @@ async def images(visit: Visit) -> Page:
         actions=["/images/fetch/discard"],
         name="download-",
     )
-    buttons = things.list_buttons(visit, "/images/upload", "/images/import", "/images/fetch")
+    buttons = things.list_buttons(visit, "/images/upload", "/images/import", "/images/fetch", "/images/pull")
     return Page("Images", [downloads, table] if downloads.items else [table], buttons=buttons)
 
 
@@ -108,10 +110,14 @@ def _new_name(visit: Visit, file_name: str) -> str:
 
 
 async def _create(visit: Visit, file_name: str, pieces: AsyncIterator[bytes], size_bytes: int) -> Done:
+    return await _store(visit, _new_name(visit, file_name), _with_options(visit, ImageSettings()), pieces, size_bytes)
+
+
+async def _store(
+    visit: Visit, name: str, settings: ImageSettings, pieces: AsyncIterator[bytes], size_bytes: int
+) -> Done:
     """A failure leaves no image."""
-    image = await visit.ask(
-        QueueImage(_new_name(visit, file_name), visit.project, _with_options(visit, ImageSettings()))
-    )
+    image = await visit.ask(QueueImage(name, visit.project, settings))
     try:
         await visit.ask(UploadImage(image.id, visit.project, pieces, size_bytes))
     except BaseException:
@@ -151,6 +157,39 @@ async def from_url(visit: Visit) -> Done:
         raise Refused("Give the image a name.", field="new_name")
     visit.shared(ImageDownloads).start(name, address, checksum, partial(_create, visit, file_name))
     return Done(f"Downloading {public_part(address)}")
+
+
+async def _pull_form(visit: Visit) -> Form:
+    fields = [
+        things.select("entry", "Image", {each.name: each.title for each in CATALOGUE.values()}),
+        Field("new_name", "Name", help="Empty means a name such as debian-13."),
+        Field("public", "Every project can use it", "checkbox", value=True),
+        Field("mirror", "Mirror", help="A URL that stands in for the publisher's site.", advanced=True),
+    ]
+    return Form(
+        fields, "The newest official cloud image is downloaded and verified against its checksum.", submit="Download"
+    )
+
+
+@routes.action("/images/pull", "Official image", CLOUD_ADMIN, form=_pull_form)
+async def pull(visit: Visit) -> Done:
+    field = "entry"
+    try:
+        entry = cloud_image(visit.text("entry"))
+        field = "mirror"
+        entry = entry.mirrored(visit.text("mirror"))
+    except RequestError as error:
+        raise Refused(str(error), field=field) from None
+    name, properties = visit.text("new_name", entry.name), entry.properties
+    settings = replace(_with_options(visit, ImageSettings()), firmware=entry.firmware, properties=properties)
+
+    def checksum(folder: Path) -> Checksum:
+        found = entry.checksum(folder)
+        properties[SOURCE_CHECKSUM] = str(found)
+        return found
+
+    visit.shared(ImageDownloads).start(name, entry.url, checksum, partial(_store, visit, name, settings))
+    return Done(f"Downloading {entry.title}")
 
 
 @routes.action("/images/fetch/discard", "Discard", CLOUD_ADMIN)

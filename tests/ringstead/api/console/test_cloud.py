@@ -16,6 +16,7 @@ from playwright.sync_api import expect
 from ringstead.api.console.cloud import pages
 from tests.ringstead.api.console.browser import ODD_NAME, TIMEOUT_MS
 from tests.ringstead.api.console.user import Console, wait_until
+from tests.support.mirror import publish, served
 
 pytestmark = pytest.mark.cluster
 
@@ -208,6 +209,21 @@ def test_an_image_comes_from_a_url_if_its_checksum_matches(admin, member):
     admin.press("/images", "From a URL", **good)
     wait_until(lambda: "Downloads" not in admin.page("/images", {}), "the download")
     assert admin.get("/images/download", {"name": "plan9"}).content == DISK
+
+
+def test_an_official_image_comes_from_a_mirror(admin, member, tmp_path):
+    """Only for administrators; it is public, and exists only if it matches the mirror's checksum file."""
+    with served(tmp_path) as mirror:
+        assert member.post("/images/pull", {}, entry="rocky-9", mirror=mirror).status_code == 403
+        assert admin.post("/images/pull", {}, entry="rocky-9", mirror="ftp://a").json()["field"] == "mirror"
+        publish(tmp_path, "rocky-9", DISK).write_bytes(DISK[::-1])
+        admin.press("/images", "Official image", entry="rocky-9", mirror=mirror)
+        wait_until(lambda: "not the one given" in admin.page("/images", {}), "the refusal")
+        assert "rocky-9" not in member.page("/images", {})
+        publish(tmp_path, "rocky-9", DISK)
+        admin.press("/images", "Official image", entry="rocky-9", mirror=mirror)
+        wait_until(lambda: "Downloads" not in admin.page("/images", {}), "the download")
+    assert member.get("/images/download", {"name": "rocky-9"}).content == DISK
 
 
 def test_a_server_is_created_watched_given_a_volume_and_deleted(tab, admin):

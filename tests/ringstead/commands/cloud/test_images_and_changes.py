@@ -6,10 +6,7 @@ import gzip
 import hashlib
 import json
 import shlex
-import threading
 from collections.abc import Iterator
-from functools import partial
-from http.server import HTTPServer, SimpleHTTPRequestHandler
 from pathlib import Path
 from typing import Any
 
@@ -22,7 +19,9 @@ from tests.scheduler.images.samples import DATA, DISK, ISO, MIB, xva
 from tests.scheduler.images.test_prepare import converted
 from tests.support.cluster import TestCluster
 from tests.support.command_line import call
+from tests.support.guest import demo_image
 from tests.support.live_files import read_files
+from tests.support.mirror import publish, served
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -68,10 +67,8 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     """The URL of the test's folder, which is the current one."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("no_proxy", "*")
-    with HTTPServer(("127.0.0.1", 0), partial(SimpleHTTPRequestHandler, directory=tmp_path)) as server:
-        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
-        yield f"http://127.0.0.1:{server.server_port}"
-        server.shutdown()
+    with served(tmp_path) as url:
+        yield url
 
 
 def test_from_a_url_to_a_changed_server(shell: Shell, site: str, tmp_path: Path) -> None:
@@ -139,3 +136,33 @@ def test_bad_input_is_one_line_and_leaves_nothing(shell: Shell, site: str, tmp_p
         assert "AAAA" not in said
     assert "bad" not in [each["name"] for noun in ("image", "keypair", "server") for each in shell(f"{noun} list")]
     assert not Path("unused").exists()
+
+
+def test_an_official_image_is_pulled_once(shell: Shell, site: str, tmp_path: Path) -> None:
+    """Each failure leaves no image, so the pull can be repeated. A repetition after success changes nothing."""
+    pull, content = f"image pull debian-13 --mirror {site}", converted(tmp_path, "qcow2")
+    assert "SHA512SUMS: the server answers with status 404" in shell.refused(pull)
+    publish(tmp_path, "debian-13", content).write_bytes(content[:-1] + b"x")
+    assert "not the one given" in shell.refused(pull)
+    publish(tmp_path, "debian-13", content)
+    assert "not the one given" in shell.refused(f"{pull} --checksum {'0' * 64}")
+    assert "choose one of debian-13" in shell.refused("image pull debian")
+    assert "debian-13" not in [each["name"] for each in shell("image list")]
+
+    image = shell(pull)["image"]
+    assert (image["state"], image["visibility"], image["firmware"]) == ("ready", "public", "bios")
+    assert image["properties"]["os_admin_user"] == "debian"
+    assert shell(pull)["image"]["id"] == image["id"]
+    publish(tmp_path, "debian-13", content + bytes(512))
+    assert "another build" in call(cli, [*pull.split(), "--data", str(shell.data)]).error
+    assert shell(f"{pull} --name newer")["image"]["id"] != image["id"]
+    assert "another image is called" in shell.refused(f"image pull debian-12 --mirror {site} --name newer")
+    assert max(map(len, shell("image pull --list", as_json=False).splitlines())) <= 80
+
+
+def test_the_demo_image_is_imported_once(shell: Shell) -> None:
+    """It names its user and the memory that it needs, and a repetition builds nothing."""
+    image = shell(f"image demo --file {demo_image()}")["image"]
+    assert (image["name"], image["visibility"], image["min_ram_mib"]) == ("demo", "public", 128)
+    assert image["properties"]["os_admin_user"] == "root"
+    assert shell("image demo", as_json=False).strip() == "image demo is there already"
