@@ -40,7 +40,7 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "security-group": ("ringstead.commands.cloud.security_groups", "Packet filters that XCP-ng hosts enforce."),
     "router": ("ringstead.commands.cloud.routers", "Routers between subnets and an external network."),
     "floating-ip": ("ringstead.commands.cloud.routers", "External addresses that routers forward to servers."),
-    "pool": ("ringstead.commands.cloud.pools", "Xen pools."),
+    "pool": ("ringstead.commands.cloud.pools", "Pools of hosts."),
     "quota": ("ringstead.commands.cloud.pools", "What a project may hold."),
     "reconcile": ("ringstead.commands.cloud.pools", "Hold what is recorded against what the pools run."),
     "server": ("ringstead.commands.cloud.servers", "Virtual machines."),

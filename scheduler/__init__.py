@@ -1,4 +1,4 @@
-"""Places Xen VMs and volumes on the ring's topology."""
+"""Places servers and volumes on the ring's topology."""
 
 from old_imports import install
 

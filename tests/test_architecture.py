@@ -347,3 +347,62 @@ def test_nothing_sleeps_in_threads() -> None:
         if SLEEP.search(text := path.read_text()) or (room == "tests" and HIDDEN_SLEEP.search(text))
     ]
     assert wrong == ["tests/support/waiting.py"]
+
+
+XEN_WORDS = re.compile(r"(?i)\bxen(?:server|api|store)?\b|xcp-ng|\bxapi|xvd|\bdom0\b")
+NAMES_XEN = (
+    *("scheduler/xen", "scheduler/libvirt/", "scheduler/xapi_records.py", "scheduler/images/xva.py"),
+    *("scheduler/drivers/table.py", "scheduler/drivers/traits.py", "scheduler/drivers/access.py"),
+    *(
+        "ringstead/commands/xensim.py",
+        "ringstead/commands/cloud/pools.py",
+        "ringstead/cli.py",
+        "ringstead/one_machine/",
+    ),
+    "ringstead/commands/cloud/client.py",
+    *("scheduler/networks/", "scheduler/lifecycle/networking/", "ringstead/api/network/"),
+    *("ringstead/commands/cloud/routers.py", "ringstead/commands/cloud/security_groups.py"),
+)
+"""By line: drivers and Xen's own formats; the table and the defaults; adding and simulating pools; project networks, which
+only XCP-ng has."""
+
+
+def test_the_xenapi_driver_is_reached_through_the_table() -> None:
+    """Nothing outside the XenAPI driver imports it."""
+    wrong = [
+        f"{path.relative_to(ROOT)}:{line} imports {module}"
+        for path in (*python_files("scheduler"), *python_files("ringstead"))
+        if not path.is_relative_to(ROOT / "scheduler/xen")
+        for line, module in modules(path)
+        if module.startswith("scheduler.xen.")
+    ]
+    assert not wrong
+
+
+def test_code_outside_drivers_does_not_name_xen() -> None:
+    """Names of hypervisors and devices come from a pool's traits. Comments and docstrings may mention Xen."""
+    places = ("scheduler", "ringstead/api", "ringstead/commands/cloud", "ringstead/services/controller")
+    wrong = [
+        f"{path.relative_to(ROOT)}: {text}"
+        for place in places
+        for path in python_files(place)
+        if not str(path.relative_to(ROOT)).startswith(NAMES_XEN)
+        for text in re.findall(r'"[^"\n]*"', PROSE.sub("", path.read_text()))
+        if XEN_WORDS.search(text)
+    ]
+    assert not wrong
+
+
+def test_vhd_is_only_a_transfer_format() -> None:
+    """The lifecycle uses VHD to carry a disk to or from a driver, and nowhere else."""
+    users = {
+        str(path.relative_to(ROOT))
+        for place in ("scheduler/lifecycle", "scheduler/service", "scheduler/placement")
+        for path in python_files(place)
+        if any(".vhd." in module for _, module in modules(path))
+    }
+    assert users <= {
+        "scheduler/lifecycle/actions/backups.py",
+        "scheduler/lifecycle/actions/volume_move.py",
+        "scheduler/lifecycle/backups/restores.py",
+    }

@@ -399,7 +399,7 @@ def _multiplier(default: float, value: str) -> float:
 
 @dataclass(frozen=True, kw_only=True)
 class ControllerConfig(ServiceConfig):
-    """Looks after servers and volumes in Xen pools. Several may share a database, each with a name of its own."""
+    """Looks after servers and volumes in pools of hosts. Several may share a database, each with a name of its own."""
 
     service: ClassVar[str] = "controller"
 

@@ -511,8 +511,8 @@ class Hypervisor(Protocol):
         ...
 
     async def resize_disk(self, disk_id: str, size_bytes: int) -> DiskFacts:
-        """Grow it. Raises WrongState while it is attached to a running server, Refused for less than it has, NextSr when the
-        SR is full."""
+        """Grow it. Raises Refused for less than it has, NextSr when the SR is full, and, without
+        `Traits.grows_attached_disks`, WrongState while it is attached to a running server."""
         ...
 
     async def snapshot_disk(self, disk_id: str, snapshot_id: str, name: str) -> DiskFacts:

@@ -7,7 +7,7 @@ from typing import Final
 from scheduler.errors import RequestError
 
 DISK_BYTES_MAX: Final = 2040 << 30
-"""What a VHD can hold, less what it needs for itself."""
+"""What a VHD can hold. Backups and volume moves send every pool's disks in that format, so no disk may be larger."""
 
 
 def check_disk_bytes(size_bytes: int) -> int:

@@ -5,7 +5,12 @@ The defaults are those of an XCP-ng pool, so a driver that was written before tr
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from typing import Final
+
+from scheduler.drivers.limits import DISK_BYTES_MAX
+
+_BUSES: Final = {"xvd": "xen", "vd": "virtio", "sd": "scsi"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,9 +24,31 @@ class Traits:
     overhead_mib: int = 8
     """The memory that a VM takes of its host beyond its own, at least."""
     storage_moves_max: int = 3
-    """Migrations with disks that one host runs at a time."""
+    """Migrations with disks that the pool is given at a time when hosts are emptied or levelled."""
     grows_attached_disks: bool = False
     """Whether a disk can grow while its server runs."""
+    hypervisor: str = "xen"
+    """What runs the guests of hosts that do not say: `kvm`, `xen` or `emulation`."""
+    disk_bytes_max: int = DISK_BYTES_MAX
+    """The largest disk. More than `DISK_BYTES_MAX` has no effect."""
+    disks_max: int = 64
+    """Disks and volumes in one server, without its config drive and CD."""
+
+    @property
+    def disk_bus(self) -> str:
+        """As OpenStack names it."""
+        return _BUSES.get(self.disk_prefix, "")
+
+    @property
+    def root_device(self) -> str:
+        """The first disk's path in a guest."""
+        return f"/dev/{self.disk_prefix}a"
+
+    def on(self, hypervisor: str) -> Traits:
+        """The traits of one host, by its `HostFacts.hypervisor`. A pool may mix Xen with others."""
+        if hypervisor == "xen" and self.disk_prefix != "xvd":
+            return replace(self, hypervisor=hypervisor, kind="Xen", disk_prefix="xvd")
+        return replace(self, hypervisor=hypervisor) if hypervisor else self
 
 
 @dataclass(frozen=True, slots=True)

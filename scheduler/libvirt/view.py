@@ -25,7 +25,7 @@ from scheduler.drivers.hypervisor import (
     VmFacts,
 )
 from scheduler.drivers.traits import Traits
-from scheduler.libvirt.model import Disk, Report, Slot, SrReport, Vm, VmReport, device_name, disk_prefix
+from scheduler.libvirt.model import SLOTS_MAX, Disk, Report, Slot, SrReport, Vm, VmReport, device_name, disk_prefix
 
 _NAMESPACE = uuid.UUID("6f1f3c52-7a55-4f0e-9d43-52696e677374")
 POOL_UUID = str(uuid.uuid5(_NAMESPACE, "pool"))
@@ -141,6 +141,7 @@ class View:
             disk_prefix=disk_prefix("xen" if is_xen else ""),
             overhead_mib=16 if is_xen else 128 if "emulation" in kinds else 64,
             grows_attached_disks="xen" not in kinds,
+            disks_max=SLOTS_MAX - 2,  # a config drive and a rescue disk take one each
         )
 
     def _sr_facts(self, sr: str) -> SrFacts:

@@ -237,7 +237,7 @@ class Controller:
 
     async def request(self, work: Callable[[TransactionContext], T]) -> T:
         """Carry out a request in one transaction, and wake the executor."""
-        zones = frozenset((link.record.region, link.record.zone) for link in self.tools.pools.links.values())
+        zones = self.tools.pools.zones()
 
         def carry_out(connection: Connection) -> T:
             return work(TransactionContext(connection, self.tools.now_s(), self.tools.new_id, zones))

@@ -46,6 +46,7 @@ from scheduler.lifecycle.task_data import (
     VolumeAdoptData,
     power_action,
 )
+from scheduler.lifecycle.zones import RecordedZones
 from scheduler.networks import ports
 from scheduler.placement.request import DISKS_MAX, LOCAL, SHARED, Policy
 from scheduler.placement.resources import Zone, zone_name
@@ -58,7 +59,6 @@ from scheduler.records.types import (
     HostRecord,
     ImageRecord,
     ImageState,
-    PoolRecord,
     Restart,
     ServerOptions,
     ServerRecord,
@@ -152,7 +152,7 @@ def check_name(noun: str, name: str) -> str:
 
 
 def check_zone(desk: TransactionContext, text: str) -> str:
-    """The zone as it is written everywhere (`r1z2`), if a pool is in it. RequestError."""
+    """The zone as it is written everywhere (`r1z2`), if a host or a pool is in it. RequestError."""
     zone = parse_zone(text)
     if zone is None:
         return ""
@@ -163,11 +163,11 @@ def check_zone(desk: TransactionContext, text: str) -> str:
 
 
 def known_zone(connection: Connection, text: str) -> str:
-    """As `check_zone`, where something is only looked up: by the pools that are recorded. Empty for none. RequestError."""
+    """As `check_zone`, where something is only looked up: by what is recorded. Empty for none. RequestError."""
     zone = parse_zone(text)
     if zone is None:
         return ""
-    known = sorted({(pool.region, pool.zone) for pool in store.all_of(connection, PoolRecord)})
+    known = sorted(RecordedZones(connection).all())
     if zone not in known:
         listed = ", ".join(zone_name(each) for each in known) or "none: add a pool first"
         raise RequestError(f"there is no availability zone {text!r}; there are {listed}")

@@ -36,9 +36,10 @@ from scheduler.drivers.hypervisor import (
     Unreachable,
     VmFacts,
 )
-from scheduler.drivers.table import is_own_nodes
+from scheduler.drivers.traits import Traits
 from scheduler.errors import RequestError
-from scheduler.lifecycle.requests import memory_claim_mib
+from scheduler.lifecycle.requests import SERVER_OVERHEAD_MIB, memory_claim_mib
+from scheduler.lifecycle.zones import ZonesById, zone_of_host, zones_of_pool
 from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO, Host, Sr, Zone
 from scheduler.records.types import HostRecord, PoolRecord, SrRecord
 
@@ -49,6 +50,7 @@ VM_OVERHEAD_MIB: Final = 8
 SYSTEM_SR_TYPES: Final = frozenset({"iso", "udev"})
 """SRs of these types hold media, not disks."""
 THIN_SR_TYPES: Final = frozenset({"ext", "nfs", "smb", "file", "linstor", "zfs", "xfs", "cephfs", "btrfs", "gfs2"})
+"""For drivers that do not set `SrFacts.thin`."""
 
 
 @dataclass
@@ -71,6 +73,13 @@ class PoolLink:
     """How many reads of the inventory have started."""
     read_order: tuple[int, int] = (0, 0)
     """Ranks the inventory against other reads: (number of the last fresh read that it includes, its own number)."""
+    zones: ZonesById = field(default_factory=dict)
+    """Of its hosts and SRs, as last recorded; empty if its hosts report none."""
+
+    @property
+    def traits(self) -> Traits:
+        """As last seen."""
+        return self.inventory.traits if self.inventory else Traits()
 
 
 @dataclass
@@ -139,9 +148,10 @@ class Pools:
         """The hosts whose pool has a template and a network of these names, the network with a way out of that host if it
         has one anywhere; empty where nothing is named. RequestError if no pool that was seen has both.
 
-        A template that is named by its uuid is looked for by whichever pool is chosen.
+        A template that is named by its uuid is looked for by whichever pool with templates is chosen.
         """
-        if not network and (not template or UUID.fullmatch(template)):
+        seen = [link.inventory for link in self.links.values() if link.inventory is not None]
+        if not network and (not template or (UUID.fullmatch(template) and all(each.templates for each in seen))):
             return frozenset()
         found: set[str] = set()
         for link in self.links.values():
@@ -208,9 +218,21 @@ class Pools:
         return Gone(f"no pool has {what}")
 
     def zone_of_host(self, host_id: str) -> tuple[int, int]:
-        """The zone of the pool that a host was last seen in. Gone, Unreachable."""
-        record = self.links[self.pool_of_host(host_id)].record
-        return (record.region, record.zone)
+        """The zone that a host was last seen in. Gone, Unreachable."""
+        return zone_of_host(self.links[self.pool_of_host(host_id)].record, self.host(host_id))
+
+    def zones(self) -> frozenset[Zone]:
+        """Every zone that has a host or a pool."""
+        return frozenset(zone for link in self.links.values() for zone in zones_of_pool(link.record, link.zones))
+
+    def hosts_in(self, zone: Zone | None) -> list[str]:
+        """The hosts of a zone, or all."""
+        return [
+            host.uuid
+            for link in self.links.values()
+            for host in (link.inventory.hosts if link.inventory else ())
+            if zone in (None, zone_of_host(link.record, host))
+        ]
 
     def host(self, host_id: str) -> HostFacts:
         """A host as last seen. Gone."""
@@ -229,7 +251,7 @@ def _is_called(thing: VmFacts | DiskFacts, name: str) -> bool:
 
 def _offering(inventory: PoolInventory, template: str, network: str) -> set[str]:
     """Those hosts of one pool."""
-    if template and not UUID.fullmatch(template) and template not in inventory.templates:
+    if template and template not in inventory.templates and not (UUID.fullmatch(template) and inventory.templates):
         return set()
     hosts = {host.uuid for host in inventory.hosts}
     if not network:
@@ -239,27 +261,20 @@ def _offering(inventory: PoolInventory, template: str, network: str) -> set[str]
     return {host for each in named for host in (each.hosts or hosts)} & hosts
 
 
-def zone_of_host(pool: PoolRecord, facts: HostFacts | None) -> Zone:
-    """The zone that a host reports, or else its pool's."""
-    return (facts and facts.zone) or (pool.region, pool.zone)
-
-
-def zones_of_pool(pool: PoolRecord, inventory: PoolInventory | None) -> set[Zone]:
-    """The zones of its hosts; before it has any, the zone that it was added in, if it takes one."""
-    found = {zone_of_host(pool, host) for host in inventory.hosts} if inventory else set()
-    return found or (set() if is_own_nodes(pool.url) else {(pool.region, pool.zone)})
-
-
 def device_of_host(record: HostRecord, pool: PoolRecord, facts: HostFacts | None) -> Device:
     """The host's place in the ring: weight is its memory in GiB, 0 while an operator empties it."""
     weight = 0.0 if facts is None or record.maintenance else max(1.0, round(facts.memory_total_bytes / (1 << 30), 2))
-    return Device(record.device_id, pool.region, pool.zone, record.node, 443, record.id, weight, "host")
+    return Device(record.device_id, *zone_of_host(pool, facts), record.node, 443, record.id, weight, "host")
 
 
-def device_of_sr(record: SrRecord, pool: PoolRecord, facts: SrFacts | None) -> Device:
-    """The SR's place in the ring: weight is its size in GiB. A local one is at its host's node, a shared one at its own."""
+def device_of_sr(record: SrRecord, pool: PoolRecord, facts: SrFacts | None, zones: tuple[Zone, ...] = ()) -> Device:
+    """The SR's place in the ring: weight is its size in GiB. A local one is at its host's node, a shared one at its own.
+
+    A device has one zone: the lowest of `zones`, or else the pool's.
+    """
+    region, zone = min(zones, default=(pool.region, pool.zone))
     weight = 0.0 if facts is None else max(1.0, round(facts.size_bytes / (1 << 30), 2))
-    return Device(record.device_id, pool.region, pool.zone, record.node, 0, record.id, weight, "sr")
+    return Device(record.device_id, region, zone, record.node, 0, record.id, weight, "sr")
 
 
 def topology_devices(link: PoolLink, hosts: Mapping[str, HostRecord], srs: Mapping[str, SrRecord]) -> list[Device]:
@@ -272,16 +287,18 @@ def topology_devices(link: PoolLink, hosts: Mapping[str, HostRecord], srs: Mappi
         if facts.uuid in hosts
     ]
     return found + [
-        device_of_sr(srs[facts.uuid], link.record, facts) for facts in link.inventory.srs if facts.uuid in srs
+        device_of_sr(srs[facts.uuid], link.record, facts, link.zones.get(facts.uuid, ()))
+        for facts in link.inventory.srs
+        if facts.uuid in srs
     ]
 
 
-def _unclaimed_mib(vm: VmFacts) -> int:
-    """What a running VM takes of its host's memory that no claim covers."""
+def _unclaimed_mib(vm: VmFacts, extra_mib: int) -> int:
+    """What a running VM takes of its host's memory beyond its claim and the `extra_mib` reserved for each server."""
     memory_mib, overhead_mib = -(-vm.memory_bytes // MIB), -(-vm.memory_overhead_bytes // MIB)
     if vm.server_id:
-        return max(0, memory_mib + overhead_mib - memory_claim_mib(memory_mib, vm.vcpu_count))
-    return memory_mib + max(VM_OVERHEAD_MIB, overhead_mib)
+        return max(0, memory_mib + overhead_mib - memory_claim_mib(memory_mib, vm.vcpu_count) - extra_mib)
+    return memory_mib + max(VM_OVERHEAD_MIB + extra_mib, overhead_mib)
 
 
 def hosts_of(
@@ -289,19 +306,22 @@ def hosts_of(
     records: Mapping[str, HostRecord],
     vcpu_ratio: float = VCPU_RATIO,
     claimed_mib: Mapping[str, int] | None = None,
+    server_counts: Mapping[str, int] = MappingProxyType({}),
 ) -> list[Host]:
     """The pool's hosts for placement; one without a record is left out until it has one.
 
     With `claimed_mib`, the memory that is claimed by host, no host has more room than its pool reports as free, whatever
-    takes the difference.
+    takes the difference. `server_counts` says by host for how many servers the pool's extra overhead is reserved.
     """
     if link.inventory is None:
         return []
     foreign: dict[str, int] = {}
     foreign_vcpus: dict[str, int] = {}
+    traits = link.traits
+    extra_mib = max(0, traits.overhead_mib - SERVER_OVERHEAD_MIB)
     for vm in link.inventory.vms:
         if vm.host:
-            foreign[vm.host] = foreign.get(vm.host, 0) + _unclaimed_mib(vm)
+            foreign[vm.host] = foreign.get(vm.host, 0) + _unclaimed_mib(vm, extra_mib)
         if vm.host and not vm.server_id:
             foreign_vcpus[vm.host] = foreign_vcpus.get(vm.host, 0) + vm.vcpu_count
     found = []
@@ -309,7 +329,8 @@ def hosts_of(
         record = records.get(facts.uuid)
         if record is None:
             continue
-        reserved_mib = -(-facts.memory_overhead_bytes // MIB) + foreign.get(facts.uuid, 0)
+        servers = server_counts.get(facts.uuid, 0) if extra_mib else 0
+        reserved_mib = -(-facts.memory_overhead_bytes // MIB) + foreign.get(facts.uuid, 0) + servers * extra_mib
         if claimed_mib is not None:
             taken_mib = facts.memory_total_bytes // MIB - facts.memory_free_bytes // MIB
             reserved_mib = max(reserved_mib, taken_mib - claimed_mib.get(facts.uuid, 0))
@@ -329,6 +350,10 @@ def hosts_of(
                 enabled=record.enabled and facts.enabled,
                 maintenance=record.maintenance,
                 live=facts.live and not link.problem,
+                extra_overhead_mib=extra_mib,
+                reserved_servers=servers,
+                disks_max=traits.disks_max,
+                storage_moves_max=traits.storage_moves_max,
             )
         )
     return found
@@ -360,18 +385,20 @@ def srs_of(link: PoolLink, records: Mapping[str, SrRecord], thin_ratio: float = 
             Sr(
                 sr_id=facts.uuid,
                 pool_id=link.record.id,
-                device=device_of_sr(record, link.record, facts),
+                device=device_of_sr(record, link.record, facts, link.zones.get(facts.uuid, ())),
                 size_bytes=facts.size_bytes,
                 host_ids=reached,
                 name=facts.name,
                 used_bytes=min(facts.used_bytes, facts.size_bytes),
                 foreign_bytes=foreign.get(facts.uuid, 0),
-                thin=facts.type in THIN_SR_TYPES,
+                thin=facts.type in THIN_SR_TYPES if facts.thin is None else facts.thin,
+                disk_bytes_max=link.traits.disk_bytes_max,
                 over_subscription=thin_ratio,
                 shared=facts.shared,
                 image_ids=frozenset(images.get(facts.uuid, ())),
                 volume_types=facts.tags,
                 enabled=record.enabled and bool(facts.hosts) and not link.problem,
+                other_zones=link.zones.get(facts.uuid, ())[1:],
             )
         )
     return found
@@ -392,7 +419,7 @@ def networks_between(
     """Uuid over here -> uuid over there of each network that both pools have: of the same name, or of the one that an
     operator has given it in a pool (`names_here`, `names_there`), which may be a uuid.
 
-    Bridges say nothing: each pool counts its own (`xapi7`). Neither does a name that several networks over there have.
+    Bridges say nothing: each pool counts its own. Neither does a name that several networks over there have.
     """
     counts = Counter(each.name for each in target.networks)
     there = {each.name: each.uuid for each in target.networks if counts[each.name] == 1}

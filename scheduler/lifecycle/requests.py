@@ -18,8 +18,9 @@ from scheduler.placement.resources import Zone
 from scheduler.records.types import GroupRecord, ServerRecord, VolumeRecord
 
 SERVER_OVERHEAD_MIB: Final = 8
-"""What Xen needs for a VM beside its memory: this, a MiB for each vCPU, and a hundredth of the memory for page tables. A
-little more than XenServer's own rule, so that a claim is never less than what the host will say."""
+"""A claim adds this to a server's memory, a MiB for each vCPU, and a hundredth for page tables. It is the same in every
+pool, so that quotas and usage do not depend on the host. What a pool needs beyond it (`Traits.overhead_mib`) is
+reserved on its hosts."""
 
 _ZONE = re.compile(r"(?:r([0-9]{1,5}))?z([0-9]{1,5})")
 

@@ -11,7 +11,7 @@ Rejected: a cache that writers invalidate. Other controllers write too. Here not
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache
 from typing import Any, Final
 
@@ -20,11 +20,13 @@ from sqlalchemy import Connection, Select, Text, bindparam, cast, select
 
 from scheduler.database import sqlite_write_counts
 from scheduler.drivers.hypervisor import PoolInventory
+from scheduler.drivers.traits import Traits
 from scheduler.placement.resources import zone_name
 from scheduler.records import networks, store
 from scheduler.records.first_boot import FIRST_BOOTS
 from scheduler.records.tables import FLAVORS, HOSTS, POOLS, SERVERS, TASK_ACTION, TASKS, VOLUMES
 from scheduler.records.types import ServerRecord, TaskState
+from scheduler.records.zones import REPORTED_ZONES
 
 Row = tuple[Any, ...]
 
@@ -50,6 +52,7 @@ class ServerSummary:
     flavor_id   empty if its flavor was deleted, or it never had one
     volumes     by id: whether it is deleted with the server
     work        the kind of its open task, or the name of that task's `PowerAction`
+    traits      of its host; while it has none, of the first host of the cloud
     """
 
     record: ServerRecord
@@ -63,6 +66,7 @@ class ServerSummary:
     volumes: Mapping[str, bool]
     work: str
     progress: float
+    traits: Traits = field(default_factory=Traits)
 
 
 class Summaries:
@@ -78,24 +82,29 @@ class Summaries:
         """Newest first, without routers. An empty `project` or `server_id` means any."""
         where = {name: value for name, value in (("project", project), ("id", server_id)) if value}
         reported = {vm.server_id: vm.addresses for pool in pools for vm in pool.vms if vm.addresses}
+        hosts = {host.uuid: (pool.traits, host.hypervisor) for pool in pools for host in pool.hosts}
         if server_id or connection.dialect.name != "sqlite":
-            return self._read(connection, reported, where)
-        state, known = (sqlite_write_counts(connection), project, reported), connection.info.get(self)
+            return self._read(connection, reported, hosts, where)
+        state, known = (sqlite_write_counts(connection), project, reported, hosts), connection.info.get(self)
         if known is None or known[0] != state:
-            known = connection.info[self] = state, self._read(connection, reported, where)
+            known = connection.info[self] = state, self._read(connection, reported, hosts, where)
         return list(known[1])
 
-    def _read(self, connection: Connection, reported: Mapping[str, Row], where: dict[str, str]) -> list[ServerSummary]:
+    def _read(
+        self, connection: Connection, reported: Mapping[str, Row], hosts: Mapping[str, Row], where: dict[str, str]
+    ) -> list[ServerSummary]:
         project = where.get("project", "")
         servers, *related = (_rows(connection, query, where) for query in _queries(*where))
         cards, volumes, tasks = (_by_server(rows) for rows in related)
         groups = _group_names(connection, related[0])
         last, found, changed = self._last.get(project, {}), {}, {}
+        usual = next(iter(hosts.values()), (Traits(), ""))
         for row in servers:
             key = row[0]
             its_cards = cards.get(key, ())
             its_groups = [name for card in its_cards for name in groups[card[-1]]]
-            rows = (row, its_cards, its_groups, reported.get(key, ()), volumes.get(key, ()), tasks.get(key, ()))
+            host = hosts.get(row[1], usual)
+            rows = (row, its_cards, its_groups, reported.get(key, ()), volumes.get(key, ()), tasks.get(key, ()), host)
             known = last.get(key)
             if known is not None and known[0] == rows:
                 found[key] = known
@@ -147,11 +156,13 @@ def _queries(*filters: str) -> tuple[Select[Any], ...]:
             networks.RouterRecord,
         )
     )
-    own = (SERVERS.c.id, SERVERS.c.created_s, SERVERS.c.revision)
+    own = (SERVERS.c.id, SERVERS.c.host_id, SERVERS.c.created_s, SERVERS.c.revision)
     servers = (
-        select(*own, POOLS.c.region, POOLS.c.zone, HOSTS.c.name, FLAVORS.c.id, cast(FIRST_BOOTS.c.key_pairs, Text))
+        select(*own, REPORTED_ZONES.c.zones, POOLS.c.region, POOLS.c.zone, HOSTS.c.name, FLAVORS.c.id)
+        .add_columns(cast(FIRST_BOOTS.c.key_pairs, Text))
         .outerjoin_from(SERVERS, POOLS, POOLS.c.id == SERVERS.c.pool_id)
         .outerjoin(HOSTS, HOSTS.c.id == SERVERS.c.host_id)
+        .outerjoin(REPORTED_ZONES, REPORTED_ZONES.c.id == SERVERS.c.host_id)
         .outerjoin(FLAVORS, FLAVORS.c.name == SERVERS.c.flavor)
         .outerjoin(FIRST_BOOTS, FIRST_BOOTS.c.id == SERVERS.c.id)
         .where(SERVERS.c.id.not_in(select(routers.c.id)))
@@ -175,15 +186,15 @@ def _queries(*filters: str) -> tuple[Select[Any], ...]:
 
 
 def _summary(record: ServerRecord, rows: Row) -> ServerSummary:
-    row, cards, groups, reported, volumes, tasks = rows
-    *_, region, zone, host, flavor_id, key_pairs = row
+    row, cards, groups, reported, volumes, tasks, (traits, hypervisor) = rows
+    *_, own_zone, region, zone, host, flavor_id, key_pairs = row
     _, _, kind, action, progress = max(tasks, default=("", 0, "", "", 0.0))
     allocated = _allocated(cards)
     macs, names = {each.mac for each in allocated}, {mac: network for _, _, network, mac, *_ in cards}
     others = [ServerAddress(names.get(mac, net), mac, address) for net, mac, address in reported if mac not in macs]
     return ServerSummary(
         record,
-        zone=record.zone if region is None else zone_name((region, zone)),
+        zone=own_zone or (record.zone if region is None else zone_name((region, zone))),
         host=host or "",
         flavor_id=flavor_id or "",
         key_pairs=tuple(orjson.loads(key_pairs or "[]")),
@@ -193,6 +204,7 @@ def _summary(record: ServerRecord, rows: Row) -> ServerSummary:
         volumes={volume_id: bool(deleted) for _, _, volume_id, deleted in sorted(volumes)},
         work=action or kind,
         progress=progress,
+        traits=traits.on(hypervisor),
     )
 
 

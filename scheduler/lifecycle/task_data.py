@@ -264,9 +264,10 @@ class AttachData(TaskData):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class ExtendData(TaskData):
-    """`extend`."""
+    """`extend`. `server` has the volume."""
 
     size_bytes: int
+    server: str = ""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
+from types import MappingProxyType
 from typing import Any, Final
 
 from scheduler import references
 from scheduler.drivers.limits import check_disk_bytes
+from scheduler.drivers.traits import Traits
 from scheduler.errors import RequestError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.display_names import names_for
@@ -33,8 +35,9 @@ from scheduler.lifecycle.task_data import (
     VolumeDeleteData,
     VolumeMoveData,
 )
+from scheduler.lifecycle.zones import RecordedZones
 from scheduler.placement.request import MEMORY_MIB_MAX, VCPUS_MAX
-from scheduler.placement.resources import Sr, zone_name
+from scheduler.placement.resources import Sr
 from scheduler.records import store
 from scheduler.records.templates import Template
 from scheduler.records.types import (
@@ -56,7 +59,7 @@ from scheduler.records.volume_types import VolumeTypeRecord
 from scheduler.references import find_image, volume_snapshot
 
 FLAVOR_VCPUS_MAX: Final = 128
-"""More than any guest of Xen can have."""
+"""Above this, a flavor is taken for a mistake."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,8 +198,7 @@ def attach_volume(
     server = idle_server(desk, server_name, project, [ServerState.ACTIVE, ServerState.STOPPED])
     volume = idle_volume(desk, name, project, VolumeState.AVAILABLE)
     if any(sr.sr_id == volume.sr_id and server.host_id not in sr.host_ids for sr in srs):
-        pool = store.named(desk.connection, PoolRecord, server.pool_id)
-        if volume.zone not in ("", zone_name((pool.region, pool.zone))):
+        if volume.zone not in ("", RecordedZones(desk.connection).of_host(server.pool_id, server.host_id)):
             raise RequestError(
                 f"volume {volume.name} was asked to be in zone {volume.zone}, and server {server.name} is not there"
             )
@@ -218,13 +220,27 @@ def detach_volume(desk: TransactionContext, name: str, project: str) -> tuple[Vo
 
 
 def extend_volume(
-    desk: TransactionContext, name: str, project: str, size_bytes: int
+    desk: TransactionContext,
+    name: str,
+    project: str,
+    size_bytes: int,
+    traits: Mapping[str, Traits] = MappingProxyType({}),
 ) -> tuple[VolumeRecord, TaskRecord]:
-    """Grow it."""
-    volume = idle_volume(desk, name, project, VolumeState.AVAILABLE)
+    """Grow it; while it is attached, only if its pool can. `traits` are by pool id."""
+    volume = idle_volume(desk, name, project, VolumeState.AVAILABLE, VolumeState.IN_USE)
+    pool = traits.get(volume.pool_id, Traits())
+    if volume.state is VolumeState.IN_USE:
+        if not pool.grows_attached_disks:
+            raise WrongStateForThis(
+                f"volume {volume.name} is in-use, and its pool cannot grow attached volumes; detach it first"
+            )
+        idle_server(desk, volume.server_id, project, [ServerState.ACTIVE, ServerState.PAUSED, ServerState.STOPPED])
     if check_disk_bytes(size_bytes) <= volume.size_bytes:
         raise RequestError(f"volume {volume.name} has {volume.size_bytes} bytes; it can only grow")
-    return volume, desk.submit("extend", volume.id, volume.project, **ExtendData(size_bytes=size_bytes))
+    if size_bytes > pool.disk_bytes_max:
+        raise RequestError(f"a disk in the pool of volume {volume.name} has at most {pool.disk_bytes_max >> 30} GiB")
+    data = ExtendData(size_bytes=size_bytes, server=volume.server_id)
+    return volume, desk.submit("extend", volume.id, volume.project, **data)
 
 
 def move_volume(

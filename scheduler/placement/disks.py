@@ -67,7 +67,7 @@ def stays(inventory: Inventory, host_index: int, disk: Disk) -> bool:
     sr_index = inventory.sr_index.get(disk.sr_id)
     if sr_index is None:
         return False
-    if disk.near is Nearness.ZONE and inventory.srs[sr_index].zone == inventory.hosts[host_index].zone:
+    if disk.near is Nearness.ZONE and inventory.hosts[host_index].zone in inventory.srs[sr_index].zones:
         return True
     return sr_index in inventory.in_reach(host_index)
 

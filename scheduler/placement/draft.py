@@ -15,7 +15,7 @@ no cap.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from scheduler.errors import RequestError
@@ -73,10 +73,11 @@ class Draft:
         waves: list[list[Move]] = []
         loads: list[Counter[tuple[str, str]]] = []
         wave_of: list[int] = []
+        by_pool = {host.pool_id: host.storage_moves_max for host in self.inventory.hosts if host.storage_moves_max}
         for move, waits_for in zip(self.moves, self._waits_for, strict=True):
             number = max((wave_of[other] + 1 for other in waits_for), default=0)
             wanted = _load(move)
-            while number < len(waves) and not _fits(loads[number], wanted, caps):
+            while number < len(waves) and not _fits(loads[number], wanted, caps, by_pool):
                 number += 1
             if number == len(waves):
                 waves.append([])
@@ -140,6 +141,7 @@ def _as_one(unit: Unit, away_from: frozenset[str]) -> ServerRequest:
         disks=_all_disks(requests),
         host_ids=frozenset.intersection(*host_ids) if host_ids else frozenset(),
         excluded_host_ids=_union([excluded, *(request.excluded_host_ids for request in requests)]),
+        is_unit=True,
     )
 
 
@@ -181,6 +183,10 @@ def _load(move: Move) -> Counter[tuple[str, str]]:
     return load
 
 
-def _fits(load: Counter[tuple[str, str]], wanted: Counter[tuple[str, str]], caps: Caps) -> bool:
-    limits = {"host": caps.host_moves_max, "pool": caps.pool_storage_moves_max}
-    return all(load[where] + count <= limits[where[0]] for where, count in wanted.items())
+def _fits(
+    load: Counter[tuple[str, str]], wanted: Counter[tuple[str, str]], caps: Caps, by_pool: Mapping[str, int]
+) -> bool:
+    def limit(kind: str, name: str) -> int:
+        return caps.host_moves_max if kind == "host" else by_pool.get(name, caps.pool_storage_moves_max)
+
+    return all(load[where] + count <= limit(*where) for where, count in wanted.items())

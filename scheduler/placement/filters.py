@@ -51,8 +51,10 @@ def steps(inventory: Inventory, request: ServerRequest) -> Iterator[tuple[str, M
             yield reasons.GROUP, _only(inventory, only)
         if never:
             yield reasons.GROUP, ~_only(inventory, never)
-    yield reasons.MEMORY, inventory.memory_free >= request.flavor.memory_mib
+    yield reasons.MEMORY, inventory.memory_for_one_more() >= request.flavor.memory_mib
     yield reasons.VCPUS, inventory.vcpus_free >= request.flavor.vcpus
+    if len(request.disks) > inventory.disks_on_any_host and not request.is_unit:
+        yield reasons.DISK_COUNT, inventory.disks_max >= len(request.disks)
     for disk in request.disks:
         mask = _disk_mask(inventory, disk)
         if mask is not None:
@@ -114,7 +116,10 @@ def sentence(inventory: Inventory, request: ServerRequest, index: int, kind: str
     if kind == reasons.GROUP:
         return kind, _group_sentence(inventory, request, host)
     if kind == reasons.MEMORY:
-        return kind, f"needs {flavor.memory_mib} MiB of memory, {max(0, int(inventory.memory_free[index]))} MiB free"
+        free_mib = max(0, int(inventory.memory_for_one_more()[index]))
+        return kind, f"needs {flavor.memory_mib} MiB of memory, {free_mib} MiB free"
+    if kind == reasons.DISK_COUNT:
+        return kind, f"has {len(request.disks)} disks, a server there takes {host.disks_max}"
     if kind == reasons.VCPUS:
         return kind, f"needs {flavor.vcpus} vCPUs, {max(0, int(inventory.vcpus_free[index]))} free"
     return _disk_sentence(inventory, request, index)
@@ -207,7 +212,7 @@ def _disk_mask(inventory: Inventory, disk: Disk) -> Mask | None:
     if sr_index is not None:
         mask[inventory.reached_by(sr_index)] = True
         if disk.near is Nearness.ZONE:
-            mask |= inventory.zones == zone_number(inventory.srs[sr_index].zone)
+            mask |= np.isin(inventory.zones, [zone_number(zone) for zone in inventory.srs[sr_index].zones])
     if disk.movable:
         mask |= _room_mask(inventory, disk)
     return mask
@@ -221,4 +226,6 @@ def _room_mask(inventory: Inventory, disk: Disk) -> Mask:
     takes = np.flatnonzero(inventory.largest_on_sr(disk.volume_type)[:-1] >= disk.size_bytes)
     if disk.near is Nearness.ANYWHERE:
         return np.full(len(inventory.hosts), len(takes) > 0)
-    return mask | np.isin(inventory.zones, [zone_number(inventory.srs[index].zone) for index in takes])
+    return mask | np.isin(
+        inventory.zones, [zone_number(zone) for index in takes for zone in inventory.srs[index].zones]
+    )

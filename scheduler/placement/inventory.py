@@ -32,7 +32,7 @@ from scheduler.errors import InventoryError
 from scheduler.placement.claim import Change, Claim, HostUsage, SrUsage
 from scheduler.placement.members import Member, Members
 from scheduler.placement.reach import Reach
-from scheduler.placement.request import ServerRequest
+from scheduler.placement.request import DISKS_MAX, ServerRequest
 from scheduler.placement.resources import Host, Sr, Zone
 from scheduler.placement.settings import RING_POSITIONS
 
@@ -89,6 +89,7 @@ class Inventory:
             self.memory_limit[index] = self.memory_free[index] = host.memory_limit_mib
             self.vcpus_limit[index] = self.vcpus_free[index] = host.vcpus_limit
             self._set_room(index)
+        self._note_limits()
         self._masks: dict[object, Mask] = {}
         self._image_hosts: dict[str, Indexes] = {}
         self._heads: dict[tuple[int, Zone | None], Indexes] = {}
@@ -162,7 +163,7 @@ class Inventory:
 
     def refresh_owner(self, owner: str, claims: Iterable[Claim]) -> None:
         """What an owner holds, as those who keep the claims have it: all of it."""
-        self.members.servers.pop(owner, None)
+        self.members.forget(owner)
         for claim in claims:
             self.members.note(claim, present=True)
 
@@ -183,7 +184,9 @@ class Inventory:
         self.memory_free[index] += host.memory_limit_mib - self.memory_limit[index]
         self.vcpus_free[index] += host.vcpus_limit - self.vcpus_limit[index]
         self.memory_limit[index], self.vcpus_limit[index] = host.memory_limit_mib, host.vcpus_limit
-        self.hosts[index] = host
+        old, self.hosts[index] = self.hosts[index], host
+        if (old.extra_overhead_mib, old.disks_max) != (host.extra_overhead_mib, host.disks_max):
+            self._note_limits()
         self._set_room(index)
         self._masks.clear()
 
@@ -193,7 +196,7 @@ class Inventory:
         if index is None:
             raise InventoryError(f"SR {sr.sr_id} is not in the inventory")
         old = self.srs[index]
-        if sr.host_ids != old.host_ids or sr.device != old.device:
+        if sr.host_ids != old.host_ids or sr.device != old.device or sr.other_zones != old.other_zones:
             raise InventoryError(f"SR {sr.sr_id} is reached by other hosts: make a new inventory")
         self.sr_free[index] += sr.limit_bytes - self.sr_limit[index]
         self.sr_limit[index] = sr.limit_bytes
@@ -242,6 +245,17 @@ class Inventory:
                 self._masks.pop(next(iter(self._masks)))
             mask = self._masks[words] = self._make_mask(*words)
         return mask
+
+    def memory_for_one_more(self) -> Amounts:
+        """For each host the largest claim of memory that a further server can make. Don't change it."""
+        if not self._with_overhead:
+            return self.memory_free
+        free = self.memory_free.copy()
+        for index in self._with_overhead:
+            host = self.hosts[index]
+            unreserved = max(0, self.members.count_by_host[host.host_id] + 1 - host.reserved_servers)
+            free[index] -= unreserved * host.extra_overhead_mib
+        return free
 
     def largest(self, volume_type: str | None) -> Amounts:
         """For each host the largest disk that one SR in reach takes; NOTHING where there is no such SR. Don't change it."""
@@ -317,6 +331,11 @@ class Inventory:
             assert np.array_equal(for_host, right[1]), f"largest disk by host, type {volume_type}"
 
     # ------------------------------------------------------------------------------------------------------- inner works
+
+    def _note_limits(self) -> None:
+        self._with_overhead = [index for index, host in enumerate(self.hosts) if host.extra_overhead_mib]
+        self.disks_max: Amounts = np.array([host.disks_max or DISKS_MAX for host in self.hosts], dtype=np.int64)
+        self.disks_on_any_host = int(self.disks_max.min(initial=DISKS_MAX))
 
     def _check_distinct(self) -> None:
         if len(self.host_index) < len(self.hosts):

@@ -8,6 +8,7 @@ Invariants: who has no claim is not in it; a group without members is not in it.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 
@@ -39,6 +40,8 @@ class Members:
     def __init__(self) -> None:
         self.servers: dict[str, Member] = {}
         self.groups: dict[str, dict[str, Member]] = {}
+        self.count_by_host: Counter[str] = Counter()
+        """Servers that are on a host or moving to it."""
 
     def copy(self) -> Members:
         """The same, to be changed by itself."""
@@ -48,6 +51,7 @@ class Members:
             group_id: {name: replace(member) for name, member in members.items()}
             for group_id, members in self.groups.items()
         }
+        twin.count_by_host = self.count_by_host.copy()
         return twin
 
     def others(self, request: ServerRequest) -> Mapping[str, Member]:
@@ -63,14 +67,26 @@ class Members:
         """Forget all, and take it from here."""
         self.servers.clear()
         self.groups.clear()
+        self.count_by_host.clear()
         for claim in claims:
             self.note(claim, present=True)
+
+    def forget(self, server_id: str) -> None:
+        """Forget where a server is; its group keeps it."""
+        self._count(server_id, -1)
+        self.servers.pop(server_id, None)
+
+    def _count(self, server_id: str, step: int) -> None:
+        if member := self.servers.get(server_id):
+            for host_id in member.host_ids:
+                self.count_by_host[host_id] += step
 
     def note(self, claim: Claim, *, present: bool) -> None:
         """A claim is there, or is no more. Claims of volumes are passed over."""
         if claim.host is None:
             return
         host_id = claim.host.host_id if present else None
+        self._count(claim.owner, -1)
         servers = [self.servers]
         if claim.membership is not None:
             servers.append(self.groups.setdefault(claim.membership.group_id, {}))
@@ -86,6 +102,7 @@ class Members:
                 member.target = host_id
             if member.held is None and member.target is None:
                 del members[claim.owner]
+        self._count(claim.owner, 1)
         if claim.membership is not None and not self.groups[claim.membership.group_id]:
             del self.groups[claim.membership.group_id]
 

@@ -14,7 +14,7 @@ from scheduler.placement.placement import Candidate, DiskPlacement
 from scheduler.placement.request import ServerRequest
 
 STORAGE_MOVES_MAX = 3
-"""Storage migrations that a pool does well at the same time (XenServer's own limit)."""
+"""Storage migrations at the same time in a pool that reports no limit of its own."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -98,7 +98,7 @@ def place_volume(
     for index, sr in enumerate(inventory.srs):
         if reach is not None and index not in reach:
             kind = reasons.DISK_REACH
-        elif request.zone is not None and sr.zone != request.zone:
+        elif request.zone is not None and request.zone not in sr.zones:
             kind = reasons.ZONE
         elif sr.sr_id in request.excluded_sr_ids:
             kind = reasons.EXCLUDED

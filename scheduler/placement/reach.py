@@ -34,7 +34,8 @@ class Reach:
             self.reached_by.append(np.array(reached, dtype=np.intp))
             for index in reached:
                 in_reach[index].append(sr_index)
-            in_zone.setdefault(sr.zone, []).append(sr_index)
+            for zone in sr.zones:
+                in_zone.setdefault(zone, []).append(sr_index)
         self.in_reach = [tuple(reached) for reached in in_reach]
         self.in_zone = {zone: tuple(found) for zone, found in in_zone.items()}
         self.zones: NDArray[np.int64] = np.array([zone_number(host.zone) for host in hosts], dtype=np.int64)

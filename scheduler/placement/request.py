@@ -20,7 +20,7 @@ from scheduler.errors import RequestError
 from scheduler.placement.resources import SR_BYTES_MAX, Zone
 
 DISKS_MAX = 64
-"""Devices that a Xen VM can have are fewer; a limit keeps the search for SRs short."""
+"""On any host: a limit keeps the search for SRs short."""
 LOCAL, SHARED = "local", "shared"
 """Storage on one host's own disks, and storage that several hosts reach: a server there can be started on another host."""
 MEMORY_MIB_MAX = 1 << 30
@@ -146,6 +146,7 @@ class ServerRequest:
     image_id              the image that it starts from; hosts that have it at hand are preferred
     host_ids              only one of these hosts; empty for any
     excluded_host_ids     never one of these hosts, such as those where its build failed
+    is_unit               it stands for several servers that move together
     """
 
     server_id: str
@@ -162,6 +163,7 @@ class ServerRequest:
     image_id: str | None = None
     host_ids: frozenset[str] = frozenset()
     excluded_host_ids: frozenset[str] = frozenset()
+    is_unit: bool = False
 
     def __post_init__(self) -> None:
         if not self.server_id:

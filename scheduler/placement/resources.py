@@ -44,14 +44,14 @@ def zone_name(zone: Zone) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Host:
-    """A Xen host that servers can be put on. Checked when made (InventoryError).
+    """A host that servers can be put on. Checked when made (InventoryError).
 
     host_id              its uuid in the pool, unique over all pools
     pool_id              the pool that it belongs to
     device               its place in the ring, of kind `host`; weight 0 drains it: nothing new is put there
     name                 what people call it
     memory_mib           all the memory of the machine
-    reserved_memory_mib  what servers may not have: dom0, the hypervisor, a margin, and servers that are not ours
+    reserved_memory_mib  what servers may not have: the host's own system, a margin, and servers that are not ours
     pcpus                processors (threads) of the machine
     vcpu_ratio           vCPUs that may be given out per processor
     reserved_vcpus       vCPUs that servers may not have
@@ -60,6 +60,10 @@ class Host:
     enabled              False: an operator keeps new servers away
     maintenance          True: being emptied or worked on
     live                 False: it does not answer our probes
+    extra_overhead_mib   what each server takes here beyond its claim, which is the same on every host
+    reserved_servers     how many servers' extra overhead `reserved_memory_mib` includes
+    disks_max            disks in one server, None for any number
+    storage_moves_max    storage migrations that its pool runs at a time, None where the plan's caps decide
     """
 
     host_id: str
@@ -76,6 +80,10 @@ class Host:
     enabled: bool = True
     maintenance: bool = False
     live: bool = True
+    extra_overhead_mib: int = 0
+    reserved_servers: int = 0
+    disks_max: int | None = None
+    storage_moves_max: int | None = None
 
     def __post_init__(self) -> None:
         _check_id("host", self.host_id)
@@ -126,11 +134,12 @@ class Sr:
     thin                whether a disk takes space only as it is written
     over_subscription   virtual bytes that may be given out per byte of size; counts only where `thin`
     shared              whether several hosts may reach it
-    host_ids            the hosts that reach it: those with a plugged PBD
+    host_ids            the hosts that reach it now
     volume_types        operators' words for what it offers, such as `ssd`; a disk may ask for one
     image_ids           the images that lie on it already, from which a disk is cloned in no time
-    disk_bytes_max      the largest disk it can hold (2 TiB less some for VHD), None for any
+    disk_bytes_max      the largest disk it can hold, None for any
     enabled             False: an operator keeps new disks away
+    other_zones         zones beside its device's in which hosts reach it
     """
 
     sr_id: str
@@ -149,6 +158,7 @@ class Sr:
     image_ids: frozenset[str] = frozenset()
     disk_bytes_max: int | None = None
     enabled: bool = True
+    other_zones: tuple[Zone, ...] = ()
 
     def __post_init__(self) -> None:
         _check_id("SR", self.sr_id)
@@ -167,6 +177,11 @@ class Sr:
     def zone(self) -> Zone:
         """Its availability zone."""
         return (self.device.region, self.device.zone)
+
+    @property
+    def zones(self) -> tuple[Zone, ...]:
+        """All zones that it serves."""
+        return (self.zone, *self.other_zones)
 
     @property
     def limit_bytes(self) -> int:

@@ -22,6 +22,7 @@ from scheduler.postgresql import allow_long_work
 from scheduler.records.bmcs import HOST_BMCS
 from scheduler.records.pool_notes import POOL_NOTES
 from scheduler.records.pool_templates import POOL_TEMPLATES
+from scheduler.records.zones import REPORTED_ZONES
 
 _MIGRATIONS = str(Path(__file__).resolve().parent.parent / "migrations")
 ADVISORY_LOCK = 0x52494E47
@@ -96,3 +97,4 @@ def migrate(connection: Connection) -> None:
     HOST_BMCS.create(connection, checkfirst=True)
     POOL_TEMPLATES.create(connection, checkfirst=True)
     POOL_NOTES.create(connection, checkfirst=True)
+    REPORTED_ZONES.create(connection, checkfirst=True)

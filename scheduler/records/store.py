@@ -55,6 +55,7 @@ from scheduler.records.types import (
     VolumeRecord,
 )
 from scheduler.records.volume_types import VOLUME_TYPES, VolumeTypeRecord
+from scheduler.records.zones import REPORTED_ZONES, ReportedZonesRecord
 
 R = TypeVar("R")
 """One of the classes of `scheduler.records.types`."""
@@ -70,6 +71,7 @@ TABLES: Final[Mapping[type[Any], Table]] = {
     PoolTemplateRecord: POOL_TEMPLATES,
     ServerRecord: tables.SERVERS,
     SnapshotRecord: tables.SNAPSHOTS,
+    ReportedZonesRecord: REPORTED_ZONES,
     SrRecord: tables.SRS,
     TaskRecord: tables.TASKS,
     VolumeRecord: tables.VOLUMES,
@@ -92,6 +94,7 @@ NOUNS: Final[Mapping[type[Any], str]] = {
     PoolTemplateRecord: "template",
     ServerRecord: "server",
     SnapshotRecord: "snapshot",
+    ReportedZonesRecord: "zone record",
     SrRecord: "SR",
     TaskRecord: "task",
     VolumeRecord: "volume",

@@ -10,10 +10,10 @@ from sqlalchemy import Connection
 from scheduler.errors import RequestError
 from scheduler.lifecycle.labels import Labels, changed_metadata
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name, check_zone
-from scheduler.placement.resources import zone_name
+from scheduler.lifecycle.zones import RecordedZones
 from scheduler.records import store
 from scheduler.records.aggregates import AggregateRecord
-from scheduler.records.types import HostRecord, PoolRecord
+from scheduler.records.types import HostRecord
 from scheduler.service.service import Context, Request
 
 
@@ -101,10 +101,10 @@ class SetAggregate(Request[AggregateDetails]):
             hosts[added.id] = added
         if self.remove_host and not hosts.pop(store.named(connection, HostRecord, self.remove_host).id, None):
             raise store.NoSuchRecord(f"aggregate {record.name} has no host {self.remove_host}")
+        zones = RecordedZones(connection)
         for host in hosts.values():
-            pool = store.named(connection, PoolRecord, host.pool_id)
-            if zone not in ("", zone_name((pool.region, pool.zone))):
-                raise RequestError(f"host {host.name} is not in zone {zone}: a host's zone is that of its pool")
+            if zone not in ("", zones.of_host(host.pool_id, host.id)):
+                raise RequestError(f"host {host.name} is not in zone {zone}: a host's zone is that of its pool or node")
         return sorted(hosts)
 
 

@@ -11,6 +11,7 @@ from typing import ClassVar, Final
 from sqlalchemy import Connection, select
 
 from scheduler.drivers.hypervisor import Gone, HostFacts, HypervisorError, Unreachable
+from scheduler.drivers.traits import Traits
 from scheduler.errors import RequestError
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions import level
@@ -19,11 +20,12 @@ from scheduler.lifecycle.fencing import CLOUD_PROJECT as CLOUD_PROJECT
 from scheduler.lifecycle.operations import Busy, TransactionContext, known_zone
 from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.task_data import HostsData
+from scheduler.lifecycle.zones import RecordedZones
 from scheduler.placement.moves import MovePlan
 from scheduler.placement.resources import OVERCOMMIT_MAX, Host, zone_name
 from scheduler.records import store
 from scheduler.records.tables import SERVERS
-from scheduler.records.types import GroupRecord, HostRecord, PoolRecord, ServerRecord, ServerState, VolumeRecord
+from scheduler.records.types import GroupRecord, HostRecord, ServerRecord, ServerState, VolumeRecord
 from scheduler.service.pools import all_pools
 from scheduler.service.server_details import ServerDetails, details_of_servers, down_state
 from scheduler.service.service import Context, Request
@@ -55,6 +57,11 @@ class HostDetails:
     """Of its pool."""
     problem: str = ""
     """Why it or its pool cannot be reached."""
+    hypervisor: str = Traits().hypervisor
+    """`kvm`, `xen` or `emulation`."""
+    kind: str = Traits().kind
+    """See `Traits.kind`."""
+    disk_prefix: str = Traits().disk_prefix
 
     @property
     def is_down(self) -> bool:
@@ -89,6 +96,7 @@ async def _all_hosts(context: Context) -> list[HostDetails]:
             continue
         seen = link.inventory.hosts if link.inventory else ()
         facts = next((each for each in seen if each.uuid == host.host_id), None)
+        traits = link.traits.on(facts.hypervisor if facts else "")
         found.append(
             HostDetails(
                 host.host_id,
@@ -107,6 +115,9 @@ async def _all_hosts(context: Context) -> list[HostDetails]:
                 processors=host.pcpus,
                 version=link.inventory.version if link.inventory else "",
                 problem=link.problem or (facts.problem if facts else ""),
+                hypervisor=traits.hypervisor,
+                kind=traits.kind,
+                disk_prefix=traits.disk_prefix,
             )
         )
     return sorted(found, key=lambda host: (host.zone, host.pool, host.name))
@@ -340,6 +351,9 @@ class ZoneSummary:
     memory_limit_mib: int
     vcpus: int
     vcpu_limit: int
+    hypervisors: tuple[str, ...] = ()
+    disk_prefixes: tuple[str, ...] = ()
+    """What its hosts have, each once."""
 
     @property
     def name(self) -> str:
@@ -349,19 +363,19 @@ class ZoneSummary:
 
 @dataclass(frozen=True)
 class ListZones(Request[tuple[ZoneSummary, ...]]):
-    """All that a pool is in."""
+    """All that a host or a pool is in."""
 
     action: ClassVar[str] = "zone.list"
 
     async def perform(self, context: Context) -> tuple[ZoneSummary, ...]:
         hosts, pools = await _all_hosts(context), await all_pools(context)
         found = []
-        for zone in sorted({pool.zone for pool in pools}):
+        for zone in sorted({zone for pool in pools for zone in pool.zones}):
             inside = [host for host in hosts if host.zone == zone]
             found.append(
                 ZoneSummary(
                     zone,
-                    tuple(pool.name for pool in pools if pool.zone == zone),
+                    tuple(pool.name for pool in pools if zone in pool.zones),
                     len(inside),
                     sum(host.state == "up" for host in inside),
                     sum(host.servers for host in inside),
@@ -369,6 +383,8 @@ class ListZones(Request[tuple[ZoneSummary, ...]]):
                     sum(host.memory_limit_mib for host in inside),
                     sum(host.vcpus for host in inside),
                     sum(host.vcpu_limit for host in inside),
+                    tuple(sorted({host.hypervisor for host in inside})),
+                    tuple(sorted({host.disk_prefix for host in inside})),
                 )
             )
         return context.visible("zone", found)
@@ -424,17 +440,18 @@ class ShowZone(Request[ZoneDetails]):
 
         def read(connection: Connection) -> ZoneDetails:
             servers = details_of_servers(connection, store.all_of(connection, ServerRecord))
-            volumes = details_of_volumes(connection, store.all_of(connection, VolumeRecord))
+            zones = RecordedZones(connection)
+            # Storage that other zones reach too is not lost with this one.
+            own = [
+                each for each in store.all_of(connection, VolumeRecord) if zones.of(each.pool_id, each.sr_id) == (zone,)
+            ]
+            volumes = details_of_volumes(connection, own)
             inside = [server for server in servers if server.zone == zone]
             return ZoneDetails(
                 zone,
                 context.visible("host", [host for host in hosts if host.zone == zone]),
                 tuple(each for each in inside if context.sees("server", each.record.name, each.record.project)),
-                tuple(
-                    each
-                    for each in volumes
-                    if each.zone == zone and context.sees("volume", each.record.name, each.record.project)
-                ),
+                tuple(each for each in volumes if context.sees("volume", each.record.name, each.record.project)),
                 _groups_without(context.visible("group", store.all_of(connection, GroupRecord)), servers, zone),
                 _room_without(hosts, len(inside), zone),
             )
@@ -463,8 +480,8 @@ def _zone(connection: Connection, text: str) -> tuple[str, list[HostRecord]]:
     zone = known_zone(connection, text)
     if not zone:
         raise RequestError("name an availability zone: z2, or r1z2 with its region")
-    pools = [pool for pool in store.all_of(connection, PoolRecord) if zone_name((pool.region, pool.zone)) == zone]
-    return zone, [host for pool in pools for host in store.all_of(connection, HostRecord, pool_id=pool.id)]
+    zones = RecordedZones(connection)
+    return zone, [host for host in store.all_of(connection, HostRecord) if zones.of_host(host.pool_id, host.id) == zone]
 
 
 def _groups_without(

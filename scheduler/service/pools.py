@@ -22,8 +22,9 @@ from scheduler.lifecycle.fencing import forget_bmc
 from scheduler.lifecycle.observed import repair
 from scheduler.lifecycle.observed.reconcile import Difference, Foreign, foreign
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
-from scheduler.lifecycle.pools import PoolLink, zones_of_pool
+from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.requests import parse_zone
+from scheduler.lifecycle.zones import forget_zones, reported_zones, zones_of_pool
 from scheduler.placement.resources import zone_name
 from scheduler.records import store
 from scheduler.records.secrets import PoolSecrets, login_stamp
@@ -64,7 +65,8 @@ class PoolDetails:
     @property
     def zones(self) -> tuple[str, ...]:
         """The zones of its hosts."""
-        return tuple(map(zone_name, sorted(zones_of_pool(self.record, self.inventory))))
+        reported = reported_zones(self.record, self.inventory, {}) if self.inventory else {}
+        return tuple(map(zone_name, sorted(zones_of_pool(self.record, reported))))
 
 
 @dataclass(frozen=True)
@@ -313,6 +315,7 @@ class RemovePool(Request[PoolDetails]):
                 forget_bmc(transaction.connection, context.secrets, resource)
                 store.remove(transaction.connection, SrRecord, resource)
             store.remove(transaction.connection, PoolRecord, pool.id)
+            forget_zones(transaction.connection, pool.id)
             context.secrets.forget(transaction.connection, pool.id)
             return pool, resources
 

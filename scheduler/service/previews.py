@@ -12,6 +12,7 @@ from scheduler import references
 from scheduler.errors import NoValidSr
 from scheduler.lifecycle import operations
 from scheduler.lifecycle.requests import volume_request_of
+from scheduler.lifecycle.zones import preferred_zone
 from scheduler.placement import reasons
 from scheduler.placement.request import VolumeRequest
 from scheduler.placement.resources import zone_name
@@ -27,6 +28,7 @@ _OBSTACLES: Final = {
     reasons.SR_TYPE: "Hosts lack this kind of storage.",
     reasons.DISK_REACH: "Hosts can't reach its volumes.",
     reasons.GROUP: "Its server group rules hosts out.",
+    reasons.DISK_COUNT: "It has more disks than the hosts allow.",
     reasons.ASKED_FOR: "Hosts lack its network or template.",
 }
 
@@ -90,4 +92,5 @@ class PreviewVolume(InProject[Preview]):
         except NoValidSr as error:
             return Preview(obstacles=(str(error) if sees_storage else "Choose a smaller size, another zone or type.",))
         sr = next(sr for sr in chooser.srs() if sr.sr_id == found.sr_id)
-        return Preview(zone_name(sr.zone), sr.name if sees_storage else "", bool(found.alternates))
+        zone = preferred_zone(map(zone_name, sr.zones), zone_name(request.zone or sr.zone))
+        return Preview(zone, sr.name if sees_storage else "", bool(found.alternates))

@@ -13,7 +13,7 @@ from scheduler.lifecycle import tasks
 from scheduler.lifecycle.networking.status import ServerStatus
 from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.recovery import Recovery
-from scheduler.placement.resources import zone_name
+from scheduler.lifecycle.zones import RecordedZones
 from scheduler.records import store
 from scheduler.records.first_boot import FIRST_BOOTS, FirstBootRecord
 from scheduler.records.tables import GROUPS, HOSTS, IMAGES
@@ -21,7 +21,6 @@ from scheduler.records.types import (
     GroupRecord,
     HostRecord,
     ImageRecord,
-    PoolRecord,
     ServerRecord,
     ServerState,
     TaskRecord,
@@ -56,15 +55,15 @@ class ServerDetails:
 def server_details(connection: Connection, server: ServerRecord) -> ServerDetails:
     """The server as it is now."""
     host = store.find(connection, HostRecord, server.host_id) if server.host_id else None
-    pool = store.find(connection, PoolRecord, server.pool_id) if server.pool_id else None
+    zones = RecordedZones(connection, server.host_id)
     image = store.find(connection, ImageRecord, server.image_id) if server.image_id else None
     group = store.find(connection, GroupRecord, server.group_id) if server.group_id else None
     told = store.find(connection, FirstBootRecord, server.id)
     return ServerDetails(
         server,
-        zone="" if pool is None else zone_name((pool.region, pool.zone)),
+        zone=zones.of_host(server.pool_id, server.host_id),
         host="" if host is None else host.name,
-        pool="" if pool is None else pool.name,
+        pool=zones.pool_name(server.pool_id),
         image="" if image is None else image.name,
         group="" if group is None else group.name,
         volumes=tuple(store.all_of(connection, VolumeRecord, server_id=server.id)),
@@ -76,7 +75,7 @@ def server_details(connection: Connection, server: ServerRecord) -> ServerDetail
 
 def details_of_servers(connection: Connection, servers: Iterable[ServerRecord]) -> list[ServerDetails]:
     """The same for many, with one query a table."""
-    pools = {each.id: (zone_name((each.region, each.zone)), each.name) for each in store.all_of(connection, PoolRecord)}
+    zones = RecordedZones(connection)
     hosts, images, groups = (_names(connection, table) for table in (HOSTS, IMAGES, GROUPS))
     oldest = {task.subject: task for task in reversed(store.all_of(connection, TaskRecord, state=TaskState.OPEN))}
     boots = connection.execute(select(FIRST_BOOTS.c.id, FIRST_BOOTS.c.hostname, FIRST_BOOTS.c.key_pairs))
@@ -86,13 +85,12 @@ def details_of_servers(connection: Connection, servers: Iterable[ServerRecord]) 
         volumes.setdefault(volume.server_id, []).append(volume)
 
     def details(server: ServerRecord) -> ServerDetails:
-        zone, pool = pools.get(server.pool_id, ("", ""))
         hostname, key_pairs = told.get(server.id, ("", ()))
         return ServerDetails(
             server,
-            zone=zone,
+            zone=zones.of_host(server.pool_id, server.host_id),
             host=hosts.get(server.host_id, ""),
-            pool=pool,
+            pool=zones.pool_name(server.pool_id),
             image=images.get(server.image_id, ""),
             group=groups.get(server.group_id, ""),
             volumes=tuple(volumes.get(server.id, ())),

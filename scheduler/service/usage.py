@@ -13,7 +13,7 @@ from scheduler.service.service import Context, Request
 
 @dataclass(frozen=True, slots=True)
 class UsageHistory:
-    """The spans that reach into a period, without Xen's own memory. The period ends now at the latest."""
+    """The spans that reach into a period, without the hypervisor's own memory. The period ends now at the latest."""
 
     start_s: float
     end_s: float

@@ -87,7 +87,7 @@ class DeleteVolumeType(Request[VolumeTypeRecord]):
 
 @dataclass(frozen=True, slots=True)
 class StorageDetails:
-    """An SR. `free_bytes` is what nobody has claimed; `types` has its tags too."""
+    """An SR. `free_bytes` is what nobody has claimed; `types` has its tags too. Several zones are joined by commas."""
 
     id: str
     name: str
@@ -114,7 +114,7 @@ class ListStorage(Request[tuple[StorageDetails, ...]]):
                 sr.sr_id,
                 sr.name,
                 tools.pools.links[sr.pool_id].record.name,
-                zone_name(sr.zone),
+                ",".join(map(zone_name, sr.zones)),
                 sr.shared,
                 sr.size_bytes,
                 max(0, sr.limit_bytes - claimed.get(sr.sr_id, 0)),

@@ -15,10 +15,10 @@ from scheduler.drivers.hypervisor import DiskFacts
 from scheduler.lifecycle import operations, tasks, volume_operations
 from scheduler.lifecycle.operations import TransactionContext, known_zone
 from scheduler.lifecycle.volume_operations import Notes
-from scheduler.placement.resources import zone_name
+from scheduler.lifecycle.zones import RecordedZones
 from scheduler.records import store
 from scheduler.records.tables import SERVERS, VOLUMES
-from scheduler.records.types import PoolRecord, ServerRecord, SnapshotRecord, TaskRecord, TaskState, VolumeRecord
+from scheduler.records.types import ServerRecord, SnapshotRecord, TaskRecord, TaskState, VolumeRecord
 from scheduler.service.service import Context, InProject, Request
 from scheduler.service.tasks import await_adoption, await_claim
 
@@ -40,12 +40,12 @@ class VolumeDetails:
 
 def volume_details(connection: Connection, volume: VolumeRecord) -> VolumeDetails:
     """The volume as it is now."""
-    pool = store.find(connection, PoolRecord, volume.pool_id) if volume.pool_id else None
+    zones = RecordedZones(connection, volume.sr_id)
     server = store.find(connection, ServerRecord, volume.server_id) if volume.server_id else None
     return VolumeDetails(
         volume,
-        zone="" if pool is None else zone_name((pool.region, pool.zone)),
-        pool="" if pool is None else pool.name,
+        zone=zones.of_volume(volume),
+        pool=zones.pool_name(volume.pool_id),
         server="" if server is None else server.name,
         snapshots=tuple(store.all_of(connection, SnapshotRecord, volume_id=volume.id)),
         task=tasks.open_task(connection, volume.id),
@@ -54,7 +54,7 @@ def volume_details(connection: Connection, volume: VolumeRecord) -> VolumeDetail
 
 def details_of_volumes(connection: Connection, volumes: Sequence[VolumeRecord]) -> list[VolumeDetails]:
     """The same for many, with one query a table."""
-    pools = {each.id: (zone_name((each.region, each.zone)), each.name) for each in store.all_of(connection, PoolRecord)}
+    zones = RecordedZones(connection)
     holders = select(SERVERS.c.id, SERVERS.c.name).where(SERVERS.c.id.in_(select(VOLUMES.c.server_id)))
     servers = {row.id: row.name for row in connection.execute(holders)}
     oldest = {task.subject: task for task in reversed(store.all_of(connection, TaskRecord, state=TaskState.OPEN))}
@@ -64,7 +64,8 @@ def details_of_volumes(connection: Connection, volumes: Sequence[VolumeRecord]) 
     return [
         VolumeDetails(
             each,
-            *pools.get(each.pool_id, ("", "")),
+            zones.of_volume(each),
+            zones.pool_name(each.pool_id),
             servers.get(each.server_id, ""),
             tuple(snapshots.get(each.id, ())),
             oldest.get(each.id),
@@ -275,14 +276,15 @@ class DetachVolume(InProject[VolumeWork]):
 
 @dataclass(frozen=True)
 class ExtendVolume(InProject[VolumeWork]):
-    """Grow it."""
+    """Grow it. An attached one grows only in a pool with `Traits.grows_attached_disks`."""
 
     action: ClassVar[str] = "volume.extend"
     size_bytes: int
 
     async def perform(self, context: Context) -> VolumeWork:
+        traits = {pool_id: link.traits for pool_id, link in context.controller.tools.pools.links.items()}
         answer = await _begin(
-            context, lambda d: volume_operations.extend_volume(d, self.name, self.project, self.size_bytes)
+            context, lambda d: volume_operations.extend_volume(d, self.name, self.project, self.size_bytes, traits)
         )
         name = answer.volume.record.name
         await await_claim(context.controller, answer.task_id, f"volume {name} stays as it is", EXTEND_S_MAX)

@@ -222,7 +222,11 @@ class MemoryHypervisor:
                     disk = self._need_disk(disk_spec.disk_id)
                 else:
                     disk = await self._make_disk(disk_spec, spec.server_id, host, undo)
-                made.append(AttachedDisk(disk.uuid, f"xvd{'abcdefgh'[number]}", False, disk_spec.disk_id))
+                made.append(
+                    AttachedDisk(
+                        disk.uuid, f"{self._pool.traits.disk_prefix}{'abcdefgh'[number]}", False, disk_spec.disk_id
+                    )
+                )
                 pool.disks[disk.uuid] = replace(disk, unfinished=False)
                 pool.vms[vm.uuid] = replace(pool.vms[vm.uuid], disks=tuple(made))
                 progress((number + 1) / (1 + len(spec.disks)))
@@ -399,7 +403,8 @@ class MemoryHypervisor:
         """Grow it."""
         await self._begin("resize_disk", disk_id)
         disk = self._need_disk(disk_id)
-        if any(vm.power is not PowerState.HALTED for vm in self._pool.holders(disk.uuid)):
+        in_use = any(vm.power is not PowerState.HALTED for vm in self._pool.holders(disk.uuid))
+        if in_use and not self._pool.traits.grows_attached_disks:
             raise WrongState(f"disk {disk_id} is in use")
         if size_bytes < disk.size_bytes:
             raise Refused(f"disk {disk_id} has {disk.size_bytes} bytes; it cannot shrink to {size_bytes}")
@@ -437,7 +442,11 @@ class MemoryHypervisor:
         if vm.host and vm.host not in self._pool.srs[disk.sr].hosts:
             raise NextSr(f"host {vm.host} does not reach SR {disk.sr}")
         taken = {attached.device for attached in vm.disks}
-        device = next(name for name in (f"xvd{letter}" for letter in "abcdefghijklmnop") if name not in taken)
+        device = next(
+            name
+            for name in (f"{self._pool.traits.disk_prefix}{letter}" for letter in "abcdefghijklmnop")
+            if name not in taken
+        )
         made = AttachedDisk(disk.uuid, device, vm.power is PowerState.RUNNING, disk_id)
         self._pool.vms[vm.uuid] = replace(vm, disks=(*vm.disks, made))
         return await self._answer("attach_disk", server_id, made)

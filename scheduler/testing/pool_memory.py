@@ -27,6 +27,7 @@ from scheduler.drivers.hypervisor import (
     VmFacts,
     WrongState,
 )
+from scheduler.drivers.traits import Traits
 
 
 @dataclass
@@ -43,6 +44,7 @@ class MemoryPool:
     """Of disks whose content matters to a test, by uuid."""
     templates: tuple[str, ...] = ("Other install media",)
     reachable: bool = True
+    traits: Traits = field(default_factory=Traits)
     overruns: int = 0
     migrating: int = 0
     numbers: Iterator[int] = field(default_factory=itertools.count)
@@ -105,6 +107,7 @@ class MemoryPool:
             tuple(self.vms.values()),
             self.templates,
             tuple(sorted(self.task_marks)),
+            traits=self.traits,
         )
 
 

@@ -1,4 +1,4 @@
-"""POST /servers/{id}/action: one function for each action, and the reasons for those that Xen pools can't do."""
+"""POST /servers/{id}/action: one function for each action, and the reasons for those that pools can't do."""
 
 from __future__ import annotations
 

@@ -15,16 +15,19 @@ from ringstead.api.core.cloud import (
     GIB,
     references,
     wanted_zone,
+    zone_label,
 )
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.volume.storage import stored_type
+from scheduler.drivers.traits import Traits
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.operations import BlockDevice, DefaultNetwork, NewServer
 from scheduler.networks.ports import NewCard
 from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.service.hosts import ListZones
 from scheduler.service.servers import (
     CreateServer,
     DeleteServer,
@@ -65,6 +68,7 @@ async def _create(call: Call) -> Response:
     least = body.integer("min_count", 1, minimum=1, maximum=COUNT_MAX)
     most = body.integer("max_count", least, minimum=least, maximum=COUNT_MAX)
     wanted = _with_hints(whole, _new_server(call, body))
+    await _check_buses(call, body, wanted.zone)
     names = [wanted.name] if most == 1 else [f"{wanted.name}-{number + 1}" for number in range(most)]
     with references():
         first = await create_all(call, [replace(wanted, name=name) for name in names], least)
@@ -141,13 +145,27 @@ def _with_hints(whole: Fields, wanted: NewServer) -> NewServer:
     return replace(wanted, group=hints.text("group", ""), same_host_as=same, different_host_from=different)
 
 
+async def _check_buses(call: Call, body: Fields, zone: str) -> None:
+    """The pool chooses the bus, so only the one that all hosts in question have can be asked for."""
+    entries = [entry for entry in body.parts("block_device_mapping_v2") if entry.text("disk_bus", "")]
+    if not entries:
+        return
+    zones = [each for each in await call.ask(ListZones()) if zone in ("", zone_label(each.zone))]
+    buses = sorted({Traits(disk_prefix=prefix).disk_bus for each in zones for prefix in each.disk_prefixes})
+    for entry in entries:
+        if any(bus != entry.text("disk_bus") for bus in buses):
+            raise entry.wrong(
+                "disk_bus", f"is chosen by the host, and the hosts have {' or '.join(buses)}; leave it out"
+            )
+
+
 def _disks(call: Call, body: Fields) -> tuple[str, list[BlockDevice]]:
     """The image of the root disk, unless that is a volume, and the volumes."""
     image, devices = body.text("imageRef", ""), []
     for entry in body.parts("block_device_mapping_v2"):
         known = ("source_type", "destination_type", "uuid", "boot_index", "volume_size", "delete_on_termination")
         # The pool chooses device names, as Nova's libvirt driver does.
-        entry.only(*known, "device_name", *offered(call, entry, volume_type=67), device_type="disk", disk_bus="xen")
+        entry.only(*known, "device_name", "disk_bus", *offered(call, entry, volume_type=67), device_type="disk")
         source = entry.choice("source_type", ("image", "volume", "snapshot", "blank"))
         boot = str(entry.values.get("boot_index")) == "0"
         default = "volume" if source in ("volume", "snapshot") else "local"

@@ -1,4 +1,4 @@
-"""Zones, hypervisors and services. Each Xen host is one hypervisor and one `nova-compute` service."""
+"""Zones, hypervisors and services. Each host is one hypervisor and one `nova-compute` service."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def capacity(hosts: Sequence[HostDetails], storage: Sequence[StorageDetails]) ->
 def _details(call: Call, host: HostDetails, storage: Sequence[StorageDetails]) -> Json:
     major, minor, patch, *_ = [*map(int, re.findall("[0-9]{1,3}", host.version)), 0, 0, 0]
     return capacity([host], storage) | {
-        "hypervisor_type": "XenServer",
+        "hypervisor_type": host.kind,
         "hypervisor_version": major * 1_000_000 + minor * 1000 + patch,
         "host_ip": host.node,
         "cpu_info": {} if at_least(call, 28) else "{}",
@@ -134,7 +134,7 @@ async def _show_hypervisor(call: Call) -> Json:
 @routes.get("/os-hypervisors/{host}/uptime", Rule.ADMIN)
 async def _show_uptime(call: Call) -> None:
     host = await _find(call, call.path("host"))
-    raise ApiError(501, f"XenAPI does not give the output of `uptime` on {host.name}")
+    raise ApiError(501, f"pools do not give the output of `uptime`, so there is none for {host.name}")
 
 
 def _service(call: Call, host: HostDetails) -> Json:

@@ -155,7 +155,7 @@ def _state(server: ServerSummary) -> Json:
 def _for_admins(call: Call, server: ServerSummary) -> Json:
     host = server.host or None
     found = {"host": host, "hypervisor_hostname": host, "instance_name": server.record.name}
-    found |= since(call, 3, root_device_name="/dev/xvda", kernel_id="", ramdisk_id="")
+    found |= since(call, 3, root_device_name=server.traits.root_device, kernel_id="", ramdisk_id="")
     return {f"OS-EXT-SRV-ATTR:{name}": value for name, value in found.items()}
 
 

@@ -11,6 +11,7 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
 from ringstead.api.ec2.protocol import DONE, Actions
 from ringstead.api.ec2.resources import LISTING, Kind, ec2_id, from_words, tag_set
+from scheduler.drivers.traits import Traits
 from scheduler.lifecycle.display_names import displayed
 from scheduler.records.networks import SubnetRecord
 from scheduler.records.types import ImageRecord, ImageState, Visibility
@@ -18,10 +19,10 @@ from scheduler.service.hosts import ListZones
 from scheduler.service.images import DeleteImage, ListFlavors, ListImages
 from scheduler.service.networks import ListNetworks, ListSubnets
 
-ROOT_DEVICE: Final = "/dev/xvda"
+ROOT_DEVICE: Final = Traits().root_device
 PLATFORM: Final[Json] = {
     "architecture": "x86_64",
-    "hypervisor": "xen",
+    "hypervisor": Traits().hypervisor,
     "virtualizationType": "hvm",
     "rootDeviceName": ROOT_DEVICE,
     "rootDeviceType": "ebs",
@@ -31,6 +32,12 @@ CLOUD_OWNER: Final = "ringstead"
 _IMAGE_STATES: Final = {ImageState.READY: "available", ImageState.ERROR: "failed"}
 
 actions = Actions()
+
+
+def platform(traits: Traits) -> Json:
+    """`PLATFORM` on a host of these traits."""
+    hypervisor = "qemu" if traits.hypervisor == "emulation" else traits.hypervisor
+    return PLATFORM | {"hypervisor": hypervisor, "rootDeviceName": traits.root_device}
 
 
 async def _regions(call: Call) -> list[tuple[None, Json]]:
@@ -61,10 +68,13 @@ async def _types(call: Call) -> list[tuple[None, Json]]:
 
 
 async def _images(call: Call) -> list[tuple[ImageRecord, Json]]:
-    return [(image, _image_view(image)) for image in await call.ask(ListImages(call.project))]
+    """An image belongs to no pool. It shows the traits of the first zone's hosts."""
+    zones = (zone for zone in await call.ask(ListZones()) if zone.hosts)
+    traits = next((Traits(hypervisor=z.hypervisors[0], disk_prefix=z.disk_prefixes[0]) for z in zones), Traits())
+    return [(image, _image_view(image, traits)) for image in await call.ask(ListImages(call.project))]
 
 
-def _image_view(image: ImageRecord) -> Json:
+def _image_view(image: ImageRecord, traits: Traits) -> Json:
     tags = dict(image.properties)
     return {
         "imageId": ec2_id("ami", image.id),
@@ -76,9 +86,9 @@ def _image_view(image: ImageRecord) -> Json:
         "isPublic": image.visibility is Visibility.PUBLIC,
         "imageType": "machine",
         "creationDate": time_z(image.created_s),
-        "blockDeviceMapping": [{"deviceName": ROOT_DEVICE, "ebs": {"volumeSize": gibibytes(image.disk_bytes)}}],
+        "blockDeviceMapping": [{"deviceName": traits.root_device, "ebs": {"volumeSize": gibibytes(image.disk_bytes)}}],
         "tagSet": tag_set(tags),
-        **PLATFORM,
+        **platform(traits),
     }
 
 

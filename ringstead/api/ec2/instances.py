@@ -15,7 +15,7 @@ from ringstead.api.core.cloud import finish, zone_label
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Rule
-from ringstead.api.ec2.catalog import PLATFORM
+from ringstead.api.ec2.catalog import platform
 from ringstead.api.ec2.protocol import DONE, Actions
 from ringstead.api.ec2.resources import LISTING, Kind, ec2_id, page, tag_set, wanted_tags
 from ringstead.api.ec2.security_groups import GROUPS
@@ -121,7 +121,7 @@ def _view(server: ServerSummary, port: PortDetails | None, groups: dict[str, str
         "blockDeviceMapping": [{"deviceName": device_path(each), "ebs": attachment(each)} for each in volumes],
         "monitoring": {"state": "disabled"},
         "tagSet": tag_set(record.metadata, "" if record.name == instance_id else displayed(record)),
-        **PLATFORM,
+        **platform(server.traits),
     }
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Final
 
 from ringstead.api.compute.creation import COUNT_MAX, USER_DATA_CHARS_MAX, create_all, new_card
 from ringstead.api.core.call import Call, Json
@@ -21,6 +22,9 @@ from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.operations import BlockDevice, DefaultNetwork, NewServer
 from scheduler.networks.ports import NewCard
+
+_ROOT_DEVICES: Final = (ROOT_DEVICE, "/dev/vda", "/dev/sda", "/dev/sda1")
+"""The pool is not chosen yet, so the first disk may be called by any pool's name for it."""
 
 actions = Actions()
 
@@ -98,7 +102,7 @@ async def _with_disks(call: Call, given: Fields, wanted: NewServer) -> NewServer
     for entry in given.parts("BlockDeviceMapping"):
         ebs = entry.only("DeviceName", "Ebs").part("Ebs")
         size_bytes = ebs.integer("VolumeSize", 0, minimum=1) * GIB
-        if entry.text("DeviceName") in (ROOT_DEVICE, "/dev/sda1"):
+        if entry.text("DeviceName") in _ROOT_DEVICES:
             ebs.only("VolumeSize", DeleteOnTermination="true", Encrypted="false", VolumeType=PLAIN_TYPE)
             wanted = replace(wanted, disk_bytes=size_bytes)
         else:

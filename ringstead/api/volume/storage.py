@@ -1,4 +1,4 @@
-"""Where volumes can be: types, zones, and one `cinder-volume` service for each pool."""
+"""Where volumes can be: types, zones, and one `cinder-volume` service for each pool in each of its zones."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ async def _list_zones(call: Call) -> Json:
 @routes.get("/os-services", Rule.ADMIN)
 async def _list_services(call: Call) -> Json:
     services = {
-        host.pool: {
+        (host.pool, host.zone): {
             "binary": "cinder-volume",
             "host": host.pool,
             "zone": zone_label(host.zone),

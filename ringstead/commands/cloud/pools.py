@@ -47,7 +47,7 @@ TASK_NUMBER_MAX: Final = (1 << 31) - 1
 
 @click.group()
 def pool() -> None:
-    """Pools of hosts: XCP-ng, XenServer, or this cluster's own nodes."""
+    """Pools of hosts."""
 
 
 pool.add_command(pool_check)
@@ -401,6 +401,7 @@ def host_list(zone: str | None, data: Path, config: Path | None, as_json: bool) 
             "NAME": "name",
             "ZONE": "zone",
             "POOL": "pool",
+            "TYPE": lambda each: each.get("hypervisor", ""),
             "STATE": "state",
             "SERVERS": "servers",
             "MEMORY": lambda each: f"{each['memory_mib']}/{each['memory_limit_mib']}M",

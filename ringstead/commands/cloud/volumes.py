@@ -159,7 +159,7 @@ def detach(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted:
 @wait_option
 @cloud_command
 def extend(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: Any) -> None:
-    """Make a detached volume SIZE large."""
+    """Make a volume SIZE large. In a XenAPI pool it must be detached."""
     from scheduler.service.volumes import ExtendVolume
 
     controller = Controller(data, config)

@@ -36,7 +36,7 @@ _SEARCH_OPTIONS = (
     click.option("-d", "--device", help="Its name on the node."),
     click.option("-w", "--weight", type=float, help="Weight: its size, in any unit."),
     click.option("-m", "--meta", help="A text in the metadata."),
-    click.option("--kind", type=click.Choice(KINDS), help="Disk, Xen host or storage repository."),
+    click.option("--kind", type=click.Choice(KINDS), help="Disk, compute host or storage repository."),
 )
 yes_option = click.option("-y", "--yes", is_flag=True, help="Don't ask when several devices match.")
 

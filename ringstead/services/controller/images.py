@@ -18,8 +18,8 @@ import trio
 
 from proxy.store.model import Manifest, NoSuchContainer, NoSuchObject, PutObjectRequest, Segment, StoreError
 from scheduler.drivers.hypervisor import ImageFormat, Refused, TryAgain
+from scheduler.images.head import disk_bytes
 from scheduler.images.library import ImageUnreadable
-from scheduler.xen.verbs.images import disk_bytes
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -29,6 +29,7 @@ from scheduler.drivers.hypervisor import (
     VmFacts,
     WrongState,
 )
+from scheduler.lifecycle import tasks
 from scheduler.lifecycle.actions.networks import enforce_after_move, unfit_for
 from scheduler.lifecycle.actions.servers import read_server
 from scheduler.lifecycle.machine import Event
@@ -56,6 +57,8 @@ async def claim_target(job: Job) -> Outcome:
         raise Refused(f"server {server.name} has no claim to move; `ringstead reconcile` says why")
     if target is None:
         data = job.data(MoveData)
+        if data.copy_disks and await job.tools.database.transact(lambda c: _is_growing(c, volumes)):
+            return Outcome(Event.AGAIN, f"a volume of server {server.name} is being extended")
         lying = {}
         for volume in volumes:
             holds, _ = await job.holds(volume.id)
@@ -95,6 +98,11 @@ async def claim_target(job: Job) -> Outcome:
     )
 
 
+def _is_growing(connection: Connection, volumes: Iterable[VolumeRecord]) -> bool:
+    """A target that was claimed meanwhile would have the volume's old size."""
+    return any(task and task.kind == "extend" for task in (tasks.open_task(connection, each.id) for each in volumes))
+
+
 async def _cut_off(
     job: Job, server: ServerRecord, host_id: str, to_hosts: Iterable[str], to_zone: Zone | None
 ) -> Iterable[str]:
@@ -108,8 +116,7 @@ async def _cut_off(
     cut_off = pools.cut_off(pool_id, vm)
     asked = set(to_hosts)
     if not asked and to_zone is not None:
-        links = [link for link in pools.links.values() if (link.record.region, link.record.zone) == to_zone]
-        asked = {host.uuid for link in links if link.inventory is not None for host in link.inventory.hosts}
+        asked = set(pools.hosts_in(to_zone))
     if asked and asked <= cut_off.keys():
         host = min(asked)
         link, network = pools.links[pools.pool_of_host(host)], cut_off[host]

@@ -3,7 +3,7 @@
 Problem: until a resize is over the server may end up with either size, and its host may have no room for the new one.
 
 Idea: the larger of both is claimed before the server is touched, and the claim is cut to the real size at the end. If the
-host cannot take it, the server first moves, as it is and running, to a host of its zone that can.
+host cannot take it, the server first moves, as it is and running, to a host of its zone or pool that can.
 
 The disk grows last, because that alone cannot be undone.
 """
@@ -80,7 +80,11 @@ async def _elsewhere(job: Job, wanted: ServerRecord, why: str) -> Outcome:
     if held is None:
         raise Refused(f"server {wanted.name} has no claim; `ringstead reconcile` says why")
     lying = {volume.id: (volume, volume.sr_id) for volume in volumes}
-    request = move_request_of(wanted, held, lying, group, to_zone=job.tools.pools.zone_of_host(wanted.host_id))
+    pools = job.tools.pools
+    here = pools.zone_of_host(wanted.host_id)
+    # A zone may have a single host. A server that asked for no zone may go anywhere in a pool that spans zones.
+    near = [] if wanted.zone else [*pools.hosts_in(here), *(host.uuid for host in pools.seen(wanted.pool_id).hosts)]
+    request = move_request_of(wanted, held, lying, group, to_hosts=near, to_zone=None if near else here)
     found = (await job.tools.database.block(lambda: job.tools.chooser.explain(request))).placement
     if found is None or job.data(ResizeData).to_hosts is not None:
         return Outcome(Event.NO_ROOM, f"{why}, and no other host of its zone can take it", TaskData(lacks=CAPACITY))

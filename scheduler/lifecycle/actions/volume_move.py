@@ -12,6 +12,8 @@ from contextlib import aclosing
 from dataclasses import replace
 from typing import Final
 
+from sqlalchemy import Connection
+
 from scheduler.backups.repository import digest_of
 from scheduler.backups.vhd import ZEROS, Blocks, VhdImage, exported
 from scheduler.drivers.capabilities import backup_verbs
@@ -23,6 +25,7 @@ from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.task_data import VolumeMoveData
 from scheduler.lifecycle.tools import Job, Outcome
+from scheduler.lifecycle.zones import RecordedZones, preferred_zone
 from scheduler.placement.claim import Batch, Claim, DiskShare, Role
 from scheduler.placement.resources import Sr, zone_name
 from scheduler.records import store
@@ -34,7 +37,7 @@ def _suits(job: Job, sr: Sr) -> bool:
     return (
         data.to_sr in ("", sr.sr_id)
         and data.to_pool in ("", sr.pool_id)
-        and data.to_zone in ("", zone_name(sr.zone))
+        and data.to_zone in ("", *map(zone_name, sr.zones))
         and data.near_host in ("", *sr.host_ids)
         and data.volume_type in ("", *sr.volume_types)
     )
@@ -44,8 +47,15 @@ def _arrived(job: Job, volume: VolumeRecord, sr_id: str, event: Event = Event.OK
     pool = job.tools.pools.links[job.tools.pools.pool_of_sr(sr_id)].record
     data = job.data(VolumeMoveData)
     values = {"sr_id": sr_id, "pool_id": pool.id, "type": data.volume_type, "type_id": data.type_id}
-    values["zone"] = zone_name((pool.region, pool.zone)) if volume.zone else ""
-    return Outcome(event, changes=[lambda connection: store.change(connection, VolumeRecord, volume.id, **values)])
+
+    def note(connection: Connection) -> None:
+        served = RecordedZones(connection, sr_id).of(pool.id, sr_id)
+        # On storage that serves several zones, the volume is in the one that it was last asked for.
+        is_asked = volume.zone or (data.to_zone and len(served) > 1)
+        zone = preferred_zone(served, data.to_zone, volume.zone) if is_asked else ""
+        store.change(connection, VolumeRecord, volume.id, zone=zone, **values)
+
+    return Outcome(event, changes=[note])
 
 
 async def claim_volume_target(job: Job) -> Outcome:

@@ -145,6 +145,10 @@ async def attach_volume(job: Job) -> Outcome:
             "bring the volume with `ringstead volume move --near`"
         )
     hypervisor = job.tools.pools.hypervisor(volume.pool_id)
+    others = await job.tools.database.transact(lambda c: store.count_of(c, VolumeRecord, server_id=server.id))
+    own = 0 if server.boots_from_volume else 1 + len(server.options.data_disk_bytes)
+    if own + others >= (most := job.tools.pools.links[volume.pool_id].traits.disks_max):
+        raise RequestError(f"a server in this pool has at most {most} disks; detach a volume from {server.name} first")
     attached = await hypervisor.attach_disk(server.id, volume.id, read_only=job.data(AttachData).read_only)
 
     def note(connection: Connection) -> None:
@@ -190,6 +194,8 @@ async def extend_volume(job: Job) -> Outcome:
 
     def note(connection: Connection) -> None:
         store.change(connection, VolumeRecord, volume.id, size_bytes=size)
+        for server in store.all_of(connection, ServerRecord, id=volume.server_id, disk_id=volume.id):
+            store.change(connection, ServerRecord, server.id, disk_bytes=size)  # it boots from the volume
 
     return Outcome(changes=[note])
 

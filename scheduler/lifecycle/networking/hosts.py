@@ -104,8 +104,7 @@ async def unfit_hosts(pools: Pools, networks: Iterable[NetworkRecord]) -> dict[s
 
 def hosts_in(pools: Pools, zone: tuple[int, int] | None) -> list[str]:
     """The hosts of a zone, or all."""
-    links = [link for link in pools.links.values() if zone in (None, (link.record.region, link.record.zone))]
-    return [host.uuid for link in links if link.inventory is not None for host in link.inventory.hosts]
+    return pools.hosts_in(zone)
 
 
 def require_one(hosts: Collection[str], unfit: Mapping[str, str]) -> None:

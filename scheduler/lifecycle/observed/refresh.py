@@ -18,7 +18,7 @@ from typing import Final, Protocol
 
 import structlog
 import trio
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection, func, select
 
 from ring.topology import Device
 from scheduler.claims.claim import Claims
@@ -34,11 +34,12 @@ from scheduler.lifecycle.pools import (
     srs_of,
     topology_devices,
 )
+from scheduler.lifecycle.zones import record_zones
 from scheduler.placement.claim import HostLimit, HostUsage, SrLimit, SrUsage
 from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO, Host, Sr
 from scheduler.records import store
 from scheduler.records.aggregates import AggregateRecord, aggregate_tags
-from scheduler.records.tables import POOLS
+from scheduler.records.tables import POOLS, SERVERS
 from scheduler.records.types import HostRecord, PoolRecord, SrRecord
 from scheduler.records.volume_types import VolumeTypeRecord, offered_types
 
@@ -86,8 +87,21 @@ class Refresher:
     async def settle(self) -> None:
         """Bring what was seen into records, limits and placement."""
         links = list(self.pools.links.values())
-        host_records, sr_records, types, aggregates = await self.database.transact(
-            lambda c: (*_register(c, links), store.all_of(c, VolumeTypeRecord), store.all_of(c, AggregateRecord))
+
+        def record(connection: Connection) -> tuple[dict[str, HostRecord], dict[str, SrRecord]]:
+            hosts, srs = _register(connection, links)
+            for link in links:
+                link.zones = record_zones(connection, link.record, link.inventory)
+                _follow_nodes(connection, link, hosts, srs)
+            return hosts, srs
+
+        host_records, sr_records, types, aggregates, counts = await self.database.transact(
+            lambda c: (
+                *record(c),
+                store.all_of(c, VolumeTypeRecord),
+                store.all_of(c, AggregateRecord),
+                _server_counts(c),
+            )
         )
         usage = await self.database.block(self.claims.usage)
         # The inventories are older than these claims, and may still have the VM of one that was just released.
@@ -98,7 +112,7 @@ class Refresher:
         for link in links:
             try:
                 its_hosts, its_srs = (
-                    hosts_of(link, host_records, self.vcpu_ratio, claimed_mib),
+                    hosts_of(link, host_records, self.vcpu_ratio, claimed_mib, counts),
                     srs_of(link, sr_records, self.thin_ratio),
                 )
             except (InventoryError, ValueError) as error:  # of that pool alone
@@ -164,6 +178,12 @@ class Refresher:
             self.claims.set_limits(changed_hosts, changed_srs)
 
 
+def _server_counts(connection: Connection) -> dict[str, int]:
+    """By host."""
+    rows = connection.execute(select(SERVERS.c.host_id, func.count().label("servers")).group_by(SERVERS.c.host_id))
+    return {row.host_id: row.servers for row in rows}
+
+
 def _renumber(
     connection: Connection,
     hosts: Mapping[str, HostRecord],
@@ -206,6 +226,24 @@ def _register(connection: Connection, links: list[PoolLink]) -> tuple[dict[str, 
                 srs[sr.uuid] = SrRecord(sr.uuid, link.record.id, _free(hosts, srs), sr.name, node)
                 store.add(connection, srs[sr.uuid])
     return hosts, srs
+
+
+def _follow_nodes(
+    connection: Connection, link: PoolLink, hosts: dict[str, HostRecord], srs: dict[str, SrRecord]
+) -> None:
+    """A host that is a node of the cluster stays beside that node's disks in the topology when its address changes."""
+    if link.inventory is None:
+        return
+    nodes = {host.uuid: host.address for host in link.inventory.hosts if host.zone and host.address}
+    for uuid, node in nodes.items():
+        if uuid in hosts and hosts[uuid].node != node:
+            store.change(connection, HostRecord, uuid, node=node)
+            hosts[uuid] = replace(hosts[uuid], node=node)
+    for sr in link.inventory.srs:
+        home = None if sr.shared else nodes.get(min(sr.hosts, default=""))
+        if home and sr.uuid in srs and srs[sr.uuid].node != home:
+            store.change(connection, SrRecord, sr.uuid, node=home)
+            srs[sr.uuid] = replace(srs[sr.uuid], node=home)
 
 
 def _news(links: list[PoolLink], hosts: Mapping[str, object], srs: Mapping[str, object]) -> bool:

@@ -25,6 +25,7 @@ from scheduler.drivers.hypervisor import (
     WrongState,
 )
 from scheduler.images import vhd
+from scheduler.images.head import HEAD_BYTES, disk_bytes
 from scheduler.xen.api.errors import NoAnswer
 from scheduler.xen.api.session import Value
 from scheduler.xen.api.tasks import nothing
@@ -36,7 +37,6 @@ from scheduler.xen.pool.ownership import Owned
 from scheduler.xen.pool.picture import Picture
 from scheduler.xen.pool.tags import Record
 from scheduler.xen.verbs.image_cache import ImageCache
-from scheduler.xen.verbs.images import HEAD_BYTES, disk_bytes
 from scheduler.xen.verbs.transfer import Transfers
 
 RELEASE_S_MAX: Final = 15.0

@@ -47,11 +47,11 @@ class ServedApi:
 
 
 @asynccontextmanager
-async def served_api(folder: Path, *, with_cloud: bool = True) -> AsyncIterator[ServedApi]:
+async def served_api(folder: Path, *, with_cloud: bool = True, make_cloud=served_cloud) -> AsyncIterator[ServedApi]:
     """Until the block ends."""
     async with AsyncExitStack() as stack:
         small = await stack.enter_async_context(small_cluster(3))
-        cloud = await stack.enter_async_context(served_cloud(folder, may)) if with_cloud else None
+        cloud = await stack.enter_async_context(make_cloud(folder, may)) if with_cloud else None
         sockets = open_listeners("127.0.0.1", 0)
         port = sockets[0].getsockname()[1]
         backend = Backend(

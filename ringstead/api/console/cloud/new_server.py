@@ -19,6 +19,7 @@ from scheduler.networks.ports import NewCard
 from scheduler.records.types import Firmware
 from scheduler.service.images import ListFlavors
 from scheduler.service.key_pairs import ListKeyPairs
+from scheduler.service.pools import ListPools
 from scheduler.service.previews import PreviewServer
 from scheduler.service.security_groups import ListSecurityGroups
 from scheduler.service.servers import CreateServer, ListGroups
@@ -65,7 +66,8 @@ async def _form(visit: Visit) -> Form:
     }
     volumes = await things.volume_choices(visit)
     templates = {one.name: one.name for one in await visit.ask(ListTemplates("" if visit.admin else visit.project))}
-    if visit.admin and not templates:  # no pool has answered yet, and the server would wait for one
+    if visit.admin and not templates and not any(pool.inventory for pool in await visit.ask(ListPools())):
+        # No pool has answered yet, and the server would wait for one.
         templates = {_BLANK: _BLANK}
     blank = _BLANK if _BLANK in templates and not images else ""
     fields = [

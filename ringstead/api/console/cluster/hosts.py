@@ -1,4 +1,4 @@
-"""Xen hosts and their pools."""
+"""Hosts and their pools."""
 
 from __future__ import annotations
 
@@ -64,6 +64,7 @@ async def hosts(visit: Visit) -> Page:
             "State": host_state,
             "Zone": lambda host: Link(host.zone, "/topology", {"zone": host.zone}),
             "Pool": lambda host: host.pool,
+            "Hypervisor": lambda host: host.hypervisor,
             "Servers": lambda host: host.servers,
             "Memory": host_memory,
             "vCPUs": host_vcpus,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from scheduler.drivers.hypervisor import Refused
-from scheduler.xen.verbs.images import disk_bytes
+from scheduler.images.head import disk_bytes
 
 
 def vhd_head(size_bytes: int) -> bytes:

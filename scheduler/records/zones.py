@@ -1,0 +1,27 @@
+"""The zones of hosts and SRs in pools whose hosts report their own. All others are in the zone of their pool's record."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from sqlalchemy import Column, String, Table, Text
+
+from scheduler.metadata import METADATA
+
+
+@dataclass(frozen=True, slots=True)
+class ReportedZonesRecord:
+    """`id` is a host's or an SR's. `zones` are names (`r1z2`) joined by commas; only a shared SR has several."""
+
+    id: str
+    pool_id: str
+    zones: str
+
+
+REPORTED_ZONES = Table(
+    "reported_zones",
+    METADATA,
+    Column("id", String(64), primary_key=True),
+    Column("pool_id", String(64), nullable=False),
+    Column("zones", Text, nullable=False),
+)

@@ -1,0 +1,105 @@
+"""Placement and the lifecycle follow what a pool reports of itself."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from dataclasses import replace
+
+import pytest
+import trio
+
+from scheduler.lifecycle.actions.level import plan_moves
+from scheduler.lifecycle.operations import BlockDevice
+from scheduler.lifecycle.requests import memory_claim_mib
+from scheduler.service import hosts, images, servers, volumes
+from scheduler.service.errors import ServiceError
+from tests.scheduler.lifecycle.world import GIB, MIB
+from tests.scheduler.spanning import QEMU, SpanningCloud, spanning_cloud, spanning_world
+
+
+@pytest.fixture
+async def cloud(autojump_clock: trio.abc.Clock) -> AsyncIterator[SpanningCloud]:
+    async with spanning_cloud() as made:
+        yield made
+
+
+def test_a_xen_host_in_a_mixed_pool_has_xens_devices() -> None:
+    """The pool's traits hold for its other hosts."""
+    found = [(each.kind, each.root_device, each.disk_bus) for each in (QEMU.on("kvm"), QEMU.on("xen"))]
+    assert found == [("QEMU", "/dev/vda", "virtio"), ("Xen", "/dev/xvda", "xen")]
+
+
+@pytest.mark.parametrize("looks", [False, True])
+async def test_overhead_takes_room_and_changes_no_claim(cloud: SpanningCloud, looks: bool) -> None:
+    """Four servers of 128 MiB fit into 1100 MiB, not seven, whether or not the pool is read in between."""
+    cloud.pool.hosts["h3"] = replace(cloud.pool.hosts["h3"], memory_total_bytes=1100 * MIB)
+    await cloud.look()
+    await cloud.ask(images.CreateFlavor("tiny", 128, 1, GIB))
+    for number in range(4):
+        await cloud.create(f"web{number}", flavor="tiny", zone="z3")
+        if looks:
+            await cloud.look()
+    with pytest.raises(ServiceError, match="memory 1"):
+        await cloud.create("fifth", flavor="tiny", zone="z3")
+    assert (await cloud.ask(hosts.ListHosts("z3")))[0].memory_mib == 4 * memory_claim_mib(128, 1)
+
+
+async def test_a_pool_limits_the_size_and_number_of_disks(cloud: SpanningCloud) -> None:
+    """For new servers and volumes, and for later growth and attachment."""
+    cloud.pool.traits = replace(QEMU, disks_max=2, disk_bytes_max=2 * GIB)
+    await cloud.look()
+    with pytest.raises(ServiceError, match="no SR can take"):
+        await cloud.ask(volumes.CreateVolume("large", "demo", 3 * GIB))
+    with pytest.raises(ServiceError, match="disk-count 1"):
+        await cloud.create("many", block_devices=[BlockDevice(size_bytes=GIB)] * 2)
+    await cloud.create("web", block_devices=[BlockDevice(size_bytes=GIB)])
+    await cloud.new_volume("data", zone="z1")
+    assert "at most 2 disks" in (await cloud.attempt(volumes.AttachVolume("data", "demo", "web"))).error
+    with pytest.raises(ServiceError, match="at most 2 GiB"):
+        await cloud.ask(volumes.ExtendVolume("data", "demo", 3 * GIB))
+
+
+async def test_a_pool_limits_storage_moves(cloud: SpanningCloud) -> None:
+    """A plan's waves hold no more moves with disks than the pool's trait allows."""
+    for name in ("h1", "h2"):
+        await cloud.ask(hosts.DisableHost(name))
+    for number in range(6):
+        await cloud.create(f"web{number}", zone="")
+    for name in ("h1", "h2"):
+        await cloud.ask(hosts.EnableHost(name))
+    widest = []
+    for most in (3, 1):
+        cloud.pool.traits = replace(QEMU, storage_moves_max=most)
+        await cloud.look()
+        widest.append(max(map(len, (await plan_moves(cloud.controller.tools, list(cloud.pool.hosts))).waves)))
+    assert widest == [2, 1]
+
+
+async def test_the_driver_says_what_is_thin(cloud: SpanningCloud) -> None:
+    """Its word counts before the SR's type."""
+    cloud.pool.srs["h1-local"] = replace(cloud.pool.srs["h1-local"], type="dir", thin=True)
+    cloud.pool.srs["shared"] = replace(cloud.pool.srs["shared"], thin=False)
+    await cloud.look()
+    assert [sr.sr_id for sr in cloud.controller.chooser.srs() if not sr.thin] == ["shared"]
+
+
+async def test_a_template_is_looked_for_where_there_are_templates(autojump_clock: trio.abc.Clock) -> None:
+    """By name and by uuid, in a cloud with both kinds of pool."""
+    async with spanning_cloud(spanning_world(zones=1)) as cloud:
+        for template in ("Other install media", "0a1b2c3d-0000-0000-0000-000000000000"):
+            assert cloud.controller.tools.pools.hosts_offering(template, "") == {"p1h1", "p1h2"}
+
+
+async def test_an_attached_volume_grows_only_where_the_pool_can(cloud: SpanningCloud) -> None:
+    """The server's record follows its boot volume, and a migration that begins meanwhile claims the new size."""
+    await cloud.new_volume("system", image="debian", zone="z1")
+    await cloud.create("web", image="", boot_volume="system", zone="")
+    await cloud.ask(volumes.ExtendVolume("system", "demo", 2 * GIB))
+    await cloud.do(servers.MigrateServer("web", "demo", zone="z3"))
+    volume, server = (await cloud.volume("system")).record, (await cloud.server("web")).record
+    assert volume.size_bytes == server.disk_bytes == cloud.pool.disk_of(volume.id).size_bytes == 2 * GIB
+    assert await cloud.differences() == []
+    cloud.pool.traits = replace(QEMU, grows_attached_disks=False)
+    await cloud.look()
+    with pytest.raises(ServiceError, match="cannot grow attached volumes; detach it first"):
+        await cloud.ask(volumes.ExtendVolume("system", "demo", 3 * GIB))
