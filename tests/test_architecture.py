@@ -175,7 +175,9 @@ def test_what_drivers_share_knows_no_driver(package: str) -> None:
 
 def test_what_projects_own_is_looked_up_in_one_module() -> None:
     """Only `scheduler.references` finds such a record by a name."""
-    ownerless = re.compile(r"(Aggregate|Flavor|Host|Pool|Rule|Sr|VolumeType)Record")  # a rule's group is checked
+    ownerless = re.compile(
+        r"(Aggregate|Flavor|Host|Pool|QosSpec|Rule|Sr|VolumeType)Record"
+    )  # a rule's group is checked
     wrong = [
         f"{path.relative_to(ROOT)}: {kind}"
         for path in (*python_files("scheduler"), *python_files("ringstead"))
@@ -352,6 +354,7 @@ def test_nothing_sleeps_in_threads() -> None:
 XEN_WORDS = re.compile(r"(?i)\bxen(?:server|api|store)?\b|xcp-ng|\bxapi|xvd|\bdom0\b")
 NAMES_XEN = (
     *("scheduler/xen", "scheduler/libvirt/", "scheduler/xapi_records.py", "scheduler/images/xva.py"),
+    "scheduler/images/demo/",
     *("scheduler/drivers/table.py", "scheduler/drivers/traits.py", "scheduler/drivers/access.py"),
     *(
         "ringstead/commands/xensim.py",
@@ -363,8 +366,8 @@ NAMES_XEN = (
     *("scheduler/networks/", "scheduler/lifecycle/networking/", "ringstead/api/network/"),
     *("ringstead/commands/cloud/routers.py", "ringstead/commands/cloud/security_groups.py"),
 )
-"""By line: drivers and Xen's own formats; the table and the defaults; adding and simulating pools; project networks, which
-only XCP-ng has."""
+"""Drivers, Xen's own formats and guest modules, the table and the defaults, adding and simulating pools, and project
+networks, which only XCP-ng has."""
 
 
 def test_the_xenapi_driver_is_reached_through_the_table() -> None:

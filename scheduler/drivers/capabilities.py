@@ -13,6 +13,7 @@ from typing import Any, Final, Protocol, TypeAlias, cast
 import trio
 
 from scheduler.drivers.hypervisor import Hypervisor, Refused
+from scheduler.drivers.traits import DiskLimits
 
 BACKUP_DISK: Final = "backup-"
 """How the id of a snapshot begins that a backup reads."""
@@ -106,6 +107,20 @@ class MarkVerbs(Protocol):
     async def write(self, mark: str, replaced: Sequence[str]) -> None:
         """Add a new mark, and then remove the `replaced` ones. `read` has been called before."""
         ...
+
+
+class LimitVerbs(Protocol):
+    """Limits on a disk's IOPS and bandwidth."""
+
+    async def set(self, disk_id: str, limits: DiskLimits) -> None:
+        """They hold at once if a server runs with the disk, and stay with the disk wherever it is attached or migrated.
+        The inventory reports them as `DiskFacts.limits`. Raises Gone."""
+        ...
+
+
+def limit_verbs(hypervisor: Hypervisor) -> LimitVerbs | None:
+    """None for a driver without them."""
+    return cast("LimitVerbs | None", getattr(hypervisor, "limits", None))
 
 
 def mark_verbs(hypervisor: Hypervisor) -> MarkVerbs | None:

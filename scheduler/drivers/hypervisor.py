@@ -34,7 +34,7 @@ from typing import Literal, Protocol, TypeAlias
 
 import trio
 
-from scheduler.drivers.traits import Traits
+from scheduler.drivers.traits import NO_LIMITS, DiskLimits, Traits
 from scheduler.records.types import Firmware
 
 ImageFormat: TypeAlias = Literal["raw", "vhd"]
@@ -197,6 +197,8 @@ class DiskFacts:
     """The pool's own: what snapshots and clones have in common with their disk (`managed` is false). Tools don't show it."""
     has_data: bool = True
     """False for a snapshot of which only the change log is left."""
+    limits: DiskLimits = NO_LIMITS
+    """As last set through `scheduler.drivers.capabilities.LimitVerbs`."""
 
 
 @dataclass(frozen=True, slots=True)

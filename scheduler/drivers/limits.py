@@ -8,6 +8,18 @@ from scheduler.errors import RequestError
 
 DISK_BYTES_MAX: Final = 2040 << 30
 """What a VHD can hold. Backups and volume moves send every pool's disks in that format, so no disk may be larger."""
+RATE_MAX: Final = 10**12
+"""Of IOPS and of bytes a second: beyond any storage."""
+BYTES_PER_S_MIN: Final = 1024
+"""Less is a number whose unit was forgotten, and would stall the guest."""
+
+
+def check_disk_limits(iops: int, bytes_per_s: int) -> None:
+    """0 is no limit. RequestError."""
+    if not 0 <= iops <= RATE_MAX:
+        raise RequestError(f"a limit of {iops:,} IOPS is outside 1..{RATE_MAX:,}; 0 is no limit")
+    if bytes_per_s and not BYTES_PER_S_MIN <= bytes_per_s <= RATE_MAX:
+        raise RequestError(f"a limit of {bytes_per_s:,} bytes a second is outside 1 KiB/s..1 TB/s; 0 is no limit")
 
 
 def check_disk_bytes(size_bytes: int) -> int:

@@ -57,3 +57,6 @@ class DiskLimits:
 
     iops: int = 0
     bytes_per_s: int = 0
+
+
+NO_LIMITS: Final = DiskLimits()

@@ -44,6 +44,7 @@ from scheduler.lifecycle.pools import PoolLink
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.summaries import Summaries
 from scheduler.lifecycle.tools import Tools
+from scheduler.lifecycle.volume_limits import keep_limits
 from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO
 from scheduler.records import store
 from scheduler.records.secrets import PoolSecrets, login_stamp
@@ -131,6 +132,7 @@ class Controller:
             nursery.start_soon(self._keep_looking)
             nursery.start_soon(self._keep_house)
             nursery.start_soon(keep_sweeping, self.tools)
+            nursery.start_soon(keep_limits, self.tools, self._settings.look_s)
             if self.fencer is not None:
                 nursery.start_soon(self.fencer.run)
             if self.tools.backups is not None:

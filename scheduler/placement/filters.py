@@ -173,6 +173,8 @@ def _disk_sentence(inventory: Inventory, request: ServerRequest, index: int) -> 
             return reasons.DISK_REACH, f"does not reach SR {disk.sr_id}, where disk {disk.disk_id} is"
         largest = largest_in_reach(inventory, index, disk)
         if largest == NOTHING:
+            if any(disk.volume_type in inventory.srs[sr].unenforced_types for sr in inventory.in_reach(index)):
+                return reasons.NO_LIMITS, f"its pool cannot enforce the limits of volume type {disk.volume_type}"
             offers = f" offers volume type {disk.volume_type} and" if disk.volume_type is not None else ""
             return reasons.SR_TYPE, f"no SR in reach{offers} takes disk {disk.disk_id}"
         if largest < disk.size_bytes:

@@ -104,6 +104,8 @@ def place_volume(
             kind = reasons.EXCLUDED
         elif not inventory.sr_is_open(index):
             kind = reasons.CLOSED
+        elif disk.volume_type in sr.unenforced_types:
+            kind = reasons.NO_LIMITS
         elif not suits(sr, disk) or (disk.volume_type is not None and disk.volume_type not in sr.volume_types):
             kind = reasons.SR_TYPE
         elif largest[index] < disk.size_bytes:

@@ -140,6 +140,7 @@ class Sr:
     disk_bytes_max      the largest disk it can hold, None for any
     enabled             False: an operator keeps new disks away
     other_zones         zones beside its device's in which hosts reach it
+    unenforced_types    types that it would offer, if its pool could enforce their limits on IOPS and bandwidth
     """
 
     sr_id: str
@@ -159,6 +160,7 @@ class Sr:
     disk_bytes_max: int | None = None
     enabled: bool = True
     other_zones: tuple[Zone, ...] = ()
+    unenforced_types: frozenset[str] = frozenset()
 
     def __post_init__(self) -> None:
         _check_id("SR", self.sr_id)

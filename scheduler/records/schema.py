@@ -22,6 +22,7 @@ from scheduler.postgresql import allow_long_work
 from scheduler.records.bmcs import HOST_BMCS
 from scheduler.records.pool_notes import POOL_NOTES
 from scheduler.records.pool_templates import POOL_TEMPLATES
+from scheduler.records.volume_limits import QOS_SPECS, TYPE_LIMITS
 from scheduler.records.zones import REPORTED_ZONES
 
 _MIGRATIONS = str(Path(__file__).resolve().parent.parent / "migrations")
@@ -95,6 +96,8 @@ def migrate(connection: Connection) -> None:
     config.attributes["connection"] = connection
     command.upgrade(config, "head")
     HOST_BMCS.create(connection, checkfirst=True)
+    TYPE_LIMITS.create(connection, checkfirst=True)
+    QOS_SPECS.create(connection, checkfirst=True)
     POOL_TEMPLATES.create(connection, checkfirst=True)
     POOL_NOTES.create(connection, checkfirst=True)
     REPORTED_ZONES.create(connection, checkfirst=True)

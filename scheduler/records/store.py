@@ -54,6 +54,7 @@ from scheduler.records.types import (
     TaskRecord,
     VolumeRecord,
 )
+from scheduler.records.volume_limits import QOS_SPECS, TYPE_LIMITS, QosSpecRecord, TypeLimitsRecord
 from scheduler.records.volume_types import VOLUME_TYPES, VolumeTypeRecord
 from scheduler.records.zones import REPORTED_ZONES, ReportedZonesRecord
 
@@ -76,6 +77,8 @@ TABLES: Final[Mapping[type[Any], Table]] = {
     TaskRecord: tables.TASKS,
     VolumeRecord: tables.VOLUMES,
     VolumeTypeRecord: VOLUME_TYPES,
+    TypeLimitsRecord: TYPE_LIMITS,
+    QosSpecRecord: QOS_SPECS,
     BackupRecord: BACKUPS,
     ScheduleRecord: SCHEDULES,
     ConsoleTokenRecord: CONSOLE_TOKENS,
@@ -99,6 +102,8 @@ NOUNS: Final[Mapping[type[Any], str]] = {
     TaskRecord: "task",
     VolumeRecord: "volume",
     VolumeTypeRecord: "volume type",
+    TypeLimitsRecord: "limit",
+    QosSpecRecord: "QoS spec",
     BackupRecord: "backup",
     ScheduleRecord: "backup schedule",
     ConsoleTokenRecord: "console token",

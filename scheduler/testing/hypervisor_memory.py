@@ -49,6 +49,7 @@ from scheduler.drivers.hypervisor import (
     VmFacts,
     WrongState,
 )
+from scheduler.drivers.traits import DiskLimits
 from scheduler.testing.pool_memory import MemoryPool, check_arrival, move_vm
 
 T = TypeVar("T")
@@ -142,6 +143,24 @@ class MemoryMarks:
         self._pool.task_marks.difference_update(replaced)
 
 
+class MemoryLimits:
+    """The `LimitVerbs` of a MemoryPool."""
+
+    def __init__(self, pool: MemoryPool, begin: Callable[[str, str], Awaitable[None]], step: Step) -> None:
+        self._pool = pool
+        self._begin = begin
+        self._step = step
+
+    async def set(self, disk_id: str, limits: DiskLimits) -> None:
+        """See `LimitVerbs.set`."""
+        await self._begin("set_limits", disk_id)
+        disk = self._pool.disk_of(disk_id)
+        if disk is None:
+            raise Gone(f"there is no disk {disk_id}")
+        self._pool.disks[disk.uuid] = replace(disk, limits=limits)
+        await self._step("set_limits", "answer", disk_id)
+
+
 class MemoryHypervisor:
     """One controller's connection to a MemoryPool. `peers`: pools by uuid that servers can be sent to."""
 
@@ -150,6 +169,7 @@ class MemoryHypervisor:
         self._step = step
         self._peers = peers if peers is not None else {pool.uuid: pool}
         self.task_marks = MemoryMarks(pool, self._begin, step)
+        self.limits = MemoryLimits(pool, self._begin, step) if pool.enforces_limits else None
 
     @property
     def name(self) -> str:

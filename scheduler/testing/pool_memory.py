@@ -44,6 +44,7 @@ class MemoryPool:
     """Of disks whose content matters to a test, by uuid."""
     templates: tuple[str, ...] = ("Other install media",)
     reachable: bool = True
+    enforces_limits: bool = False
     traits: Traits = field(default_factory=Traits)
     overruns: int = 0
     migrating: int = 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
@@ -24,7 +25,8 @@ QEMU = Traits(kind="QEMU", disk_prefix="vd", overhead_mib=128, grows_attached_di
 def spanning_world(**more: Any) -> World:
     """The pool `hosts`: h1, h2 and h3 in z1, z2 and z3, each with a local SR; h1 and h2 also reach the SR `shared`."""
     world = World(**{"zones": 0, **more})
-    pool = world.pools["hosts"] = MemoryPool("hosts", templates=(), traits=QEMU)
+    world.new_id = lambda: str(uuid.uuid5(uuid.NAMESPACE_OID, str(next(world.numbers))))  # the APIs want UUIDs
+    pool = world.pools["hosts"] = MemoryPool("hosts", templates=(), traits=QEMU, enforces_limits=True)
     for zone in (1, 2, 3):
         name = f"h{zone}"
         pool.add_host(name, 4 * GIB, 4)

@@ -1,4 +1,7 @@
-"""The routes of Block Storage, put together. Only microversion 3.0 is offered.
+"""The routes of Block Storage, put together.
+
+Microversions go up to 3.42, because clients extend an attached volume only from there on. What the versions between added
+for features that Ringstead lacks, such as groups and the attachments API, is absent.
 
 Clients put the project's ID before each path, or don't. So every route exists twice, and the ID must be the token's.
 """
@@ -13,9 +16,10 @@ from starlette.responses import Response
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError, fault_body
 from ringstead.api.core.routes import Api, Route, Routes, Rule, dotted
-from ringstead.api.volume import quotas, snapshots, storage, volumes
+from ringstead.api.volume import qos, quotas, snapshots, storage, volumes
 
 VERSION: Final = (3, 0)
+HIGHEST: Final = (3, 42)
 
 routes = Routes()
 
@@ -25,7 +29,7 @@ routes = Routes()
 @routes.get("/v3/", Rule.PUBLIC)
 async def _list_versions(call: Call) -> Json:
     links = [{"rel": "self", "href": f"{call.url}/volume/v3/"}]
-    offered = {"version": dotted(VERSION), "min_version": dotted(VERSION)}
+    offered = {"version": dotted(HIGHEST), "min_version": dotted(VERSION)}
     return {"versions": [{"id": "v3.0", "status": "CURRENT", "links": links, **offered}]}
 
 
@@ -38,7 +42,7 @@ def _with_project(route: Route) -> Route:
     return replace(route, path="/v3/{scope}" + route.path, handler=handle)
 
 
-for _route in (*quotas.routes.all, *snapshots.routes.all, *storage.routes.all, *volumes.routes.all):
+for _route in (*qos.routes.all, *quotas.routes.all, *snapshots.routes.all, *storage.routes.all, *volumes.routes.all):
     routes.all += [replace(_route, path=f"/v3{_route.path}"), _with_project(_route)]
 
-API: Final = Api("volume", [routes], fault_body, (VERSION, VERSION), quota_status=413)
+API: Final = Api("volume", [routes], fault_body, (VERSION, HIGHEST), quota_status=413)

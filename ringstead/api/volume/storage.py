@@ -28,9 +28,14 @@ def stored_type(name: str) -> str:
 
 
 async def _types(call: Call) -> list[Json]:
-    names = {DEFAULT_TYPE: DEFAULT_TYPE} | {each.id: each.name for each in await call.ask(ListVolumeTypes())}
+    types = await call.ask(ListVolumeTypes())
+    names = {DEFAULT_TYPE: DEFAULT_TYPE} | {each.id: each.name for each in types}
+    specs = {each.id: each.qos_spec_id or None for each in types}
     same: Json = {"description": None, "is_public": True, "os-volume-type-access:is_public": True, "extra_specs": {}}
-    return [{"id": key, "name": name} | same for key, name in names.items()]
+    return [
+        {"id": key, "name": name} | same | ({"qos_specs_id": specs.get(key)} if call.admin else {})
+        for key, name in names.items()
+    ]
 
 
 async def find_type(call: Call, wanted: str) -> Json:
@@ -55,14 +60,9 @@ async def _show_type(call: Call) -> Json:
 
 @routes.get("/types/{volume_type}/encryption", Rule.ADMIN)
 async def _show_encryption(call: Call) -> Json:
-    """No type has encryption or QoS. Horizon lists types only if it can ask."""
+    """No type has encryption. Horizon lists types only if it can ask."""
     await _show_type(call)
     return {}
-
-
-@routes.get("/qos-specs", Rule.ADMIN)
-async def _list_qos(call: Call) -> Json:
-    return {"qos_specs": []}
 
 
 @routes.get("/os-availability-zone", Rule.READER)
@@ -92,6 +92,24 @@ async def _list_services(call: Call) -> Json:
 async def _list_transfers(call: Call) -> Json:
     """None can be created. Horizon lists no volumes without this list."""
     return {"transfers": []}
+
+
+@routes.get("/messages", Rule.READER)
+async def _list_messages(call: Call) -> Json:
+    """There are none. Horizon asks for these and for groups wherever the microversion has them."""
+    return {"messages": []}
+
+
+@routes.get("/groups", Rule.READER)
+@routes.get("/groups/detail", Rule.READER)
+async def _list_groups(call: Call) -> Json:
+    return {"groups": []}
+
+
+@routes.get("/group_snapshots", Rule.READER)
+@routes.get("/group_snapshots/detail", Rule.READER)
+async def _list_group_snapshots(call: Call) -> Json:
+    return {"group_snapshots": []}
 
 
 @routes.get("/extensions", Rule.READER)

@@ -93,6 +93,7 @@ def _view(call: Call, volume: VolumeDetails) -> Json:
         "replication_status": None,
         "links": [{"rel": "self", "href": f"{call.url}/volume/v3/volumes/{record.id}"}],
         **({"volume_image_metadata": {"image_id": record.image_id}} if record.image_id else {}),
+        **({"group_id": None} if call.version >= (3, 13) else {}),
         **({"os-vol-host-attr:host": volume.pool or None} if call.admin else {}),
     }
 
@@ -168,6 +169,8 @@ async def _act(call: Call) -> Response | None:
     volume, body = (await _find(call)).record, await call.body()
     match list(body.values):
         case ["os-extend" as name]:
+            if volume.server_id and call.version < (3, 42):
+                raise ApiError(400, "the volume is in-use; extending it needs microversion 3.42 or later")
             work = await call.ask(ExtendVolume(volume.id, volume.project, body.part(name).integer("new_size") * GIB))
             await finish(call, work.task_id, volume.project)
         case ["os-retype" as name]:

@@ -18,7 +18,8 @@ from ringstead.commands.cloud.client import (
     show_list,
     wait_option,
 )
-from ringstead.settings.sizes import short_size_text
+from ringstead.commands.figures import parse_rate
+from ringstead.settings.sizes import short_size_text, size_text
 
 
 @click.command()
@@ -72,18 +73,28 @@ def _defining_command(verb: str, help_text: str) -> None:
     @click.argument("name")
     @click.option("--sr", "srs", multiple=True, metavar="SR", help="This storage repository; may be repeated.")
     @click.option("--tag", "tags", multiple=True, metavar="TAG", help="Every SR with this tag; may be repeated.")
+    @click.option("--iops", type=int, metavar="N", help="Reads and writes a second for each volume; 0: no limit.")
+    @click.option("--bandwidth", metavar="RATE", help="Bytes a second for each volume, such as 100MiB; 0: no limit.")
     @cloud_command
-    def run(data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+    def run(data: Path, config: Path | None, as_json: bool, bandwidth: str | None, **wanted: Any) -> None:
         from scheduler.service.volume_types import ListStorage, SetVolumeType
 
+        rate = None if bandwidth is None else 0 if bandwidth == "0" else max(1, round(parse_rate(bandwidth)))
         controller = Controller(data, config)
-        answer = controller.send(SetVolumeType(existing=verb == "set", **wanted))
+        answer = controller.send(SetVolumeType(existing=verb == "set", bytes_per_s=rate, **wanted))
         where = _where(answer["type"], controller.send(ListStorage())["srs"])
-        say(answer, f"volume type {wanted['name']}: {where}", as_json=as_json)
+        limits = f"; at most {text}" if (text := _limits(answer["type"])) else ""
+        say(answer, f"volume type {wanted['name']}: {where}{limits}", as_json=as_json)
 
 
 _defining_command("create", "Create a volume type.")
-_defining_command("set", "Replace the SRs and tags of a volume type. Its volumes stay where they are.")
+_defining_command("set", "Replace a volume type's SRs and tags, or change its limits. Its volumes stay where they are.")
+
+
+def _limits(volume_type: dict[str, Any]) -> str:
+    """Empty without limits. A 0.2 controller sends none."""
+    iops, bytes_per_s = volume_type.get("iops"), volume_type.get("bytes_per_s")
+    return ", ".join(filter(None, (iops and f"{iops} IOPS", bytes_per_s and f"{size_text(bytes_per_s)}/s")))
 
 
 def _where(volume_type: dict[str, Any], srs: list[dict[str, Any]]) -> str:
@@ -103,7 +114,12 @@ def type_list(data: Path, config: Path | None, as_json: bool) -> None:
     srs = controller.send(ListStorage())["srs"]
     show_list(
         controller.send(ListVolumeTypes())["types"],
-        {"NAME": "name", "TAGS": lambda each: ", ".join(each["tags"]), "STORAGE": lambda each: _where(each, srs)},
+        {
+            "NAME": "name",
+            "TAGS": lambda each: ", ".join(each["tags"]),
+            "LIMITS": _limits,
+            "STORAGE": lambda each: _where(each, srs),
+        },
         as_json=as_json,
     )
 

@@ -29,6 +29,7 @@ from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.task_data import DeleteData, RestoreData, RestoreNewData, RestoreProgress, StartData
 from scheduler.lifecycle.tasks import open_task
 from scheduler.lifecycle.tools import Job, Outcome
+from scheduler.lifecycle.volume_limits import apply_limits
 from scheduler.lifecycle.volume_operations import delete_volume
 from scheduler.records import store
 from scheduler.records.backups import SourceKind
@@ -70,6 +71,7 @@ async def exchange_disks(job: Job) -> Outcome:
     verbs = backup_verbs(job.tools.pools.hypervisor(job.task.data.pool))
     for disk_id, index in job.data(RestoreData).targets.items():
         await verbs.replace_disk(disk_id, scratch_id(job.task, index))
+    await apply_limits(job.tools, job.task.data.pool, job.data(RestoreData).targets)
     return Outcome(data=RestoreProgress(boot={}))
 
 
@@ -138,6 +140,7 @@ async def assemble_server(job: Job) -> Outcome:
     if place and any(disk.disk_id == drive for disk in (await job.tools.pools.look(server.pool_id, fresh=True)).disks):
         await hypervisor.detach_disk(server.id, drive)  # the build has given it a volume's device name
         order.insert(place, drive)
+    await apply_limits(job.tools, server.pool_id, order)
     attached = {key: await hypervisor.attach_disk(server.id, key) for key in order}
     attached.pop(drive, None)
 

@@ -53,6 +53,7 @@ from scheduler.lifecycle.task_data import (
     StopData,
 )
 from scheduler.lifecycle.tools import Job, Outcome, mac_of
+from scheduler.lifecycle.volume_limits import apply_limits
 from scheduler.networks import ports
 from scheduler.networks.layout import read_ports
 from scheduler.records import store
@@ -203,6 +204,7 @@ async def attach_volumes(job: Job) -> Outcome:
     hypervisor = job.tools.pools.hypervisor(job.task.data.pool)
     order = {volume_id: index for index, volume_id in enumerate(job.data(BuildData).volume_order)}
     volumes.sort(key=lambda volume: order.get(volume.id, 0))
+    await apply_limits(job.tools, job.task.data.pool, [volume.id for volume in volumes])
     attached = {volume.id: await hypervisor.attach_disk(server.id, volume.id) for volume in volumes}
 
     def note(connection: Connection) -> None:

@@ -72,6 +72,9 @@ async def claim_volume_target(job: Job) -> Outcome:
         fitting = [sr for sr in suitable if room.get(sr.sr_id, 0) >= share.size_bytes]
         if not fitting:
             kind = f" of type {data.volume_type}" if data.volume_type else ""
+            unable = [sr for sr in job.tools.chooser.srs() if data.volume_type in sr.unenforced_types]
+            if not suitable and any(_suits(job, replace(sr, volume_types=sr.unenforced_types)) for sr in unable):
+                raise NoValidSr(f"the pool there cannot enforce the limits of type {data.volume_type}", {})
             raise NoValidSr(f"no SR{kind} there has room for it; see `ringstead volume storage`", {})
         best = max(fitting, key=lambda sr: (sr.pool_id == volume.pool_id, sr.shared, room[sr.sr_id]))
         target = Claim(

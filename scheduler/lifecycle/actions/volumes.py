@@ -14,6 +14,7 @@ from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.requests import volume_request_of
 from scheduler.lifecycle.task_data import AttachData, ExtendData, NewSnapshotData, VolumeCreateData, VolumeDeleteData
 from scheduler.lifecycle.tools import CAPACITY, Job, Outcome
+from scheduler.lifecycle.volume_limits import apply_limits
 from scheduler.placement import reasons
 from scheduler.records import store
 from scheduler.records.types import (
@@ -79,6 +80,7 @@ async def create_volume(job: Job) -> Outcome:
         image_id=volume.image_id,
     )
     disk = await job.tools.pools.hypervisor(job.task.data.pool).create_disk(spec, job.progress)
+    await apply_limits(job.tools, job.task.data.pool, [volume.id])
 
     def note(connection: Connection) -> None:
         store.change(connection, VolumeRecord, volume.id, state=VolumeState.AVAILABLE, fault="", disk_uuid=disk.uuid)
@@ -149,6 +151,7 @@ async def attach_volume(job: Job) -> Outcome:
     own = 0 if server.boots_from_volume else 1 + len(server.options.data_disk_bytes)
     if own + others >= (most := job.tools.pools.links[volume.pool_id].traits.disks_max):
         raise RequestError(f"a server in this pool has at most {most} disks; detach a volume from {server.name} first")
+    await apply_limits(job.tools, volume.pool_id, [volume.id])
     attached = await hypervisor.attach_disk(server.id, volume.id, read_only=job.data(AttachData).read_only)
 
     def note(connection: Connection) -> None:

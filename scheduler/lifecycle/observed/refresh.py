@@ -23,6 +23,7 @@ from sqlalchemy import Connection, func, select
 from ring.topology import Device
 from scheduler.claims.claim import Claims
 from scheduler.database import Database
+from scheduler.drivers.capabilities import limit_verbs
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.errors import InventoryError, SchedulerError
 from scheduler.lifecycle.pools import (
@@ -41,6 +42,7 @@ from scheduler.records import store
 from scheduler.records.aggregates import AggregateRecord, aggregate_tags
 from scheduler.records.tables import POOLS, SERVERS
 from scheduler.records.types import HostRecord, PoolRecord, SrRecord
+from scheduler.records.volume_limits import TypeLimitsRecord
 from scheduler.records.volume_types import VolumeTypeRecord, offered_types
 
 log = structlog.get_logger("scheduler.refresh")
@@ -95,10 +97,10 @@ class Refresher:
                 _follow_nodes(connection, link, hosts, srs)
             return hosts, srs
 
-        host_records, sr_records, types, aggregates, counts = await self.database.transact(
+        host_records, sr_records, types, limited, aggregates, counts = await self.database.transact(
             lambda c: (
                 *record(c),
-                store.all_of(c, VolumeTypeRecord),
+                *_volume_types(c),
                 store.all_of(c, AggregateRecord),
                 _server_counts(c),
             )
@@ -120,7 +122,10 @@ class Refresher:
                 log.warning("a pool makes no sense", pool=link.record.name, reason=str(error))
                 continue
             hosts += [replace(host, tags=host.tags | aggregate_tags(host.host_id, aggregates)) for host in its_hosts]
-            srs += [replace(sr, volume_types=offered_types(sr.sr_id, sr.volume_types, types)) for sr in its_srs]
+            for sr in its_srs:
+                offered = offered_types(sr.sr_id, sr.volume_types, types)
+                unenforced = offered & limited if limit_verbs(link.hypervisor) is None else frozenset()
+                srs.append(replace(sr, volume_types=offered - unenforced, unenforced_types=unenforced))
         await self.database.block(lambda: self._set_limits(hosts, srs, *usage))
         self.follower.follow(hosts, srs)
         await self._enter_topology(host_records, sr_records)
@@ -176,6 +181,13 @@ class Refresher:
         changed_srs = [limit for limit in sr_limits.values() if known_srs.get(limit.sr_id) != limit]
         if changed_hosts or changed_srs:
             self.claims.set_limits(changed_hosts, changed_srs)
+
+
+def _volume_types(connection: Connection) -> tuple[list[VolumeTypeRecord], frozenset[str]]:
+    """All, and the names of those with limits."""
+    types = store.all_of(connection, VolumeTypeRecord)
+    limited = {row.id for row in store.all_of(connection, TypeLimitsRecord) if row.iops or row.bytes_per_s}
+    return types, frozenset(each.name for each in types if each.id in limited)
 
 
 def _server_counts(connection: Connection) -> dict[str, int]:

@@ -18,7 +18,7 @@ from tests.scheduler.spanning import QEMU, SpanningCloud, spanning_cloud, spanni
 
 
 @pytest.fixture
-async def cloud(autojump_clock: trio.abc.Clock) -> AsyncIterator[SpanningCloud]:
+async def cloud() -> AsyncIterator[SpanningCloud]:
     async with spanning_cloud() as made:
         yield made
 
@@ -30,7 +30,9 @@ def test_a_xen_host_in_a_mixed_pool_has_xens_devices() -> None:
 
 
 @pytest.mark.parametrize("looks", [False, True])
-async def test_overhead_takes_room_and_changes_no_claim(cloud: SpanningCloud, looks: bool) -> None:
+async def test_overhead_takes_room_and_changes_no_claim(
+    autojump_clock: trio.abc.Clock, cloud: SpanningCloud, looks: bool
+) -> None:
     """Four servers of 128 MiB fit into 1100 MiB, not seven, whether or not the pool is read in between."""
     cloud.pool.hosts["h3"] = replace(cloud.pool.hosts["h3"], memory_total_bytes=1100 * MIB)
     await cloud.look()
@@ -44,7 +46,7 @@ async def test_overhead_takes_room_and_changes_no_claim(cloud: SpanningCloud, lo
     assert (await cloud.ask(hosts.ListHosts("z3")))[0].memory_mib == 4 * memory_claim_mib(128, 1)
 
 
-async def test_a_pool_limits_the_size_and_number_of_disks(cloud: SpanningCloud) -> None:
+async def test_a_pool_limits_the_size_and_number_of_disks(autojump_clock: trio.abc.Clock, cloud: SpanningCloud) -> None:
     """For new servers and volumes, and for later growth and attachment."""
     cloud.pool.traits = replace(QEMU, disks_max=2, disk_bytes_max=2 * GIB)
     await cloud.look()
@@ -59,7 +61,7 @@ async def test_a_pool_limits_the_size_and_number_of_disks(cloud: SpanningCloud) 
         await cloud.ask(volumes.ExtendVolume("data", "demo", 3 * GIB))
 
 
-async def test_a_pool_limits_storage_moves(cloud: SpanningCloud) -> None:
+async def test_a_pool_limits_storage_moves(autojump_clock: trio.abc.Clock, cloud: SpanningCloud) -> None:
     """A plan's waves hold no more moves with disks than the pool's trait allows."""
     for name in ("h1", "h2"):
         await cloud.ask(hosts.DisableHost(name))
@@ -75,7 +77,7 @@ async def test_a_pool_limits_storage_moves(cloud: SpanningCloud) -> None:
     assert widest == [2, 1]
 
 
-async def test_the_driver_says_what_is_thin(cloud: SpanningCloud) -> None:
+async def test_the_driver_says_what_is_thin(autojump_clock: trio.abc.Clock, cloud: SpanningCloud) -> None:
     """Its word counts before the SR's type."""
     cloud.pool.srs["h1-local"] = replace(cloud.pool.srs["h1-local"], type="dir", thin=True)
     cloud.pool.srs["shared"] = replace(cloud.pool.srs["shared"], thin=False)
@@ -90,7 +92,9 @@ async def test_a_template_is_looked_for_where_there_are_templates(autojump_clock
             assert cloud.controller.tools.pools.hosts_offering(template, "") == {"p1h1", "p1h2"}
 
 
-async def test_an_attached_volume_grows_only_where_the_pool_can(cloud: SpanningCloud) -> None:
+async def test_an_attached_volume_grows_only_where_the_pool_can(
+    autojump_clock: trio.abc.Clock, cloud: SpanningCloud
+) -> None:
     """The server's record follows its boot volume, and a migration that begins meanwhile claims the new size."""
     await cloud.new_volume("system", image="debian", zone="z1")
     await cloud.create("web", image="", boot_volume="system", zone="")

@@ -21,12 +21,12 @@ from tests.scheduler.spanning import SpanningCloud, spanning_cloud
 
 
 @pytest.fixture
-async def cloud(autojump_clock: trio.abc.Clock) -> AsyncIterator[SpanningCloud]:
+async def cloud() -> AsyncIterator[SpanningCloud]:
     async with spanning_cloud() as made:
         yield made
 
 
-async def test_everything_is_listed_in_its_own_zone(cloud: SpanningCloud) -> None:
+async def test_everything_is_listed_in_its_own_zone(autojump_clock: trio.abc.Clock, cloud: SpanningCloud) -> None:
     """Zones, pools, hosts, storage and servers show the hosts' zones, never that of the pool's record."""
     await cloud.create("web", zone="z3")
     zones = await cloud.ask(hosts.ListZones())
@@ -43,7 +43,9 @@ async def test_everything_is_listed_in_its_own_zone(cloud: SpanningCloud) -> Non
         await cloud.create("lost", zone="r0z0")
 
 
-async def test_shared_storage_serves_each_zone_that_reaches_it(cloud: SpanningCloud) -> None:
+async def test_shared_storage_serves_each_zone_that_reaches_it(
+    autojump_clock: trio.abc.Clock, cloud: SpanningCloud
+) -> None:
     """A volume is in the zone that it asked for, and a server of another zone on that storage attaches it."""
     made = [await cloud.new_volume(zone, zone=zone) for zone in ("z1", "z2", "z3")]
     assert [(each.zone, each.record.sr_id) for each in made] == [
@@ -60,7 +62,7 @@ async def test_shared_storage_serves_each_zone_that_reaches_it(cloud: SpanningCl
         await cloud.ask(volumes.AttachVolume("z3", "demo", "web", bring=True))
 
 
-async def test_a_volume_changes_zone_without_a_copy(cloud: SpanningCloud) -> None:
+async def test_a_volume_changes_zone_without_a_copy(autojump_clock: trio.abc.Clock, cloud: SpanningCloud) -> None:
     """If its storage serves the new zone too, only its record changes."""
     before = await cloud.new_volume("data")
     await cloud.do(volumes.MoveVolume("data", "demo", zone="z2"))
@@ -68,7 +70,7 @@ async def test_a_volume_changes_zone_without_a_copy(cloud: SpanningCloud) -> Non
     assert (before.zone, after.zone, after.record.disk_uuid) == ("r1z1", "r1z2", before.record.disk_uuid)
 
 
-async def test_servers_cross_zones_on_shared_storage(cloud: SpanningCloud) -> None:
+async def test_servers_cross_zones_on_shared_storage(autojump_clock: trio.abc.Clock, cloud: SpanningCloud) -> None:
     """A migration and a drain move a server between zones and leave its disk where it is."""
     await cloud.create("web", zone="z1")
     disks = dict(cloud.pool.disks)
@@ -80,7 +82,7 @@ async def test_servers_cross_zones_on_shared_storage(cloud: SpanningCloud) -> No
     assert await cloud.differences() == []
 
 
-async def test_a_dead_host_changes_no_volumes_zone(cloud: SpanningCloud) -> None:
+async def test_a_dead_host_changes_no_volumes_zone(autojump_clock: trio.abc.Clock, cloud: SpanningCloud) -> None:
     """Its server restarts in another zone, and volumes stay in the zone that they were in."""
     await cloud.create("web", zone="", storage="shared")
     dead = (await cloud.server("web")).host
@@ -93,7 +95,7 @@ async def test_a_dead_host_changes_no_volumes_zone(cloud: SpanningCloud) -> None
     assert {each.zone for each in await cloud.ask(volumes.ListVolumes())} == {zone}
 
 
-async def test_a_resize_finds_room_in_another_zone(cloud: SpanningCloud) -> None:
+async def test_a_resize_finds_room_in_another_zone(autojump_clock: trio.abc.Clock, cloud: SpanningCloud) -> None:
     """Only for a server that asked for no zone."""
 
     async def resize(server_id: str, memory_bytes: int, vcpu_count: int) -> None:
@@ -113,7 +115,7 @@ async def test_a_resize_finds_room_in_another_zone(cloud: SpanningCloud) -> None
     assert (await cloud.server("web")).host == other
 
 
-async def test_hosts_stand_beside_their_nodes_disks(cloud: SpanningCloud) -> None:
+async def test_hosts_stand_beside_their_nodes_disks(autojump_clock: trio.abc.Clock, cloud: SpanningCloud) -> None:
     """A host and its local SR share a node's place in the topology with its disks, also after a change of address."""
     cloud.pool.hosts["h2"] = replace(cloud.pool.hosts["h2"], address="10.9.0.2")
     await cloud.look()
@@ -128,7 +130,7 @@ async def test_hosts_stand_beside_their_nodes_disks(cloud: SpanningCloud) -> Non
     assert {each.region for each in topology} == {1}
 
 
-async def test_the_pool_commands_need_no_login(cloud: SpanningCloud) -> None:
+async def test_the_pool_commands_need_no_login(autojump_clock: trio.abc.Clock, cloud: SpanningCloud) -> None:
     """A pool of the cluster's own nodes is removed and added by its URL alone, and refuses a zone or a login."""
     url = "libvirt://cluster"
     for request, said in (

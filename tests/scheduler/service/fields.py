@@ -29,7 +29,7 @@ REFERENCES = {
 }
 """By kind: the names of the fields that refer to it. `Class.field` comes before a bare name."""
 PLAIN = """
-    add_tags address addresses checksum cidr description object_name
+    add_tags address addresses checksum cidr consumer description object_name
     device dns fixed_address forbidden_traits format gateway hostname new_name policy
     protocol public_key public_keys range_end range_start reason remote_cidr remove_keys remove_tags required_traits restart
     state storage tags upload_format

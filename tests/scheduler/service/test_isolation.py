@@ -71,7 +71,18 @@ pytestmark = pytest.mark.slow
 BOB = Caller("bob", "bob")
 ETH0 = "Pool-wide network associated with eth0"
 NOTHING = str(uuid.UUID(int=404))
-OPERATORS = ("aggregate", "cloud", "flavor", "host", "pool", "pool-network", "storage", "volume-type", "zone")
+OPERATORS = (
+    "aggregate",
+    "cloud",
+    "flavor",
+    "host",
+    "pool",
+    "pool-network",
+    "qos-spec",
+    "storage",
+    "volume-type",
+    "zone",
+)
 """Kinds that belong to no project."""
 KINDS = {
     "server": ServerRecord,

@@ -24,6 +24,7 @@ from ringstead.api.console.frame.view import (
     Link,
     Notice,
     Page,
+    Refused,
     Size,
     Table,
     Time,
@@ -31,7 +32,8 @@ from ringstead.api.console.frame.view import (
 )
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import pairs, pairs_field, words
-from ringstead.settings.sizes import exact_size
+from ringstead.settings.sizes import exact_size, size_text
+from scheduler.drivers.limits import RATE_MAX
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.volume_operations import Notes
@@ -285,6 +287,8 @@ async def types(visit: Visit) -> Page:
             "Name": lambda one: one.name,
             "Storage repositories": lambda one: ", ".join(sr.name for sr in srs if one.name in sr.types),
             "Free": lambda one: Size(sum(sr.free_bytes for sr in srs if one.name in sr.types)),
+            "IOPS": lambda one: one.iops or "No limit",
+            "Bandwidth": lambda one: f"{size_text(one.bytes_per_s)}/s" if one.bytes_per_s else "No limit",
         },
         empty="No types. A type, such as ssd, lets users choose among storage repositories.",
         key=lambda one: {"name": one.name},
@@ -304,6 +308,15 @@ async def _type_form(visit: Visit) -> Form:
             value=old.sr_ids if old else (),
         ),
         Field("tags", "And all with one of these tags", value=", ".join(old.tags) if old else ""),
+        Field(
+            "iops", "IOPS limit", value=str(old.iops or "") if old else "", help="For each volume. Empty means none."
+        ),
+        Field(
+            "bandwidth",
+            "Bandwidth limit",
+            value=exact_size(old.bytes_per_s or None) if old else "",
+            help="Per second and volume, such as 100 MiB. Empty means none.",
+        ),
     ]
     return Form(fields if old else [things.name_field(), *fields], submit="Save")
 
@@ -313,7 +326,11 @@ async def _type_form(visit: Visit) -> Form:
 async def set_type(visit: Visit) -> Done:
     existing = visit.path.endswith("/edit")
     name = visit.text("name" if existing else "new_name")
-    await visit.ask(volume_types.SetVolumeType(name, tuple(visit.all("srs")), words(visit, "tags"), existing))
+    srs, tags = tuple(visit.all("srs")), words(visit, "tags")
+    if not srs and not tags:
+        raise Refused("Choose a storage repository, or enter a tag.", field="srs")
+    limits = visit.integer("iops", 0, most=RATE_MAX), visit.size_bytes("bandwidth", 0)
+    await visit.ask(volume_types.SetVolumeType(name, srs, tags, existing, *limits))
     return Done(f"Saved type {name}")
 
 

@@ -18,11 +18,11 @@ from scheduler.backups.vhd import BLOCK_BYTES, VhdReader
 from scheduler.drivers.hypervisor import Progress, Refused, TryAgain
 from scheduler.drivers.nbd import NbdClient
 from scheduler.images import vhd
+from scheduler.images.head import HEAD_BYTES, disk_bytes
 from scheduler.libvirt.agent.storage import qemu
 from scheduler.libvirt.agent.storage.base import QemuImage
 from scheduler.libvirt.blocks import allocated_blocks, read_block
 from scheduler.libvirt.calls.disks import Upload
-from scheduler.xen.verbs.images import HEAD_BYTES, disk_bytes
 
 SECTOR_BYTES: Final = 512
 _GRAIN_BYTES: Final = 64 << 10

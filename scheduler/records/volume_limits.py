@@ -1,0 +1,49 @@
+"""Limits on IOPS and bandwidth: those of volume types, and the named sets of them that OpenStack calls QoS specs."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from sqlalchemy import BigInteger, Column, String, Table
+
+from scheduler.metadata import METADATA
+
+
+@dataclass(frozen=True, slots=True)
+class TypeLimitsRecord:
+    """The limits of each volume of the type `id`; 0 is none. With `qos_spec_id`, they are a copy of that spec's."""
+
+    id: str
+    iops: int = 0
+    bytes_per_s: int = 0
+    qos_spec_id: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class QosSpecRecord:
+    """Limits that several types can follow. `consumer` is `front-end` or `both`, and is only read back."""
+
+    id: str
+    name: str
+    iops: int = 0
+    bytes_per_s: int = 0
+    consumer: str = "front-end"
+
+
+TYPE_LIMITS = Table(
+    "volume_type_limits",
+    METADATA,
+    Column("id", String(64), primary_key=True),
+    Column("iops", BigInteger, nullable=False),
+    Column("bytes_per_s", BigInteger, nullable=False),
+    Column("qos_spec_id", String(64), nullable=False),
+)
+QOS_SPECS = Table(
+    "qos_specs",
+    METADATA,
+    Column("id", String(64), primary_key=True),
+    Column("name", String(255), nullable=False, unique=True),
+    Column("iops", BigInteger, nullable=False),
+    Column("bytes_per_s", BigInteger, nullable=False),
+    Column("consumer", String(16), nullable=False),
+)
