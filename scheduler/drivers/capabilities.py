@@ -25,6 +25,10 @@ ReadAt: TypeAlias = Callable[[int, int], Awaitable[bytes]]
 """Reads (offset, length) of a disk."""
 
 
+class Unsupported(Refused):
+    """No pool of this kind can do it. A pool check skips the step."""
+
+
 def is_temporary(disk_id: str) -> bool:
     """Whether a disk has neither record nor claim: `scheduler.lifecycle.backups.planner` removes it after use."""
     return disk_id.startswith((BACKUP_DISK, SCRATCH_DISK))

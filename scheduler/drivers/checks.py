@@ -55,6 +55,8 @@ class CheckVerbs(Protocol):
 
     blank_template: str
     """A template without disks that pools of this kind come with; empty if there is none."""
+    moves_need_tools: bool
+    """Whether a running guest must have its tools to be suspended or moved."""
 
     async def inspect(self) -> Sequence[Finding]:
         """Check the pool without changing it, within a minute. Errors become findings: it raises none."""

@@ -33,6 +33,8 @@ class Traits:
     """The largest disk. More than `DISK_BYTES_MAX` has no effect."""
     disks_max: int = 64
     """Disks and volumes in one server, without its config drive and CD."""
+    makes_vlans: bool = True
+    """Whether `Networking.create_vlan` works."""
 
     @property
     def disk_bus(self) -> str:

@@ -10,6 +10,7 @@ from typing import Final
 
 import trio
 
+from scheduler.drivers.checks import check_verbs
 from scheduler.drivers.hypervisor import (
     DiskSpec,
     Hardware,
@@ -161,6 +162,11 @@ class Scratch:
             raise Skip("the driver has no networking")
         return found
 
+    @property
+    def moves_need_tools(self) -> bool:
+        """See `CheckVerbs`."""
+        return check_verbs(self.pool).moves_need_tools
+
     def disk(self, what: str, image: ImageSource | None = None, size_bytes: int = SMALL_DISK_BYTES) -> DiskSpec:
         """A disk beside the server's."""
         return DiskSpec(self.id(what), self.id(what), size_bytes, self.place.sr.uuid, image)
@@ -205,6 +211,10 @@ class Scratch:
             f"the guest reported no tools within {GUEST_S_MAX:g} s",
             "Give --image an image that has the guest tools installed and boots without a network.",
         )
+
+    async def make_movable(self) -> None:
+        """Have the server run so that it can be suspended and moved."""
+        await (self.boot() if self.moves_need_tools else self.start())
 
     async def expect_content(self, what: str, content: Content) -> None:
         """Export a small disk, and compare its beginning."""

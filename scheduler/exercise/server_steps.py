@@ -8,7 +8,7 @@ from typing import Final
 import trio
 
 from scheduler.backups.vhd import BLOCK_BYTES
-from scheduler.drivers.capabilities import backup_verbs, console_verbs, disown_verbs
+from scheduler.drivers.capabilities import backup_verbs, console_verbs, disown_verbs, serial_verbs
 from scheduler.drivers.changes import change_verbs
 from scheduler.drivers.checks import check_verbs
 from scheduler.drivers.hypervisor import Adoption, Hardware, Migration, PowerAction, PowerState, ServerSpec
@@ -120,7 +120,7 @@ async def start_server(scratch: Scratch) -> None:
 
 
 async def open_console(scratch: Scratch) -> None:
-    """Open its console."""
+    """Open its screen, and its serial console and log where the pool has them."""
     await scratch.start()
     expect(await scratch.pool.console_url(scratch.server), "the server has no console")
     greeting = b""
@@ -129,6 +129,9 @@ async def open_console(scratch: Scratch) -> None:
             while len(greeting) < 4 and (piece := await stream.receive_some(4)):
                 greeting += piece
     expect(greeting.startswith(b"RFB "), "the console does not greet as a VNC server does")
+    if (ports := serial_verbs(scratch.pool)) is not None:
+        await (await ports.connect(scratch.server)).aclose()
+        await ports.log(scratch.server)
 
 
 async def pause_server(scratch: Scratch) -> None:
@@ -151,7 +154,7 @@ async def await_tools(scratch: Scratch) -> str:
 
 async def suspend_server(scratch: Scratch) -> None:
     """Suspend and resume it."""
-    await scratch.boot()
+    await scratch.make_movable()
     await scratch.power(PowerAction.SUSPEND, PowerState.SUSPENDED)
     await scratch.power(PowerAction.RESUME, PowerState.RUNNING)
 
@@ -173,7 +176,7 @@ async def move_live(scratch: Scratch) -> str:
     place, other = scratch.place, scratch.other
     if other is None or other.host.uuid not in place.sr.hosts - {place.host.uuid}:
         raise Skip("no second host with room reaches the SR")
-    await scratch.boot()
+    await scratch.make_movable()
     for host in (other.host, place.host):
         await scratch.pool.migrate(scratch.server, Migration(host.uuid), scratch.progress)
         expect((await scratch.vm()).host == host.uuid, f"the server is not on host {host.name}")
@@ -194,7 +197,7 @@ async def _move_with_disks(scratch: Scratch, *, live: bool) -> str:
     pool, target = scratch.pool, scratch.other
     if target is None or target.sr.uuid == scratch.place.sr.uuid:
         raise Skip("no second SR has room")
-    await (scratch.boot() if live else scratch.halt())
+    await (scratch.make_movable() if live else scratch.halt())
     disks = dict.fromkeys(await _disk_ids(scratch), target.sr.uuid)
     ticket = await pool.prepare_receive(target.host.uuid)
     await pool.migrate(scratch.server, Migration(target.host.uuid, disks, ticket=ticket), scratch.progress)

@@ -13,6 +13,7 @@ from typing import Final, TypeAlias
 import structlog
 import trio
 
+from scheduler.drivers.capabilities import Unsupported
 from scheduler.drivers.checks import CheckVerbs, Finding, Status, check_verbs
 from scheduler.drivers.hypervisor import HypervisorError, Unreachable
 from scheduler.errors import SchedulerError
@@ -44,6 +45,8 @@ _SERVER: Final = (servers.create_server,)
 _STARTED: Final = (servers.start_server,)
 _TOOLS: Final = (servers.await_tools,)
 _SPARE: Final = (servers.create_spare,)
+_MOVES: Final = (servers.suspend_server, servers.move_live, servers.move_disks_live)
+"""These need the guest tools only on some pools."""
 
 STEPS: Final = (
     Step("write and remove a task mark", volumes.mark_pool),
@@ -104,7 +107,8 @@ async def run_steps(
     """Run all steps. `begin` is told each one's name before it changes anything, and `found` its result."""
     obstacles: dict[Act, str] = {}
     for step in STEPS:
-        if obstacle := next((obstacles[need] for need in step.needs if need in obstacles), ""):
+        needs = _STARTED if step.act in _MOVES and not scratch.moves_need_tools else step.needs
+        if obstacle := next((obstacles[need] for need in needs if need in obstacles), ""):
             obstacles[step.act] = obstacle
             found(Finding(AREA, step.name, Status.SKIPPED, obstacle))
             continue
@@ -125,7 +129,7 @@ async def _run(step: Step, scratch: Scratch) -> tuple[Finding, Exception | None]
     checks = check_verbs(scratch.pool)
     try:
         return Finding(AREA, step.name, Status.OK, await step.act(scratch) or ""), None
-    except Skip as reason:
+    except (Skip, Unsupported) as reason:
         return Finding(AREA, step.name, Status.SKIPPED, checks.without_secrets(str(reason))), None
     except Exception as error:  # a real pool's answer may bring out a defect, and the report is there to show it
         return failed(checks, AREA, step.name, error), first_cause(error)

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
+from dataclasses import replace
+from typing import Any, cast
 
 import trio
 
+from scheduler.drivers.capabilities import ConsoleVerbs, SerialVerbs
+from scheduler.drivers.checks import CheckVerbs
 from scheduler.drivers.hypervisor import (
     AttachedDisk,
     DiskFacts,
@@ -18,11 +22,15 @@ from scheduler.drivers.hypervisor import (
     VmFacts,
 )
 from scheduler.drivers.metrics import MetricVerbs
-from scheduler.drivers.notes import Notes
+from scheduler.drivers.notes import MemoryNotes, Notes
 from scheduler.libvirt.calls.host import SetEnabled
 from scheduler.libvirt.hosts import Hosts, Member
+from scheduler.libvirt.verbs.checks import Checks
+from scheduler.libvirt.verbs.consoles import Consoles, SerialPorts
 from scheduler.libvirt.verbs.metrics import Metrics
+from scheduler.libvirt.verbs.networking import BridgeNetworking
 from scheduler.libvirt.verbs.servers import Limits, Servers
+from scheduler.libvirt.verbs.task_marks import TaskMarks
 from scheduler.libvirt.verbs.volumes import Volumes
 from scheduler.libvirt.wire import Access
 
@@ -38,6 +46,13 @@ class LibvirtPool:
         self.hosts = Hosts(cluster, access, members, notes)
         self.volumes = Volumes(self.hosts)
         self.servers = Servers(self.hosts)
+        self.consoles: ConsoleVerbs = Consoles(self.hosts)
+        self.serial_ports: SerialVerbs = SerialPorts(self.hosts)
+        self.networking = BridgeNetworking(self.hosts)
+        self.task_marks = TaskMarks(self.hosts)
+        self.checks: CheckVerbs = Checks(
+            self.hosts, lambda owner: cast("Any", LibvirtPool(name, owner, access, members, MemoryNotes()))
+        )
         self.limits = Limits(self.hosts)
         self.metrics: MetricVerbs = Metrics(self.hosts)
 
@@ -56,7 +71,8 @@ class LibvirtPool:
         if fresh or not self.hosts.is_followed:
             await self.hosts.refresh()
         self.hosts.require_any()
-        return self.hosts.view.inventory(self.name)
+        marks = await self.task_marks.recent(fresh=fresh)
+        return replace(self.hosts.view.inventory(self.name), task_marks=marks)
 
     async def find_server(self, server_id: str) -> VmFacts | None:
         """See `Hypervisor.find_server`."""

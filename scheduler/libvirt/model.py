@@ -143,6 +143,16 @@ class Vm:
 
 
 @dataclass(frozen=True, slots=True)
+class Guest:
+    """What a host knows of a guest that runs. `addresses` (MAC and IP address) and `system` are the guest's own words."""
+
+    started_s: float = 0.0
+    has_agent: bool = False
+    system: str = ""
+    addresses: tuple[tuple[str, str], ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class VmReport:
     """A VM as its host sees it now."""
 
@@ -153,6 +163,7 @@ class VmReport:
     """Its UEFI variables, compressed: another host needs them if this one dies."""
     addresses: tuple[tuple[str, str], ...] = field(default=(), compare=False)
     """MAC and IP address."""
+    guest: Guest = field(default=Guest(), compare=False)
 
 
 @dataclass(frozen=True, slots=True)

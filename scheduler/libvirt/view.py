@@ -142,6 +142,7 @@ class View:
             overhead_mib=16 if is_xen else 128 if "emulation" in kinds else 64,
             grows_attached_disks="xen" not in kinds,
             disks_max=SLOTS_MAX - 2,  # a config drive and a rescue disk take one each
+            makes_vlans=False,
         )
 
     def _sr_facts(self, sr: str) -> SrFacts:

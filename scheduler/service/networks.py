@@ -87,13 +87,14 @@ def _visible(context: Context, connection: Connection, project: str) -> list[Net
 
 
 def _vlan_task(pools: Pools) -> VlanData:
-    """A VLAN is created in the pools that answer. Unreachable if none does."""
+    """A VLAN is created in the pools that answer and make VLANs. Unreachable if none answers."""
     up = [pool_id for pool_id, link in pools.links.items() if not link.problem]
     if not up:
         raise Unreachable("no pool answers; `ringstead pool list` says why")
     down = [link.record.name for link in pools.links.values() if link.problem]
     notices = tuple(f"pool {name} does not answer: run `ringstead network extend` later" for name in down)
-    return VlanData(pools=tuple(up), notices=notices)
+    able = (each for each in up if (seen := pools.links[each].inventory) is None or seen.traits.makes_vlans)
+    return VlanData(pools=tuple(able), notices=notices)
 
 
 @dataclass(frozen=True)

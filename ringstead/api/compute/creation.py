@@ -25,7 +25,7 @@ from scheduler.drivers.traits import Traits
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.operations import BlockDevice, DefaultNetwork, NewServer
-from scheduler.networks.ports import NewCard
+from scheduler.networks.ports import DEFAULT_GROUP, NewCard
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.hosts import ListZones
 from scheduler.service.servers import (
@@ -115,7 +115,7 @@ def _new_server(call: Call, body: Fields) -> NewServer:
         cards=_cards(call, body),
         default_network=DefaultNetwork.PROJECT,
         no_network=body.values.get("networks") == "none",
-        security_groups=[group.text("name") for group in body.parts("security_groups")],
+        security_groups=_security_groups(body),
         block_devices=devices,
         description=body.text("description", ""),
         any_name=True,
@@ -202,6 +202,12 @@ def _cards(call: Call, body: Fields) -> list[NewCard]:
         return []
     entries = [entry.only("uuid", "port", "fixed_ip") for entry in body.parts("networks")]
     return [new_card(each.text("uuid", ""), each.text("port", ""), [each.text("fixed_ip", "")]) for each in entries]
+
+
+def _security_groups(body: Fields) -> list[str]:
+    """Nova takes a lone `default` for no choice, so it is accepted on a network without port security too."""
+    names = [group.text("name") for group in body.parts("security_groups")]
+    return [] if names == [DEFAULT_GROUP] else names
 
 
 def new_card(network: str, port: str = "", addresses: Iterable[str] = ()) -> NewCard:

@@ -5,8 +5,10 @@ The record is what the VM should have. A repetition compares the domain with it,
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final
 from xml.etree.ElementTree import Element, fromstring
 
@@ -92,29 +94,32 @@ async def detach(host: Host, call: Detach, channel: Channel) -> None:
             state, domain = await state_of(host, vm)
             if state in (PowerState.PAUSED, PowerState.SUSPENDED):
                 raise WrongState(f"server {vm.name} is {state.value}, so its guest cannot release the disk")
-            if domain is not None:
-                await _unplug(host, vm, domain, slot, call.wait_s)
+            plugged = partial(_plugged, host, domain, slot)
+            if domain is not None and (reason := await unplug(host, domain, plugged, call.wait_s)):
+                raise TryAgain(f"server {vm.name} has not released the disk ({reason}); unmount it, or stop the server")
             await host.vms.save(without_disk(vm, call.disk_id))
         await holding.release(host, vm.server_id, call.sr, call.disk_id)
 
 
-async def _unplug(host: Host, vm: Vm, domain: Domain, slot: Slot, wait_s: float) -> None:
-    """libvirt only asks the guest. It returns after five seconds whether or not the disk is out."""
+async def unplug(host: Host, domain: Domain, plugged: Callable[[], Awaitable[Element | None]], wait_s: float) -> str:
+    """Take out the device that `plugged` finds. Returns why it is still in, or nothing.
+
+    libvirt only asks the guest. It returns after five seconds whether or not the device is out.
+    """
 
     async def is_out() -> bool:
-        return await _plugged(host, domain, slot) is None
+        return await plugged() is None
 
     reason = "its guest does not answer"
     with trio.move_on_after(wait_s):
-        while (element := await _plugged(host, domain, slot)) is not None:
+        while (element := await plugged()) is not None:
             try:
                 await host.libvirt.call(domain.detachDeviceFlags, text_of(element), libvirt.VIR_DOMAIN_AFFECT_LIVE)
             except (Gone, WrongState, Refused) as error:  # also while an earlier request is open
                 reason = str(error)
             with trio.move_on_after(RELEASE_AGAIN_S):
                 await until(host, is_out)
-    if not await is_out():
-        raise TryAgain(f"server {vm.name} has not released the disk ({reason}); unmount it, or stop the server")
+    return "" if await is_out() else reason
 
 
 async def set_limits(host: Host, call: SetLimits, channel: Channel) -> None:

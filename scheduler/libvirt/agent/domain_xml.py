@@ -200,6 +200,12 @@ def find_disk(domain: Element, device: str) -> Element | None:
     return domain.find(f"devices/disk/target[@dev='{device}']/..")
 
 
+def find_nic(domain: Element, mac: str) -> Element | None:
+    """The `<interface>` with that MAC."""
+    nics = domain.iterfind("devices/interface")
+    return next((nic for nic in nics if any(each.get("address") == mac for each in nic.iter("mac"))), None)
+
+
 def relocated(xml: str, vm: Vm, files: VmFiles, media: Mapping[str, Medium]) -> str:
     """The description of a domain that has run, with this host's paths. All that the guest can see stays as it is."""
     domain = fromstring(xml)

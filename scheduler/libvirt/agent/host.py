@@ -24,7 +24,7 @@ from scheduler.libvirt.agent.settings import AgentSettings
 from scheduler.libvirt.agent.storage.base import Running, Storage
 from scheduler.libvirt.agent.vms import Vms
 from scheduler.libvirt.locks import Locks
-from scheduler.libvirt.model import Disk, Vm, device_name, disk_prefix
+from scheduler.libvirt.model import Disk, Guest, Vm, device_name, disk_prefix
 from scheduler.libvirt.wire import Access
 
 
@@ -56,6 +56,8 @@ class Host:
         self.libvirt = Libvirt(settings.libvirt_uri or default_uri(), settings.name, self.changed)
         self.storages: dict[str, Storage] = {}
         """By uuid."""
+        self.guests: dict[str, Guest] = {}
+        """By server id: see `scheduler.libvirt.agent.guests`."""
         self.locks = Locks()
         self.readers: Counter[tuple[str, str]] = Counter()
         """By SR and disk id: how many exports and copies read a disk."""

@@ -14,7 +14,7 @@ from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.machine import MIB
 from scheduler.libvirt.calls.host import AwaitChange, Describe, SetEnabled
-from scheduler.libvirt.model import Report, Vm, VmReport
+from scheduler.libvirt.model import Guest, Report, Vm, VmReport
 from scheduler.records.types import Firmware
 
 _POWER: Final = {
@@ -109,7 +109,9 @@ def _vm_report(host: Host, vm: Vm, domains: Mapping[str, DomainFacts], overhead_
         power = domains[vm.uuid].power
     else:
         power = PowerState.SUSPENDED if files.memory.exists() else PowerState.HALTED
-    return VmReport(vm, power, overhead_bytes, b"" if vm.firmware is Firmware.BIOS else files.read_nvram())
+    guest = host.guests.get(vm.server_id, Guest()) if vm.uuid in domains else Guest()
+    nvram = b"" if vm.firmware is Firmware.BIOS else files.read_nvram()
+    return VmReport(vm, power, overhead_bytes, nvram, guest.addresses, guest)
 
 
 def _foreign(host: Host, uuid: str, domain: DomainFacts, overhead_bytes: int) -> VmFacts:

@@ -14,7 +14,20 @@ from typing import Any, Final
 import trio
 
 from scheduler.drivers.hypervisor import Refused
-from scheduler.libvirt.agent import attaching, building, changes, metrics, power, report, volumes
+from scheduler.libvirt.agent import (
+    attaching,
+    building,
+    changes,
+    checks,
+    consoles,
+    guests,
+    marks,
+    metrics,
+    nics,
+    power,
+    report,
+    volumes,
+)
 from scheduler.libvirt.agent.channel import Handlers, answer
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.settings import AgentSettings
@@ -25,6 +38,10 @@ HANDLERS: Final[Handlers] = {
     **attaching.HANDLERS,
     **building.HANDLERS,
     **changes.HANDLERS,
+    **checks.HANDLERS,
+    **consoles.HANDLERS,
+    **marks.HANDLERS,
+    **nics.HANDLERS,
     **power.HANDLERS,
     **report.HANDLERS,
     **metrics.HANDLERS,
@@ -32,7 +49,7 @@ HANDLERS: Final[Handlers] = {
 }
 PREPARATIONS: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (volumes.open_local_storage,)
 """They run in this order before the first call is taken. libvirt may be down."""
-BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (attaching.release_leftovers,)
+BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (attaching.release_leftovers, guests.watch)
 """Each runs for as long as the agent does, or until it returns, and raises nothing."""
 
 

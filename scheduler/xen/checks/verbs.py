@@ -48,6 +48,7 @@ class Checks:
     """The `CheckVerbs` of one pool. `connect` makes a driver from settings and a cluster id."""
 
     blank_template = "Other install media"
+    moves_need_tools = True
 
     def __init__(self, context: Context, traffic: Traffic, connect: Callable[[PoolSettings, str], Hypervisor]) -> None:
         self._context = context

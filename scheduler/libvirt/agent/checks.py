@@ -1,0 +1,78 @@
+"""The host's own look at what its guests need."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import re
+import shutil
+import stat
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+from xml.etree.ElementTree import fromstring
+
+import trio
+
+from scheduler.drivers.hypervisor import NextHost
+from scheduler.libvirt.agent.changes import require_firmware
+from scheduler.libvirt.agent.channel import Channel, Handlers
+from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.agent.machine import has_virtualization
+from scheduler.libvirt.calls.checks import Inspect, Inspection
+from scheduler.records.types import Firmware
+
+PROGRAMS: Final = ("qemu-img", "qemu-nbd")
+
+
+def qemu_user(capabilities: str) -> tuple[int, int] | None:
+    """The uid and gid that libvirt gives QEMU."""
+    label = fromstring(capabilities).findtext("host/secmodel[model='dac']/baselabel", "")
+    found = re.fullmatch(r"\+(\d+):\+(\d+)", label)
+    return None if found is None else (int(found[1]), int(found[2]))
+
+
+def closed_folders(folder: Path, uid: int, gids: Collection[int]) -> list[str]:
+    """The folders of a path whose modes keep that user out. One with an access control list is not judged. Blocks."""
+    closed = []
+    for each in (*reversed(folder.parents), folder):
+        found = each.stat()
+        bit = stat.S_IXUSR if found.st_uid == uid else stat.S_IXGRP if found.st_gid in gids else stat.S_IXOTH
+        if uid != 0 and not found.st_mode & bit and "system.posix_acl_access" not in os.listxattr(each):
+            closed.append(str(each))
+    return closed
+
+
+def _inspect_machine(host: Host, user: tuple[int, int] | None, firmware: tuple[str, ...]) -> Inspection:
+    closed: list[str] = []
+    if user is not None:
+        gids = [user[1]]
+        with suppress(KeyError):
+            gids = os.getgrouplist(pwd.getpwuid(user[0]).pw_name, user[1])
+        closed = closed_folders(host.settings.folder.resolve(), user[0], gids)
+    interfaces = {line.partition(":")[0].strip() for line in Path("/proc/net/dev").read_text().splitlines()}
+    return Inspection(
+        has_virtualization(Path("/proc/cpuinfo").read_text()),
+        None if user is None else user[0],
+        tuple(closed),
+        tuple(bridge for bridge in host.settings.bridges if bridge not in interfaces),
+        tuple(program for program in PROGRAMS if shutil.which(program) is None),
+        firmware,
+    )
+
+
+async def inspect(host: Host, call: Inspect, channel: Channel) -> Inspection:
+    """See `Inspect`."""
+    firmware = []
+    for each in (Firmware.BIOS, Firmware.UEFI, Firmware.SECURE_BOOT):
+        with suppress(NextHost):
+            await require_firmware(host, each)
+            firmware.append(each.value)
+    user = qemu_user(await host.libvirt.call(host.libvirt.connection.getCapabilities))
+    if user is None and os.geteuid() != 0:  # in a user's session
+        user = os.geteuid(), os.getegid()
+    return await trio.to_thread.run_sync(_inspect_machine, host, user, tuple(firmware))
+
+
+HANDLERS: Final[Handlers] = {Inspect: inspect}

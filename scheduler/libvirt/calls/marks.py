@@ -1,0 +1,27 @@
+"""Calls about the marks of tasks. They are not part of the report, which would be read twice for each stage of a task."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from scheduler.libvirt.marks import Change, Entry
+from scheduler.libvirt.wire import Call
+
+
+@dataclass(frozen=True)
+class ReadMarks(Call[tuple[Entry, ...]]):
+    """The entries of that cluster."""
+
+    changes = False
+
+    owner: str
+
+
+@dataclass(frozen=True)
+class WriteMarks(Call[tuple[Entry, ...]]):
+    """Change them durably. Answers with the new entries."""
+
+    changes = False
+
+    owner: str
+    change: Change

@@ -1,0 +1,61 @@
+"""The marks of tasks as hosts keep them, and what they add up to. Pure.
+
+Problem: a pool must witness each stage of a destructive task (docs/decisions/pools-witness-tasks.md), and libvirt hosts
+share no record. A host that was silent comes back with marks that were replaced long ago, and those would hold good tasks.
+
+Idea: every host that answers gets every mark, and the pool has the marks of any of them. A replaced mark stays as a
+tombstone until all hosts that it was sent to have the tombstone too. So a dead host costs a few tombstones, not one a task.
+
+Invariant: a mark is hidden only by a write that has added its successor on the same host.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """One mark on one host. `witnesses` are the names of the hosts that it was sent to."""
+
+    text: str
+    witnesses: tuple[str, ...]
+    replaced: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """What each host is to do, in one write."""
+
+    put: tuple[Entry, ...]
+    forget: tuple[str, ...]
+
+
+def current(seen: Mapping[str, Sequence[Entry]]) -> list[str]:
+    """The pool's marks, from the entries of the hosts that answer."""
+    entries = [entry for each in seen.values() for entry in each]
+    return sorted({entry.text for entry in entries} - {entry.text for entry in entries if entry.replaced})
+
+
+def plan(seen: Mapping[str, Sequence[Entry]], silent: Collection[str], mark: str, replaced: Collection[str]) -> Change:
+    """Add `mark`, replace others, pass tombstones on, and forget those that have done their work."""
+    by_text: dict[str, list[Entry]] = {mark: [Entry(mark, tuple(seen))]}
+    for entry in (entry for each in seen.values() for entry in each):
+        by_text.setdefault(entry.text, []).append(entry)
+    put, forget = [], []
+    for text, entries in sorted(by_text.items()):
+        merged = Entry(text, tuple(sorted({name for entry in entries for name in entry.witnesses})))
+        if all(entry.replaced for entry in entries) and not any(name in silent for name in merged.witnesses):
+            forget.append(text)
+        elif text in replaced or (text != mark and any(entry.replaced for entry in entries)):
+            put.append(replace(merged, replaced=True))
+        elif text == mark:
+            put.append(merged)
+    return Change(tuple(put), tuple(forget))
+
+
+def applied(entries: Iterable[Entry], change: Change) -> tuple[Entry, ...]:
+    """A host's entries after a change."""
+    kept = {entry.text: entry for entry in entries if not (entry.replaced and entry.text in change.forget)}
+    return tuple((kept | {entry.text: entry for entry in change.put}).values())

@@ -1,0 +1,100 @@
+"""`Networking` for plain bridges: NICs come and go, and nothing is filtered."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final
+
+import trio
+
+from scheduler.drivers.capabilities import Unsupported
+from scheduler.drivers.hypervisor import Gone, PowerState
+from scheduler.drivers.networking import Card, CardFacts, GuestDisk, GuestFacts, Networking
+from scheduler.libvirt.calls.nics import SetNics
+from scheduler.libvirt.hosts import Hosts
+from scheduler.libvirt.model import device_name, disk_prefix
+from scheduler.libvirt.verbs.servers import RELEASE_S
+from scheduler.libvirt.view import Placed, View, network_uuid
+from scheduler.records.networks import Protection
+
+NO_VLANS: Final = "libvirt hosts do not create VLANs; make a bridge on each host, and name it with --pool-network"
+NO_FILTER: Final = "a plain bridge filters nothing; create the network with --protection none, or without port security"
+
+
+def guest_facts(view: View, placed: Placed) -> GuestFacts:
+    """Pure."""
+    vm, report = placed.vm, placed.report
+    is_up = report.power in (PowerState.RUNNING, PowerState.PAUSED)
+    prefix = disk_prefix(view.hosts[placed.host].report.host.hypervisor)
+    cards = (
+        CardFacts(nic.mac, nic.bridge, is_up, tuple(address for mac, address in report.addresses if mac == nic.mac))
+        for nic in vm.nics
+    )
+    disks = (
+        GuestDisk(device_name(slot.position, prefix), disk.name, disk.size_bytes, view.srs[disk.sr].facts.name)
+        for slot in vm.slots
+        if (disk := view.disks.get(slot.disk_id)) is not None
+    )
+    if not is_up:
+        return GuestFacts(tuple(cards), tuple(disks))
+    guest = report.guest
+    return GuestFacts(tuple(cards), tuple(disks), "qemu-guest-agent" * guest.has_agent, guest.system, guest.started_s)
+
+
+def _refuse_protection(cards: Iterable[Card]) -> None:
+    if any(card.locked_to or card.flows for card in cards):
+        raise Unsupported(f"the NIC cannot be protected: {NO_FILTER}")
+
+
+class BridgeNetworking(Networking):
+    """See `Networking` for each verb. Tests shorten the wait for guests."""
+
+    def __init__(self, hosts: Hosts) -> None:
+        self.updating = trio.Lock()
+        self.release_s = RELEASE_S
+        self._hosts = hosts
+        self._guests: tuple[View, dict[str, GuestFacts]] | None = None
+
+    def guests(self) -> Mapping[str, GuestFacts]:
+        view = self._hosts.view
+        if self._guests is None or self._guests[0] is not view:
+            whole = {key: placed for key, placed in view.vms.items() if not placed.vm.unfinished}
+            self._guests = view, {key: guest_facts(view, placed) for key, placed in whole.items()}
+        return self._guests[1]
+
+    async def cannot_enforce(self, protection: Protection, *, network: str = "", device: str = "") -> Mapping[str, str]:
+        if network and protection is Protection.NONE:
+            return {}
+        return {
+            uuid: f"host {seen.report.host.name} cannot enforce {protection.value}: {NO_FILTER}"
+            if network
+            else NO_VLANS
+            for uuid, seen in self._hosts.view.hosts.items()
+        }
+
+    async def set_cards(self, server_id: str, cards: Sequence[tuple[str, Card]], remove: str = "") -> None:
+        _refuse_protection(card for _, card in cards)
+        placed = await self._hosts.vm(server_id)
+        if not (cards or remove or any(nic.managed for nic in placed.vm.nics)):
+            return
+        bridges = {network_uuid(name): name for seen in self._hosts.view.hosts.values() for name in seen.report.bridges}
+        for network, _ in cards:
+            if network not in bridges:
+                raise Gone(f"the pool has no network {network}")
+        wanted = tuple((card.mac, bridges[network]) for network, card in cards)
+        await self._hosts.call(placed.host, SetNics(server_id, wanted, remove, self.release_s))
+
+    async def update_cards(self, server_cards: Mapping[str, Sequence[Card]]) -> None:
+        _refuse_protection(card for cards in server_cards.values() for card in cards)
+
+    async def enforce(self) -> None:
+        """No card here has flows."""
+
+    async def set_guest_data(self, server_id: str, data: Mapping[str, str]) -> None:
+        raise Unsupported("libvirt hosts pass no data to a running guest, so they cannot run routers")
+
+    async def create_vlan(self, network_id: str, name: str, device: str, tag: int) -> None:
+        raise Unsupported(NO_VLANS)
+
+    async def delete_vlan(self, network_id: str) -> None:
+        """None was created."""
