@@ -10,6 +10,7 @@ from typing import Any, cast
 import trio
 
 from scheduler.drivers.capabilities import ConsoleVerbs, SerialVerbs
+from scheduler.drivers.changes import ChangeVerbs
 from scheduler.drivers.checks import CheckVerbs
 from scheduler.drivers.hypervisor import (
     AttachedDisk,
@@ -19,12 +20,15 @@ from scheduler.drivers.hypervisor import (
     PoolInventory,
     PowerAction,
     Progress,
+    ServerSpec,
     VmFacts,
 )
 from scheduler.drivers.metrics import MetricVerbs
 from scheduler.drivers.notes import MemoryNotes, Notes
 from scheduler.libvirt.calls.host import SetEnabled
 from scheduler.libvirt.hosts import Hosts, Member
+from scheduler.libvirt.verbs.building import Building
+from scheduler.libvirt.verbs.changes import Changes
 from scheduler.libvirt.verbs.checks import Checks
 from scheduler.libvirt.verbs.consoles import Consoles, SerialPorts
 from scheduler.libvirt.verbs.metrics import Metrics
@@ -53,6 +57,8 @@ class LibvirtPool:
         self.checks: CheckVerbs = Checks(
             self.hosts, lambda owner: cast("Any", LibvirtPool(name, owner, access, members, MemoryNotes()))
         )
+        self._building = Building(self.hosts, self.volumes)
+        self.changes: ChangeVerbs = Changes(self.hosts, self.volumes)
         self.limits = Limits(self.hosts)
         self.metrics: MetricVerbs = Metrics(self.hosts)
 
@@ -78,6 +84,18 @@ class LibvirtPool:
         """See `Hypervisor.find_server`."""
         found = await self.hosts.find_vm(server_id)
         return None if found is None else self.hosts.view.vm_facts(found)
+
+    async def create_server(self, spec: ServerSpec, host: str, progress: Progress = lambda done: None) -> VmFacts:
+        """See `Hypervisor.create_server`."""
+        return await self._building.create(spec, host, progress)
+
+    async def destroy_server(self, server_id: str) -> None:
+        """See `Hypervisor.destroy_server`."""
+        await self._building.destroy(server_id)
+
+    async def remove_vm(self, uuid: str) -> None:
+        """See `Hypervisor.remove_vm`."""
+        await self._building.remove(uuid)
 
     async def power(self, server_id: str, action: PowerAction, host: str = "") -> VmFacts:
         """See `Hypervisor.power`."""

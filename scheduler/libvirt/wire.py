@@ -272,6 +272,8 @@ class Agent:
             cause = error.__cause__ if isinstance(error.__cause__, OSError) else error
             reason = getattr(cause, "strerror", "") or str(cause) or "timed out"
             raise Unreachable(f"host {self.name} does not answer at {self.address}: {reason}", NO_ANSWER) from error
+        except Refused as error:
+            raise Refused(f"host {self.name} at {self.address}: {error}") from error
 
 
 async def _upload(frames: Frames, pieces: AsyncIterable[bytes]) -> None:

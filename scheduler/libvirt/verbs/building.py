@@ -1,0 +1,129 @@
+"""Creating and destroying servers."""
+
+from __future__ import annotations
+
+import uuid
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from scheduler.drivers.hypervisor import (
+    DiskSpec,
+    HypervisorError,
+    NextHost,
+    Progress,
+    Refused,
+    ServerSpec,
+    Superseded,
+    Unreachable,
+    VmFacts,
+)
+from scheduler.libvirt.calls.servers import BeginVm, DestroyVm, FinishVm
+from scheduler.libvirt.hosts import Hosts
+from scheduler.libvirt.model import NICS_MAX, SLOTS_MAX, Nic, Slot, Vm
+from scheduler.libvirt.verbs.volumes import Volumes
+from scheduler.libvirt.view import View, network_uuid
+from scheduler.records.types import Firmware
+
+UNDO_S_MAX: Final = 30.0
+
+
+def bridge_of(view: View, network: str) -> str:
+    """The name of the bridge that has this uuid. Raises Refused."""
+    for seen in view.hosts.values():
+        for bridge in seen.report.bridges:
+            if network_uuid(bridge) == network:
+                return bridge
+    raise Refused(f"no host has the network {network}")
+
+
+def new_vm(view: View, spec: ServerSpec, root_sr: str) -> Vm:
+    """The record of a server that is to be built. Raises Refused."""
+    if spec.template:
+        raise Refused(f"libvirt hosts have no template {spec.template!r}; create the server from an image")
+    if len(spec.disks) >= SLOTS_MAX or len(spec.nics) > NICS_MAX:
+        raise Refused(f"a server on a libvirt host has at most {SLOTS_MAX} disks and {NICS_MAX} network interfaces")
+    others = (Slot(position, disk.disk_id, disk.sr) for position, disk in enumerate(spec.disks, 1))
+    return Vm(
+        spec.server_id,
+        view.owner,
+        str(uuid.uuid4()),
+        spec.name,
+        spec.build,
+        spec.memory_bytes,
+        spec.vcpu_count,
+        firmware=spec.hardware.firmware or Firmware.BIOS,
+        slots=(Slot(0, spec.root.disk_id, root_sr), *others),
+        cd=None if spec.cd is None else Slot(0, spec.cd.disk_id, spec.cd.sr, read_only=True),
+        nics=tuple(Nic(position, bridge_of(view, nic.network), nic.mac) for position, nic in enumerate(spec.nics)),
+    )
+
+
+class Building:
+    """Of one pool."""
+
+    def __init__(self, hosts: Hosts, volumes: Volumes) -> None:
+        self._hosts = hosts
+        self._volumes = volumes
+
+    async def create(self, spec: ServerSpec, host: str, progress: Progress) -> VmFacts:
+        """See `Hypervisor.create_server`."""
+        hosts = self._hosts
+        if (present := await hosts.find_vm(spec.server_id)) is not None:
+            if not present.vm.unfinished:
+                return hosts.view.vm_facts(present)
+            if present.vm.build > spec.build:
+                raise Superseded(f"a later build of server {spec.name} is at work")
+            if present.host != host:
+                await hosts.call(present.host, DestroyVm(spec.server_id, present.vm.uuid, only_unfinished=True))
+        if host not in hosts.view.hosts:
+            raise NextHost(f"the pool has no host {host}")
+        await hosts.require_live(host)
+        root_sr = (await hosts.disk(spec.root.disk_id)).sr if spec.root_is_volume else spec.root.sr
+        vm = new_vm(hosts.view, spec, root_sr)
+        if await hosts.call(host, BeginVm(vm)):
+            try:
+                await self._make_disks(spec, host, progress)
+                await hosts.call(host, FinishVm(vm.server_id, vm.uuid))
+            except (Unreachable, Superseded):
+                raise
+            except BaseException:
+                with trio.move_on_after(UNDO_S_MAX, shield=True), suppress(HypervisorError):
+                    await hosts.call(host, DestroyVm(vm.server_id, vm.uuid, only_unfinished=True))
+                raise
+        built = hosts.view.vms.get(spec.server_id)
+        if built is None or built.vm.unfinished:
+            built = await hosts.vm(spec.server_id)
+        return hosts.view.vm_facts(built)
+
+    async def _make_disks(self, spec: ServerSpec, host: str, progress: Progress) -> None:
+        own: list[DiskSpec] = [*([] if spec.root_is_volume else [spec.root]), *spec.disks, *filter(None, [spec.cd])]
+        weights = [1 + (disk.image.size_bytes if disk.image else 0) for disk in own]
+        for index, disk in enumerate(own):
+
+            def part(done: float, index: int = index) -> None:
+                progress((sum(weights[:index]) + done * weights[index]) / sum(weights))
+
+            await self._volumes.make(disk, host, spec.server_id, part)
+
+    async def destroy(self, server_id: str) -> None:
+        """See `Hypervisor.destroy_server`. Its home comes last: the server stays known for as long as anything is left."""
+        hosts = self._hosts
+        view = await hosts.refresh_all()
+        records = [each for each in view.records if (each.vm.server_id, each.vm.owner) == (server_id, hosts.owner)]
+        for placed in sorted(records, key=view.is_current):
+            await hosts.call(placed.host, DestroyVm(server_id))
+        left = (d for d in hosts.view.copies if d.owner == hosts.owner and server_id in (d.server_id, d.attached_to))
+        for host in sorted({hosts.host_of_disk(disk) for disk in left}):
+            await hosts.call(host, DestroyVm(server_id))
+
+    async def remove(self, vm_uuid: str) -> None:
+        """See `Hypervisor.remove_vm`."""
+        view = await self._hosts.refresh_all()
+        records = [each for each in view.records if each.vm.uuid == vm_uuid]
+        is_foreign = any(vm.uuid == vm_uuid for seen in view.hosts.values() for vm in seen.report.foreign)
+        if is_foreign or any(each.vm.owner != view.owner for each in records):
+            raise Refused(f"VM {vm_uuid} is not this cluster's")
+        for placed in sorted(records, key=view.is_current):
+            await self._hosts.call(placed.host, DestroyVm(placed.vm.server_id, vm_uuid))

@@ -1,0 +1,70 @@
+"""How the reports of hosts add up to a pool."""
+
+from dataclasses import replace
+
+from scheduler.drivers.hypervisor import HostFacts, PowerState, SrFacts
+from scheduler.libvirt.model import Disk, Move, Report, Slot, SrReport, Vm, VmReport
+from scheduler.libvirt.view import Seen, View
+
+VM = Vm("web", "us", "vm-uuid", "web", 1, 1 << 27, 1, slots=(Slot(0, "root", "shared"),))
+ROOT = Disk("root", "us", "disk-uuid", "shared", "web root", 1 << 20, "web", holder="a", attached_to="web")
+MOVE = Move("move", "a", "b", ("a", ""), ("b", ""))
+
+
+def storage(name, *disks, problem=""):
+    return SrReport(SrFacts(name, name, "dir", name == "shared", 1 << 30, 0, 0, frozenset()), disks, problem=problem)
+
+
+def seen(host, *vms, srs=(), power=PowerState.RUNNING, **more):
+    facts = HostFacts(host, host, host, 1 << 32, 1 << 31, 0, 2, enabled=True, live=True, hypervisor="kvm")
+    return Seen(Report(facts, "boot", "", srs=tuple(srs), vms=tuple(VmReport(vm, power) for vm in vms)), **more)
+
+
+def vms_of(*reports):
+    return [(vm.server_id, vm.host, vm.home, vm.power) for vm in View("us", reports).inventory("hosts").vms]
+
+
+def test_a_silent_hosts_server_still_counts_as_running():
+    """Only a host that is known to be off has halted VMs."""
+    assert vms_of(seen("a", VM, problem="silent")) == [("web", "a", "a", PowerState.RUNNING)]
+    assert vms_of(seen("a", VM, problem="silent", dead=True)) == [("web", "", "a", PowerState.HALTED)]
+
+
+def test_a_moving_server_is_the_sources_until_the_target_commits():
+    """It is listed once throughout, in whichever order the reports came."""
+    source = seen("a", replace(VM, move=MOVE), order=2)
+    for order in (1, 3):
+        arriving = seen("b", replace(VM, epoch=1, move=MOVE), order=order)
+        committed = seen("b", replace(VM, epoch=1, move=replace(MOVE, committed=True)), order=order)
+        assert vms_of(source, arriving) == [("web", "a", "a", PowerState.RUNNING)]
+        assert vms_of(source, committed) == [("web", "b", "b", PowerState.RUNNING)]
+
+
+def test_two_builds_of_a_server_are_both_listed():
+    """The reconciler has to see the twin; verbs take the later build."""
+    reports = seen("a", VM), seen("b", replace(VM, uuid="other", build=2))
+    assert len(vms_of(*reports)) == 2
+    assert View("us", reports).vms["web"].host == "b"
+
+
+def test_shared_storage_is_taken_from_the_latest_report_that_could_read_it():
+    """A host that has lost the mount makes no disk disappear, and no longer reaches the storage."""
+    old, new = seen("a", srs=[storage("shared")], order=1), seen("b", srs=[storage("shared", ROOT)], order=2)
+    blind = seen("c", srs=[storage("shared", problem="not mounted")], order=3)
+    inventory = View("us", [blind, new, old]).inventory("hosts")
+    assert [disk.disk_id for disk in inventory.disks] == ["root"]
+    assert inventory.srs[0].hosts == {"a", "b"}
+
+
+def test_of_two_copies_the_one_in_the_vm_is_the_disk():
+    """The other only takes room, so that nothing deletes it by its id."""
+    copy = replace(ROOT, sr="local", epoch=1)
+    inventory = View("us", [seen("a", VM, srs=[storage("shared", ROOT), storage("local", copy)])]).inventory("hosts")
+    assert {(d.sr, d.disk_id, d.internal) for d in inventory.disks} == {("shared", "root", False), ("local", "", True)}
+
+
+def test_another_owners_things_are_foreign():
+    """They have no ids."""
+    inventory = View("them", [seen("a", VM, srs=[storage("shared", ROOT)])]).inventory("hosts")
+    assert [(vm.server_id, vm.disks[0].disk_id) for vm in inventory.vms] == [("", "")]
+    assert [(disk.disk_id, disk.server_id) for disk in inventory.disks] == [("", "")]
