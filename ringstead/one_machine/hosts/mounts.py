@@ -64,6 +64,15 @@ def _hide_other_emulators() -> None:
                 _mount(os.devnull, str(other), flags=_BIND)
 
 
+def _hide_closed_kvm() -> None:
+    """libvirt probes QEMU with more rights than a guest has. If only root may use KVM, it doubts the result, and probes
+    again at each use: 13 s for each start of a domain."""
+    kvm = Path("/dev/kvm")
+    if kvm.exists() and not kvm.stat().st_mode & 0o066:
+        Path("/etc/no-kvm").touch(0)
+        _mount("/etc/no-kvm", str(kvm), flags=_BIND)
+
+
 def prepare(name: str, folder: Path, binds: Mapping[str, str]) -> None:
     """Raises OSError."""
     os.umask(0o022)
@@ -83,6 +92,8 @@ def prepare(name: str, folder: Path, binds: Mapping[str, str]) -> None:
     Path("/etc/hosts").unlink(missing_ok=True)
     Path("/etc/hosts").write_text(f"127.0.0.1 localhost\n127.0.1.1 {name}\n")
     _hide_other_emulators()
+    if QEMU_USER in Path("/etc/libvirt/qemu.conf").read_text():
+        _hide_closed_kvm()
 
 
 if __name__ == "__main__":
