@@ -34,6 +34,7 @@ from scheduler.libvirt.verbs.consoles import Consoles, SerialPorts
 from scheduler.libvirt.verbs.metrics import Metrics
 from scheduler.libvirt.verbs.networking import BridgeNetworking
 from scheduler.libvirt.verbs.servers import Limits, Servers
+from scheduler.libvirt.verbs.snapshots import Snapshots
 from scheduler.libvirt.verbs.task_marks import TaskMarks
 from scheduler.libvirt.verbs.volumes import Volumes
 from scheduler.libvirt.wire import Access
@@ -49,6 +50,7 @@ class LibvirtPool:
         self.name = name
         self.hosts = Hosts(cluster, access, members, notes)
         self.volumes = Volumes(self.hosts)
+        self.snapshots = Snapshots(self.hosts, self.volumes)
         self.servers = Servers(self.hosts)
         self.consoles: ConsoleVerbs = Consoles(self.hosts)
         self.serial_ports: SerialVerbs = SerialPorts(self.hosts)
@@ -116,6 +118,22 @@ class LibvirtPool:
     async def detach_disk(self, server_id: str, disk_id: str) -> None:
         """See `Hypervisor.detach_disk`."""
         await self.servers.detach(server_id, disk_id)
+
+    async def snapshot_server(self, server_id: str, snapshot_id: str, name: str) -> None:
+        """See `Hypervisor.snapshot_server`."""
+        await self.snapshots.of_server(server_id, snapshot_id, name)
+
+    async def revert_server(self, server_id: str, snapshot_id: str) -> None:
+        """See `Hypervisor.revert_server`."""
+        await self.snapshots.revert(server_id, snapshot_id)
+
+    async def delete_server_snapshot(self, snapshot_id: str) -> None:
+        """See `Hypervisor.delete_server_snapshot`."""
+        await self.snapshots.delete(snapshot_id)
+
+    async def snapshot_disk(self, disk_id: str, snapshot_id: str, name: str) -> DiskFacts:
+        """See `Hypervisor.snapshot_disk`."""
+        return await self.snapshots.of_disk(disk_id, snapshot_id, name)
 
     async def create_disk(self, spec: DiskSpec, progress: Progress = lambda done: None) -> DiskFacts:
         """See `Hypervisor.create_disk`."""

@@ -75,6 +75,9 @@ class VmSnapshot:
     name: str
     disks: tuple[tuple[Slot, str], ...] = ()
     unfinished: bool = False
+    firmware: Firmware = Firmware.BIOS
+    nvram: bytes = field(default=b"", repr=False)
+    """The UEFI variables, compressed. They hold the boot entries for these disks."""
 
 
 @dataclass(frozen=True, slots=True)

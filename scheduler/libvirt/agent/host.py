@@ -10,7 +10,7 @@ import time
 import uuid
 from collections import Counter
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -24,7 +24,7 @@ from scheduler.libvirt.agent.settings import AgentSettings
 from scheduler.libvirt.agent.storage.base import Running, Storage
 from scheduler.libvirt.agent.vms import Vms
 from scheduler.libvirt.locks import Locks
-from scheduler.libvirt.model import Disk, Guest, Vm, device_name, disk_prefix
+from scheduler.libvirt.model import Disk, Guest, Slot, Vm, device_name, disk_prefix
 from scheduler.libvirt.wire import Access
 
 
@@ -61,6 +61,8 @@ class Host:
         self.locks = Locks()
         self.readers: Counter[tuple[str, str]] = Counter()
         """By SR and disk id: how many exports and copies read a disk."""
+        self.unreleased: set[str] = set()
+        """Ids of the servers whose guests may still be frozen or paused for a snapshot."""
         self.generation = uuid.uuid4().hex
         self.next_change = trio.Event()
         self._machine: tuple[Any, Machine] | None = None
@@ -158,6 +160,28 @@ class Host:
                         self._refuse_if_moving(vm)
                     yield disk
                     return
+
+    @asynccontextmanager
+    async def locked_with_original(self, sr: str, disk_id: str) -> AsyncIterator[Disk]:
+        """The same. For a snapshot, its disk is locked too, because the two share data."""
+        disk = await self.disk(sr, disk_id)
+        async with AsyncExitStack() as stack:
+            if not disk.snapshot_of:
+                yield await stack.enter_async_context(self.locked_disk(sr, disk_id))
+                return
+            try:
+                await stack.enter_async_context(self.locked_disk(sr, disk.snapshot_of))
+            except Gone:
+                if (vm := self.vms.find(disk.server_id)) is not None:
+                    await stack.enter_async_context(self.locked_vm(vm.server_id))
+                await stack.enter_async_context(self.locks[disk.snapshot_of])
+            await stack.enter_async_context(self.locks[disk_id])
+            yield await self.disk(sr, disk_id)
+
+    def is_writable(self, disk: Disk) -> bool:
+        """Whether a VM of this host has the disk for writing."""
+        vm = self.vms.find(disk.attached_to)
+        return vm is not None and Slot(0, disk.disk_id, disk.sr) in (replace(slot, position=0) for slot in vm.slots)
 
     async def running(self, disk: Disk) -> Running | None:
         """The domain that has this disk open as a disk. None for a CD, which is never written."""

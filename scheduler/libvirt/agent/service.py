@@ -20,12 +20,16 @@ from scheduler.libvirt.agent import (
     changes,
     checks,
     consoles,
+    copying,
     guests,
     marks,
+    merging,
     metrics,
     nics,
     power,
+    quiescing,
     report,
+    snapshots,
     volumes,
 )
 from scheduler.libvirt.agent.channel import Handlers, answer
@@ -46,10 +50,17 @@ HANDLERS: Final[Handlers] = {
     **report.HANDLERS,
     **metrics.HANDLERS,
     **volumes.HANDLERS,
+    **snapshots.HANDLERS,
+    **copying.HANDLERS,
 }
 PREPARATIONS: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (volumes.open_local_storage,)
 """They run in this order before the first call is taken. libvirt may be down."""
-BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (attaching.release_leftovers, guests.watch)
+BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
+    quiescing.release_guests,
+    merging.keep_merging,
+    attaching.release_leftovers,
+    guests.watch,
+)
 """Each runs for as long as the agent does, or until it returns, and raises nothing."""
 
 

@@ -5,20 +5,21 @@ Invariant: a disk is marked finished only after all its content is durable, and 
 
 from __future__ import annotations
 
+import socket
 import uuid
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from typing import Final
 
 import trio
 
 from scheduler.disk_ids import cache_disk_id
-from scheduler.drivers.hypervisor import Gone, HypervisorError, Refused, TryAgain, WrongState
+from scheduler.drivers.hypervisor import Gone, HypervisorError, Progress, Refused, TryAgain, WrongState
 from scheduler.drivers.limits import DISK_BYTES_MAX
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.files import write_file
 from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.agent.merging import merge_briefly
 from scheduler.libvirt.agent.storage import qemu
 from scheduler.libvirt.agent.storage.base import Storage
 from scheduler.libvirt.agent.storage.content import SECTOR_BYTES, Content, copied, fill, uploaded
@@ -31,6 +32,7 @@ from scheduler.libvirt.model import Disk
 from scheduler.libvirt.wire import Agent, relay
 
 UNDO_S_MAX: Final = 60.0
+PROBE_S: Final = 15
 
 
 async def open_local_storage(host: Host) -> None:
@@ -67,7 +69,7 @@ async def make_disk(host: Host, call: MakeDisk, channel: Channel) -> Disk | None
         elif call.image_id:
             return None
         disk = _sized(disk, 0 if content is None else content.size_bytes)
-        return await make_filled(storage, replace(disk, unfinished=False), content, channel)
+        return await make_filled(storage, replace(disk, unfinished=False), content, channel.progress)
 
 
 def _sized(disk: Disk, content_bytes: int) -> Disk:
@@ -91,7 +93,7 @@ async def _from_cache(host: Host, storage: Directory, call: MakeDisk, channel: C
         return None if copy is None else await storage.clone(copy, _sized(call.disk, copy.size_bytes))
 
 
-async def make_filled(storage: Storage, disk: Disk, content: Content | None, channel: Channel) -> Disk:
+async def make_filled(storage: Storage, disk: Disk, content: Content | None, progress: Progress) -> Disk:
     """Create a disk and fill it. It stays unfinished if `disk` is. After a failure it is deleted."""
 
     def finish(found: Disk) -> Disk:
@@ -102,7 +104,7 @@ async def make_filled(storage: Storage, disk: Disk, content: Content | None, cha
     try:
         await storage.create(replace(disk, unfinished=True))
         if content is not None:
-            await fill(await storage.image(await storage.find(disk.disk_id) or disk), content, channel.progress)
+            await fill(await storage.image(await storage.find(disk.disk_id) or disk), content, progress)
         return await storage.change(disk.disk_id, finish)
     except (HypervisorError, OSError, trio.Cancelled):
         with trio.move_on_after(UNDO_S_MAX, shield=True), suppress(HypervisorError, OSError):
@@ -128,29 +130,13 @@ async def grow_disk(host: Host, call: GrowDisk, channel: Channel) -> Disk:
                 vm is not None
                 and await host.domain(vm) is not None
                 and vm.slot_of(disk.disk_id)
-                and not _writes(host, disk)
+                and not host.is_writable(disk)
             ):
                 raise WrongState(f"server {vm.name} has disk {disk.name} read-only; detach the disk before it grows")
             await host.storage(call.sr).grow(disk, size_bytes, running)
-        return await host.disk(call.sr, call.disk_id)
-
-
-def _writes(host: Host, disk: Disk) -> bool:
-    """Whether a VM has the disk for writing."""
-    vm = host.vms.find(disk.attached_to)
-    return vm is not None and any(slot.disk_id == disk.disk_id and not slot.read_only for slot in vm.slots)
-
-
-@asynccontextmanager
-async def locked_with_original(host: Host, sr: str, disk_id: str) -> AsyncIterator[Disk]:
-    """As `Host.locked_disk`. For a snapshot its disk is locked too, because the two share data."""
-    original = (await host.disk(sr, disk_id)).snapshot_of
-    if original and await host.storage(sr).find(original) is not None:
-        async with host.locked_disk(sr, original), host.locks[disk_id]:
-            yield await host.disk(sr, disk_id)
-    else:
-        async with host.locked_disk(sr, disk_id) as disk:
-            yield disk
+        disk = await host.disk(call.sr, call.disk_id)
+    await merge_briefly(host, [(call.sr, call.disk_id)])
+    return disk
 
 
 def require_unread(host: Host, sr: str, disk_id: str) -> None:
@@ -163,23 +149,24 @@ async def delete_disk(host: Host, call: DeleteDisk, channel: Channel) -> None:
     """See `DeleteDisk`."""
     require_unread(host, call.sr, call.disk_id)
     with suppress(Gone):
-        async with locked_with_original(host, call.sr, call.disk_id) as disk:
+        async with host.locked_with_original(call.sr, call.disk_id) as disk:
             require_unread(host, call.sr, call.disk_id)
             for vm in host.vms:
                 if any((slot.sr, slot.disk_id) == (call.sr, call.disk_id) for slot in vm.media):
                     raise WrongState(f"disk {disk.name} is in server {vm.name}; detach it first")
             if disk.uuid == call.uuid:
                 await host.storage(call.sr).delete(call.disk_id)
+        await merge_briefly(host, [(call.sr, disk.snapshot_of or disk.disk_id)])
 
 
 async def open_disk(host: Host, call: OpenDisk, channel: Channel) -> None:
     """See `OpenDisk`. A disk that its server could write to stays locked, so that the server does not start meanwhile."""
     async with AsyncExitStack() as stack:
         locks = await stack.enter_async_context(AsyncExitStack())
-        disk = await locks.enter_async_context(locked_with_original(host, call.sr, call.disk_id))
+        disk = await locks.enter_async_context(host.locked_with_original(call.sr, call.disk_id))
         if disk.unfinished:
             raise WrongState(f"disk {disk.name} is not finished")
-        if _writes(host, disk) and await host.running(disk) is not None:
+        if host.is_writable(disk) and await host.running(disk) is not None:
             raise WrongState(f"a running server writes to disk {disk.name}; take a snapshot first")
         await serve_disk(host, disk, channel, locks if disk.snapshot_of else None)
 
@@ -192,11 +179,21 @@ async def serve_disk(host: Host, disk: Disk, channel: Channel, locks: AsyncExitS
         async with qemu.served(await host.storage(disk.sr).image(disk)) as server:
             if locks is not None:
                 await locks.aclose()
-            await relay(await channel.tunnel(), server)
+            await relay(_probed(await channel.tunnel()), server)
     finally:
         host.readers[key] -= 1
         if not host.readers[key]:
             del host.readers[key]
+
+
+def _probed(stream: trio.abc.Stream) -> trio.abc.Stream:
+    """A reader whose machine has died must not keep a disk open for ever."""
+    plain = stream.transport_stream if isinstance(stream, trio.SSLStream) else stream
+    if isinstance(plain, trio.SocketStream) and plain.socket.family != socket.AF_UNIX:
+        plain.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        for option in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL):
+            plain.setsockopt(socket.IPPROTO_TCP, option, PROBE_S)
+    return stream
 
 
 HANDLERS: Final[Handlers] = {MakeDisk: make_disk, GrowDisk: grow_disk, DeleteDisk: delete_disk, OpenDisk: open_disk}

@@ -69,3 +69,38 @@ class OpenDisk(Call[None]):
 
     sr: str
     disk_id: str
+
+
+@dataclass(frozen=True)
+class SnapshotDisk(Call[Disk]):
+    """See `Hypervisor.snapshot_disk`."""
+
+    sr: str
+    disk_id: str
+    snapshot_id: str
+    name: str
+
+
+@dataclass(frozen=True)
+class SnapshotVm(Call[None]):
+    """See `Hypervisor.snapshot_server`."""
+
+    server_id: str
+    snapshot_id: str
+    name: str
+
+
+@dataclass(frozen=True)
+class RevertVm(Call[None]):
+    """See `Hypervisor.revert_server`."""
+
+    server_id: str
+    snapshot_id: str
+
+
+@dataclass(frozen=True)
+class DeleteVmSnapshot(Call[None]):
+    """See `Hypervisor.delete_server_snapshot`."""
+
+    server_id: str
+    snapshot_id: str

@@ -16,6 +16,7 @@ from __future__ import annotations
 import os
 import stat
 import uuid
+import zlib
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
@@ -32,8 +33,9 @@ from scheduler.libvirt.agent.files import sync
 from scheduler.libvirt.agent.storage import live, qemu
 from scheduler.libvirt.agent.storage.base import QemuImage, Running
 from scheduler.libvirt.agent.storage.content import Content, fill
-from scheduler.libvirt.agent.storage.folder import JOURNAL, LABEL, LOCK_S_MAX, Folder, Locked
+from scheduler.libvirt.agent.storage.folder import JOURNAL, LABEL, LOCK_S_MAX, MERGES, Folder, Locked, try_lock
 from scheduler.libvirt.agent.storage.layers import CHAIN_MAX, NAME, Entry, Layer, image_name, mergeable, new_name
+from scheduler.libvirt.locks import Locks
 from scheduler.libvirt.model import Disk, SrReport
 
 T = TypeVar("T")
@@ -53,6 +55,10 @@ class Directory:
         self.name = name
         self.shared = shared
         self.folder = Folder(path, sr, host)
+        self.has_changed = True
+        """Whether there may be new layers to merge."""
+        self.has_unmerged = False
+        self._working = Locks()
         self._thread = trio.CapacityLimiter(1)
         self._cache_mode = ""
 
@@ -98,7 +104,7 @@ class Directory:
         disks = tuple(replace(entry.disk, used_bytes=taken.get(entry.top, 0)) for entry in entries)
         tops = {entry.top for entry in entries}
         others = [(f"layers/{name}", found) for name, found in layers.items() if name not in tops]
-        others += [(name, found) for name, found in _files(self.folder.path) if name not in (LABEL, JOURNAL, "merges")]
+        others += [(name, found) for name, found in _files(self.folder.path) if name not in (LABEL, JOURNAL, MERGES)]
         space = os.statvfs(self.folder.path)
         used_bytes = (space.f_blocks - space.f_bfree) * space.f_frsize
         size_bytes = used_bytes + space.f_bavail * space.f_frsize
@@ -126,7 +132,7 @@ class Directory:
 
     async def element(self, disk: Disk) -> Element:
         """See `Storage.element`. The whole chain is given, so libvirt reads no header."""
-        chain = await self.chain(disk.disk_id)
+        chain = await self._chain_to_open(disk)
         self._cache_mode = self._cache_mode or await trio.to_thread.run_sync(_cache_mode, self.folder.path / LABEL)
         element = parent = Element("disk", type="file")
         SubElement(element, "driver", name="qemu", type="qcow2", cache=self._cache_mode, discard="unmap")
@@ -140,7 +146,36 @@ class Directory:
 
     async def image(self, disk: Disk) -> QemuImage:
         """See `Storage.image`."""
-        return qemu.qcow2(self.folder.layers / (await self.chain(disk.disk_id))[0].name)
+        return qemu.qcow2(self.folder.layers / (await self._chain_to_open(disk))[0].name)
+
+    async def _chain_to_open(self, disk: Disk) -> list[Layer]:
+        def read() -> tuple[Entry, list[Layer]]:
+            entry = self.folder.get(disk.disk_id)
+            return entry, self.folder.chain(entry.top)
+
+        if self.shared:
+            async with self.merge_lock(disk.snapshot_of or disk.disk_id, LOCK_S_MAX):
+                pass  # another host's merge has ended, or has noticed that the disk was taken
+        entry, chain = await self.transact(read)
+        if entry.merging and entry.disk.holder in ("", self.folder.host):
+            await self.settle(disk.disk_id, None)
+            _, chain = await self.transact(read)
+        return chain
+
+    @asynccontextmanager
+    async def merge_lock(self, disk_id: str, wait_s: float = 0.0) -> AsyncIterator[None]:
+        """Keep other hosts from opening or merging the layers of a disk and its snapshots. Raises TryAgain."""
+        deadline = trio.current_time() + wait_s
+        descriptor = await self.transact(lambda: os.open(self.folder.path / MERGES, os.O_RDWR | os.O_CREAT, 0o660))
+        try:
+            while not await trio.to_thread.run_sync(try_lock, descriptor, zlib.crc32(disk_id.encode()) >> 1, 1):
+                if trio.current_time() >= deadline:
+                    raise TryAgain(f"another host is merging the layers of disk {disk_id}")
+                await trio.sleep(_LOCK_RETRY_S)
+            yield
+        finally:
+            with trio.CancelScope(shield=True):
+                await trio.to_thread.run_sync(os.close, descriptor)
 
     # ---------------------------------------------------------------------------------------------------------- making
 
@@ -148,11 +183,12 @@ class Directory:
     async def working_on(self, name: str) -> AsyncIterator[Path]:
         """Where to make a layer. It is deleted afterwards, unless a change has moved it into place."""
         path = self.folder.work / name
-        try:
-            yield path
-        finally:
-            with trio.CancelScope(shield=True), suppress(OSError):
-                await trio.Path(path).unlink()
+        async with self._working[name]:  # two callers can want the same image
+            try:
+                yield path
+            finally:
+                with trio.CancelScope(shield=True), suppress(OSError):
+                    await trio.Path(path).unlink()
 
     @asynccontextmanager
     async def new_layer(self, size_bytes: int, backing: str = "", name: str = "") -> AsyncIterator[str]:
@@ -219,6 +255,7 @@ class Directory:
             entry = self.folder.get(disk_id)
             if (disk := change(entry.disk)) != entry.disk:
                 self.folder.commit(replace(entry, disk=disk))
+                self.has_changed |= disk.holder != entry.disk.holder
             return disk
 
         return await self.transact(work)
@@ -226,9 +263,33 @@ class Directory:
     async def settle(self, disk_id: str, running: Running | None) -> Entry:
         """Finish what a crash has left between a disk's record and its domain."""
         entry = await self.transact(lambda: self.folder.get(disk_id))
+        if entry.merging:
+            if running is not None:
+                await live.end_commit(running)
+            elif await self.transact(lambda: self._is_merged(entry)):
+                await qemu.commit(self.folder.layers / entry.merging)  # QEMU flushes only after it has left the layer
+            entry = await self.transact(lambda: self._end_merge(disk_id))
         if running is not None:
             await live.switch([(running, self.folder.layers / entry.top)])
         return entry
+
+    def _is_merged(self, entry: Entry) -> bool:
+        """Whether the disk's chain now skips the layer that a domain was merging, and that is still there."""
+        is_skipped = entry.merging not in [layer.name for layer in self.folder.chain(entry.top)]
+        return is_skipped and (self.folder.layers / entry.merging).is_file()
+
+    def _end_merge(self, disk_id: str) -> Entry:
+        folder, entry = self.folder, self.folder.get(disk_id)
+        if not self._is_merged(entry):
+            folder.commit(replace(entry, merging=""))
+            return folder.get(disk_id)
+        lower = folder.layer(entry.merging).backing
+        for layer in folder.chain(entry.top):
+            if layer.backing == lower:
+                sync(folder.layers / layer.name)  # its new header
+        moved = [replace(each, top=lower) for each in folder.entries().values() if each.top == entry.merging]
+        folder.commit(replace(entry, merging=""), *moved, released=[entry.merging])
+        return folder.get(disk_id)
 
     async def push(self, entry: Entry, size_bytes: int = 0, snapshot: Disk | None = None) -> Path:
         """Give a settled disk a new, empty top. The old one becomes the snapshot, or hidden."""
@@ -242,6 +303,7 @@ class Directory:
                 self.require_free(snapshot.disk_id)
                 written.append(Entry(replace(snapshot, size_bytes=below.size_bytes), entry.top))
             self.folder.commit(*written, added=[top])
+            self.has_changed |= snapshot is None
 
         async with self.new_layer(size_bytes, entry.top) as top:
             await self.transact(lambda: work(top))
@@ -251,7 +313,7 @@ class Directory:
         chain = self.folder.chain(entry.top)
         if len(chain) >= CHAIN_MAX:
             tops = {each.top for each in self.folder.entries().values()}
-            if any(each.name != entry.top for each in mergeable(self.folder.all_layers(), tops, entry.top)):
+            if mergeable(self.folder.all_layers(), tops).keys() & {layer.name for layer in chain[1:]}:
                 raise TryAgain(f"deleted snapshots of disk {entry.disk.name} are still being merged")
             raise Refused(
                 f"disk {entry.disk.name} has {CHAIN_MAX} layers, which is the limit; delete some of its snapshots"
@@ -303,6 +365,7 @@ class Directory:
             self._unchanged(kept)
             reverted = Entry(replace(entry.disk, size_bytes=kept.disk.size_bytes), top)
             self.folder.commit(reverted, added=[top], released=[entry.top])
+            self.has_changed = True
 
         async with self.new_layer(kept.disk.size_bytes, kept.top) as top:
             await self.transact(lambda: work(top))
@@ -323,6 +386,7 @@ class Directory:
                 if each.disk.snapshot_of == by_disk_id
             ]
             self.folder.commit(replace(new, disk=disk), *snapshots, removed=[by_disk_id], released=_held(old))
+            self.has_changed = True
 
         await self.transact(work)
 
@@ -332,6 +396,7 @@ class Directory:
         def work() -> None:
             if (entry := self.folder.find(disk_id)) is not None:
                 self.folder.commit(removed=[disk_id], released=_held(entry))
+                self.has_changed = True
 
         await self.transact(work)
 

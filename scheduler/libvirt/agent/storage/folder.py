@@ -19,11 +19,12 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import re
 import shutil
 import struct
 import uuid
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -51,7 +52,10 @@ from scheduler.libvirt.agent.vms import checked_id
 
 LABEL: Final = "ringstead-storage.json"
 JOURNAL: Final = "journal"
+MERGES: Final = "merges"
+"""An empty file. Whoever merges a disk's layers locks a byte of it."""
 LOCK_S_MAX: Final = 20.0
+_RECORD: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{0,127}\.json")
 _JOURNAL_BYTES: Final = 64 << 10
 """Allocated in advance, so that a disk can be deleted from a full file system."""
 
@@ -115,6 +119,7 @@ class Folder:
 
     def __init__(self, path: Path, sr: str, host: str) -> None:
         self.path = path
+        self.host = host
         self.layers = path / "layers"
         self.work = path / "work" / host
         """For layers that are being made. What is left there is deleted after the agent's next start."""
@@ -174,15 +179,10 @@ class Folder:
 
     def entries(self) -> dict[str, Entry]:
         """By disk id."""
-        found = {}
-        for name in sorted(os.listdir(self._records)):
-            if name.endswith(".json"):
-                with suppress(Refused):
-                    checked_id(name[:-5])
-                    found[name[:-5]] = name
-        entries = {
-            disk_id: entry for disk_id in found if (entry := self.find(disk_id)) and entry.disk.disk_id == disk_id
-        }
+        entries = {}
+        for name in sorted(filter(_RECORD.fullmatch, os.listdir(self._records))):
+            if (entry := self.find(name[:-5])) is not None and entry.disk.disk_id == name[:-5]:
+                entries[name[:-5]] = entry
         self._parsed = {disk_id: self._parsed[disk_id] for disk_id in entries}
         return entries
 

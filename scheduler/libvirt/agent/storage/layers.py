@@ -36,6 +36,11 @@ class Entry:
     merging: str = ""
     """A layer below the top, which a running domain was told to merge into the one below that."""
 
+    @property
+    def family(self) -> str:
+        """The id that a disk and its snapshots have in common."""
+        return self.disk.snapshot_of or self.disk.disk_id
+
 
 @dataclass(frozen=True, slots=True)
 class Layer:
@@ -90,19 +95,12 @@ def unused(layers: Layers, tops: Collection[str], candidates: Iterable[str]) -> 
     return [name for name in names if name not in used]
 
 
-def mergeable(layers: Layers, tops: Collection[str], top: str) -> list[Layer]:
-    """The layers in a chain that can be merged into the one below, lowest first.
+def mergeable(layers: Layers, tops: Collection[str]) -> dict[str, Layer]:
+    """By name: the layers that can be merged into the one below.
 
     The lower one must be hidden and have no other layer on it. Then everybody reads it through the upper one, and cannot
     see a change in what that covers.
     """
     above = Counter(layer.backing for layer in layers.values())
-    uppers = (layers[name] for name in reversed(chain(layers, top)))
-    return [
-        upper
-        for upper in uppers
-        if upper.backing in layers
-        and above[upper.backing] == 1
-        and upper.backing not in tops
-        and not is_image(upper.backing)
-    ]
+    lowers = {name for name in layers if above[name] == 1 and name not in tops and not is_image(name)}
+    return {name: upper for name, upper in layers.items() if upper.backing in lowers}

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
+from typing import Final
 from xml.etree.ElementTree import Element, SubElement, fromstring, tostring
 
 import libvirt
+import trio
 
+from scheduler.drivers.hypervisor import Refused, WrongState
 from scheduler.libvirt.agent.storage.base import Running
 
-_SWITCH = (
+POLL_S: Final = 0.05
+_SWITCH: Final = (
     libvirt.VIR_DOMAIN_SNAPSHOT_CREATE_DISK_ONLY
     | libvirt.VIR_DOMAIN_SNAPSHOT_CREATE_REUSE_EXT
     | libvirt.VIR_DOMAIN_SNAPSHOT_CREATE_NO_METADATA
@@ -28,12 +33,6 @@ def _files(disk: Element) -> list[str]:
     return [Path(source.attrib["file"]).name for source in disk.iter("source") if "file" in source.attrib]
 
 
-async def open_layers(running: Running) -> list[str]:
-    """The layers that the domain has open for a disk, from the top down. Empty if it lacks that device."""
-    disk = (await _disks(running)).get(running.device)
-    return [] if disk is None else _files(disk)
-
-
 async def switch(tops: Sequence[tuple[Running, Path]]) -> None:
     """Make a domain write to these overlays of its disks from one instant on. Those that it has already are left out."""
     if not tops:
@@ -49,3 +48,23 @@ async def switch(tops: Sequence[tuple[Running, Path]]) -> None:
             SubElement(element, "source", file=str(wanted[device]))
     if listed.find("disk/source") is not None:
         await first.libvirt.call(first.domain.snapshotCreateXML, tostring(snapshot, "unicode"), _SWITCH)
+
+
+async def commit(running: Running, upper: Path, lower: Path) -> None:
+    """Have QEMU merge a layer below the top, and wait until its job is over, well or not."""
+    relative = libvirt.VIR_DOMAIN_BLOCK_COMMIT_RELATIVE  # hosts may mount the directory at different paths
+    await running.libvirt.call(running.domain.blockCommit, running.device, str(lower), str(upper), 0, relative)
+    while await _job(running):  # noqa: ASYNC110
+        await trio.sleep(POLL_S)
+
+
+async def end_commit(running: Running) -> None:
+    """Abort a merge that still runs."""
+    while (await _job(running)).get("type") == libvirt.VIR_DOMAIN_BLOCK_JOB_TYPE_COMMIT:
+        with suppress(WrongState, Refused):  # it is ending by itself
+            await running.libvirt.call(running.domain.blockJobAbort, running.device, 0)
+        await trio.sleep(POLL_S)
+
+
+async def _job(running: Running) -> dict[str, int]:
+    return dict(await running.libvirt.call(running.domain.blockJobInfo, running.device, 0))

@@ -37,6 +37,11 @@ async def img(*arguments: str | Path) -> bytes:
     return done.stdout
 
 
+async def commit(path: Path) -> None:
+    """Write a layer into its backing file, durably. The layer stays as it is."""
+    await img("commit", "-q", "-d", "-t", "writeback", "--image-opts", qcow2(path).options)
+
+
 def _failure(errors: bytes) -> HypervisorError:
     text = " ".join(errors.decode(errors="replace").split())[:400]
     if "No space left" in text or "quota exceeded" in text:

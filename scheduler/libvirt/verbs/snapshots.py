@@ -1,0 +1,38 @@
+"""Snapshots of disks and of servers. The host that holds the disks does the work."""
+
+from __future__ import annotations
+
+from scheduler.drivers.hypervisor import DiskFacts
+from scheduler.libvirt.calls.disks import DeleteVmSnapshot, RevertVm, SnapshotDisk, SnapshotVm
+from scheduler.libvirt.hosts import Hosts
+from scheduler.libvirt.verbs.volumes import Volumes
+
+
+class Snapshots:
+    """Of one pool."""
+
+    def __init__(self, hosts: Hosts, volumes: Volumes) -> None:
+        self._hosts = hosts
+        self._volumes = volumes
+
+    async def of_disk(self, disk_id: str, snapshot_id: str, name: str) -> DiskFacts:
+        """See `Hypervisor.snapshot_disk`."""
+        hosts = self._hosts
+        if (made := await hosts.find_disk(snapshot_id)) is None or made.unfinished:
+            disk = await hosts.disk(disk_id)
+            made = await hosts.call(hosts.host_of_disk(disk), SnapshotDisk(disk.sr, disk_id, snapshot_id, name))
+        return self._volumes.facts(made)
+
+    async def of_server(self, server_id: str, snapshot_id: str, name: str) -> None:
+        """See `Hypervisor.snapshot_server`."""
+        await self._hosts.call((await self._hosts.vm(server_id)).host, SnapshotVm(server_id, snapshot_id, name))
+
+    async def revert(self, server_id: str, snapshot_id: str) -> None:
+        """See `Hypervisor.revert_server`."""
+        await self._hosts.call((await self._hosts.vm(server_id)).host, RevertVm(server_id, snapshot_id))
+
+    async def delete(self, snapshot_id: str) -> None:
+        """See `Hypervisor.delete_server_snapshot`."""
+        for placed in (await self._hosts.refresh_all()).vms.values():
+            if any(each.snapshot_id == snapshot_id for each in placed.vm.snapshots):
+                await self._hosts.call(placed.host, DeleteVmSnapshot(placed.vm.server_id, snapshot_id))

@@ -1,0 +1,178 @@
+"""Snapshots and merges under a real QEMU, also with an agent that dies between the records and the domain."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import dataclass, replace
+from xml.etree.ElementTree import fromstring
+
+import pytest
+import trio
+
+from scheduler.drivers.hypervisor import DiskSpec, PowerAction, PowerState, WrongState
+from scheduler.libvirt.agent.files import write_record
+from scheduler.libvirt.agent.quiescing import Stillness
+from scheduler.libvirt.agent.storage.directory import Directory
+from scheduler.libvirt.driver import LibvirtPool
+from tests.scheduler.libvirt.idle import MIB, place_of, start_idle, until
+from tests.support.hosts import TestHost, TestHosts, needs_hosts
+
+pytestmark = [pytest.mark.cluster, needs_hosts]
+
+DOMAIN = "ringstead-s1"
+
+
+@dataclass
+class Guest:
+    """The running server `s1`, whose second own disk, `d`, has 16 MiB."""
+
+    host: TestHost
+    pool: LibvirtPool
+    storage: Directory
+
+    def write(self, mib: int, value: int, count: int = 1) -> None:
+        """Fill MiBs of `d` through the running QEMU."""
+        alias = self._disk().find("alias").get("name")
+        command = f'qemu-io -d /machine/peripheral/{alias}/virtio-backend "write -P {value} {mib}M {count}M"'
+        assert "rror" not in self.host.virsh("qemu-monitor-command", DOMAIN, "--hmp", command)
+
+    def open_layers(self) -> list[str]:
+        """What the domain has open for `d`, from the top down."""
+        return [source.get("file").rpartition("/")[2] for source in self._disk().iter("source")]
+
+    def _disk(self):
+        return fromstring(self.host.virsh("dumpxml", DOMAIN)).find("devices/disk/target[@dev='vdb']/..")
+
+    async def holds(self, disk_id: str) -> list[int]:
+        """The value in each MiB, without the zeros at the end."""
+        async with self.pool.export_disk(disk_id, "raw") as pieces:
+            data = b"".join([piece async for piece in pieces])
+        assert data == b"".join(bytes([value]) * MIB for value in data[::MIB])
+        return list(data[::MIB].rstrip(b"\0"))
+
+    async def at_rest(self) -> list[int]:
+        """What `d` holds after a clean stop."""
+        await self.pool.power("s1", PowerAction.CUT)
+        return await self.holds("d")
+
+    async def used_mib(self) -> int:
+        """By all layers."""
+        return sum(disk.used_bytes for disk in (await self.pool.inventory(fresh=True)).disks) // MIB
+
+    async def restart_agent(self) -> None:
+        """As after a crash."""
+        self.host.kill_agent()
+        self.host.start_agent()
+        await self.pool.inventory(fresh=True)
+
+
+@pytest.fixture(scope="module")
+def hosts() -> Iterator[TestHosts]:
+    with TestHosts(1) as made:
+        yield made
+
+
+@pytest.fixture
+async def guest(hosts: TestHosts) -> AsyncIterator[Guest]:
+    """Deleting everything afterwards leaves only the cached image."""
+    pool, host = hosts.pool(), hosts[0]
+    _, sr = await place_of(pool, host)
+    await start_idle(pool, host, "s1", disks=(DiskSpec("d", "d", 16 * MIB, sr),))
+    yield Guest(host, pool, Directory(host.folder / "disks", sr, "local", "test", shared=False))
+    await pool.destroy_server("s1")
+    for disk_id in ("a", "b"):
+        await pool.delete_disk(disk_id)
+    assert [path.name[:6] for path in (host.folder / "disks/layers").iterdir()] == ["image-"]
+
+
+async def test_deleting_snapshots_of_a_running_disk_gives_space_back(guest: Guest) -> None:
+    """Other snapshots keep their content, and the chain ends as short as it can be."""
+    for snapshot_id, value in (("a", 1), ("b", 2)):
+        guest.write(0, value, 6)
+        guest.write(5 + value, value)
+        await guest.pool.snapshot_disk("d", snapshot_id, snapshot_id)
+    guest.write(0, 3, 5)
+    assert (len(guest.open_layers()), await guest.used_mib() >= 19) == (3, True)
+    await guest.pool.delete_disk("a")
+    await until(lambda: trio.to_thread.run_sync(lambda: len(guest.open_layers()) == 2))
+    assert await guest.holds("b") == [2] * 6 + [1, 2]
+    await guest.pool.delete_disk("b")
+
+    async def is_small() -> bool:
+        return await guest.used_mib() <= 10
+
+    await until(is_small)
+    top, lower = guest.open_layers()
+    assert (guest.storage.folder.layers / top).read_bytes()[:4096].count(b"/" + lower.encode()) == 0, "a relative name"
+    guest.write(8, 4)
+    assert await guest.at_rest() == [3] * 5 + [2, 1, 2, 4]
+
+
+async def test_a_server_goes_back_and_forth_between_snapshots(guest: Guest) -> None:
+    """Each keeps the size that it had, also when the disk grew while it ran."""
+    pool = guest.pool
+    guest.write(0, 1)
+    await pool.snapshot_server("s1", "one", "one")
+    await pool.resize_disk("d", 20 * MIB)
+    guest.write(17, 2)
+    await pool.snapshot_server("s1", "two", "two")
+    guest.write(0, 3)
+    await pool.revert_server("s1", "one")
+    assert ((await pool.find_server("s1")).power, await guest.holds("d")) == (PowerState.HALTED, [1])
+    assert (await guest.storage.find("d")).size_bytes == 16 * MIB
+    await pool.delete_server_snapshot("one")
+    await pool.revert_server("s1", "two")
+    await pool.delete_server_snapshot("two")
+    assert await guest.holds("d") == [1, *[0] * 16, 2]
+    assert len(await guest.storage.chain("d")) == 1
+
+
+async def test_a_suspended_server_resumes_on_the_right_layer(guest: Guest) -> None:
+    """Its snapshot does not change afterwards, and its disk does not grow behind its memory."""
+    guest.write(0, 1)
+    await guest.pool.power("s1", PowerAction.SUSPEND)
+    await guest.pool.snapshot_disk("d", "a", "a")
+    with pytest.raises(WrongState, match="suspended"):
+        await guest.pool.resize_disk("d", 20 * MIB)
+    await guest.pool.power("s1", PowerAction.RESUME)
+    guest.write(0, 2)
+    assert (await guest.holds("a"), await guest.at_rest()) == ([1], [2])
+
+
+async def test_a_snapshot_that_never_reached_the_domain_is_made_again(guest: Guest) -> None:
+    """Nothing that the guest writes meanwhile is lost, and a guest that was left paused runs again."""
+    entry = await guest.storage.settle("d", None)
+    snapshot = replace(entry.disk, disk_id="a", uuid="u", snapshot_of="d", server_id="", holder="", attached_to="")
+    await guest.storage.push(entry, snapshot=replace(snapshot, unfinished=True))
+    guest.write(0, 1)
+    write_record(
+        guest.host.folder / "vms/s1/quiesced.json", Stillness(int(guest.host.virsh("domid", DOMAIN)), True, True)
+    )
+    guest.host.virsh("suspend", DOMAIN)
+    await guest.restart_agent()
+    await guest.pool.snapshot_disk("d", "a", "a")
+    assert guest.host.virsh("domstate", DOMAIN) == "running"
+    guest.write(1, 2)
+    assert (await guest.holds("a"), await guest.at_rest()) == ([1], [1, 2])
+
+
+@pytest.mark.parametrize("then", ["still runs", "has ended", "has ended, and the domain too"])
+async def test_a_merge_outlives_its_agent(guest: Guest, then: str) -> None:
+    """The next operation finds out what QEMU has done, and no layer is lost or left over."""
+    for snapshot_id, value in (("a", 1), ("b", 2)):
+        guest.write(value, value, 3)
+        await guest.pool.snapshot_disk("d", snapshot_id, snapshot_id)
+    guest.host.kill_agent()
+    folder, (_, upper, lower) = guest.storage.folder, guest.open_layers()
+    await guest.storage.delete("a")
+    await guest.storage.transact(lambda: folder.commit(replace(folder.get("d"), merging=upper)))
+    speed = ("--bandwidth", "1", "--bytes") if then == "still runs" else ("--wait",)
+    paths = ("--top", folder.layers / upper, "--base", folder.layers / lower)
+    guest.host.virsh("blockcommit", DOMAIN, "vdb", *paths, "--keep-relative", *speed)
+    guest.write(0, 3)
+    if then.endswith("too"):
+        guest.host.virsh("destroy", DOMAIN)
+    await guest.restart_agent()
+    await guest.pool.resize_disk("d", 20 * MIB)
+    assert (await guest.holds("b"), await guest.at_rest()) == ([0, 1, 2, 2, 2], [3, 1, 2, 2, 2])
+    assert len(await guest.storage.chain("b")) == 1
