@@ -114,9 +114,15 @@ build/%/installed:
 	$(@D)/bin/pip install --quiet $(WANTED)
 	@touch $@
 
+# Only `make long` tests with Ceph, so `.ci/install` leaves it out.
+.PHONY: ceph
+ceph:
+	@command -v ceph-mgr >/dev/null && command -v ceph-mon >/dev/null && command -v ceph-osd >/dev/null || \
+		apt-get install -y --no-install-recommends ceph-common ceph-mgr ceph-mon ceph-osd
+
 # The whole tree for every client, 5 GiB for the large object, every crash point, 10,000 steps beside an operator of the pools:
 # more than two hours on two cores.
-long: $(DEV_STAMP) libvirt build/demo.qcow2 build/bmc/installed build/horizon/installed build/ansible/installed
+long: $(DEV_STAMP) libvirt ceph build/demo.qcow2 build/bmc/installed build/horizon/installed build/ansible/installed
 	RINGSTEAD_HORIZON=$(CURDIR)/build/horizon RINGSTEAD_ANSIBLE=$(CURDIR)/build/ansible \
 		RINGSTEAD_TREE_FILES=5000 RINGSTEAD_LARGE_OBJECT_MIB=5120 RINGSTEAD_FAULT_TESTS=all RINGSTEAD_CRASH_POINTS=all \
 		RINGSTEAD_ALL_CLIENTS=1 RINGSTEAD_BACKUP_TESTS=all RINGSTEAD_EXERCISE_TESTS=all RINGSTEAD_POLICY_CASES=20000 RINGSTEAD_NODE_TESTS=all \

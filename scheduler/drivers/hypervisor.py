@@ -153,6 +153,8 @@ class SrFacts:
     tags: frozenset[str] = frozenset()
     thin: bool | None = None
     """Whether a disk takes only what was written to it; None where the driver does not say."""
+    problems: tuple[str, ...] = ()
+    """Why hosts that should reach it do not, a sentence each."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -35,6 +35,7 @@ from scheduler.libvirt.verbs.metrics import Metrics
 from scheduler.libvirt.verbs.networking import BridgeNetworking
 from scheduler.libvirt.verbs.servers import Limits, Servers
 from scheduler.libvirt.verbs.snapshots import Snapshots
+from scheduler.libvirt.verbs.storage import Storages
 from scheduler.libvirt.verbs.task_marks import TaskMarks
 from scheduler.libvirt.verbs.volumes import Volumes
 from scheduler.libvirt.wire import Access
@@ -51,6 +52,7 @@ class LibvirtPool:
         self.hosts = Hosts(cluster, access, members, notes)
         self.volumes = Volumes(self.hosts)
         self.snapshots = Snapshots(self.hosts, self.volumes)
+        self.storages = Storages(self.hosts)
         self.servers = Servers(self.hosts)
         self.consoles: ConsoleVerbs = Consoles(self.hosts)
         self.serial_ports: SerialVerbs = SerialPorts(self.hosts)
@@ -69,7 +71,10 @@ class LibvirtPool:
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """See `Hypervisor.run`."""
-        await self.hosts.run(task_status=task_status)
+        async with trio.open_nursery() as nursery:
+            await nursery.start(self.hosts.run)
+            nursery.start_soon(self.storages.run)
+            task_status.started()
 
     async def close(self) -> None:
         """See `Hypervisor.close`. No connection outlasts its call."""

@@ -186,9 +186,9 @@ class Hosts:
         async with link.noting:
             if (report := link.report) is not None:
                 lasting = (link.dead, report.host.uuid, report.boot, report.vms, [sr.disks for sr in report.srs])
-                if lasting != link.noted:
+                if (lasting, report.definitions) != link.noted:
                     await self.notes.write(_NOTE + link.agent.name, zlib.compress(pack(Note(report, link.dead)), 1))
-                    link.noted = lasting
+                    link.noted = (lasting, report.definitions)
 
     async def refresh(self, hosts: Iterable[str] | None = None) -> View:
         """With new reports of these hosts, or of all. Hosts that are known to be silent are left to their followers."""

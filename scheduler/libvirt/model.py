@@ -13,6 +13,7 @@ from typing import Final
 
 from scheduler.drivers.hypervisor import DiskFacts, HostFacts, PowerState, SrFacts, VmFacts
 from scheduler.drivers.traits import DiskLimits
+from scheduler.libvirt.definitions import Definition
 from scheduler.records.types import Firmware
 
 SLOTS_MAX: Final = 16
@@ -196,6 +197,8 @@ class Report:
     srs: tuple[SrReport, ...] = ()
     vms: tuple[VmReport, ...] = ()
     foreign: tuple[VmFacts, ...] = ()
+    definitions: tuple[Definition, ...] = ()
+    """Of the storage that operators have added or removed, without secrets."""
 
 
 def device_name(position: int, prefix: str = "vd") -> str:

@@ -25,6 +25,7 @@ from scheduler.drivers.hypervisor import (
     VmFacts,
 )
 from scheduler.drivers.traits import Traits
+from scheduler.libvirt.definitions import newest, removed_srs
 from scheduler.libvirt.model import SLOTS_MAX, Disk, Report, Slot, SrReport, Vm, VmReport, device_name, disk_prefix
 
 _NAMESPACE = uuid.UUID("6f1f3c52-7a55-4f0e-9d43-52696e677374")
@@ -71,8 +72,11 @@ class View:
         self.srs: dict[str, SrReport] = {}
         self.reach: dict[str, list[str]] = {}
         """By SR: the hosts that could use it at their last report."""
+        self.definitions = list(newest(d for each in self.hosts.values() for d in each.report.definitions).values())
+        """The newest version of each, from silent hosts too."""
+        removed = removed_srs(self.definitions)
         for host, each in self.hosts.items():
-            for sr in each.report.srs:
+            for sr in (sr for sr in each.report.srs if sr.facts.uuid not in removed):
                 self.reach.setdefault(sr.facts.uuid, []).extend([] if sr.problem else [host])
                 if not sr.problem or self.srs.get(sr.facts.uuid, sr).problem:
                     self.srs[sr.facts.uuid] = sr
@@ -146,7 +150,13 @@ class View:
         )
 
     def _sr_facts(self, sr: str) -> SrFacts:
-        return replace(self.srs[sr].facts, hosts=frozenset(self.reach[sr]))
+        problems = (
+            f"host {each.report.host.name}: {found.problem}"
+            for each in self.hosts.values()
+            for found in each.report.srs
+            if found.facts.uuid == sr and found.problem
+        )
+        return replace(self.srs[sr].facts, hosts=frozenset(self.reach[sr]), problems=tuple(sorted(problems)))
 
     def disk_facts(self, disk: Disk) -> DiskFacts:
         """Another owner's disk, and a copy that is not the disk, only take room."""

@@ -171,6 +171,7 @@ class StorageDetails:
     free_bytes: int
     types: tuple[str, ...]
     host_ids: tuple[str, ...] = ()
+    problems: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -182,6 +183,7 @@ class ListStorage(Request[tuple[StorageDetails, ...]]):
     async def perform(self, context: Context) -> tuple[StorageDetails, ...]:
         tools = context.controller.tools
         claimed = {each.limit.sr_id: each.size_bytes for each in (await tools.database.block(tools.claims.usage))[1]}
+        problems = {sr.uuid: sr.problems for pool in context.inventories() for sr in pool.srs}
         found = (
             StorageDetails(
                 sr.sr_id,
@@ -193,6 +195,7 @@ class ListStorage(Request[tuple[StorageDetails, ...]]):
                 max(0, sr.limit_bytes - claimed.get(sr.sr_id, 0)),
                 tuple(sorted(sr.volume_types)),
                 tuple(sorted(sr.host_ids)),
+                problems.get(sr.sr_id, ()),
             )
             for sr in tools.chooser.srs()
             if sr.pool_id in tools.pools.links

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import sys
 from collections.abc import Callable
 from dataclasses import asdict
 from pathlib import Path
@@ -12,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
+from ringstead.commands.cloud import passwords
 from ringstead.commands.cloud.backups import Duration
 from ringstead.commands.cloud.client import (
     LIMIT,
@@ -41,7 +41,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 PASSWORD_VARIABLE: Final = "RINGSTEAD_POOL_PASSWORD"
 BMC_PASSWORD_VARIABLE: Final = "RINGSTEAD_BMC_PASSWORD"
 _FILE: Final = click.Path(path_type=Path, exists=True, dir_okay=False)
-PASSWORD_BYTES_MAX: Final = 4096
+PASSWORD_BYTES_MAX: Final = passwords.PASSWORD_BYTES_MAX
 TASK_NUMBER_MAX: Final = (1 << 31) - 1
 
 
@@ -129,28 +129,10 @@ def _verify(pins: tuple[str, ...], ca_file: Path | None, insecure: bool) -> str 
 
 
 def _password(name: str, file: Path | None, *, of_bmc: bool = False) -> str:
-    """From a file, the environment, or a person; never from the command line, which others can see."""
-    if file is not None:
-        try:
-            with file.open("rb") as source:
-                content = source.read(PASSWORD_BYTES_MAX + 1)
-        except OSError as error:
-            raise RingsteadError(f"{file}: {error.strerror}") from error
-        try:
-            password = content.decode().rstrip("\r\n")
-        except UnicodeDecodeError:
-            raise UsageError(f"{file} is no text") from None
-        if not password or len(content) > PASSWORD_BYTES_MAX:
-            raise UsageError(f"{file} holds no password")
-        return password
-    variable = BMC_PASSWORD_VARIABLE if of_bmc else PASSWORD_VARIABLE
-    whose, option = (f"the BMC of {name}", "--bmc-password-file") if of_bmc else (f"pool {name}", "--password-file")
-    if variable in os.environ:
-        return os.environ[variable]
-    if not sys.stdin.isatty():
-        raise UsageError(f"the password of {whose}: give {option} or ${variable}")
-    entered: str = click.prompt(f"Password of {whose}", hide_input=True, err=True)
-    return entered
+    if of_bmc:
+        what = f"password of the BMC of {name}"
+        return passwords.read_password(what, file, BMC_PASSWORD_VARIABLE, "--bmc-password-file")
+    return passwords.read_password(f"password of pool {name}", file, PASSWORD_VARIABLE, "--password-file")
 
 
 @pool.command(name="list")

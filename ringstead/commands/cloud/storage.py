@@ -6,7 +6,9 @@ from pathlib import Path
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
+from ringstead.commands.cloud import storage_changes
 from ringstead.commands.cloud.client import (
     Controller,
     cloud_command,
@@ -19,6 +21,7 @@ from ringstead.commands.cloud.client import (
     wait_option,
 )
 from ringstead.commands.figures import parse_rate
+from ringstead.errors import UsageError
 from ringstead.settings.sizes import short_size_text, size_text
 
 
@@ -40,14 +43,30 @@ def move(data: Path, config: Path | None, as_json: bool, wait: bool, **wanted: A
     finish(controller, controller.send(MoveVolume(**given(**wanted))), "volume", wait=wait, as_json=as_json)
 
 
-@click.command()
+@click.group(invoke_without_command=True, commands=storage_changes.COMMANDS)
 @cloud_command
 def storage(data: Path, config: Path | None, as_json: bool) -> None:
+    """List the storage repositories (SRs) of all pools, or add storage to libvirt hosts."""
+    context = click.get_current_context()
+    if context.invoked_subcommand is None:
+        _list_storage(data, config, as_json)
+    elif any(context.get_parameter_source(name) is ParameterSource.COMMANDLINE for name in context.params):
+        raise UsageError(f"put the options after `{context.invoked_subcommand}` and its arguments")
+
+
+@storage.command(name="list")
+@cloud_command
+def storage_list(data: Path, config: Path | None, as_json: bool) -> None:
     """List the storage repositories (SRs) of all pools."""
+    _list_storage(data, config, as_json)
+
+
+def _list_storage(data: Path, config: Path | None, as_json: bool) -> None:
     from scheduler.service.volume_types import ListStorage
 
+    srs = Controller(data, config).send(ListStorage())["srs"]
     show_list(
-        Controller(data, config).send(ListStorage())["srs"],
+        srs,
         {
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
@@ -61,6 +80,9 @@ def storage(data: Path, config: Path | None, as_json: bool) -> None:
         right=["SIZE", "FREE"],
         as_json=as_json,
     )
+    for sr in () if as_json else srs:
+        for problem in sr.get("problems", ()):
+            click.echo(f"storage {sr['name']} cannot be used by {problem}", err=True)
 
 
 @click.group(name="type")

@@ -22,7 +22,9 @@ from scheduler.libvirt.agent.files import read_record, write_record
 from scheduler.libvirt.agent.machine import MIB, OVERHEAD_MIB, Machine, boot_id, default_uri, read_machine
 from scheduler.libvirt.agent.settings import AgentSettings
 from scheduler.libvirt.agent.storage.base import Running, Storage
+from scheduler.libvirt.agent.storage.watch import Watch
 from scheduler.libvirt.agent.vms import Vms
+from scheduler.libvirt.definitions import Definition
 from scheduler.libvirt.locks import Locks
 from scheduler.libvirt.model import Disk, Guest, Slot, Vm, device_name, disk_prefix
 from scheduler.libvirt.wire import Access
@@ -58,6 +60,9 @@ class Host:
         """By uuid."""
         self.guests: dict[str, Guest] = {}
         """By server id: see `scheduler.libvirt.agent.guests`."""
+        self.definitions: dict[str, Definition] = {}
+        """By id, with their secrets."""
+        self.watch = Watch(self.changed)
         self.locks = Locks()
         self.readers: Counter[tuple[str, str]] = Counter()
         """By SR and disk id: how many exports and copies read a disk."""
@@ -132,6 +137,8 @@ class Host:
         """Raises NextSr."""
         if sr not in self.storages:
             raise NextSr(f"host {self.name} does not reach storage {sr}")
+        if self.watch.hangs(sr):
+            raise NextSr(f"storage {self.storages[sr].name} does not answer host {self.name}")
         return self.storages[sr]
 
     async def disk(self, sr: str, disk_id: str) -> Disk:

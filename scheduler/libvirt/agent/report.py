@@ -70,6 +70,7 @@ async def memory_of(host: Host, domains: Mapping[str, DomainFacts]) -> tuple[int
 async def describe(host: Host, call: Describe, channel: Channel) -> Report:
     """See `Describe`."""
     generation, machine, settings = host.generation, await host.machine(), host.settings
+    definitions = tuple(each.without_secret() for each in host.definitions.values())
     before = {vm.uuid for vm in host.vms}
     domains = await host.libvirt.call(read_domains, host.libvirt.connection)
     vms, overhead_bytes = list(host.vms), await host.overhead_bytes()
@@ -97,9 +98,10 @@ async def describe(host: Host, call: Describe, channel: Channel) -> Report:
         generation,
         machine.version,
         settings.bridges,
-        tuple([await storage.report() for storage in list(host.storages.values())]),
+        await host.watch.reports(host.storages.values()),
         tuple(reports),
         tuple(_foreign(host, uuid, each, overhead_bytes) for uuid, each in domains.items() if uuid not in ours),
+        definitions,
     )
 
 

@@ -15,6 +15,7 @@ import trio
 
 from scheduler.drivers.hypervisor import Refused
 from scheduler.libvirt.agent import (
+    added_storage,
     attaching,
     building,
     changes,
@@ -39,6 +40,7 @@ from scheduler.libvirt.agent.sockets import listen_at
 from scheduler.libvirt.wire import UNIX, Access, split_address
 
 HANDLERS: Final[Handlers] = {
+    **added_storage.HANDLERS,
     **attaching.HANDLERS,
     **building.HANDLERS,
     **changes.HANDLERS,
@@ -53,13 +55,17 @@ HANDLERS: Final[Handlers] = {
     **snapshots.HANDLERS,
     **copying.HANDLERS,
 }
-PREPARATIONS: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (volumes.open_local_storage,)
+PREPARATIONS: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
+    volumes.open_local_storage,
+    added_storage.open_added_storage,
+)
 """They run in this order before the first call is taken. libvirt may be down."""
 BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
     quiescing.release_guests,
     merging.keep_merging,
     attaching.release_leftovers,
     guests.watch,
+    added_storage.tend_added_storage,
 )
 """Each runs for as long as the agent does, or until it returns, and raises nothing."""
 

@@ -21,7 +21,7 @@ from scheduler.libvirt.agent.files import write_file
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.merging import merge_briefly
 from scheduler.libvirt.agent.storage import qemu
-from scheduler.libvirt.agent.storage.base import Storage
+from scheduler.libvirt.agent.storage.base import Storage, opened
 from scheduler.libvirt.agent.storage.content import SECTOR_BYTES, Content, copied, fill, uploaded
 from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.agent.storage.folder import label
@@ -104,7 +104,8 @@ async def make_filled(storage: Storage, disk: Disk, content: Content | None, pro
     try:
         await storage.create(replace(disk, unfinished=True))
         if content is not None:
-            await fill(await storage.image(await storage.find(disk.disk_id) or disk), content, progress)
+            async with opened(storage, disk) as image:
+                await fill(image, content, progress)
         return await storage.change(disk.disk_id, finish)
     except (HypervisorError, OSError, trio.Cancelled):
         with trio.move_on_after(UNDO_S_MAX, shield=True), suppress(HypervisorError, OSError):
@@ -176,7 +177,7 @@ async def serve_disk(host: Host, disk: Disk, channel: Channel, locks: AsyncExitS
     key = disk.sr, disk.disk_id
     host.readers[key] += 1
     try:
-        async with qemu.served(await host.storage(disk.sr).image(disk)) as server:
+        async with opened(host.storage(disk.sr), disk) as image, qemu.served(image) as server:
             if locks is not None:
                 await locks.aclose()
             await relay(_probed(await channel.tunnel()), server)

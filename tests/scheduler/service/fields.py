@@ -34,6 +34,7 @@ PLAIN = """
     protocol public_key public_keys range_end range_start reason remote_cidr remove_keys remove_tags required_traits restart
     state storage tags upload_format
     flavor host pool sr type zone
+    StorageSpec.name StorageSpec.hosts path target initiator ceph_pool StorageSpec.user StorageChange.user secret
     disk disks
     Notes.name ImageSettings.name NewServer.name SnapshotServer.snapshot SnapshotVolume.snapshot RestoreNewServer.server
     RestoreNewVolume.volume QueueImage.name CaptureImage.name

@@ -12,7 +12,8 @@ Methods raise HypervisorError or OSError. Callers hold the lock of the disk, or 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 from xml.etree.ElementTree import Element
@@ -69,7 +70,7 @@ class Storage(Protocol):
         ...
 
     async def image(self, disk: Disk) -> QemuImage:
-        """For reading a snapshot, and for reading or writing a disk that no domain has open."""
+        """For reading a snapshot, and for reading or writing a disk that no domain has open. See `opened`."""
         ...
 
     async def grow(self, disk: Disk, size_bytes: int, running: Running | None) -> None:
@@ -94,3 +95,19 @@ class Storage(Protocol):
     async def delete(self, disk_id: str) -> None:
         """Delete a disk or a snapshot that no domain has open. Snapshots outlive their disk. Content if it is gone."""
         ...
+
+
+@asynccontextmanager
+async def opened(storage: Storage, disk: Disk) -> AsyncIterator[QemuImage]:
+    """`Storage.image` for as long as a program uses it. Where a deleted disk's bytes go to other disks, they are kept."""
+    if (kept := getattr(storage, "kept", None)) is None:
+        yield await storage.image(disk)
+        return
+    async with kept(disk) as image:
+        yield image
+
+
+async def evict(storage: Storage, disk: Disk) -> None:
+    """Before a disk is taken from a dead holder: have the storage refuse that host's writes, if it can."""
+    if (evicting := getattr(storage, "evict", None)) is not None:
+        await evicting(disk)

@@ -49,11 +49,14 @@ _LOCK_RETRY_S: Final = 0.02
 class Directory:
     """A `Storage`. `path` is absolute, and `folder.label` has been called on it by some host."""
 
-    def __init__(self, path: Path, sr: str, name: str, host: str, *, shared: bool) -> None:
+    def __init__(
+        self, path: Path, sr: str, name: str, host: str, *, shared: bool, tags: frozenset[str] = frozenset()
+    ) -> None:
         """`sr` and `host` are uuids. Does no I/O."""
         self.uuid = sr
         self.name = name
         self.shared = shared
+        self.tags = tags
         self.folder = Folder(path, sr, host)
         self.has_changed = True
         """Whether there may be new layers to merge."""
@@ -95,7 +98,16 @@ class Directory:
     def _facts(self, size_bytes: int, used_bytes: int, virtual_bytes: int) -> SrFacts:
         kind = "nfs" if self.shared else "dir"
         return SrFacts(
-            self.uuid, self.name, kind, self.shared, size_bytes, used_bytes, virtual_bytes, frozenset(), thin=True
+            self.uuid,
+            self.name,
+            kind,
+            self.shared,
+            size_bytes,
+            used_bytes,
+            virtual_bytes,
+            frozenset(),
+            self.tags,
+            thin=True,
         )
 
     def _report(self) -> SrReport:

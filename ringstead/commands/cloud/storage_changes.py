@@ -1,0 +1,155 @@
+"""`ringstead volume storage add`, `set` and `remove`: the storage of libvirt hosts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import asdict
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import click
+
+from ringstead.commands.cloud.client import Controller, cloud_command, say
+from ringstead.commands.cloud.passwords import read_password
+from ringstead.errors import UsageError
+
+if TYPE_CHECKING:
+    from scheduler.drivers.storage import StorageOutcome
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+SECRET_VARIABLE: Final = "RINGSTEAD_STORAGE_SECRET"
+
+_tags = click.option("--tag", "tags", multiple=True, metavar="TAG", help="Usable as a volume type; may be repeated.")
+_hosts = click.option(
+    "--host", "hosts", multiple=True, metavar="HOST", help="Only on this host; may be repeated.  [all, also later ones]"
+)
+
+
+def _secret_file(what: str) -> Callable[[F], F]:
+    return click.option(
+        "--secret-file",
+        type=click.Path(dir_okay=False, path_type=Path),
+        help=f"File with {what}.  [${SECRET_VARIABLE}, or asked for]",
+    )
+
+
+def _secret(name: str, file: Path | None) -> str:
+    return read_password(f"secret of storage {name}", file, SECRET_VARIABLE, "--secret-file")
+
+
+@click.group()
+def add() -> None:
+    """Add storage to libvirt hosts. Each host that answers tries it first."""
+
+
+@add.command()
+@click.argument("name")
+@click.argument("path")
+@click.option("--host", required=True, metavar="HOST", help="The host that has the folder.")
+@_tags
+@cloud_command
+def directory(host: str, **wanted: Any) -> None:
+    """A folder on one host, such as the mount point of another disk."""
+    _add("directory", hosts=(host,), **wanted)
+
+
+@add.command()
+@click.argument("name")
+@click.argument("path")
+@_hosts
+@_tags
+@cloud_command
+def shared(**wanted: Any) -> None:
+    """A folder that you have mounted at PATH on the hosts, such as an NFS export."""
+    _add("shared", **wanted)
+
+
+@add.command()
+@click.argument("name")
+@click.option("--portal", required=True, metavar="HOST[:PORT]", help="Where the target listens.")
+@click.option("--target", required=True, metavar="IQN", help="The target's name.")
+@click.option("--lun", required=True, type=int, help="The LUN's number.")
+@click.option("--initiator", default="", metavar="IQN", help="The name under which all hosts log in.")
+@click.option("--user", default="", help="Log in with CHAP as this user.")
+@_secret_file("the CHAP password")
+@_hosts
+@_tags
+@cloud_command
+def iscsi(portal: str, secret_file: Path | None, **wanted: Any) -> None:
+    """An empty iSCSI LUN, which is divided into volumes."""
+    secret = _secret(wanted["name"], secret_file) if wanted["user"] or secret_file else ""
+    _add("iscsi", addresses=(portal,), secret=secret, **wanted)
+
+
+@add.command()
+@click.argument("name")
+@click.option("--monitor", "addresses", required=True, multiple=True, metavar="HOST[:PORT]", help="May be repeated.")
+@click.option("--ceph-pool", required=True, metavar="NAME", help="The Ceph pool that gets the images.")
+@click.option("--user", required=True, help="The cephx user.")
+@_secret_file("the user's key")
+@_hosts
+@_tags
+@cloud_command
+def ceph(user: str, secret_file: Path | None, **wanted: Any) -> None:
+    """A Ceph pool, in which each volume is an RBD image."""
+    _add("ceph", user=user.removeprefix("client."), secret=_secret(wanted["name"], secret_file), **wanted)
+
+
+def _add(kind: str, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+    from scheduler.drivers.storage import StorageKind, StorageSpec
+    from scheduler.service.storage import AddStorage
+
+    _say(Controller(data, config).call(AddStorage(StorageSpec(kind=StorageKind(kind), **wanted))), "added on", as_json)
+
+
+@click.command(name="set")
+@click.argument("name")
+@click.option("--tag", "tags", multiple=True, metavar="TAG", help="Replaces its tags; may be repeated. '' removes all.")
+@click.option(
+    "--address", "addresses", multiple=True, metavar="HOST[:PORT]", help="Replaces its portal or its monitors."
+)
+@click.option("--user", help="Log in as this user. Needs the secret too.")
+@_secret_file("a new CHAP password or cephx key")
+@click.option("--repair", is_flag=True, help="Restore the damaged label of an iSCSI LUN from its second copy.")
+@cloud_command
+def set_(
+    name: str,
+    tags: tuple[str, ...],
+    addresses: tuple[str, ...],
+    user: str | None,
+    secret_file: Path | None,
+    repair: bool,
+    data: Path,
+    config: Path | None,
+    as_json: bool,
+) -> None:
+    """Change a storage's tags, or how hosts reach it."""
+    from scheduler.drivers.storage import StorageChange
+    from scheduler.service.storage import SetStorage
+
+    secret = _secret(name, secret_file) if user or secret_file else "" if user == "" else None
+    change = StorageChange(tuple(filter(None, tags)) if tags else None, addresses or None, user, secret, repair)
+    if change == StorageChange():
+        raise UsageError("nothing to set: give --tag, --address, --user, --secret-file or --repair")
+    _say(Controller(data, config).call(SetStorage(name, change)), "changed on", as_json)
+
+
+@click.command()
+@click.argument("name")
+@cloud_command
+def remove(name: str, data: Path, config: Path | None, as_json: bool) -> None:
+    """Take a storage without disks away from its hosts. Nothing on it is deleted."""
+    from scheduler.service.storage import RemoveStorage
+
+    _say(Controller(data, config).call(RemoveStorage(name)), "removed from", as_json)
+
+
+def _say(outcome: StorageOutcome, done: str, as_json: bool) -> None:
+    text = f"storage {outcome.name}: {done} {', '.join(outcome.hosts) or 'no host yet'}"
+    if outcome.absent_hosts:
+        text += f"\nnot answering, and told when they are back: {', '.join(outcome.absent_hosts)}"
+    say(asdict(outcome), text, as_json=as_json)
+
+
+COMMANDS: Final = (add, set_, remove)

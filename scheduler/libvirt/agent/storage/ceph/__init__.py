@@ -1,0 +1,1 @@
+"""Disks as RBD images in a Ceph pool."""

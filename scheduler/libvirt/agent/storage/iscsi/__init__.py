@@ -1,0 +1,1 @@
+"""Disks as extents of one iSCSI LUN."""

@@ -1,0 +1,86 @@
+"""Adding storage to the pool of the cluster's own hosts, changing it and removing it. None of this deletes data."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import ClassVar, Final
+
+from scheduler.drivers.storage import StorageChange, StorageOutcome, StorageSpec, StorageVerbs, storage_verbs
+from scheduler.errors import RequestError
+from scheduler.lifecycle.operations import InUse, check_name
+from scheduler.records import store
+from scheduler.records.types import SrRecord
+from scheduler.service.service import Context, Request
+
+TAGS_MAX: Final = 64
+
+
+@dataclass(frozen=True)
+class AddStorage(Request[StorageOutcome]):
+    """The hosts try it first. Its tags can be used as volume types."""
+
+    action: ClassVar[str] = "storage.create"
+    spec: StorageSpec
+
+    async def perform(self, context: Context) -> StorageOutcome:
+        spec = replace(self.spec, name=check_name("storage", self.spec.name), tags=_checked_tags(self.spec.tags))
+        spec.check()
+        for link in context.controller.tools.pools.links.values():
+            if (verbs := storage_verbs(link.hypervisor)) is not None:
+                return await _shown(context, await verbs.add(spec))
+        raise RequestError(
+            "storage is added to libvirt hosts, and this cluster has none; other pools get theirs from their own tools"
+        )
+
+
+@dataclass(frozen=True)
+class SetStorage(Request[StorageOutcome]):
+    """Change the tags of a storage, or how hosts reach it. A running server keeps its connection until it is stopped."""
+
+    action: ClassVar[str] = "storage.set"
+    name: str
+    change: StorageChange
+
+    async def perform(self, context: Context) -> StorageOutcome:
+        tags = None if self.change.tags is None else _checked_tags(self.change.tags)
+        sr, verbs = await _find(context, self.name)
+        return await _shown(context, await verbs.change(sr.id, replace(self.change, tags=tags)))
+
+
+@dataclass(frozen=True)
+class RemoveStorage(Request[StorageOutcome]):
+    """One that has no disks of this cluster, and is not about to get any."""
+
+    action: ClassVar[str] = "storage.delete"
+    name: str
+
+    async def perform(self, context: Context) -> StorageOutcome:
+        tools = context.controller.tools
+        sr, verbs = await _find(context, self.name)
+        _, usage = await tools.database.block(tools.claims.usage)
+        if any(each.limit.sr_id == sr.id and each.size_bytes for each in usage):
+            raise InUse(f"storage {sr.name} still has volumes or servers' disks; move or delete them first")
+        outcome = await _shown(context, await verbs.remove(sr.id))
+        await context.controller.request(lambda transaction: store.remove(transaction.connection, SrRecord, sr.id))
+        return outcome
+
+
+def _checked_tags(tags: tuple[str, ...]) -> tuple[str, ...]:
+    if len(tags) > TAGS_MAX:
+        raise RequestError(f"a storage has at most {TAGS_MAX} tags")
+    return tuple(sorted({check_name("tag", tag) for tag in tags}))
+
+
+async def _find(context: Context, name: str) -> tuple[SrRecord, StorageVerbs]:
+    pools = context.controller.tools.pools
+    sr = await context.controller.read(lambda connection: store.named(connection, SrRecord, name))
+    link = pools.links[pools.pool_of_sr(sr.id)]
+    if (verbs := storage_verbs(link.hypervisor)) is None:
+        raise RequestError(f"storage {sr.name} belongs to pool {link.record.name}; use that pool's own tools")
+    return sr, verbs
+
+
+async def _shown(context: Context, outcome: StorageOutcome) -> StorageOutcome:
+    """Once placement knows of the change."""
+    await context.controller.refresher.look()
+    return outcome
