@@ -17,6 +17,8 @@ from scheduler.drivers.hypervisor import (
     DiskFacts,
     DiskSpec,
     ImageFormat,
+    Migration,
+    MigrationTicket,
     PoolInventory,
     PowerAction,
     Progress,
@@ -32,6 +34,7 @@ from scheduler.libvirt.verbs.changes import Changes
 from scheduler.libvirt.verbs.checks import Checks
 from scheduler.libvirt.verbs.consoles import Consoles, SerialPorts
 from scheduler.libvirt.verbs.metrics import Metrics
+from scheduler.libvirt.verbs.migration import Migrations
 from scheduler.libvirt.verbs.networking import BridgeNetworking
 from scheduler.libvirt.verbs.servers import Limits, Servers
 from scheduler.libvirt.verbs.snapshots import Snapshots
@@ -53,7 +56,8 @@ class LibvirtPool:
         self.volumes = Volumes(self.hosts)
         self.snapshots = Snapshots(self.hosts, self.volumes)
         self.storages = Storages(self.hosts)
-        self.servers = Servers(self.hosts)
+        self._migrations = Migrations(self.hosts)
+        self.servers = Servers(self.hosts, self._migrations)
         self.consoles: ConsoleVerbs = Consoles(self.hosts)
         self.serial_ports: SerialVerbs = SerialPorts(self.hosts)
         self.networking = BridgeNetworking(self.hosts)
@@ -159,6 +163,16 @@ class LibvirtPool:
     def export_disk(self, disk_id: str, image_format: ImageFormat) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
         """See `Hypervisor.export_disk`."""
         return self.volumes.export(disk_id, image_format)
+
+    async def prepare_receive(self, host: str, network: str = "") -> MigrationTicket:
+        """See `Hypervisor.prepare_receive`."""
+        return await self._migrations.prepare_receive(host)
+
+    async def migrate(
+        self, server_id: str, migration: Migration, progress: Progress = lambda done: None
+    ) -> tuple[str, ...]:
+        """See `Hypervisor.migrate`."""
+        return await self._migrations.migrate(server_id, migration, progress)
 
     async def set_host_enabled(self, host: str, enabled: bool) -> None:
         """See `Hypervisor.set_host_enabled`."""

@@ -35,6 +35,7 @@ from scheduler.libvirt.agent import (
 )
 from scheduler.libvirt.agent.channel import Handlers, answer
 from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.agent.moving import recovery, source, target, tunnels
 from scheduler.libvirt.agent.settings import AgentSettings
 from scheduler.libvirt.agent.sockets import listen_at
 from scheduler.libvirt.wire import UNIX, Access, split_address
@@ -54,6 +55,9 @@ HANDLERS: Final[Handlers] = {
     **volumes.HANDLERS,
     **snapshots.HANDLERS,
     **copying.HANDLERS,
+    **source.HANDLERS,
+    **target.HANDLERS,
+    **tunnels.HANDLERS,
 }
 PREPARATIONS: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
     volumes.open_local_storage,
@@ -63,6 +67,7 @@ PREPARATIONS: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
 BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
     quiescing.release_guests,
     merging.keep_merging,
+    recovery.end_moves,
     attaching.release_leftovers,
     guests.watch,
     added_storage.tend_added_storage,

@@ -8,18 +8,21 @@ from scheduler.drivers.hypervisor import AttachedDisk, Gone, PowerAction, PowerS
 from scheduler.drivers.traits import DiskLimits
 from scheduler.libvirt.calls.servers import Attach, Detach, Power, Rename, SetLimits
 from scheduler.libvirt.hosts import Hosts
+from scheduler.libvirt.verbs.migration import Migrations
 
 GUEST_S: Final = 180.0
 """How long a guest has to shut down or reboot."""
 RELEASE_S: Final = 20.0
 """How long a guest has to release a disk."""
+_STARTS: Final = {PowerAction.START: PowerState.HALTED, PowerAction.RESUME: PowerState.SUSPENDED}
 
 
 class Servers:
     """Of one pool. Tests shorten the waits for guests."""
 
-    def __init__(self, hosts: Hosts) -> None:
+    def __init__(self, hosts: Hosts, migrations: Migrations) -> None:
         self._hosts = hosts
+        self._migrations = migrations
         self.guest_s = GUEST_S
         self.release_s = RELEASE_S
 
@@ -35,7 +38,13 @@ class Servers:
     async def power(self, server_id: str, action: PowerAction, host: str) -> VmFacts:
         """See `Hypervisor.power`."""
         placed = await self._hosts.vm(server_id)
-        await self._hosts.call(placed.host, Power(server_id, action, self.guest_s))
+        home = placed.host
+        if host not in ("", home) and _STARTS.get(action) is placed.report.power:
+            await self._migrations.rehome(placed, host)
+            home = host
+        elif host == home and not self._hosts.view.is_live(home) and action in _STARTS:
+            await self._hosts.require_live(home)
+        await self._hosts.call(home, Power(server_id, action, self.guest_s))
         return self._facts(server_id)
 
     async def set_name(self, server_id: str, name: str) -> None:

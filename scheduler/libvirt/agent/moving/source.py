@@ -1,0 +1,152 @@
+"""The host that a VM leaves: it drives the move, and ends it whatever has happened."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+import libvirt
+import trio
+
+from scheduler.drivers.hypervisor import (
+    Gone,
+    HypervisorError,
+    MigrationFailed,
+    NextHost,
+    NextSr,
+    PowerState,
+    TryAgain,
+    Unreachable,
+    WrongState,
+)
+from scheduler.libvirt.agent.channel import Channel, Handlers
+from scheduler.libvirt.agent.connection import Domain
+from scheduler.libvirt.agent.copying import discard
+from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.agent.moving.tunnels import send_domain
+from scheduler.libvirt.agent.power import state_of
+from scheduler.libvirt.calls.moves import CheckTarget, EndMove, IsMoving, MoveVm, PrepareTarget
+from scheduler.libvirt.model import Move, Slot, Vm
+from scheduler.libvirt.wire import PIECE_BYTES, Agent
+
+PREPARE_SHARE: Final = 0.3
+"""Of the progress of a live move."""
+NOTIFY_S_MAX: Final = 10.0
+
+
+def as_arrived(vm: Vm, move: Move) -> Vm:
+    """The record that the target gets."""
+    new_srs = {disk_id: sr for disk_id, _, sr in move.copied}
+
+    def moved(slot: Slot) -> Slot:
+        return replace(slot, sr=new_srs.get(slot.disk_id, slot.sr))
+
+    return replace(
+        vm,
+        epoch=vm.epoch + 1,
+        move=move,
+        slots=tuple(map(moved, vm.slots)),
+        cd=None if vm.cd is None else moved(vm.cd),
+        snapshots=tuple(
+            replace(each, disks=tuple((moved(slot), frozen) for slot, frozen in each.disks)) for each in vm.snapshots
+        ),
+    )
+
+
+async def move_vm(host: Host, call: MoveVm, channel: Channel) -> None:
+    """See `MoveVm`."""
+    async with host.locked_vm(call.server_id) as vm:
+        power, domain = await state_of(host, vm)
+        move, xml = replace(call.move, power=power), await _describe(host, vm, power, domain)
+        target = Agent(*move.target_agent, host.access)
+        try:
+            await target.call(CheckTarget(as_arrived(vm, move), xml))
+        except Unreachable as error:
+            raise NextHost(str(error)) from error
+        failure: HypervisorError | None = None
+        try:
+            await host.vms.save(replace(vm, move=move))
+            host.changed()
+            await _send(host, vm, move, domain, xml, channel)
+        except HypervisorError as error:
+            failure = error
+        except OSError as error:
+            failure = host.error_of(error)
+        finally:
+            with trio.CancelScope(shield=True):
+                has_moved = await end(host, host.vms.get(vm.server_id))
+        if not has_moved:
+            if isinstance(failure, NextHost | NextSr | TryAgain):
+                raise failure
+            raise MigrationFailed(f"server {vm.name} stays on host {host.name}: {failure or 'its guest has stopped'}")
+
+
+async def _describe(host: Host, vm: Vm, power: PowerState, domain: Domain | None) -> str:
+    """The domain that the guest's memory belongs to, if it has any."""
+    if domain is not None:
+        return str(await host.libvirt.call(domain.XMLDesc, libvirt.VIR_DOMAIN_XML_MIGRATABLE))
+    if power is PowerState.SUSPENDED:
+        memory = str(host.vms.files(vm.server_id).memory)
+        return str(await host.libvirt.call(host.libvirt.connection.saveImageGetXMLDesc, memory, 0))
+    return ""
+
+
+async def _send(host: Host, vm: Vm, move: Move, domain: Domain | None, xml: str, channel: Channel) -> None:
+    files, target = host.vms.files(vm.server_id), Agent(*move.target_agent, host.access)
+    share = 1.0 if domain is None else PREPARE_SHARE if move.copied else 0.0
+    prepared = await target.call(
+        PrepareTarget(as_arrived(vm, move), xml, await trio.to_thread.run_sync(files.read_nvram)),
+        lambda done: channel.progress(done * share),
+        _pieces_of(files.memory) if move.power is PowerState.SUSPENDED else None,
+    )
+    await host.vms.save(replace(vm, move=replace(move, prepared=True)))
+    if domain is not None:
+        await send_domain(host, vm, move, domain, prepared, lambda done: channel.progress(share + done * (1 - share)))
+
+
+async def _pieces_of(path: Path) -> AsyncIterator[bytes]:
+    async with await trio.open_file(path, "rb") as file:
+        while piece := await file.read(PIECE_BYTES):
+            yield piece
+
+
+async def end(host: Host, vm: Vm) -> bool:
+    """Keep the VM, or let go of it; True for the latter. The caller holds its lock. After an error, call it again."""
+    if (move := vm.move) is None:
+        return False
+    target, domain = Agent(*move.target_agent, host.access), await host.domain(vm)
+    if domain is not None:
+        await _keep_running(host, move, domain)
+    elif move.prepared and await target.call(EndMove(vm.server_id, move.move_id, commit=True)):
+        for disk_id, old_sr, _ in move.copied:
+            await discard(host, old_sr, disk_id)
+        await host.vms.remove(vm.server_id)
+        return True
+    await host.vms.save(replace(vm, move=None))
+    with trio.move_on_after(NOTIFY_S_MAX), suppress(HypervisorError):  # or the target asks, later
+        await target.call(EndMove(vm.server_id, move.move_id, commit=False))
+    return False
+
+
+async def _keep_running(host: Host, move: Move, domain: Domain) -> None:
+    """libvirt leaves a guest paused if its client dies after the memory was sent. Raises TryAgain until libvirt is done."""
+    try:
+        if (await host.libvirt.call(domain.jobInfo))[0] != libvirt.VIR_DOMAIN_JOB_NONE:
+            await host.libvirt.call(domain.abortJob)
+            raise TryAgain("libvirt has not ended the migration yet")
+        if move.power is PowerState.RUNNING and (await host.libvirt.call(domain.state))[0] == libvirt.VIR_DOMAIN_PAUSED:
+            await host.libvirt.call(domain.resume)
+    except (Gone, WrongState) as error:
+        raise TryAgain(f"libvirt is ending the migration: {error}") from error
+
+
+async def is_moving(host: Host, call: IsMoving, channel: Channel) -> bool:
+    """See `IsMoving`."""
+    vm = host.vms.find(call.server_id)
+    return vm is not None and vm.move is not None and vm.move.move_id == call.move_id
+
+
+HANDLERS: Final[Handlers] = {MoveVm: move_vm, IsMoving: is_moving}

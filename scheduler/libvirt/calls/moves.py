@@ -1,0 +1,87 @@
+"""Calls that move a VM. The controller sends `MoveVm` to the source, and the source sends the others to the target."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Literal, TypeAlias
+
+from scheduler.libvirt.model import Move, Vm
+from scheduler.libvirt.wire import Call
+
+Passage: TypeAlias = Literal["libvirt", "memory", "disks"]
+"""What a tunnel leads to: the target's libvirt, or one of the sockets at which its QEMU waits."""
+
+
+@dataclass(frozen=True)
+class MoveVm(Call[None]):
+    """Move it, running or not. Raises MigrationFailed if it has stayed, Unreachable if that is not known yet."""
+
+    cancellable = True
+
+    server_id: str
+    move: Move
+
+
+@dataclass(frozen=True)
+class CheckTarget(Call[None]):
+    """Raises NextHost or NextSr unless the VM could come here. `domain` describes it if it has a guest's memory."""
+
+    changes = False
+
+    vm: Vm
+    domain: str
+
+
+@dataclass(frozen=True)
+class Prepared:
+    """What the source needs for libvirt's migration."""
+
+    domain: str = ""
+    """The domain's description with the target's paths."""
+    sockets: str = ""
+    """The folder of QEMU's sockets. libvirt uses one path on both hosts."""
+    devices: tuple[str, ...] = ()
+    """The disks that QEMU has to copy."""
+    shallow: bool = False
+    """Whether only their top layers are missing."""
+
+
+@dataclass(frozen=True)
+class PrepareTarget(Call[Prepared]):
+    """Record the VM as arriving, and copy what its guest does not change. The upload is its saved memory, if it has any."""
+
+    cancellable = True
+
+    vm: Vm
+    domain: str
+    nvram: bytes = field(repr=False)
+
+
+@dataclass(frozen=True)
+class OpenTunnel(Call[None]):
+    """A tunnel for a move that the target has prepared."""
+
+    changes = False
+
+    server_id: str
+    move_id: str
+    passage: Passage
+
+
+@dataclass(frozen=True)
+class EndMove(Call[bool]):
+    """Decide the move, unless it is decided; True if the VM is the target's. `commit` says that the source has let go."""
+
+    server_id: str
+    move_id: str
+    commit: bool
+
+
+@dataclass(frozen=True)
+class IsMoving(Call[bool]):
+    """Asked of the source: whether it still has that move, and so will end it."""
+
+    changes = False
+
+    server_id: str
+    move_id: str
