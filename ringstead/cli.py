@@ -173,7 +173,12 @@ def serve(service: str, config_path: Path) -> None:
 @click.option("--zones", type=int, help="Failure domains.  [3; may grow]")
 @click.option("--devices-per-zone", type=int, help="Devices in each.  [2; may grow]")
 @click.option("--workers", type=int, help="HTTP processes that share the port.  [2 at first]")
-@click.option("--xen/--no-xen", default=None, help="With simulated Xen pools and a controller.  [with, at first]")
+@click.option(
+    "--hypervisor",
+    type=click.Choice(["simulator", "libvirt"]),
+    help="libvirt runs real guests; the simulator runs none.  [simulator at first]",
+)
+@click.option("--xen/--no-xen", default=None, help="With a controller and hosts for servers.  [with, at first]")
 @click.option("--xen-port", type=int, help="Port of the simulated hosts.  [a free one]")
 @click.option("--api/--no-api", default=None, help="With the web console and the OpenStack APIs.  [with, at first]")
 @click.option("--api-port", type=click.IntRange(1, 65535), help="Their port.  [the next free one after --port]")

@@ -36,7 +36,7 @@ from ringstead.node.settings import ASSIGNED, WORKERS_MAX, NodeSettings, merged,
 from ringstead.node.state import Node
 from ringstead.node.tokens import SECRET_BYTES, Token
 from ringstead.one_machine import up
-from ringstead.one_machine.layout import NODE, DataDirectory, load_shape
+from ringstead.one_machine.layout import LIBVIRT, NODE, DataDirectory, load_shape
 from ringstead.rings.in_force import load_generations
 from ringstead.settings.cluster_key import copy_file, is_copy, load_cluster_key, make_cluster_key, write_private
 from ringstead.settings.config import ApiConfig
@@ -150,6 +150,10 @@ def _convertible_ring(directory: DataDirectory) -> Ring:
 def _settings_of_up(directory: DataDirectory) -> dict[str, Any]:
     """A node.toml that says what the files in `config/` say. Of several files for one service the first counts."""
     shape = load_shape(directory)
+    if shape.hypervisor == LIBVIRT:
+        raise UsageError(
+            f"{directory.path} has the hosts of `ringstead up --hypervisor libvirt`, which a node cannot run"
+        )
     document: dict[str, Any] = {
         "state_dir": str(directory.path),
         "port": shape.port,

@@ -9,6 +9,7 @@
     daemons.json      what the operator told the daemons: pauses and rates
     scheduler/        records of servers and volumes (SQLite, 0700)
     xensim/           the simulated Xen pools
+    hosts/            real hosts in their place (hosts/folder.py)
     devices/NAME/     the devices
     run/              sockets, the supervisor's lock
     logs/NAME.log     JSON lines
@@ -35,12 +36,14 @@ from typing import Any, Final
 
 from ring.text import text_of, toml_document
 from ringstead.errors import ConfigError, RingsteadError, UsageError
+from ringstead.one_machine.hosts.folder import HostsFolder, compute_config, make_folder
 from ringstead.processes.sockets import free_port_range
 from ringstead.settings.cluster_key import make_cluster_key, write_private
 from ringstead.settings.config import (
     BACKGROUND_WRITER_FIRST,
     PROXY_WRITER_FIRST,
     PROXY_WRITER_LAST,
+    ComputeConfig,
     ControllerConfig,
     DaemonsConfig,
     ProxyConfig,
@@ -48,6 +51,7 @@ from ringstead.settings.config import (
     StorageConfig,
 )
 from ringstead.settings.config_file import literal, load, render
+from ringstead.settings.hosts_file import write_hosts
 
 FORMAT_VERSION: Final = 1
 NODE: Final = "127.0.0.1"
@@ -62,6 +66,14 @@ XEN_PORT_OFFSET: Final = 7000
 """Where the search for the simulator's port begins, so that clusters on one machine rarely meet."""
 XEN_HOSTS: Final = 3
 """Of each simulated pool."""
+SIMULATOR: Final = "simulator"
+LIBVIRT: Final = "libvirt"
+_FOR_SIMULATOR: Final[dict[str, Any]] = {
+    "project_vlan_first": 3000,
+    "router_image": "Other install media",
+    "router_flavor": "tiny",
+}
+"""Settings of the controller: simulated pools carry every VLAN and boot any template."""
 _OURS: Final = frozenset(
     {
         "cluster.key",
@@ -69,6 +81,7 @@ _OURS: Final = frozenset(
         "cluster.ring.moving",
         "config",
         "devices",
+        "hosts",
         "run",
         "logs",
         "lost+found",
@@ -88,9 +101,11 @@ class Shape:
     devices_per_zone: int = 2
     workers: int = 2
     xen: bool = True
-    """With a controller and simulated Xen pools, one a zone."""
+    """With a controller, and with the hosts of `hypervisor`."""
     xen_port: int = 0
-    """Port of the simulated hosts, each at an address of its own; 0: not chosen yet."""
+    """Port of the simulated hosts, each at an address of its own; 0: not chosen yet, or there are none."""
+    hypervisor: str = SIMULATOR
+    """SIMULATOR: simulated Xen pools, one a zone. LIBVIRT: real guests; simulated pools stay only while they are in use."""
 
     def __post_init__(self) -> None:
         for name, most in (
@@ -103,6 +118,18 @@ class Shape:
                 raise UsageError(f"{name.replace('_', '-')} {getattr(self, name)} is outside 1..{most}")
         if not 0 <= self.xen_port <= 65535:
             raise UsageError(f"xen-port {self.xen_port} is outside 1..65535")
+        if self.hypervisor not in (SIMULATOR, LIBVIRT):
+            raise UsageError(f"hypervisor {self.hypervisor!r} is neither {SIMULATOR} nor {LIBVIRT}")
+
+    @property
+    def has_hosts(self) -> bool:
+        """Whether it runs real guests."""
+        return self.xen and self.hypervisor == LIBVIRT
+
+    @property
+    def has_simulator(self) -> bool:
+        """Whether it runs simulated pools."""
+        return self.xen and (self.hypervisor == SIMULATOR or self.xen_port != 0)
 
     @property
     def replicas(self) -> int:
@@ -207,6 +234,8 @@ def reconcile(made: Shape, asked: dict[str, Any]) -> tuple[Shape, list[str]]:
         if value == was:
             continue
         option = name.replace("_", "-")
+        if name == "hypervisor" and was == LIBVIRT:
+            raise UsageError("this cluster has real hosts, and keeps them; choose another --data for the simulator")
         if name in ("zones", "devices_per_zone") and value < was:
             notes.append(
                 f"--{option} {value} is not done: this cluster has {was}, and its data lies accordingly; to empty what "
@@ -220,9 +249,14 @@ def reconcile(made: Shape, asked: dict[str, Any]) -> tuple[Shape, list[str]]:
 
 def with_xen_port(shape: Shape) -> Shape:
     """The shape with a port for the simulated hosts, if it has them and none was chosen."""
-    if not shape.xen or shape.xen_port:
+    if not shape.has_simulator or shape.xen_port:
         return shape
     return dataclasses.replace(shape, xen_port=free_port_range(NODE, shape.port + XEN_PORT_OFFSET, 1))
+
+
+def is_simulated(shape: Shape, pool_url: str) -> bool:
+    """Whether a pool is one of this cluster's simulator."""
+    return pool_url.startswith("http://127.") and pool_url.rstrip("/").endswith(f":{shape.xen_port}")
 
 
 def load_shape(directory: DataDirectory) -> Shape:
@@ -263,7 +297,8 @@ def service_names(shape: Shape) -> dict[str, list[str]]:
         "storage": [f"storage-{name}" for _, name in device_names(shape)],
         "daemons": ["daemons"],
         "proxy": [f"proxy-{number}" for number in range(1, shape.workers + 1)],
-        **({"xensim": ["xensim"], "controller": ["controller"]} if shape.xen else {}),
+        **({"xensim": ["xensim"]} if shape.has_simulator else {}),
+        **({"controller": ["controller"]} if shape.xen else {}),
     }
 
 
@@ -341,25 +376,42 @@ def _write_controller(directory: DataDirectory, shape: Shape, common: Any) -> No
     """The controller's file, where there is to be a controller; its simulator is where the shape has it."""
     path = directory.config_file("controller")
     url = f"http://{NODE}:{shape.xen_port}" if shape.xen else ""
-    if path.exists():
+    if shape.has_hosts:
+        _write_hosts(directory, shape, common)
+    elif path.exists():
         present = load(ControllerConfig, path)
         if shape.xen and present.simulator not in ("", url):
             write_config(directory, dataclasses.replace(present, simulator=url))
     elif shape.xen:
-        write_config(
-            directory,
-            ControllerConfig(
-                **common("controller"),
-                data_dir=directory.path / "scheduler",
-                devices_dir=directory.devices_dir,
-                topology_file=directory.path / "ring.toml",
-                simulator=url,
-                # Simulated pools carry every VLAN and boot any template.
-                project_vlan_first=3000,
-                router_image="Other install media",
-                router_flavor="tiny",
-            ),
-        )
+        write_config(directory, dataclasses.replace(_new_controller(directory), simulator=url, **_FOR_SIMULATOR))
+
+
+def _new_controller(directory: DataDirectory) -> ControllerConfig:
+    return ControllerConfig(
+        **common_settings(directory)("controller"),
+        data_dir=directory.path / "scheduler",
+        devices_dir=directory.devices_dir,
+        topology_file=directory.path / "ring.toml",
+    )
+
+
+def _write_hosts(directory: DataDirectory, shape: Shape, common: Any) -> None:
+    """The hosts' folders, the settings of their agents that are missing, and the controller's."""
+    folder = HostsFolder(directory.path)
+    make_folder(folder)
+    addresses = {}
+    for number in folder.numbers:
+        if not (path := directory.config_file(f"compute-{number}")).exists():
+            write_config(directory, compute_config(folder, number, shape.zones, common(path.stem)))
+        agent = load(ComputeConfig, path)
+        addresses[agent.host_name] = agent.address
+    write_hosts(folder.list_file, addresses)
+    path = directory.config_file("controller")
+    config = load(ControllerConfig, path) if path.exists() else _new_controller(directory)
+    if config.hosts_file is None:
+        undone = {k: getattr(ControllerConfig, k) for k, value in _FOR_SIMULATOR.items() if getattr(config, k) == value}
+        files = {"hosts_file": folder.list_file, "default_ssh_key_file": folder.public_key_file}
+        write_config(directory, dataclasses.replace(config, simulator="", **undone | files))
 
 
 def write_storage_config(directory: DataDirectory, place: DevicePlace, config: StorageConfig | None = None) -> None:
@@ -406,7 +458,10 @@ def write_shape(directory: DataDirectory, shape: Shape) -> None:
         "# What this cluster was made with. `ringstead up` reads it; nothing else does.",
         f"version = {FORMAT_VERSION}",
     ]
-    lines += [f"{field.name} = {literal(getattr(shape, field.name))}" for field in dataclasses.fields(Shape)]
+    values = dataclasses.asdict(shape)
+    if shape.hypervisor == SIMULATOR:
+        del values["hypervisor"]  # earlier versions refuse the key
+    lines += [f"{name} = {literal(value)}" for name, value in values.items()]
     write_private(directory.shape_file, "\n".join(lines) + "\n")
 
 

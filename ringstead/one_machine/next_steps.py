@@ -8,7 +8,10 @@ import shutil
 import sys
 from pathlib import Path
 
+from ringstead.one_machine.hosts.folder import HostsFolder
 from ringstead.one_machine.up import Running
+
+FIRST_SERVER = ("image demo", "server create web --flavor tiny --image demo", "server ssh web")
 
 
 def print_next_steps(running: Running) -> None:
@@ -40,6 +43,7 @@ def next_steps(running: Running) -> list[tuple[str, str]]:
         ("title", f"Ringstead is up at {running.endpoint}"),
         ("text", f"{size} Ctrl-C stops it; the data stays in {data}."),
         *([("text", console)] if running.api_url else []),
+        *(("text", line) for line in _about_guests(running)),
         ("text", ""),
         ("text", f"In another terminal{_missing_clients()}:"),
         *([("command", f"  . {activate}")] if activate else []),
@@ -49,6 +53,18 @@ def next_steps(running: Running) -> list[tuple[str, str]]:
         ("command", f"  ringstead status{option}"),
         ("command", f"  ringstead user add NAME{option}"),
         *([("command", f"  ringstead az list{option}")] if shape.xen else []),
+        *(("command", f"  ringstead {line}{option}") for line in (FIRST_SERVER if shape.has_hosts else ())),
+    ]
+
+
+def _about_guests(running: Running) -> list[str]:
+    if not running.shape.has_hosts:
+        simulated = "Servers are simulated and run no guests. --hypervisor libvirt runs real ones."
+        return [simulated] if running.shape.xen else []
+    folder = HostsFolder(running.directory.path)
+    return [
+        f"Real guests run on {_count(len(folder.numbers), 'host')}. Ctrl-C shuts them down; they return at the next start.",
+        "Guests have no route out of this machine; docs/first-server.md shows how to add one.",
     ]
 
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import json
 import os
 import secrets
 import shlex
@@ -27,18 +28,23 @@ import structlog
 import trio
 
 from ring.moves import moving_dir
-from ringstead.errors import ClusterBusy, RingsteadError, ServiceFailed
+from ringstead.errors import ClusterBusy, RingsteadError, ServiceFailed, UsageError
 from ringstead.one_machine.copies import lock_owner, note_home, settle_in
 from ringstead.one_machine.growth import follow_rings, ring_devices, storage_names
+from ringstead.one_machine.hosts.entering import children_inside
+from ringstead.one_machine.hosts.folder import HOSTS, SHUT_DOWN_S, HostsFolder, require_packages
 from ringstead.one_machine.http_service import API, api_url, set_up_api
 from ringstead.one_machine.layout import (
+    LIBVIRT,
     NODE,
     XEN_HOSTS,
     DataDirectory,
     Shape,
+    load_shape,
     open_directory,
     remove_stale_sockets,
     service_names,
+    write_shape,
 )
 from ringstead.one_machine.openrc import with_openstack
 from ringstead.processes import liveness, logs
@@ -98,9 +104,15 @@ def run_up(
     Where it runs already, more zones or devices can be asked for all the same: they join what runs. Raises RingsteadError
     where the directory, the port or a service is in the way.
     """
+    if asked.get("hypervisor") == LIBVIRT:
+        if asked.get("xen") is False:
+            raise UsageError("--hypervisor libvirt needs the controller, which --no-xen leaves out")
+        asked = {**asked, "xen": True}
     Shape(**asked)  # what makes no sense leaves no folder behind
     if directory.member_file.exists():
         raise RingsteadError(f"{directory.path} belongs to a node of several machines; `ringstead node start` runs it")
+    if replace(load_shape(directory) if directory.exists else Shape(), **asked).has_hosts:
+        require_packages()
     try:
         _run(directory, asked, say, announce, loads, partial(set_up_api, directory, api, api_port))
     except AlreadyRunning:
@@ -163,7 +175,7 @@ def fork_servers(
 def service_specs(directory: DataDirectory, shape: Shape) -> list[ServiceSpec]:
     """The processes of a one-machine cluster."""
     alone = {API: [API]} if not shape.xen and directory.config_file(API).exists() else {}
-    return [
+    specs = [
         ServiceSpec(
             name,
             kind,
@@ -176,6 +188,20 @@ def service_specs(directory: DataDirectory, shape: Shape) -> list[ServiceSpec]:
         for kind, names in {**service_names(shape), "storage": storage_names(directory), **alone}.items()
         for name in names
     ]
+    # Before the controller, so that it has stopped when the guests are shut down.
+    return [*specs[:-1], *_host_specs(directory), specs[-1]] if shape.has_hosts else specs
+
+
+def _host_specs(directory: DataDirectory) -> list[ServiceSpec]:
+    folder, logs_dir = HostsFolder(directory.path), directory.logs_dir
+    command = (sys.executable, "-m", "ringstead.one_machine.hosts.service", str(directory.path.resolve()))
+    specs = [ServiceSpec(HOSTS, HOSTS, command, logs_dir / f"{HOSTS}.err", stop_s=SHUT_DOWN_S)]
+    for number in folder.numbers:
+        settings = directory.config_file(f"compute-{number}").resolve()
+        agent = (sys.executable, "-m", "ringstead", "serve", "compute", "--config", str(settings))
+        within = None if folder.is_session else partial(children_inside, folder.host(number))
+        specs.append(ServiceSpec(settings.stem, "compute", agent, logs_dir / f"{settings.stem}.err", within=within))
+    return specs
 
 
 def _simulator_command(directory: DataDirectory, shape: Shape) -> tuple[str, ...]:
@@ -222,12 +248,14 @@ async def _supervise(
             credentials = await first_user(directory, shape)
             if serves_api:
                 await await_api(supervisor.services["controller" if shape.xen else API], say)
+            if shape.has_hosts:
+                await _prepare_hosts(directory, shape, say)
             settle()
             with contextlib.suppress(OSError):  # nobody reads what we print: no reason to stop
                 announce(Running(directory, shape, endpoint_of(shape), credentials, api_url(directory)))
         await stop.wait()
         with contextlib.suppress(OSError):
-            say("stopping")
+            say(f"stopping; guests get {SHUT_DOWN_S:.0f} s to shut down" if shape.has_hosts else "stopping")
 
     def reload() -> None:
         for kind in ("proxy", API, "controller") if serves_api else ("proxy",):
@@ -245,6 +273,24 @@ async def _supervise(
         nursery.start_soon(_follow_devices, supervisor, directory, shape)
         await supervisor.run(stop)
         nursery.cancel_scope.cancel()
+
+
+async def _prepare_hosts(directory: DataDirectory, shape: Shape, say: Callable[[str], None]) -> None:
+    """Wait until servers can be created. If that fails, say why and go on: the object store is up.
+
+    In a process of its own: what it loads is gone from memory when it is done.
+    """
+    command = [sys.executable, "-m", "ringstead.commands.cloud.first_hosts", str(directory.path)]
+    done = await trio.run_process(command, capture_stdout=True, capture_stderr=True, check=False, process_group=0)
+    if done.returncode != 0:
+        reason = done.stderr.decode().strip().rpartition("\n")[2]
+        say(f"the hosts are not ready: {reason}")
+        return
+    found = json.loads(done.stdout)
+    for note in found["notes"]:
+        say(note)
+    if shape.has_simulator and not found["simulated"]:
+        write_shape(directory, replace(load_shape(directory), xen_port=0))
 
 
 async def await_api(service: Supervised, say: Callable[[str], None]) -> None:

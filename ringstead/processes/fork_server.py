@@ -75,7 +75,7 @@ class ForkServer:
 
         Does not wait for it. To be called by the main thread, before there are others or an event loop. Raises OSError.
         """
-        _become_subreaper()
+        become_subreaper()
         gc.collect()
         gc.freeze()
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
@@ -193,7 +193,8 @@ def _flush() -> None:
             stream.flush()
 
 
-def _become_subreaper() -> None:
+def become_subreaper() -> None:
+    """Orphans among this process's descendants become its children. Raises OSError."""
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
         raise OSError(ctypes.get_errno(), "prctl(PR_SET_CHILD_SUBREAPER)")

@@ -22,8 +22,9 @@ import contextlib
 import os
 import signal
 import subprocess
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, field
 from enum import Enum
 from pathlib import Path
 from typing import Final
@@ -71,6 +72,10 @@ class ServiceSpec:
     """Takes what the process writes to standard output and error: next to nothing, but what a dying interpreter says."""
     optional: bool = False
     """The rest is up and usable without it: nothing waits for it, and it may fail to start for ever."""
+    stop_s: float = 0.0
+    """How much longer than others it may take to stop."""
+    within: Callable[[], AbstractContextManager[Sequence[str]]] | None = field(default=None, compare=False)
+    """Puts it into another PID namespace. Entered around each start, it gives words to put before the command."""
 
 
 @dataclass(frozen=True)
@@ -207,8 +212,12 @@ class Supervised:
         error_file = self.spec.error_file
         too_long = error_file.exists() and error_file.stat().st_size > ERROR_FILE_BYTES_MAX
         os.set_blocking(ready_write, True)
-        parent = {PARENT_VARIABLE: str(os.getpid())}
-        with error_file.open("wb" if too_long else "ab") as errors:
+        within = self.spec.within
+        parent = {PARENT_VARIABLE: "0" if within else str(os.getpid())}  # 0 is a parent outside the namespace
+        with (
+            error_file.open("wb" if too_long else "ab") as errors,
+            within() if within else contextlib.nullcontext(()) as prefix,
+        ):
             if self._fork_server is not None:
                 environment = {**parent, READY_VARIABLE: str(PASSED_FD)}
                 try:
@@ -216,7 +225,7 @@ class Supervised:
                 except ForkServerGone:
                     log.warning("started as a program of its own: there is no fork server", name=self.spec.name)
             return subprocess.Popen(
-                self.spec.command,
+                (*prefix, *self.spec.command),
                 stdin=subprocess.DEVNULL,
                 stdout=errors,
                 stderr=errors,
@@ -349,7 +358,7 @@ class Supervisor:
             members = self._of_kind(kind)
             for service in members:
                 service.stop()
-            with trio.move_on_after(STOP_S) as scope:
+            with trio.move_on_after(STOP_S + max((each.spec.stop_s for each in members), default=0)) as scope:
                 for service in members:
                     await service.until_down()
             if scope.cancelled_caught:

@@ -35,6 +35,9 @@ def agent_settings(config: ComputeConfig) -> AgentSettings:
         bridges=config.bridges,
         memory_mib=config.memory_mib,
         reserved_memory_mib=config.reserved_memory_mib,
+        user_mode_outbound=config.user_mode_outbound,
+        leases_file=config.leases_file,
+        boot_file=config.boot_file,
     )
 
 

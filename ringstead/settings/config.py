@@ -29,6 +29,8 @@ T = TypeVar("T")
 
 _PUBLIC_URL = re.compile(r"https?://(?:[A-Za-z0-9._~-]+|\[[0-9A-Fa-f:.]+\])(?::[0-9]{1,5})?/?")
 
+USER_NETWORK = "user-mode-network"
+"""Stands for QEMU's own network among a host's bridges. It is too long to be the name of a real one."""
 LOG_LEVELS = ("debug", "info", "warning", "error")
 PROXY_WRITER_FIRST = 1
 PROXY_WRITER_LAST = 999
@@ -498,6 +500,9 @@ class ControllerConfig(ServiceConfig):
     simulator: str = setting(
         "", "URL of `ringstead xensim` whose pools are added at the first start, one a zone. Empty: none."
     )
+    default_ssh_key_file: Path | None = setting(
+        None, "Public SSH keys that every new server from an image gets, besides those that it is created with."
+    )
     hosts_file: Path | None = setting(
         None,
         'The list of compute hosts: a table [hosts] with lines NAME = "IP:PORT". It is read again when it changes, and its '
@@ -559,7 +564,7 @@ def check_agent_address(address: str) -> None:
 def check_bridges(names: tuple[str, ...]) -> None:
     """Raises ValueError for a name that Linux would refuse."""
     for name in names:
-        if not re.fullmatch(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}", name):
+        if name != USER_NETWORK and not re.fullmatch(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}", name):
             raise ValueError(f"{name!r} is no name of a bridge; write it like br0")
 
 
@@ -587,7 +592,19 @@ class ComputeConfig(ServiceConfig):
     cpu_model: str = setting(
         "", "The CPU that guests see, by libvirt's name. Empty: the host's own, or a fixed one under emulation."
     )
-    bridges: tuple[str, ...] = setting((), "The bridges that servers may be on.", check=check_bridges)
+    bridges: tuple[str, ...] = setting(
+        (),
+        f"The bridges that servers may be on. `{USER_NETWORK}` needs no root: each guest gets a network of its own, and "
+        "its SSH port is forwarded from the host's loopback.",
+        check=check_bridges,
+    )
+    user_mode_outbound: bool = setting(
+        False, f"Let guests on `{USER_NETWORK}` connect to all that the host reaches, its loopback included."
+    )
+    leases_file: Path | None = setting(None, "The leases of a dnsmasq on the bridges, to show guests' addresses.")
+    boot_file: Path | None = setting(
+        None, "For a libvirt that is started by hand: new content in this file counts as a new boot of the host."
+    )
     memory_mib: int = setting(0, "The memory that this host counts as its own. 0: all. MiB.", minimum=0)
     reserved_memory_mib: int = setting(
         1024, "Memory that is kept from guests, for the system and the object store. MiB.", minimum=0

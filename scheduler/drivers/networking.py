@@ -50,6 +50,8 @@ class CardFacts:
     network: str
     plugged: bool
     addresses: tuple[str, ...]
+    ssh_port: int = 0
+    """The port on its host's loopback that is forwarded to the guest's SSH port; 0 if there is none."""
 
 
 @dataclass(frozen=True, slots=True)

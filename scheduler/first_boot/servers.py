@@ -107,6 +107,12 @@ def _pending_id(server_id: str) -> str:
     return f"{server_id}-pending"
 
 
+def running_instance_id(connection: Connection, server: ServerRecord) -> str:
+    """The instance id of the system that the server boots: each rebuild and rescue has a new one."""
+    rescue = store.find(connection, FirstBootRecord, _pending_id(server.id)) if server.rescue_image else None
+    return (rescue or first_boot_of(connection, server)).instance_id
+
+
 def guest_of(
     connection: Connection, server: ServerRecord, interfaces: Sequence[GuestInterface], *, pending: bool = False
 ) -> Guest | None:

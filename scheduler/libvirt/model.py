@@ -19,6 +19,8 @@ from scheduler.records.types import Firmware
 SLOTS_MAX: Final = 16
 """Disks in one VM. Disks and NICs each take one of the 32 places on the PCI bus."""
 NICS_MAX: Final = 8
+USER_NETWORK: Final = "user-mode-network"
+"""Stands for QEMU's own network among a host's bridges."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,6 +156,8 @@ class Guest:
     has_agent: bool = False
     system: str = ""
     addresses: tuple[tuple[str, str], ...] = ()
+    ssh_ports: tuple[tuple[str, int], ...] = ()
+    """MAC and forwarded port of each NIC on USER_NETWORK."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,6 +15,7 @@ class SelfService:
     protection        what hosts enforce on such a network, unless its project asks for none
     router_image      a public image, or else a template of the pools
     image_bytes_max   what the images of one project may take in the object store before uploads are refused
+    ssh_keys          public keys that every new server from an image gets besides its own
     """
 
     vlans: range = range(0)
@@ -23,6 +24,7 @@ class SelfService:
     router_image: str = ""
     router_flavor: str = "small"
     image_bytes_max: int = 100 << 30
+    ssh_keys: tuple[str, ...] = ()
 
     def usual_protection(self, *, shared: bool, external: bool) -> Protection:
         """The protection of a network whose request names none.

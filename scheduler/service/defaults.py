@@ -45,6 +45,13 @@ def with_defaults(connection: Connection, wanted: NewServer, *, operator: bool) 
     return replace(wanted, network="", cards=cards, no_network=True)
 
 
+def with_keys(wanted: NewServer, keys: Sequence[str]) -> NewServer:
+    """The request with the cloud's own SSH keys added. A server that boots a volume or a template is left as it is."""
+    if not keys or not wanted.image:
+        return wanted
+    return replace(wanted, first_boot=replace(wanted.first_boot, public_keys=(*wanted.first_boot.public_keys, *keys)))
+
+
 def usual_networks(known: Sequence[NetworkRecord], project: str) -> list[NetworkRecord]:
     """The project's only network, else the only shared one, else none. ServiceError if there are several."""
     found = [each for each in known if each.project == project] or [each for each in known if each.shared]

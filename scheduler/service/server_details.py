@@ -50,6 +50,8 @@ class ServerDetails:
     """Cards, disks and guest; `ListServers` and `ShowServer` have it."""
     recovery: Recovery | None = None
     """If its host is dead and has a disk of it. The same two requests have it."""
+    instance_id: str = ""
+    """See `running_instance_id`. Only `ShowServer` has it."""
 
 
 def server_details(connection: Connection, server: ServerRecord) -> ServerDetails:

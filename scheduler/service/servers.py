@@ -16,6 +16,7 @@ from scheduler import references
 from scheduler.drivers.hypervisor import PowerAction, VmFacts
 from scheduler.drivers.networking import GuestFacts
 from scheduler.errors import RequestError
+from scheduler.first_boot.servers import running_instance_id
 from scheduler.lifecycle import operations
 from scheduler.lifecycle.change_operations import label_server
 from scheduler.lifecycle.labels import Labels, check_description
@@ -38,7 +39,7 @@ from scheduler.records.types import (
     TaskRecord,
     VolumeRecord,
 )
-from scheduler.service.defaults import with_defaults
+from scheduler.service.defaults import with_defaults, with_keys
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.server_details import ServerDetails, details_of_servers, server_details, silence_of
 from scheduler.service.service import Context, InProject, Request, Resource
@@ -139,6 +140,7 @@ async def _checked(context: Context, wanted: NewServer) -> NewServer:
 
     def read(connection: Connection) -> NewServer:
         whole = with_defaults(connection, wanted, operator=context.is_operator)
+        whole = with_keys(whole, context.controller.self_service.ssh_keys)
         for card in (each for each in whole.cards if not each.port):
             context.check_addresses(connection, card.network, wanted.project, *card.addresses)
         if wanted.template and not wanted.image:
@@ -282,7 +284,7 @@ class ShowServer(Request[tuple[ServerDetails, tuple[SnapshotRecord, ...]]]):
             context.require("server", server.name, server.project)
             snapshots = store.all_of(connection, SnapshotRecord, server_id=server.id)
             layout = read_own_layout(connection, server.id)
-            details = server_details(connection, server)
+            details = replace(server_details(connection, server), instance_id=running_instance_id(connection, server))
             return _observed(context, connection, details, layout, guests), tuple(snapshots)
 
         return await context.controller.read(read)

@@ -69,7 +69,8 @@ def test_nothing_outlives_a_killed_owner(tmp_path: Path) -> None:
     """Process 1 ends when its owner is killed, and with it the namespaces."""
     program = (
         "import sys, pathlib; from ringstead.one_machine.hosts.switch import Switch; "
-        "switch = Switch(pathlib.Path(sys.argv[1])); print(switch.namespaces.pid, flush=True); input()"
+        "switch = Switch(folder := pathlib.Path(sys.argv[1]), folder / 'log'); "
+        "print(switch.namespaces.pid, flush=True); input()"
     )
     with subprocess.Popen(
         [sys.executable, "-c", program, tmp_path], stdin=subprocess.PIPE, stdout=subprocess.PIPE

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import functools
 import itertools
+import json
 import os
 import random
 import select
@@ -21,17 +22,22 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from ringstead.errors import ClusterDown
+from ringstead.one_machine.hosts.entering import noted_pid
+from ringstead.one_machine.hosts.folder import HOSTS, HostsFolder
+from ringstead.one_machine.hosts.host import CAPABILITIES_CACHE
 from ringstead.one_machine.http_service import api_url
 from ringstead.one_machine.layout import DataDirectory
 from ringstead.one_machine.up import parse_exports
 from ringstead.processes.control import ask, control_path
 from ringstead.processes.liveness import is_suspended
 from ringstead.processes.sockets import is_port_free
+from tests.support.capabilities import keep_capabilities, seed_capabilities
+from tests.support.guest import demo_image
 from tests.support.waiting import until
 
 START_TIMEOUT_S = 300.0
 """Generous: a machine that runs other tests beside takes many times what an idle one does (4 s)."""
-STOP_TIMEOUT_S = 60.0
+STOP_TIMEOUT_S = 120.0
 UP_LINE = "Ringstead is up"
 SHARED = "later tests would meet the damage: use the fixture `make_cluster`"
 BLOCK_PORTS = 16
@@ -220,6 +226,80 @@ class TestCluster:
         if not folder.is_dir():
             return ""
         return "".join(f"\n--- {path.name}\n{path.read_text()[-2000:]}" for path in sorted(folder.iterdir()))
+
+
+class GuestCluster(TestCluster):
+    """`ringstead up --hypervisor libvirt`: three real hosts, `host-1` to `host-3`. Mark its tests `needs_hosts`.
+
+    `kill("compute", index)` kills an agent, and `kill("controller")` the controller. `stop` waits for guests to shut down.
+    """
+
+    def __init__(self, data: Path, *options: str, port: int | None = None, api: bool = False) -> None:
+        small = ("--devices-per-zone", "1", "--workers", "1")
+        super().__init__(data, "--hypervisor", "libvirt", *small, *options, port=port, xen=True, api=api)
+        self.folder = HostsFolder(data)
+        """Where the hosts' files are, as seen from outside."""
+
+    def __enter__(self) -> GuestCluster:
+        self.start()
+        return self
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        if kind is not None:
+            print(self.logs())
+        self.kill_all()
+
+    def start(self) -> GuestCluster:
+        """Returns once servers can be created."""
+        caches = [self.folder.host(number) / "system" / CAPABILITIES_CACHE for number in self.folder.numbers]
+        for cache in caches:
+            seed_capabilities(cache)
+        super().start()
+        keep_capabilities(caches[0])
+        assert "not ready" not in self.output, self.output + self.logs()
+        return self
+
+    def run(self, *arguments: str, check: bool = True, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        """Run `ringstead ARGUMENTS` on this cluster, with time for a guest to boot."""
+        done = subprocess.run(
+            [sys.executable, "-m", "ringstead", *arguments],
+            env={**os.environ, "RINGSTEAD_DATA": str(self.data)},
+            input=stdin,
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=2 * START_TIMEOUT_S,
+        )
+        assert not check or done.returncode == 0, f"{arguments}: {done.stdout}{done.stderr}"
+        return done
+
+    def json(self, *arguments: str) -> Any:
+        """What `ringstead ARGUMENTS --json` prints."""
+        return json.loads(self.run(*arguments, "--json").stdout)
+
+    def add_demo_image(self) -> None:
+        """The image `demo`, and the flavor `demo` that is just large enough for it."""
+        self.run("image", "demo", "--file", str(demo_image()))
+        self.run("flavor", "create", "demo", "--memory", "128M", "--vcpus", "1", "--disk", "128M")
+
+    def ssh(self, server: str, command: str) -> str:
+        """What a command prints in a guest. Waits for the guest."""
+        return self.run("server", "ssh", server, "--", command).stdout
+
+    def host_command(self, number: int, *arguments: str) -> list[str]:
+        """The command line that runs a program on a host; on 0, at the switch."""
+        pid = noted_pid(self.folder.host(number) if number else self.folder.switch)
+        return ["nsenter", f"--target={pid}", "--net", "--mount", "--uts", "--pid", "--", *arguments]
+
+    def virsh(self, number: int, *arguments: str) -> str:
+        """What virsh prints on a host."""
+        command = self.host_command(number, "virsh", "--quiet", *arguments)
+        return subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout.strip()
+
+    def set_power(self, host: str, *, on: bool) -> None:
+        """Cut a host's power, or restore it. Its agent returns a few seconds after the host."""
+        answer = ask(control_path(self.data / "run", HOSTS), "power", START_TIMEOUT_S, host=host, on=on)
+        assert (host in answer["on"]) == on, answer
 
 
 def free_port() -> int:

@@ -45,14 +45,13 @@ from scheduler.drivers.notes import MemoryNotes, Notes
 from scheduler.libvirt.driver import LibvirtPool
 from scheduler.libvirt.hosts import Member
 from scheduler.libvirt.wire import Access, Agent, first_error
+from tests.support.capabilities import keep_capabilities, seed_capabilities
 from tests.support.waiting import TIMEOUT_S
 
 CLUSTER = "0123456789abcdef"
 BRIDGE = switch.BRIDGE
 SWITCH_ADDRESS = switch.ADDRESS
 """Hosts and guests reach servers there that `TestHosts.start_in_switch` has started."""
-_CAPABILITIES = Path(__file__).parents[2] / "build" / "libvirt-capabilities"
-"""libvirt's findings about QEMU, kept between runs. libvirt checks whether they still hold."""
 
 
 @cache
@@ -91,7 +90,9 @@ class TestHost:
         self.libvirt_socket = system / "run/libvirt/libvirt-sock"
         self.libvirt_uri = f"qemu+unix:///system?socket={self.libvirt_socket}"
         """For programs outside the host."""
-        self.local = LocalHost(self.name, number, system, {}, qemu_as_root=qemu_as_root)
+        self.local = LocalHost(
+            self.name, number, system, hosts.folder / f"libvirt-{number}.log", {}, qemu_as_root=qemu_as_root
+        )
         config = ComputeConfig(
             name=self.name,
             host_name=self.name,
@@ -102,6 +103,7 @@ class TestHost:
             zone=number,
             hypervisor="emulation",
             bridges=(BRIDGE,),
+            leases_file=hosts.folder / "switch/leases",
             memory_mib=4096,
             reserved_memory_mib=256,
         )
@@ -127,7 +129,7 @@ class TestHost:
 
     def virsh(self, *arguments: str | Path) -> str:
         """What virsh prints on this host."""
-        return self.run("virsh", "--quiet", "--connect", "qemu:///system", *arguments).stdout.strip()
+        return _run([*self.local.virsh(), "--quiet", *map(str, arguments)], True, {}).stdout.strip()
 
     def start_agent(self, program: Sequence[str] = ("-m", "ringstead"), **environment: str) -> None:
         """Returns once it listens. `program` is given to Python, before `serve compute`."""
@@ -166,18 +168,11 @@ class TestHost:
 
     def power_on(self, *, agent: bool = True) -> None:
         """Boot the host."""
-        if _CAPABILITIES.exists() and not self.local.capabilities_cache.exists():
-            shutil.copytree(_CAPABILITIES, self.local.capabilities_cache, ignore=shutil.ignore_patterns(".*"))
+        seed_capabilities(self.local.capabilities_cache)
         self.local.power_on(self._hosts.switch)
         self.local.await_daemons()
         if agent:
             self.start_agent()
-
-    def keep_capabilities(self) -> None:
-        """Spare the next host libvirt's probing of QEMU."""
-        _CAPABILITIES.mkdir(parents=True, exist_ok=True)
-        for path in self.local.capabilities_cache.glob("*.xml"):
-            Path(shutil.copy(path, _CAPABILITIES / f".{os.getpid()}")).replace(_CAPABILITIES / path.name)
 
 
 class TestHosts:
@@ -209,10 +204,10 @@ class TestHosts:
     def __enter__(self) -> TestHosts:
         with ExitStack() as stack:
             stack.callback(shutil.rmtree, self.folder)
-            self.switch = switch.Switch(self.folder / "switch")
+            self.switch = switch.Switch(self.folder / "switch", self.folder / "switch.log")
             stack.callback(self.switch.close)
             for host in self.hosts:
-                stack.callback(host.keep_capabilities)
+                stack.callback(keep_capabilities, host.local.capabilities_cache)
                 stack.callback(host.power_cut)
                 host.power_on()
             self._stack = stack.pop_all()

@@ -67,11 +67,17 @@ def status_pairs(server: dict[str, Any]) -> Sequence[tuple[str, object]]:
     ]
 
 
+def ssh_forwards(cards: Sequence[dict[str, Any]]) -> list[str]:
+    """Where guests without an address of their own are reached."""
+    return [f"ssh 127.0.0.1:{card['ssh_port']}" for card in cards if card.get("ssh_port")]
+
+
 def _card_text(card: dict[str, Any], runs: bool) -> str:
     allocated = {each.partition("/")[0] for each in card["addresses"]}
     parts = [
         f"{card['mac']} on {card['network']}",
         *card["addresses"],
+        *ssh_forwards([card]),
         *(f"floating {each}" for each in card["floating"]),
     ]
     parts += [f"guest reports {each}" for each in card["reported"] if each not in allocated]

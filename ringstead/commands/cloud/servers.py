@@ -15,6 +15,7 @@ from ringstead.commands.cloud.cards import (
     new_card,
     nic,
     security_group_option,
+    ssh_forwards,
     status_pairs,
     with_cards,
 )
@@ -39,6 +40,7 @@ from ringstead.commands.cloud.client import (
 )
 from ringstead.commands.cloud.console import console, log
 from ringstead.commands.cloud.first_boot import first_boot_options, take_first_boot
+from ringstead.commands.cloud.ssh import ssh
 from ringstead.commands.cloud.stats import server_stats
 from ringstead.commands.cloud.when import when_text
 from ringstead.errors import UsageError
@@ -106,6 +108,7 @@ server.add_command(disown)
 server.add_command(console)
 server.add_command(log)
 server.add_command(nic)
+server.add_command(ssh)
 server.add_command(server_stats)
 
 
@@ -170,7 +173,7 @@ def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
             "VCPUS": "vcpus",
             "MEMORY": lambda each: f"{each['memory_mib']}M",
             "DISK": lambda each: short_size_text(each["disk_bytes"]),
-            "ADDRESSES": lambda each: ",".join(each.get("addresses", ())),
+            "ADDRESSES": lambda each: ",".join(ssh_forwards(each.get("cards", ())) or each.get("addresses", ())),
         },
         right=["VCPUS", "MEMORY", "DISK"],
         as_json=as_json,

@@ -11,6 +11,7 @@ import shutil
 import socket
 import subprocess
 import sys
+import time
 import uuid
 from collections.abc import Mapping
 from contextlib import suppress
@@ -24,7 +25,9 @@ from ringstead.one_machine.hosts.switch import Switch
 from ringstead.processes.sockets import SOCKET_PATH_BYTES_MAX
 
 POLL_S: Final = 0.05
-_MADE_AT_BOOT: Final = ("overlay", "run/lock", "lib/libvirt/images", "log/libvirt", "cache/libvirt/qemu/capabilities")
+START_S_MAX: Final = 120.0
+CAPABILITIES_CACHE: Final = "cache/libvirt/qemu/capabilities"
+_MADE_AT_BOOT: Final = ("overlay", "run/lock", "lib/libvirt/images", "log/libvirt", CAPABILITIES_CACHE)
 
 
 def qemu_settings(*, as_root: bool) -> str:
@@ -42,27 +45,29 @@ def qemu_settings(*, as_root: bool) -> str:
 def await_socket(path: Path, daemon: subprocess.Popen[bytes], log: Path) -> None:
     """Until the daemon listens. Raises ServiceFailed if it ends first."""
     assert len(bytes(path)) <= SOCKET_PATH_BYTES_MAX
-    while True:
+    deadline = time.monotonic() + START_S_MAX
+    while time.monotonic() < deadline:
         with socket.socket(socket.AF_UNIX) as probe:
             if probe.connect_ex(str(path)) == 0:
                 return
         with suppress(subprocess.TimeoutExpired):
             daemon.wait(POLL_S)
-            raise ServiceFailed(f"libvirt does not start: {last_words(log)} (see {log})")
+            break
+    raise ServiceFailed(f"libvirt does not start: {last_words(log)} (see {log})")
 
 
 class LocalHost:
     """Methods block, and raise ServiceFailed."""
 
     def __init__(
-        self, name: str, number: int, folder: Path, binds: Mapping[str, Path], *, qemu_as_root: bool = False
+        self, name: str, number: int, folder: Path, log: Path, binds: Mapping[Path, Path], *, qemu_as_root: bool = False
     ) -> None:
         """Does no I/O. `folder` takes libvirt's own files. `binds` has further folders, by their paths inside."""
         self.name = name
         self.number = number
         self.folder = folder
-        self.log = folder / "libvirtd.log"
-        self.capabilities_cache = folder / "cache/libvirt/qemu/capabilities"
+        self.log = log
+        self.capabilities_cache = folder / CAPABILITIES_CACHE
         self.daemons: dict[str, subprocess.Popen[bytes]] = {}
         self._binds = binds
         self._qemu_as_root = qemu_as_root
@@ -83,7 +88,7 @@ class LocalHost:
         """Make the namespaces, and start the daemons. `await_daemons` waits for them."""
         assert not self.is_on
         self._write_folder()
-        binds = json.dumps({inside: str(path) for inside, path in self._binds.items()})
+        binds = json.dumps({str(inside): str(path) for inside, path in self._binds.items()})
         mounts = (sys.executable, "-m", "ringstead.one_machine.hosts.mounts", self.name, str(self.folder), binds)
         self._namespaces = Namespaces(self.log, mounts)
         switch.plug(self._namespaces, self.number)
@@ -94,6 +99,9 @@ class LocalHost:
         shutil.rmtree(self.folder / "run", ignore_errors=True)
         for name in (*OWN_FOLDERS.values(), *_MADE_AT_BOOT):
             (self.folder / name).mkdir(parents=True, exist_ok=True)
+        for name in OWN_FOLDERS.values():
+            for path in (self.folder / name, *(self.folder / name).glob("libvirt")):
+                path.chmod(0o755)  # for QEMU's user, whatever the umask
         # libvirt refuses a migration between hosts with the same uuid, and all of these have the machine's.
         host_uuid = uuid.uuid5(uuid.NAMESPACE_DNS, self.name)
         (self.folder / "etc/libvirtd.conf").write_text(
@@ -110,6 +118,10 @@ class LocalHost:
         """Until both listen."""
         for daemon, name in (("virtlogd", "virtlogd-sock"), ("libvirtd", "libvirt-sock")):
             await_socket(Path(f"/proc/{self.namespaces.pid}/root/run/libvirt/{name}"), self.daemons[daemon], self.log)
+
+    def virsh(self) -> list[str]:
+        """The command line of virsh for this host."""
+        return self.namespaces.command("virsh", "--connect", "qemu:///system")
 
     def power_cut(self) -> None:
         """Kill everything on the host at once, guests too. Idempotent."""

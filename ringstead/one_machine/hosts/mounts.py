@@ -79,9 +79,11 @@ def prepare(name: str, folder: Path, binds: Mapping[str, str]) -> None:
     socket.sethostname(name)
     own = {target: str(folder / source) for target, source in OWN_FOLDERS.items()}
     program = (sys.prefix, sys.base_prefix, str(Path(__file__).parents[3]))
-    covered = {path: path for path in program if any(Path(path).is_relative_to(target) for target in own)}
+    wanted = {**own, **{path: path for path in program}, **binds}
+    # A folder is bound to its own path only if one of the host's folders would hide it.
+    needed = {at: path for at, path in wanted.items() if at != path or any(map(Path(at).is_relative_to, own))}
     # All are opened first, because one mount may hide the source of the next.
-    sources = [(target, os.open(path, os.O_PATH)) for target, path in {**own, **covered, **binds}.items()]
+    sources = [(target, os.open(path, os.O_PATH)) for target, path in needed.items()]
     _overlay_etc(folder / "overlay")
     for target, source in sources:
         os.makedirs(target, exist_ok=True)

@@ -37,10 +37,13 @@ def bridge_commands(number: int, address: str) -> list[str]:
 class Switch:
     """It runs from construction until `close`. Methods block, and raise ServiceFailed."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, log: Path) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         self.leases_file = folder / "leases"
-        self.namespaces = Namespaces(folder / "switch.log")
+        self._settings_file = folder / "dnsmasq.conf"
+        """The operator's, to name a DNS server for guests that were given a route out."""
+        self._settings_file.touch()
+        self.namespaces = Namespaces(log)
         try:
             self.namespaces.ip(*bridge_commands(0, ADDRESS))
             self.dhcp = self.start_dhcp()
@@ -51,9 +54,10 @@ class Switch:
     def start_dhcp(self) -> subprocess.Popen[bytes]:
         """Leases never end, so a guest keeps its address for as long as it has its NIC."""
         options = [
-            "--no-daemon",
-            "--conf-file=/dev/null",
-            "--log-facility=/dev/null",
+            "--keep-in-foreground",
+            "--pid-file=",
+            f"--conf-file={self._settings_file}",
+            "--log-facility=-",
             "--no-hosts",
             "--no-resolv",
             "--no-ping",

@@ -12,6 +12,7 @@ import time
 import uuid
 from collections.abc import Callable
 from functools import cache, partial
+from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -45,7 +46,8 @@ from scheduler.claims.sql import SqlClaims
 from scheduler.database import Database
 from scheduler.drivers import table
 from scheduler.drivers.hypervisor import Hypervisor
-from scheduler.errors import SchedulerError
+from scheduler.errors import RequestError, SchedulerError
+from scheduler.first_boot.keys import public_keys
 from scheduler.libvirt.connect import ClusterHosts
 from scheduler.libvirt.wire import Access
 from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
@@ -98,6 +100,14 @@ def placement_settings(config: ControllerConfig) -> PlacementSettings:
     )
 
 
+def _default_keys(path: Path | None) -> tuple[str, ...]:
+    """Raises ConfigError."""
+    try:
+        return () if path is None else tuple(key.line for key in public_keys(path.read_text(errors="replace")))
+    except (OSError, RequestError) as error:
+        raise ConfigError(f"default_ssh_key_file: {path}: {getattr(error, 'strerror', error)}") from error
+
+
 def controller_settings(config: ControllerConfig) -> ControllerSettings:
     """How a controller works, as the settings say."""
     executor = ExecutorSettings(lease_s=config.lease_s)
@@ -109,6 +119,7 @@ def controller_settings(config: ControllerConfig) -> ControllerSettings:
         router_image=config.router_image,
         router_flavor=config.router_flavor,
         image_bytes_max=config.project_images_gib << 30,
+        ssh_keys=_default_keys(config.default_ssh_key_file),
     )
     return ControllerSettings(
         look_s=config.look_s,

@@ -8,6 +8,7 @@ The machine is `pc`, which hot-plugs into any slot. Secure boot needs `q35`, whe
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Mapping
 from copy import deepcopy
@@ -18,7 +19,7 @@ from xml.etree.ElementTree import Element, SubElement, fromstring, tostring
 from scheduler.drivers.traits import DiskLimits
 from scheduler.libvirt.agent.machine import DOMAIN_TYPES
 from scheduler.libvirt.agent.vms import VmFiles
-from scheduler.libvirt.model import NICS_MAX, SLOTS_MAX, Nic, Slot, Vm, device_name
+from scheduler.libvirt.model import NICS_MAX, SLOTS_MAX, USER_NETWORK, Nic, Slot, Vm, device_name
 from scheduler.records.types import Firmware
 
 GUEST_AGENT: Final = "org.qemu.guest_agent.0"
@@ -26,6 +27,7 @@ EMULATED_CPU: Final = "Westmere"
 """The oldest model that has all of x86-64-v2, which current distributions need, and AES."""
 CD_DEVICES: Final = ("hdc", "sdc")
 """On `pc` and on `q35`."""
+_QEMU: Final = "{http://libvirt.org/schemas/domain/qemu/1.0}"
 _FIRST_SLOT: Final = 0x03
 _VIDEO, _SERIAL, _RANDOM, _USB, _BALLOON = 0x02, 0x1B, 0x1C, 0x1D, 0x1E
 _NOT_IN_XML: Final = re.compile("[^\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
@@ -38,6 +40,8 @@ class Platform:
     hypervisor: str
     cpu_model: str
     files: VmFiles
+    outbound: bool = False
+    """Whether guests on USER_NETWORK may open connections."""
 
 
 @dataclass(frozen=True)
@@ -85,7 +89,8 @@ def domain_xml(vm: Vm, platform: Platform, media: Mapping[str, Medium]) -> str:
     devices.extend(disk_element(vm, slot, media[slot.disk_id]) for slot in vm.slots)
     if vm.cd is not None:
         devices.append(cd_element(vm, media[vm.cd.disk_id]))
-    devices.extend(nic_element(vm, nic) for nic in vm.nics)
+    devices.extend(nic_element(vm, nic) for nic in vm.nics if nic.bridge != USER_NETWORK)
+    _add_user_mode_nics(domain, vm, platform.outbound)
     _add_fixed_devices(devices, vm, platform.files)
     return text_of(domain)
 
@@ -193,6 +198,25 @@ def nic_element(vm: Vm, nic: Nic) -> Element:
     add(interface, "rom", enabled="no")
     _pluggable(interface, vm, nic.position)
     return interface
+
+
+def _add_user_mode_nics(domain: Element, vm: Vm, outbound: bool) -> None:
+    """See `scheduler.libvirt.agent.user_network`."""
+    if not (nics := [nic for nic in vm.nics if nic.bridge == USER_NETWORK]):
+        return
+    line = add(domain, f"{_QEMU}commandline")
+    for nic in nics:
+        name, is_q35 = f"user{nic.position}", machine_type(vm.firmware) == "q35"
+        network = f"user,id={name},restrict={'off' if outbound else 'on'},hostfwd=tcp:127.0.0.1:0-:22"
+        place = (
+            {"bus": f"pci.{nic.position + 1}"}
+            if is_q35
+            else {"bus": "pci.0", "addr": f"{_FIRST_SLOT + nic.position:#x}"}
+        )
+        # As JSON, like libvirt's own devices: QEMU makes those last, and a root port must be there first.
+        device = json.dumps({"driver": "virtio-net-pci", "netdev": name, "mac": nic.mac, "romfile": "", **place})
+        for word in ("-netdev", network, "-device", device):
+            add(line, f"{_QEMU}arg", value=word)
 
 
 def find_disk(domain: Element, device: str) -> Element | None:

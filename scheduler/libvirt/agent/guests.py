@@ -3,7 +3,7 @@
 Problem: a guest agent can hang or lie, and a report must never wait for a guest.
 
 Idea: background work asks, each guest in a task of its own, and reports show what it has found so far. A guest without an
-agent has the addresses under which the host's neighbour table knows its MACs.
+agent has the addresses under which DHCP leases or the host's neighbour table know its MACs.
 """
 
 from __future__ import annotations
@@ -25,6 +25,8 @@ from scheduler.libvirt.agent.connection import Domain
 from scheduler.libvirt.agent.consoles import trim_log
 from scheduler.libvirt.agent.domain_xml import GUEST_AGENT
 from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.agent.leases import read_leases
+from scheduler.libvirt.agent.user_network import ssh_ports
 from scheduler.libvirt.model import Guest, Vm
 
 LOOK_EVERY_S: Final = 10.0
@@ -111,7 +113,10 @@ class _Watcher:
                 self._told[key] = Guest()
                 self._nursery.start_soon(self._keep_asking, vm.server_id, domain, key)
             told = self._told[key]
-            guests[vm.server_id] = replace(told, started_s=seen.started_s, addresses=told.addresses or seen.addresses)
+            addresses = told.addresses or seen.addresses
+            guests[vm.server_id] = replace(
+                told, started_s=seen.started_s, addresses=addresses, ssh_ports=seen.ssh_ports
+            )
         if guests != host.guests:
             host.guests = guests
             host.changed()
@@ -121,6 +126,7 @@ class _Watcher:
             each.UUIDString(): each for each in connection.listAllDomains(libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE)
         }
         table, found = NEIGHBOURS.read_text(errors="replace") if domains else "", []
+        leases = read_leases(self._host.settings.leases_file)
         for vm in vms:
             files = self._host.vms.files(vm.server_id)
             with suppress(OSError):
@@ -128,7 +134,8 @@ class _Watcher:
                     (files.folder / _STARTED).unlink()  # a new libvirtd gives out the same ids
                     continue
                 started_s = _started_s(self._host, vm, domain.ID())
-                found.append((vm, domain, Guest(started_s, addresses=usable(vm, neighbours(table, vm)))))
+                addresses = usable(vm, (*leases.items(), *neighbours(table, vm)))
+                found.append((vm, domain, Guest(started_s, addresses=addresses, ssh_ports=ssh_ports(domain, vm))))
                 trim_log(files.console_log)
         return found
 

@@ -18,8 +18,9 @@ from scheduler.libvirt.agent.connection import Domain
 from scheduler.libvirt.agent.domain_xml import find_nic, nic_element, text_of
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.power import require_bridges, state_of
+from scheduler.libvirt.agent.user_network import require_pluggable
 from scheduler.libvirt.calls.nics import SetNics
-from scheduler.libvirt.model import NICS_MAX, Nic, Vm
+from scheduler.libvirt.model import NICS_MAX, USER_NETWORK, Nic, Vm
 
 
 async def _plugged(host: Host, domain: Domain, mac: str) -> Element | None:
@@ -48,6 +49,8 @@ async def _remove(host: Host, vm: Vm, nic: Nic, wait_s: float) -> Vm:
     state, domain = await state_of(host, vm)
     if state in (PowerState.PAUSED, PowerState.SUSPENDED):
         raise WrongState(f"server {vm.name} is {state.value}, so its guest cannot release the NIC")
+    if domain is not None:
+        require_pluggable(vm, nic)
     if domain is not None and (reason := await unplug(host, domain, lambda: _plugged(host, domain, nic.mac), wait_s)):
         raise TryAgain(f"server {vm.name} has not released the NIC ({reason}); stop the server to remove it")
     return await host.vms.save(_without(vm, nic.mac))
@@ -59,11 +62,13 @@ async def _add(host: Host, vm: Vm, mac: str, bridge: str) -> Vm:
     if present is None and state is PowerState.SUSPENDED:
         raise WrongState(f"server {vm.name} is suspended; resume or stop it first")
     nic = Nic(_free_position(vm) if present is None else present.position, bridge, mac, managed=True)
+    if domain is not None and present is None:
+        require_pluggable(vm, nic)
     if nic != present:
         vm = replace(vm, nics=tuple(sorted((*_without(vm, mac).nics, nic), key=lambda each: each.position)))
         require_bridges(host, vm)
         await host.vms.save(vm)
-    if domain is not None and await _plugged(host, domain, mac) is None:
+    if domain is not None and bridge != USER_NETWORK and await _plugged(host, domain, mac) is None:
         try:
             xml = text_of(nic_element(vm, nic))
             await host.libvirt.call(domain.attachDeviceFlags, xml, libvirt.VIR_DOMAIN_AFFECT_LIVE)

@@ -147,7 +147,9 @@ async def require_room(host: Host, vm: Vm) -> None:
 async def _start(host: Host, vm: Vm) -> None:
     await require_room(host, vm)
     files = host.vms.files(vm.server_id)
-    platform = Platform((await host.machine()).hypervisor, host.settings.cpu_model, files)
+    platform = Platform(
+        (await host.machine()).hypervisor, host.settings.cpu_model, files, host.settings.user_mode_outbound
+    )
     xml = domain_xml(vm, platform, await holding.media(host, vm))
     await trio.Path(files.console_log).touch(0o640)  # or it would belong to libvirt alone
     await host.libvirt.call(host.libvirt.connection.createXML, xml, 0)

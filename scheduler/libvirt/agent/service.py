@@ -23,6 +23,7 @@ from scheduler.libvirt.agent import (
     consoles,
     copying,
     guests,
+    leases,
     marks,
     merging,
     metrics,
@@ -70,6 +71,7 @@ BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
     recovery.end_moves,
     attaching.release_leftovers,
     guests.watch,
+    leases.watch_leases,
     added_storage.tend_added_storage,
 )
 """Each runs for as long as the agent does, or until it returns, and raises nothing."""

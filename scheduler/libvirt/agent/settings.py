@@ -33,3 +33,9 @@ class AgentSettings:
     """The memory that this host counts as its own. 0: all of the machine's."""
     reserved_memory_mib: int = 1024
     """What is kept from guests, for the system and the object store."""
+    user_mode_outbound: bool = False
+    """Whether guests on the user-mode network may open connections."""
+    leases_file: Path | None = None
+    """Of a dnsmasq on the bridges."""
+    boot_file: Path | None = None
+    """New content in it counts as a new boot."""

@@ -27,7 +27,13 @@ def guest_facts(view: View, placed: Placed) -> GuestFacts:
     is_up = report.power in (PowerState.RUNNING, PowerState.PAUSED)
     prefix = disk_prefix(view.hosts[placed.host].report.host.hypervisor)
     cards = (
-        CardFacts(nic.mac, nic.bridge, is_up, tuple(address for mac, address in report.addresses if mac == nic.mac))
+        CardFacts(
+            nic.mac,
+            nic.bridge,
+            is_up,
+            tuple(address for mac, address in report.addresses if mac == nic.mac),
+            dict(report.guest.ssh_ports).get(nic.mac, 0),
+        )
         for nic in vm.nics
     )
     disks = (

@@ -26,6 +26,8 @@ class CardStatus:
     floating: tuple[str, ...] = ()
     protection: str = Protection.NONE.value
     security_groups: tuple[str, ...] = ()
+    ssh_port: int = 0
+    """See `CardFacts.ssh_port`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +58,10 @@ def status_of(layout: Layout, server_id: str, guest: GuestFacts | None, now_s: f
     guest = guest or GuestFacts()
     ports: Sequence[Port] = layout.ports.get(server_id, ())
     seen = {card.mac: card for card in guest.cards}
-    cards = {mac: CardStatus(mac, card.network, card.plugged, card.addresses) for mac, card in seen.items()}
+    cards = {
+        mac: CardStatus(mac, card.network, card.plugged, card.addresses, ssh_port=card.ssh_port)
+        for mac, card in seen.items()
+    }
     cards |= {port.record.mac: _card(layout, port, seen.get(port.record.mac)) for port in ports}
     filtered = any(layout.protection(port) is Protection.SECURITY_GROUPS for port in ports)
     return ServerStatus(
