@@ -25,7 +25,7 @@ from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.storage import live, qemu
 from scheduler.libvirt.agent.storage.base import Running
 from scheduler.libvirt.agent.storage.directory import Directory
-from scheduler.libvirt.agent.storage.layers import CHAIN_MAX, Entry, Layer, chain, mergeable
+from scheduler.libvirt.agent.storage.layers import CHAIN_MAX, Entry, Layer, chain
 from scheduler.libvirt.wire import first_error
 
 BRIEF_S: Final = 5.0
@@ -57,7 +57,7 @@ async def merge_all(host: Host, storage: Directory) -> bool:
 
     def wanting() -> set[str]:
         entries, layers = storage.folder.entries(), storage.folder.all_layers()
-        uppers = mergeable(layers, {entry.top for entry in entries.values()})
+        uppers = storage.folder.mergeable(layers)
         found = {
             entry.family for entry in entries.values() if entry.merging or uppers.keys() & chain(layers, entry.top)
         }
@@ -141,7 +141,7 @@ async def _merge_locked(host: Host, storage: Directory, disk_id: str) -> bool:
 def _survey(storage: Directory, disk_id: str) -> tuple[list[Layer], list[str], set[str]]:
     """The mergeable layers, lowest first; the disk's own chain; and the layers on which snapshots branch off that chain."""
     entries, layers = storage.folder.entries(), storage.folder.all_layers()
-    uppers = mergeable(layers, {entry.top for entry in entries.values()})
+    uppers = storage.folder.mergeable(layers)
     names = (name for e in entries.values() if e.family == disk_id for name in reversed(chain(layers, e.top)))
     in_use = chain(layers, entries[disk_id].top) if disk_id in entries else []
     branches = {layer.backing for layer in layers.values() if layer.name not in in_use}
@@ -159,7 +159,7 @@ async def _merge_files(storage: Directory, disk_id: str, entry: Entry | None, up
     folder = storage.folder
 
     def finish() -> None:
-        uppers = mergeable(folder.all_layers(), {each.top for each in folder.entries().values()})
+        uppers = folder.mergeable(folder.all_layers())
         if folder.find(disk_id) != entry or uppers.get(upper.name) != upper:
             raise TryAgain(f"another host has changed disk {disk_id}")
         folder.rename_layer(upper.backing, upper.name)

@@ -13,8 +13,8 @@ from typing import Final
 
 import trio
 
-from scheduler.disk_ids import cache_disk_id
-from scheduler.drivers.hypervisor import Gone, HypervisorError, Progress, Refused, TryAgain, WrongState
+from scheduler.disk_ids import cache_disk_id, cached_image
+from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Progress, Refused, TryAgain, WrongState
 from scheduler.drivers.limits import DISK_BYTES_MAX
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.files import write_file
@@ -156,8 +156,25 @@ async def delete_disk(host: Host, call: DeleteDisk, channel: Channel) -> None:
                 if any((slot.sr, slot.disk_id) == (call.sr, call.disk_id) for slot in vm.media):
                     raise WrongState(f"disk {disk.name} is in server {vm.name}; detach it first")
             if disk.uuid == call.uuid:
+                await _withdraw(host, disk)
                 await host.storage(call.sr).delete(call.disk_id)
         await merge_briefly(host, [(call.sr, disk.snapshot_of or disk.disk_id)])
+
+
+async def _withdraw(host: Host, disk: Disk) -> None:
+    """No other host takes an unfinished volume. So none starts to use this one between our look at it and its deletion."""
+
+    def withdrawn(found: Disk) -> Disk:
+        host.require_holder(found)
+        return replace(found, unfinished=True)
+
+    storage = host.storage(disk.sr)
+    if storage.shared and not (disk.holder or disk.snapshot_of or cached_image(disk.disk_id)):
+        try:
+            await storage.change(disk.disk_id, withdrawn)
+        except OSError as error:
+            if not isinstance(host.error_of(error), NextSr):  # on full storage no other host can take it either
+                raise
 
 
 async def open_disk(host: Host, call: OpenDisk, channel: Channel) -> None:

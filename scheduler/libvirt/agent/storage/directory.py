@@ -34,7 +34,7 @@ from scheduler.libvirt.agent.storage import live, qemu
 from scheduler.libvirt.agent.storage.base import QemuImage, Running
 from scheduler.libvirt.agent.storage.content import Content, fill
 from scheduler.libvirt.agent.storage.folder import JOURNAL, LABEL, LOCK_S_MAX, MERGES, Folder, Locked, try_lock
-from scheduler.libvirt.agent.storage.layers import CHAIN_MAX, NAME, Entry, Layer, image_name, mergeable, new_name
+from scheduler.libvirt.agent.storage.layers import CHAIN_MAX, Entry, Layer, image_name, new_name
 from scheduler.libvirt.locks import Locks
 from scheduler.libvirt.model import Disk, SrReport
 
@@ -121,11 +121,12 @@ class Directory:
         used_bytes = (space.f_blocks - space.f_bfree) * space.f_frsize
         size_bytes = used_bytes + space.f_bavail * space.f_frsize
         facts = self._facts(size_bytes, used_bytes, sum(disk.size_bytes for disk in disks if not disk.snapshot_of))
-        return SrReport(facts, disks, tuple(self._foreign(*each) for each in sorted(others)), caches_images=True)
+        hidden = {f"layers/{name}" for name in self.folder.hidden()}
+        foreign = tuple(self._other(name, found, name in hidden) for name, found in sorted(others))
+        return SrReport(facts, disks, foreign, caches_images=True)
 
-    def _foreign(self, name: str, found: os.stat_result) -> DiskFacts:
-        """A hidden layer, or somebody else's file."""
-        is_layer = bool(NAME.fullmatch(name.removeprefix("layers/")))
+    def _other(self, name: str, found: os.stat_result, is_layer: bool) -> DiskFacts:
+        """A hidden layer, or a file that is not known to be ours."""
         shown = os.fsencode(name).decode(errors="replace")
         file_uuid = str(uuid.uuid5(uuid.NAMESPACE_URL, f"{self.uuid}/{shown}"))
         used_bytes = found.st_blocks * 512
@@ -300,7 +301,7 @@ class Directory:
             if layer.backing == lower:
                 sync(folder.layers / layer.name)  # its new header
         moved = [replace(each, top=lower) for each in folder.entries().values() if each.top == entry.merging]
-        folder.commit(replace(entry, merging=""), *moved, released=[entry.merging])
+        folder.commit(replace(entry, merging=""), *moved)
         return folder.get(disk_id)
 
     async def push(self, entry: Entry, size_bytes: int = 0, snapshot: Disk | None = None) -> Path:
@@ -324,8 +325,7 @@ class Directory:
     def _top_with_room(self, entry: Entry) -> Layer:
         chain = self.folder.chain(entry.top)
         if len(chain) >= CHAIN_MAX:
-            tops = {each.top for each in self.folder.entries().values()}
-            if mergeable(self.folder.all_layers(), tops).keys() & {layer.name for layer in chain[1:]}:
+            if self.folder.mergeable(self.folder.all_layers()).keys() & {layer.name for layer in chain[1:]}:
                 raise TryAgain(f"deleted snapshots of disk {entry.disk.name} are still being merged")
             raise Refused(
                 f"disk {entry.disk.name} has {CHAIN_MAX} layers, which is the limit; delete some of its snapshots"
@@ -376,7 +376,7 @@ class Directory:
             self._unchanged(entry)
             self._unchanged(kept)
             reverted = Entry(replace(entry.disk, size_bytes=kept.disk.size_bytes), top)
-            self.folder.commit(reverted, added=[top], released=[entry.top])
+            self.folder.commit(reverted, added=[top])
             self.has_changed = True
 
         async with self.new_layer(kept.disk.size_bytes, kept.top) as top:
@@ -397,7 +397,7 @@ class Directory:
                 for each in self.folder.entries().values()
                 if each.disk.snapshot_of == by_disk_id
             ]
-            self.folder.commit(replace(new, disk=disk), *snapshots, removed=[by_disk_id], released=_held(old))
+            self.folder.commit(replace(new, disk=disk), *snapshots, removed=[by_disk_id])
             self.has_changed = True
 
         await self.transact(work)
@@ -406,15 +406,11 @@ class Directory:
         """See `Storage.delete`. Layers that others read through stay, hidden."""
 
         def work() -> None:
-            if (entry := self.folder.find(disk_id)) is not None:
-                self.folder.commit(removed=[disk_id], released=_held(entry))
+            if self.folder.find(disk_id) is not None:
+                self.folder.commit(removed=[disk_id])
                 self.has_changed = True
 
         await self.transact(work)
-
-
-def _held(entry: Entry | None) -> list[str]:
-    return [] if entry is None else [name for name in (entry.top, entry.merging) if name]
 
 
 def _same_holder(entry: Entry, disk: Disk) -> Entry:

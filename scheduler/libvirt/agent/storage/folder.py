@@ -11,7 +11,8 @@ folders first, and nothing is decided by a file's times.
 
 Invariants:
 - A directory without our label is not mounted. It is never taken for empty, and nothing is written to it.
-- A layer is deleted only by a change that names it, and only if no record or layer reads through it.
+- Only a layer that a change has marked as hidden is deleted or merged into. The layers of a lost record stay as they are.
+- Records are written before the journal, so finishing a change needs no free space, and neither does deleting a disk.
 """
 
 from __future__ import annotations
@@ -20,11 +21,10 @@ import errno
 import fcntl
 import os
 import re
-import shutil
 import struct
 import uuid
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -44,7 +44,8 @@ from scheduler.libvirt.agent.storage.layers import (
     NAME,
     Entry,
     Layer,
-    chain,
+    Layers,
+    mergeable,
     parse_header,
     unused,
 )
@@ -79,15 +80,15 @@ class Change:
     written: tuple[Entry, ...] = ()
     removed: tuple[str, ...] = ()
     """Disk ids."""
-    deleted: tuple[str, ...] = ()
-    """Layers."""
+    hidden: tuple[str, ...] = ()
+    """Layers that no record names afterwards. They are deleted once no other layer reads through them."""
 
 
 def label(path: Path, new_uuid: str) -> str:
     """The uuid of the storage in an existing directory, which becomes one if it is none yet. Raises OSError, Unreadable."""
     if (found := read_record(path / LABEL, Label)) is not None:
         return found.uuid
-    for name in ("records", "layers", "work"):
+    for name in ("records", "layers", "hidden", "work"):
         (path / name).mkdir(exist_ok=True)
     for folder in (path, path / "layers"):  # QEMU's user must get through
         folder.chmod(folder.stat().st_mode | 0o011)
@@ -124,6 +125,7 @@ class Folder:
         self.work = path / "work" / host
         """For layers that are being made. What is left there is deleted after the agent's next start."""
         self._records = path / "records"
+        self._hidden = path / "hidden"
         self._sr = sr
         self._journal = -1
         self._is_swept = False
@@ -137,15 +139,14 @@ class Folder:
             if not try_lock(journal.fileno()):
                 raise Locked(f"another host keeps {self.path} locked")
             self._journal = journal.fileno()
-            for folder in (self._records, self.layers):
+            for folder in (self._records, self.layers, self._hidden):
                 os.close(os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC))
             if (first := journal.read(1)) not in (b"", b"\0"):
                 self._recover(first + journal.readall())
             if not self._is_swept:
-                shutil.rmtree(self.work, ignore_errors=True)
                 self.work.mkdir(exist_ok=True)
-                for partial in self._records.glob(".*.partial"):
-                    partial.unlink()
+                for left in (*self.work.iterdir(), *self._records.glob(".*.partial")):
+                    left.unlink()
                 self._is_swept = True
             yield
 
@@ -214,28 +215,35 @@ class Folder:
                 found[name] = Layer(name, "", 0)
         return found
 
+    def hidden(self) -> set[str]:
+        """The layers that are marked as hidden."""
+        return set(filter(NAME.fullmatch, os.listdir(self._hidden)))
+
+    def mergeable(self, layers: Layers) -> dict[str, Layer]:
+        """See `layers.mergeable`."""
+        return mergeable(layers, self.hidden() - {entry.top for entry in self.entries().values()})
+
     # -------------------------------------------------------------------------------------------------------- changing
 
-    def commit(
-        self, *written: Entry, added: Sequence[str] = (), removed: Sequence[str] = (), released: Sequence[str] = ()
-    ) -> None:
-        """Write and remove records, and move `added` layers from `work` into place, all or nothing.
-
-        Of the chains below the `released` layers, what is then unused is deleted.
-        """
+    def commit(self, *written: Entry, added: Sequence[str] = (), removed: Sequence[str] = ()) -> None:
+        """Write and remove records, and move `added` layers from `work` into place, all or nothing."""
         for name in added:
             if (self.layers / name).exists():
                 raise Refused(f"{self.layers / name} is in the way; no record names it, so move it elsewhere")
-        layers = self.all_layers() if released else {}
-        change = Change(
-            tuple(added),
-            tuple(replace(entry, stamp=uuid.uuid4().hex[:16]) for entry in written),
-            tuple(removed),
-            tuple(name for top in released for name in chain(layers, top)),
-        )
-        if released:
-            self.entries()  # an unreadable record stops the change now, and not every later recovery
-        self._log(change)
+        replaced = filter(None, map(self.find, (*removed, *(entry.disk.disk_id for entry in written))))
+        hidden = {*added, *_named(replaced)} - _named(written)
+        if hidden:  # an unreadable record stops the change now, and not every later recovery
+            changed = {*removed, *(entry.disk.disk_id for entry in written)}
+            hidden -= {entry.top for disk_id, entry in self.entries().items() if disk_id not in changed}
+        stamped = tuple(replace(entry, stamp=uuid.uuid4().hex[:16]) for entry in written)
+        try:
+            for entry in stamped:
+                self._stage(entry)
+        except OSError:
+            for entry in stamped:
+                self._staged(entry).unlink(missing_ok=True)
+            raise
+        self._log(change := Change(tuple(added), stamped, tuple(removed), tuple(sorted(hidden))))
         for name in added:
             (self.work / name).rename(self.layers / name)
         if added:
@@ -243,11 +251,19 @@ class Folder:
         self._apply(change)
 
     def rename_layer(self, name: str, new_name: str) -> None:
-        """Put a layer in the place of another."""
-        self._log(Change())  # fails if the lock was lost
+        """Put a hidden layer in the place of the one above it."""
+        self._log(change := Change(hidden=(name,)))
         (self.layers / name).replace(self.layers / new_name)
-        sync(self.layers)
-        self._apply(Change())
+        self._apply(change)
+
+    def _staged(self, entry: Entry) -> Path:
+        return self._records / f".{checked_id(entry.disk.disk_id)}.{entry.stamp}.partial"
+
+    def _stage(self, entry: Entry) -> None:
+        with open(os.open(self._staged(entry), os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o660), "wb") as file:
+            file.write(encode_record(entry))
+            file.flush()
+            os.fsync(file.fileno())
 
     def _log(self, change: Change) -> None:
         data = encode_record(change) + b"\0"
@@ -262,19 +278,39 @@ class Folder:
             if error.__cause__ is None:  # whole, but of a later version
                 raise
             change = Change()  # torn, so it never began
-        is_whole = all((self.layers / name).exists() for name in change.added)
-        self._apply(change if is_whole else Change(deleted=change.added))
+        if not all((self.layers / name).exists() for name in change.added):
+            change = Change(hidden=change.added)
+        for entry in change.written:
+            if not self._staged(entry).exists() and self.find(entry.disk.disk_id) != entry:
+                self._stage(entry)  # a power cut can lose a file's name
+        self._apply(change)
 
     def _apply(self, change: Change) -> None:
         """Can be repeated, so clearing the journal needs no sync."""
         for entry in change.written:
-            write_record(self._records / f"{checked_id(entry.disk.disk_id)}.json", entry)
+            with suppress(FileNotFoundError):
+                self._staged(entry).replace(self._records / f"{entry.disk.disk_id}.json")
         for disk_id in change.removed:
             (self._records / f"{disk_id}.json").unlink(missing_ok=True)
-        if change.removed:
-            sync(self._records)
-        if change.deleted:
-            for name in unused(self.all_layers(), {entry.top for entry in self.entries().values()}, change.deleted):
-                (self.layers / name).unlink(missing_ok=True)
-            sync(self.layers)
+        sync(self._records)
+        if change.hidden or any((self._hidden / entry.top).exists() for entry in change.written):
+            self._collect(change.hidden)
         os.pwrite(self._journal, b"\0", 0)
+
+    def _collect(self, newly_hidden: Sequence[str]) -> None:
+        """Delete the hidden layers that nothing reads through, and mark the others."""
+        entries, layers, marked = self.entries().values(), self.all_layers(), self.hidden()
+        hidden = {*marked, *newly_hidden} & layers.keys() - {entry.top for entry in entries}
+        for name in unused(layers, hidden - _named(entries)):
+            (self.layers / name).unlink()
+            hidden.remove(name)
+        sync(self.layers)
+        for name in marked - hidden:
+            (self._hidden / name).unlink()
+        for name in hidden - marked:
+            (self._hidden / name).touch(0o660)
+        sync(self._hidden)
+
+
+def _named(entries: Iterable[Entry]) -> set[str]:
+    return {name for entry in entries for name in (entry.top, entry.merging) if name}

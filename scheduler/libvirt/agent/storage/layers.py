@@ -1,7 +1,7 @@
 """The qcow2 files of a directory storage as a tree of layers, and what may be deleted or merged in it. Pure.
 
 A disk's record names its top layer, and each layer's header names the one below. A snapshot is a record that names a layer
-which is no longer written to. A layer that no record names is hidden: it exists for the layers above it.
+which is no longer written to. A layer whose record was deleted is hidden: it exists for the layers above it.
 """
 
 from __future__ import annotations
@@ -11,7 +11,8 @@ import re
 import struct
 import uuid
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Mapping
+from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
@@ -88,19 +89,17 @@ def chain(layers: Layers, top: str) -> list[str]:
     return names
 
 
-def unused(layers: Layers, tops: Collection[str], candidates: Iterable[str]) -> list[str]:
-    """Those candidates that no record and no other layer reads through. A layer whose record is lost keeps its chain."""
-    names = list(dict.fromkeys(candidates))
-    used = {name for top in {*tops, *(layers.keys() - set(names))} for name in (top, *chain(layers, top))}
-    return [name for name in names if name not in used]
+def unused(layers: Layers, hidden: AbstractSet[str]) -> list[str]:
+    """The hidden layers that no other layer reads through."""
+    return sorted(hidden - {name for top in layers.keys() - hidden for name in chain(layers, top)})
 
 
-def mergeable(layers: Layers, tops: Collection[str]) -> dict[str, Layer]:
+def mergeable(layers: Layers, hidden: AbstractSet[str]) -> dict[str, Layer]:
     """By name: the layers that can be merged into the one below.
 
     The lower one must be hidden and have no other layer on it. Then everybody reads it through the upper one, and cannot
     see a change in what that covers.
     """
     above = Counter(layer.backing for layer in layers.values())
-    lowers = {name for name in layers if above[name] == 1 and name not in tops and not is_image(name)}
+    lowers = {name for name in hidden if above[name] == 1 and name in layers and not is_image(name)}
     return {name: upper for name, upper in layers.items() if upper.backing in lowers}
