@@ -231,6 +231,8 @@ class TestCluster:
 class GuestCluster(TestCluster):
     """`ringstead up --hypervisor libvirt`: three real hosts, `host-1` to `host-3`. Mark its tests `needs_hosts`.
 
+    An ordinary user gets one host, without `host_command` and `virsh`.
+
     `kill("compute", index)` kills an agent, and `kill("controller")` the controller. `stop` waits for guests to shut down.
     """
 
@@ -252,6 +254,7 @@ class GuestCluster(TestCluster):
     def start(self) -> GuestCluster:
         """Returns once servers can be created."""
         caches = [self.folder.host(number) / "system" / CAPABILITIES_CACHE for number in self.folder.numbers]
+        caches = caches if os.geteuid() == 0 else [self.folder.session / CAPABILITIES_CACHE]
         for cache in caches:
             seed_capabilities(cache)
         super().start()
