@@ -254,6 +254,8 @@ class VmFacts:
     """What the hypervisor takes for it beyond `memory_bytes`, mostly for page tables; 0 where the pool does not say."""
     home: str = ""
     """Uuid of the host that keeps it, also while it is halted. Empty where the pool itself keeps its VMs."""
+    firmware: Firmware | None = field(default=None, compare=False)
+    """None where only `BackupVerbs.boot_settings` says."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,7 @@ from scheduler.drivers.capabilities import ConsoleVerbs, SerialVerbs
 from scheduler.drivers.changes import ChangeVerbs
 from scheduler.drivers.checks import CheckVerbs
 from scheduler.drivers.hypervisor import (
+    Adoption,
     AttachedDisk,
     DiskFacts,
     DiskSpec,
@@ -29,6 +30,7 @@ from scheduler.drivers.metrics import MetricVerbs
 from scheduler.drivers.notes import MemoryNotes, Notes
 from scheduler.libvirt.calls.host import SetEnabled
 from scheduler.libvirt.hosts import Hosts, Member
+from scheduler.libvirt.verbs.adoption import Adoptions
 from scheduler.libvirt.verbs.building import Building
 from scheduler.libvirt.verbs.changes import Changes
 from scheduler.libvirt.verbs.checks import Checks
@@ -67,6 +69,7 @@ class LibvirtPool:
         )
         self._building = Building(self.hosts, self.volumes)
         self.changes: ChangeVerbs = Changes(self.hosts, self.volumes)
+        self.disowning = Adoptions(self.hosts)
         self.limits = Limits(self.hosts)
         self.metrics: MetricVerbs = Metrics(self.hosts)
 
@@ -111,6 +114,14 @@ class LibvirtPool:
     async def power(self, server_id: str, action: PowerAction, host: str = "") -> VmFacts:
         """See `Hypervisor.power`."""
         return await self.servers.power(server_id, action, host)
+
+    async def adopt_server(self, adoption: Adoption) -> VmFacts:
+        """See `Hypervisor.adopt_server`."""
+        return await self.disowning.adopt_server(adoption)
+
+    async def adopt_disk(self, uuid: str, disk_id: str) -> None:
+        """See `Hypervisor.adopt_disk`."""
+        await self.disowning.adopt_disk(uuid, disk_id)
 
     async def set_name(self, server_id: str, name: str) -> None:
         """See `Hypervisor.set_name`."""

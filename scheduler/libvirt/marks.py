@@ -12,12 +12,12 @@ Invariant: a mark is hidden only by a write that has added its successor on the 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One mark on one host. `witnesses` are the names of the hosts that it was sent to."""
+    """One mark on one host. `witnesses` are the names of the hosts that may show it."""
 
     text: str
     witnesses: tuple[str, ...]
@@ -45,13 +45,17 @@ def plan(seen: Mapping[str, Sequence[Entry]], silent: Collection[str], mark: str
         by_text.setdefault(entry.text, []).append(entry)
     put, forget = [], []
     for text, entries in sorted(by_text.items()):
-        merged = Entry(text, tuple(sorted({name for entry in entries for name in entry.witnesses})))
-        if all(entry.replaced for entry in entries) and not any(name in silent for name in merged.witnesses):
-            forget.append(text)
-        elif text in replaced or (text != mark and any(entry.replaced for entry in entries)):
-            put.append(replace(merged, replaced=True))
-        elif text == mark:
-            put.append(merged)
+        tombstones = [set(entry.witnesses) for entry in entries if entry.replaced]
+        witnesses = {name for entry in entries if not entry.replaced for name in entry.witnesses}
+        witnesses |= set.intersection(*tombstones) if tombstones else set()
+        if text == mark and text not in replaced:
+            put.append(Entry(text, tuple(sorted(witnesses))))
+        elif text in replaced or tombstones:
+            showing = {name for name, each in seen.items() if text in current({name: each})}
+            if waiting := showing | witnesses.intersection(silent):
+                put.append(Entry(text, tuple(sorted(waiting)), replaced=True))
+            else:
+                forget.append(text)
     return Change(tuple(put), tuple(forget))
 
 

@@ -133,6 +133,8 @@ class Vm:
     nics: tuple[Nic, ...] = ()
     snapshots: tuple[VmSnapshot, ...] = ()
     move: Move | None = None
+    adopted: str = field(default="", repr=False)
+    """The hardware that it had before its adoption: see `scheduler.libvirt.agent.adopted_xml`."""
 
     @property
     def media(self) -> tuple[Slot, ...]:

@@ -199,6 +199,7 @@ class View:
             addresses=tuple((bridges[mac], mac, ip) for mac, ip in report.addresses if mac in bridges),
             memory_overhead_bytes=report.overhead_bytes,
             home=placed.host,
+            firmware=vm.firmware,
         )
 
     def _attached(self, slot: Slot, device: str, plugged: bool, is_ours: bool) -> AttachedDisk:

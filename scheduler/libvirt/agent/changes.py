@@ -70,7 +70,8 @@ async def set_firmware(host: Host, call: SetFirmware, channel: Channel) -> None:
         await require_firmware(host, call.firmware)
         if call.nvram is not None or call.firmware is not vm.firmware:
             await trio.to_thread.run_sync(host.vms.files(vm.server_id).write_nvram, call.nvram or b"")
-        await host.vms.save(replace(vm, firmware=call.firmware))
+        adopted = vm.adopted if call.firmware is vm.firmware else ""  # other firmware may need another machine
+        await host.vms.save(replace(vm, firmware=call.firmware, adopted=adopted))
 
 
 async def remove_own_disk(host: Host, call: RemoveOwnDisk, channel: Channel) -> None:

@@ -48,7 +48,9 @@ async def open_screen(host: Host, call: OpenScreen, channel: Channel) -> None:
     screens = ElementTree.fromstring(await host.libvirt.call(domain.XMLDesc)).findall("devices/graphics")
     kinds = [screen.get("type") for screen in screens]
     if "vnc" not in kinds:
-        raise Refused("the server was started without a VNC screen; it gets one when it is stopped and started")
+        raise Refused(
+            "the server has no VNC screen; an adopted one with a video card gets it when it is stopped and started"
+        )
     flags = libvirt.VIR_DOMAIN_OPEN_GRAPHICS_SKIPAUTH
     descriptor = await host.libvirt.call(domain.openGraphicsFD, kinds.index("vnc"), flags)
     async with trio.SocketStream(trio.socket.socket(fileno=descriptor)) as screen:
@@ -57,8 +59,8 @@ async def open_screen(host: Host, call: OpenScreen, channel: Channel) -> None:
 
 def _terminal_of(domain: Domain) -> tuple[str | None, str | None]:
     root = ElementTree.fromstring(domain.XMLDesc())
-    console = root.find("devices/console[@type='pty']")
-    return root.get("id"), None if console is None else console.get("tty")
+    ports = (port for kind in ("serial", "console") for port in root.iterfind(f"devices/{kind}[@type='pty']/source"))
+    return root.get("id"), next((port.get("path") for port in ports), None)
 
 
 def _open_terminal(domain: Domain) -> int:

@@ -22,6 +22,7 @@ from scheduler.libvirt.agent.vms import VmFiles
 from scheduler.libvirt.model import NICS_MAX, SLOTS_MAX, USER_NETWORK, Nic, Slot, Vm, device_name
 from scheduler.records.types import Firmware
 
+NAME_PREFIX: Final = "ringstead-"
 GUEST_AGENT: Final = "org.qemu.guest_agent.0"
 EMULATED_CPU: Final = "Westmere"
 """The oldest model that has all of x86-64-v2, which current distributions need, and AES."""
@@ -72,7 +73,7 @@ def machine_type(firmware: Firmware) -> str:
 def domain_xml(vm: Vm, platform: Platform, media: Mapping[str, Medium]) -> str:
     """`media` has each of the VM's disks by its id."""
     domain = Element("domain", type=DOMAIN_TYPES[platform.hypervisor])
-    add(domain, "name", f"ringstead-{vm.server_id}")
+    add(domain, "name", NAME_PREFIX + vm.server_id)
     add(domain, "uuid", vm.uuid)
     add(domain, "title", _NOT_IN_XML.sub(" ", vm.name))
     add(domain, "memory", -(-vm.memory_bytes // 1024), unit="KiB")
@@ -154,6 +155,8 @@ def _pci(device: Element, slot: int, *, bus: int = 0, function: int = 0) -> Elem
 
 
 def _pluggable(device: Element, vm: Vm, place: int) -> None:
+    if vm.adopted:
+        return  # its own devices may be at these addresses, so libvirt chooses
     if machine_type(vm.firmware) == "q35":
         _pci(device, 0, bus=place + 1)
     else:
@@ -178,11 +181,16 @@ def disk_element(vm: Vm, slot: Slot, medium: Medium) -> Element:
     return disk
 
 
+def _adopted_machine(vm: Vm) -> str:
+    system = fromstring(vm.adopted).find("os/type") if vm.adopted else None
+    return "" if system is None else system.get("machine", "")
+
+
 def cd_element(vm: Vm, medium: Medium | None) -> Element:
     """The drive, with that disk in it or empty."""
     drive = Element("disk", type="file") if medium is None else deepcopy(medium.element)
     drive.set("device", "cdrom")
-    is_q35 = machine_type(vm.firmware) == "q35"
+    is_q35 = "q35" in (_adopted_machine(vm) or machine_type(vm.firmware))
     add(drive, "target", dev=CD_DEVICES[is_q35], bus="sata" if is_q35 else "ide")
     add(drive, "readonly")
     add(drive, "boot", order=1 if vm.cd_first else 2)

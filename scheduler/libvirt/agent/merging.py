@@ -116,6 +116,8 @@ async def _merge_locked(host: Host, storage: Directory, disk_id: str) -> bool:
     if disk is not None and disk.unfinished:
         return False
     vm = None if disk is None else host.vms.find(disk.attached_to)
+    if disk is not None and vm is None and (disk.attached_to or not disk.owner):
+        return True  # a foreign domain names its layers, and may have them open
     slot = None if vm is None else vm.slot_of(disk_id)
     is_open = vm is not None and slot is not None and await host.domain(vm) is not None
     running = await host.running(disk) if disk is not None and slot is not None and not slot.read_only else None

@@ -28,9 +28,10 @@ from scheduler.drivers.hypervisor import (
     WrongState,
 )
 from scheduler.libvirt.agent import holding
+from scheduler.libvirt.agent.adopted_xml import description
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.connection import Domain
-from scheduler.libvirt.agent.domain_xml import Platform, domain_xml, relocated
+from scheduler.libvirt.agent.domain_xml import Platform, relocated
 from scheduler.libvirt.agent.files import sync
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.report import memory_of, read_domains
@@ -144,14 +145,19 @@ async def require_room(host: Host, vm: Vm) -> None:
         raise NextHost(f"host {host.name} has {free >> 20} MiB of memory free; {vm.name} needs {needed >> 20} MiB")
 
 
-async def _start(host: Host, vm: Vm) -> None:
-    await require_room(host, vm)
+async def xml_of(host: Host, vm: Vm) -> str:
+    """The domain that a start would make now."""
     files = host.vms.files(vm.server_id)
     platform = Platform(
         (await host.machine()).hypervisor, host.settings.cpu_model, files, host.settings.user_mode_outbound
     )
-    xml = domain_xml(vm, platform, await holding.media(host, vm))
-    await trio.Path(files.console_log).touch(0o640)  # or it would belong to libvirt alone
+    return description(vm, platform, await holding.media(host, vm))
+
+
+async def _start(host: Host, vm: Vm) -> None:
+    await require_room(host, vm)
+    xml = await xml_of(host, vm)
+    await trio.Path(host.vms.files(vm.server_id).console_log).touch(0o640)  # or it would belong to libvirt alone
     await host.libvirt.call(host.libvirt.connection.createXML, xml, 0)
 
 

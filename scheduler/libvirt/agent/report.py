@@ -11,6 +11,7 @@ import trio
 
 from scheduler.drivers.hypervisor import HostFacts, PowerState, VmFacts
 from scheduler.libvirt.agent.channel import Channel, Handlers
+from scheduler.libvirt.agent.foreign import with_devices
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.machine import MIB
 from scheduler.libvirt.calls.host import AwaitChange, Describe, SetEnabled
@@ -92,15 +93,20 @@ async def describe(host: Host, call: Describe, channel: Channel) -> Report:
         hypervisor=machine.hypervisor,
     )
     reports = await trio.to_thread.run_sync(lambda: [_vm_report(host, vm, domains, overhead_bytes) for vm in vms])
+    foreign, srs = await with_devices(
+        host,
+        [_foreign(host, uuid, each, overhead_bytes) for uuid, each in domains.items() if uuid not in ours],
+        await host.watch.reports(host.storages.values()),
+    )
     return Report(
         facts,
         host.identity.boot,
         generation,
         machine.version,
         settings.bridges,
-        await host.watch.reports(host.storages.values()),
+        srs,
         tuple(reports),
-        tuple(_foreign(host, uuid, each, overhead_bytes) for uuid, each in domains.items() if uuid not in ours),
+        foreign,
         definitions,
     )
 
@@ -125,6 +131,7 @@ def _foreign(host: Host, uuid: str, domain: DomainFacts, overhead_bytes: int) ->
         domain.memory_bytes,
         domain.vcpu_count,
         memory_overhead_bytes=overhead_bytes,
+        home=host.uuid,
     )
 
 

@@ -16,6 +16,7 @@ import trio
 from scheduler.drivers.hypervisor import Refused
 from scheduler.libvirt.agent import (
     added_storage,
+    adoption,
     attaching,
     building,
     changes,
@@ -43,6 +44,7 @@ from scheduler.libvirt.wire import UNIX, Access, split_address
 
 HANDLERS: Final[Handlers] = {
     **added_storage.HANDLERS,
+    **adoption.HANDLERS,
     **attaching.HANDLERS,
     **building.HANDLERS,
     **changes.HANDLERS,

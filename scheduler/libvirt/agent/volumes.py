@@ -155,6 +155,12 @@ async def delete_disk(host: Host, call: DeleteDisk, channel: Channel) -> None:
             for vm in host.vms:
                 if any((slot.sr, slot.disk_id) == (call.sr, call.disk_id) for slot in vm.media):
                     raise WrongState(f"disk {disk.name} is in server {vm.name}; detach it first")
+            if (
+                disk.attached_to
+                and host.vms.find(disk.attached_to) is None
+                and await _is_a_domain(host, disk.attached_to)
+            ):
+                raise WrongState(f"disk {disk.name} is in the domain {disk.attached_to}; adopt that, or undefine it")
             if disk.uuid == call.uuid:
                 await _withdraw(host, disk)
                 await host.storage(call.sr).delete(call.disk_id)
@@ -175,6 +181,12 @@ async def _withdraw(host: Host, disk: Disk) -> None:
         except OSError as error:
             if not isinstance(host.error_of(error), NextSr):  # on full storage no other host can take it either
                 raise
+
+
+async def _is_a_domain(host: Host, name: str) -> bool:
+    """An adopted disk is attached to its foreign domain, by uuid, until that is adopted too."""
+    domains = await host.libvirt.call(host.libvirt.connection.listAllDomains)
+    return any(domain.UUIDString() == name for domain in domains)
 
 
 async def open_disk(host: Host, call: OpenDisk, channel: Channel) -> None:

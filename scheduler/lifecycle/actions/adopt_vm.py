@@ -31,7 +31,7 @@ from scheduler.networks import ports
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.networks import NetworkRecord, PortRecord, Protection, SubnetRecord
-from scheduler.records.types import ServerRecord, SnapshotRecord, TaskData, VolumeRecord
+from scheduler.records.types import Firmware, ServerRecord, SnapshotRecord, TaskData, VolumeRecord
 
 
 async def tag_vm(job: Job) -> Outcome:
@@ -123,7 +123,11 @@ def _add_port(
 async def adopt_boot_settings(job: Job) -> Outcome:
     """Record its firmware, and what its config drive says if it was ours before: rebuilds, rescues and backups use both."""
     server, _, _ = await read_server(job)
-    firmware = firmware_of(await backup_verbs(job.tools.pools.hypervisor(server.pool_id)).boot_settings(server.id))
+    firmware = vm_of(server, await job.tools.pools.look(server.pool_id)).firmware
+    if firmware is None:
+        firmware = firmware_of(await backup_verbs(job.tools.pools.hypervisor(server.pool_id)).boot_settings(server.id))
+    elif firmware is Firmware.BIOS:
+        firmware = Firmware.DEFAULT
     changes: list[Change] = [lambda c: store.change(c, ServerRecord, server.id, firmware=firmware)]
     if config_drive_id(server) not in job.data(AdoptVmData).own.values():
         return Outcome(changes=changes)

@@ -38,6 +38,7 @@ PARTS = {
 """By protocol of the driver interface: the attribute of a driver that implements it."""
 NOT_ON_POOLS = {
     "ImageSource": "the caller implements it",
+    "SerialVerbs": "the simulator's pools lack it; `tests.scheduler.libvirt.test_cloud` exercises it",
     "AccessVerbs": "it changes only the driver's own settings",
     "CheckVerbs.inspect": "it is the check without --exercise",
     "CheckVerbs.remedy": "it only explains a failure",

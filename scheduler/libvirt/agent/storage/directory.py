@@ -35,6 +35,7 @@ from scheduler.libvirt.agent.storage.base import QemuImage, Running
 from scheduler.libvirt.agent.storage.content import Content, fill
 from scheduler.libvirt.agent.storage.folder import JOURNAL, LABEL, LOCK_S_MAX, MERGES, Folder, Locked, try_lock
 from scheduler.libvirt.agent.storage.layers import CHAIN_MAX, Entry, Layer, image_name, new_name
+from scheduler.libvirt.agent.storage.links import links
 from scheduler.libvirt.locks import Locks
 from scheduler.libvirt.model import Disk, SrReport
 
@@ -62,6 +63,8 @@ class Directory:
         """Whether there may be new layers to merge."""
         self.has_unmerged = False
         self._working = Locks()
+        self.real_path, self.file_system = path, 0
+        """Without symbolic links, and its device number; as of the last report."""
         self._thread = trio.CapacityLimiter(1)
         self._cache_mode = ""
 
@@ -116,7 +119,9 @@ class Directory:
         disks = tuple(replace(entry.disk, used_bytes=taken.get(entry.top, 0)) for entry in entries)
         tops = {entry.top for entry in entries}
         others = [(f"layers/{name}", found) for name, found in layers.items() if name not in tops]
-        others += [(name, found) for name, found in _files(self.folder.path) if name not in (LABEL, JOURNAL, MERGES)]
+        self.real_path, self.file_system = self.folder.path.resolve(), self.folder.path.stat().st_dev
+        ours = {LABEL, JOURNAL, MERGES, *(path.name for path in links(self.folder) if path.parent == self.real_path)}
+        others += [(name, found) for name, found in _files(self.folder.path) if name not in ours]
         space = os.statvfs(self.folder.path)
         used_bytes = (space.f_blocks - space.f_bfree) * space.f_frsize
         size_bytes = used_bytes + space.f_bavail * space.f_frsize
@@ -125,10 +130,14 @@ class Directory:
         foreign = tuple(self._other(name, found, name in hidden) for name, found in sorted(others))
         return SrReport(facts, disks, foreign, caches_images=True)
 
+    def file_uuid(self, name: str) -> str:
+        """Of a file without a record, by its name in the directory or its absolute path."""
+        return str(uuid.uuid5(uuid.NAMESPACE_URL, f"{self.uuid}/{os.fsencode(name).decode(errors='replace')}"))
+
     def _other(self, name: str, found: os.stat_result, is_layer: bool) -> DiskFacts:
         """A hidden layer, or a file that is not known to be ours."""
         shown = os.fsencode(name).decode(errors="replace")
-        file_uuid = str(uuid.uuid5(uuid.NAMESPACE_URL, f"{self.uuid}/{shown}"))
+        file_uuid = self.file_uuid(name)
         used_bytes = found.st_blocks * 512
         return DiskFacts(
             file_uuid, self.uuid, shown, found.st_size, used_bytes=used_bytes, frozen=is_layer, internal=is_layer

@@ -302,7 +302,11 @@ class Folder:
         entries, layers, marked = self.entries().values(), self.all_layers(), self.hidden()
         hidden = {*marked, *newly_hidden} & layers.keys() - {entry.top for entry in entries}
         for name in unused(layers, hidden - _named(entries)):
-            (self.layers / name).unlink()
+            if (layer := self.layers / name).is_symlink():  # an adopted file
+                with suppress(FileNotFoundError):
+                    layer.resolve().unlink()
+                    sync(layer.resolve().parent)
+            layer.unlink()
             hidden.remove(name)
         sync(self.layers)
         for name in marked - hidden:

@@ -7,6 +7,7 @@ which is no longer written to. A layer whose record was deleted is hidden: it ex
 from __future__ import annotations
 
 import hashlib
+import os
 import re
 import struct
 import uuid
@@ -64,6 +65,11 @@ def new_name() -> str:
 def image_name(owner: str, image_id: str) -> str:
     """For a cached image. It is the same on every storage, so an overlay can be copied as it is."""
     return f"image-{hashlib.sha256(f'{owner}/{image_id}'.encode()).hexdigest()[:32]}.qcow2"
+
+
+def linked_name(real_path: str | os.PathLike[str]) -> str:
+    """For the link to an adopted file: see `scheduler.libvirt.agent.storage.links`."""
+    return f"{hashlib.sha256(os.fsencode(real_path)).hexdigest()[:32]}.qcow2"
 
 
 def is_image(name: str) -> bool:

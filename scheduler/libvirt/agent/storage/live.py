@@ -13,6 +13,7 @@ import trio
 
 from scheduler.drivers.hypervisor import Refused, WrongState
 from scheduler.libvirt.agent.storage.base import Running
+from scheduler.libvirt.agent.storage.layers import NAME, linked_name
 
 POLL_S: Final = 0.05
 _SWITCH: Final = (
@@ -30,7 +31,9 @@ async def _disks(running: Running) -> dict[str, Element]:
 
 
 def _files(disk: Element) -> list[str]:
-    return [Path(source.attrib["file"]).name for source in disk.iter("source") if "file" in source.attrib]
+    """The names of its layers. A domain that was adopted while it ran has a file open by its own path."""
+    paths = (Path(source.attrib["file"]) for source in disk.iter("source") if "file" in source.attrib)
+    return [path.name if NAME.fullmatch(path.name) else linked_name(path.resolve()) for path in paths]
 
 
 async def switch(tops: Sequence[tuple[Running, Path]]) -> None:

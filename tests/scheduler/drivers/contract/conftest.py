@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from pathlib import Path
@@ -10,18 +10,21 @@ from pathlib import Path
 import pytest
 
 from tests.scheduler.drivers.contract.rig import Rig
+from tests.scheduler.drivers.contract.rig_libvirt import libvirt_rig
 from tests.scheduler.drivers.contract.rig_memory import memory_rig
 from tests.scheduler.drivers.contract.rig_xen import xen_rig
+from tests.support.hosts import TestHosts, needs_hosts
 
 Opener = Callable[[], AbstractAsyncContextManager[Rig]]
 
 OFFERS = {
     "memory": "guests failover migration adoption task_marks",
     "xen": "guests failover migration adoption task_marks backups changes consoles disowning networking checks",
+    "libvirt": "libvirt migration adoption task_marks changes consoles serial_ports disowning networking checks",
 }
 """By driver: its optional protocols, named as its attributes; groups of verbs; and `guests`, which obey the power button
 and give devices back."""
-MARKS = {"memory": (), "xen": (pytest.mark.slow,)}
+MARKS = {"memory": (), "xen": (pytest.mark.slow,), "libvirt": (pytest.mark.cluster, needs_hosts)}
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
@@ -31,9 +34,17 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     metafunc.parametrize("driver", drivers)
 
 
+@pytest.fixture(scope="session")
+def libvirt_hosts() -> Iterator[TestHosts]:
+    with TestHosts(2) as made:
+        yield made
+
+
 @pytest.fixture
-def opener(driver: str, tmp_path: Path) -> Opener:
+def opener(driver: str, tmp_path: Path, request: pytest.FixtureRequest) -> Opener:
     """How to get at a pool of that driver."""
+    if driver == "libvirt":
+        return partial(libvirt_rig, request.getfixturevalue("libvirt_hosts"))
     return memory_rig if driver == "memory" else partial(xen_rig, tmp_path)
 
 

@@ -5,11 +5,13 @@ from __future__ import annotations
 import pytest
 import trio
 
-from scheduler.drivers.capabilities import console_verbs, mark_verbs
+from scheduler.drivers.capabilities import console_verbs, mark_verbs, serial_verbs
 from scheduler.drivers.checks import CONNECTION, Status, check_verbs
-from scheduler.drivers.hypervisor import Gone, WrongState
+from scheduler.drivers.hypervisor import Gone, PowerAction, WrongState
 from scheduler.drivers.networking import Card, GuestFacts, networking_of
 from tests.scheduler.drivers.contract.rig import DISK_BYTES, MAC, Rig
+from tests.support.guest import IDLE_READY, idle_disk
+from tests.support.waiting import TIMEOUT_S
 
 SECOND_MAC = "02:00:00:00:00:02"
 
@@ -39,6 +41,30 @@ async def test_the_screen_speaks_rfb_from_its_first_byte(rig: Rig) -> None:
         assert await stream.receive_some(4) == b"\0\0\0\1"
 
 
+@pytest.mark.needs("serial_ports")
+async def test_the_serial_port_carries_bytes_both_ways(rig: Rig) -> None:
+    """A second connection ends the first. The log has what the guest wrote, also after it has stopped."""
+    ports = serial_verbs(rig.pool)
+    assert ports is not None
+    await rig.halted(root=rig.disk_spec("s1-root", idle_disk(512)))
+    assert await ports.log("s1") == b""
+    with pytest.raises(WrongState):
+        await ports.connect("s1")
+    await rig.running()
+    with trio.fail_after(TIMEOUT_S):
+        while IDLE_READY not in await ports.log("s1"):
+            await trio.sleep(0.1)
+        async with await ports.connect("s1") as first, await ports.connect("s1") as second:
+            async for _ in first:
+                pass
+            await second.send_all(b"\x03")
+            while b"\x03" not in await second.receive_some():
+                pass
+            await rig.pool.power("s1", PowerAction.CUT)
+            assert await second.receive_some() == b""
+    assert (await ports.log("s1")).endswith(IDLE_READY + b"\x03")
+
+
 @pytest.mark.needs("networking")
 async def test_nics_are_added_and_removed(rig: Rig) -> None:
     """The NIC that the server was built with goes only when it is named."""
@@ -64,10 +90,10 @@ async def test_a_nic_is_plugged_into_a_running_server(rig: Rig) -> None:
     await networking.set_cards("s1", [(rig.network, Card(SECOND_MAC))])
     await rig.until(lambda: len(networking.guests().get("s1", GuestFacts()).cards) == 2)
     await rig.until(lambda: all(card.plugged for card in networking.guests()["s1"].cards))
+    await rig.until(lambda: networking.guests()["s1"].started_s > 0)
     guest = networking.guests()["s1"]
     assert [card.mac for card in guest.cards] == [MAC, SECOND_MAC]
     assert [(disk.device, disk.size_bytes) for disk in guest.disks] == [(f"{rig.traits.disk_prefix}a", DISK_BYTES)]
-    assert guest.started_s > 0
 
 
 @pytest.mark.needs("task_marks")
@@ -93,15 +119,17 @@ async def test_a_check_finds_a_healthy_pool_usable(rig: Rig) -> None:
 
 @pytest.mark.needs("checks")
 async def test_the_scratch_identity_is_a_stranger(rig: Rig) -> None:
-    """Each identity has its own server and disk of one id, and removes only those."""
+    """Each identity finds and removes only its own servers and disks."""
     ours = await rig.halted()
     scratch = check_verbs(rig.pool).scratch()
     async with trio.open_nursery() as nursery:
         await nursery.start(scratch.run)
         assert await scratch.find_server("s1") is None
-        assert (await scratch.create_server(rig.spec(), rig.here)).uuid != ours.uuid
+        await scratch.create_server(rig.spec("s2"), rig.here)
         assert [vm.uuid for vm in await rig.vms() if vm.server_id] == [ours.uuid]
-        await scratch.destroy_server("s1")
+        await scratch.delete_disk("s1-root")
+        for server_id in ("s1", "s2"):
+            await scratch.destroy_server(server_id)
         nursery.cancel_scope.cancel()
     await scratch.close()
     assert (await rig.vms(), await rig.holds("s1-root")) == ([ours], b"root")

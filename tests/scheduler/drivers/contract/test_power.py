@@ -79,6 +79,7 @@ async def test_a_running_server_takes_memory(rig: Rig) -> None:
     assert (await rig.host(rig.here)).memory_free_bytes <= before.memory_free_bytes - MEMORY_BYTES
 
 
+@pytest.mark.needs("migration")
 async def test_a_host_that_cannot_run_a_server_says_next_host(rig: Rig) -> None:
     """Too little memory and a disk out of reach both leave the server halted."""
     await rig.halted("large", memory_bytes=(await rig.host(rig.here)).memory_total_bytes + MEMORY_BYTES)
@@ -89,6 +90,7 @@ async def test_a_host_that_cannot_run_a_server_says_next_host(rig: Rig) -> None:
         assert (await rig.vm(server_id)).power is PowerState.HALTED
 
 
+@pytest.mark.needs("migration")
 async def test_a_halted_server_starts_on_any_host_that_reaches_its_disks(rig: Rig) -> None:
     """It is one VM all the time, and its disk keeps its content."""
     await rig.halted(sr=rig.shared)

@@ -1,0 +1,48 @@
+"""What `ringstead pool check` makes of hosts' reports."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from scheduler.drivers.checks import Status
+from scheduler.drivers.hypervisor import HostFacts, SrFacts
+from scheduler.libvirt import findings
+from scheduler.libvirt.calls.checks import Inspection
+from scheduler.libvirt.model import Report, SrReport
+
+HOST = HostFacts("u", "one", "", 1, 1, 0, 1, True, True, hypervisor="kvm")
+NFS = SrReport(SrFacts("s", "nfs", "nfs", True, 100, 10, 0, frozenset()))
+REPORT = Report(HOST, "", "", "libvirt 9.0.0, QEMU 7.2.22", ("br0",), (NFS,))
+SEEN = Inspection(True, 64055, (), (), (), ("bios", "uefi", "uefi-secure"))
+
+
+def troubles(found):
+    return {(each.area, each.subject): each.status for each in found if each.status is not Status.OK}
+
+
+def test_healthy_hosts_have_no_warning():
+    """Every area has a finding."""
+    found = [*findings.of_host(REPORT, SEEN), *findings.of_pool([REPORT, REPORT])]
+    assert (troubles(found), {each.area for each in found}) == ({}, set(findings.AREAS))
+
+
+def test_each_fault_of_a_host_is_named():
+    """What stops servers is a failure, and the rest a warning."""
+    report = replace(REPORT, host=replace(HOST, hypervisor="emulation"), version="libvirt 8.10.0, QEMU 7.0.0")
+    seen = Inspection(False, 64055, ("/home/me",), ("br0",), ("qemu-nbd",), ("bios",))
+    assert troubles(findings.of_host(report, seen)) == {
+        **{(area, "one"): Status.WARNING for area in ("hypervisors", "versions", "firmware")},
+        **dict.fromkeys([("permissions", "one"), ("storage", "one"), ("networks", "br0 on one")], Status.FAILURE),
+    }
+    assert troubles(findings.of_host(REPORT, replace(SEEN, qemu_uid=0))) == {("permissions", "one"): Status.WARNING}
+
+
+def test_differences_between_hosts_are_named():
+    """So is storage that is nearly full, or that one host does not reach."""
+    full = replace(REPORT, srs=(SrReport(replace(NFS.facts, used_bytes=95)),))
+    host, away = replace(HOST, name="two", hypervisor="xen"), replace(NFS, problem="not mounted")
+    assert troubles(findings.of_pool([full, Report(host, "", "", "libvirt 10.0.0", (), (away,))])) == {
+        **dict.fromkeys((("hypervisors", "all hosts"), ("versions", "all hosts"), ("storage", "nfs")), Status.WARNING),
+        ("storage", "nfs on two"): Status.FAILURE,
+        ("networks", "br0"): Status.WARNING,
+    }
