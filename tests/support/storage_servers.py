@@ -29,7 +29,7 @@ class _Servers:
     """Processes and a folder, which end with the context."""
 
     def __init__(self, hosts: TestHosts | None = None) -> None:
-        self.folder = Path(tempfile.mkdtemp(prefix="rs-", dir="/tmp"))  # sockets need short paths
+        self.folder = Path(tempfile.mkdtemp(prefix="rs-", dir="/dev/shm"))  # syncing costs nothing there
         self._hosts = hosts
         self._processes: list[subprocess.Popen[bytes]] = []
         self._environment: dict[str, str] = {}

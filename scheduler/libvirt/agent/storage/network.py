@@ -18,7 +18,7 @@ from xml.etree.ElementTree import Element, SubElement, tostring
 import trio
 
 from scheduler.drivers.hypervisor import HypervisorError, NextSr, Refused, SrFacts, TryAgain
-from scheduler.drivers.nbd import NbdClient
+from scheduler.drivers.nbd import ALLOCATION, NbdClient
 from scheduler.drivers.storage import split_address
 from scheduler.libvirt.agent.connection import Libvirt
 from scheduler.libvirt.agent.machine import Machine
@@ -175,7 +175,7 @@ class NetworkStorage(ABC):
                 qemu.served(image) as stream,
                 aclosing(NbdClient(stream, f"disk {source.name}")) as reader,
             ):
-                await reader.handshake("", None)
+                await reader.handshake("", None, (ALLOCATION,))
                 await fill(self._image(spare.place), await copied(reader), lambda done: None)
             await self._commit(spare, disk, expected)
 

@@ -4,7 +4,7 @@ Problem: a call to a dead NFS server never returns and cannot be cancelled. The 
 first time, and stuck calls must not pile up until no thread is left for other storage.
 
 Idea: one task for each storage reads its reports, and callers wait for that task only until a deadline. While a reading is
-overdue no other begins, and the storage takes no new work.
+overdue no other begins. Until one ends in time again, nobody waits for the storage, and it takes no new work.
 """
 
 from __future__ import annotations
@@ -22,6 +22,8 @@ from scheduler.libvirt.agent.storage.base import Storage
 from scheduler.libvirt.model import SrReport
 
 ANSWER_S_MAX: Final = 10.0
+SLOW_FAILURE_S: Final = 3.0
+"""A reading that fails after so long has run into a timeout of its own."""
 
 log = structlog.get_logger("scheduler.agent")
 
@@ -29,7 +31,6 @@ log = structlog.get_logger("scheduler.agent")
 @dataclass
 class _Reading:
     storage: Storage
-    done: trio.Event = field(default_factory=trio.Event)
     report: SrReport | None = None
 
 
@@ -39,6 +40,9 @@ class _Reader:
     """Shared by all who asked since the present reading began."""
     is_busy: bool = False
     deadline: float = math.inf
+    has_timed_out: bool = False
+    ended: trio.Event = field(default_factory=trio.Event)
+    """Set when the present reading ends."""
     facts: SrFacts | None = None
     problem: str = ""
 
@@ -52,8 +56,9 @@ class Watch:
         self._readers: dict[str, _Reader] = {}
 
     def hangs(self, sr: str) -> bool:
-        """Whether a reading is overdue."""
-        return sr in self._readers and trio.current_time() >= self._readers[sr].deadline
+        """Whether a reading is overdue, or the last one timed out."""
+        reader = self._readers.get(sr)
+        return reader is not None and (reader.has_timed_out or trio.current_time() >= reader.deadline)
 
     async def reports(self, storages: Iterable[Storage]) -> tuple[SrReport, ...]:
         """Each from a reading that began after this call, or with a problem."""
@@ -74,12 +79,12 @@ class Watch:
         if not reader.is_busy:
             reader.is_busy, reader.deadline = True, trio.current_time() + ANSWER_S_MAX
             trio.lowlevel.spawn_system_task(self._read, reader)
-        while not reading.done.is_set() and not self.hangs(storage.uuid):
+        while reading.report is None and not self.hangs(storage.uuid):
             with trio.move_on_at(reader.deadline):
-                await reading.done.wait()
+                await reader.ended.wait()
         if reading.report is not None:
             return reading.report
-        self._note(storage, reader, f"it has not answered for {ANSWER_S_MAX:.0f} s")
+        self._note(storage, reader, reader.problem or f"it has not answered for {ANSWER_S_MAX:.0f} s")
         return _failed(storage, reader, reader.problem)
 
     async def _read(self, reader: _Reader) -> None:
@@ -92,7 +97,10 @@ class Watch:
                 reading.report = _failed(storage, reader, f"its report failed ({error!r}); see the host's log")
             reader.facts = reading.report.facts
             self._note(storage, reader, reading.report.problem)
-            reading.done.set()
+            took_s = trio.current_time() - (reader.deadline - ANSWER_S_MAX)
+            reader.has_timed_out = bool(reader.problem) and took_s >= SLOW_FAILURE_S
+            reader.ended.set()
+            reader.ended = trio.Event()
         reader.is_busy, reader.deadline = False, math.inf
 
     def _note(self, storage: Storage, reader: _Reader, problem: str) -> None:

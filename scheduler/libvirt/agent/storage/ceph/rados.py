@@ -31,11 +31,9 @@ _OPTIONS: Final = {
     "client_mount_timeout": "8",
     "rados_mon_op_timeout": "8",
     "rados_osd_op_timeout": "30",
-    "rbd_blocklist_expire_seconds": str(BLOCKLIST_S),
+    "rbd_blocklist_on_break_lock": "false",  # it would expire in an hour, and Ceph 16 fails with a longer time
     "rbd_cache": "false",
     "ms_async_op_threads": "1",
-    "log_to_stderr": "false",
-    "err_to_stderr": "false",
     "log_file": "",
     "admin_socket": "",
 }
@@ -52,8 +50,8 @@ _HINTS: Final = {
 class CephError(NextSr):
     """`number` is an errno."""
 
-    def __init__(self, doing: str, number: int) -> None:
-        super().__init__(f"Ceph cannot {doing}: {_HINTS.get(number) or os.strerror(number)}")
+    def __init__(self, doing: str, number: int, reason: str = "") -> None:
+        super().__init__(f"Ceph cannot {doing}: {reason or _HINTS.get(number) or os.strerror(number)}")
         self.number = number
 
 
@@ -102,7 +100,9 @@ class Pool:
         try:
             for name, value in {**_OPTIONS, "mon_host": ",".join(spec.addresses), "key": spec.secret}.items():
                 _checked(rados.rados_conf_set(cluster, name.encode(), value.encode()), f"set {name}", errno.ENOENT)
-            _checked(rados.rados_connect(cluster), f"log in at {', '.join(spec.addresses)} as client.{spec.user}")
+            if (result := rados.rados_connect(cluster)) < 0:  # after a wrong key, librados keeps trying
+                reason = "no monitor answers, or the user or the key is wrong" * (result == -errno.ETIMEDOUT)
+                raise CephError(f"log in at {', '.join(spec.addresses)} as client.{spec.user}", -result, reason)
         except CephError:
             rados.rados_shutdown(cluster)
             raise
@@ -160,18 +160,22 @@ class Pool:
                 rados.rados_release_write_op(operation)
         return _checked(result, f"write {name}", errno.EEXIST, errno.ERANGE, errno.EOVERFLOW) >= 0
 
-    def space(self) -> tuple[int, int]:
-        """The bytes that the pool stores, and how many more it can. Both are 0 until a manager has counted them."""
+    def _ask_monitor(self, doing: str, **command: Any) -> bytes:
         rados, answer, length = _libraries()[0], c_void_p(), c_size_t()
-        command = (c_char_p * 1)(json.dumps({"prefix": "df", "detail": "detail", "format": "json"}).encode())
+        words = (c_char_p * 1)(json.dumps(command).encode())
         with self._context():
             result = rados.rados_mon_command(
-                self._cluster, command, c_size_t(1), None, c_size_t(0), byref(answer), byref(length), None, None
+                self._cluster, words, c_size_t(1), None, c_size_t(0), byref(answer), byref(length), None, None
             )
-        text = ctypes.string_at(answer, length.value) if answer else b"{}"
+        text = ctypes.string_at(answer, length.value) if answer else b""
         rados.rados_buffer_free(answer)
-        _checked(result, "tell its free space")
-        pools: list[dict[str, Any]] = json.loads(text).get("pools", [])
+        _checked(result, doing)
+        return text
+
+    def space(self) -> tuple[int, int]:
+        """The bytes that the pool stores, and how many more it can. Both are 0 until a manager has counted them."""
+        answer = self._ask_monitor("tell its free space", prefix="df", detail="detail", format="json")
+        pools: list[dict[str, Any]] = json.loads(answer).get("pools", [])
         stats: dict[str, int] = next((each["stats"] for each in pools if each["name"] == self._spec.ceph_pool), {})
         stored, free = stats.get("stored", 0), stats.get("max_avail", 0)
         return stored, max(0, min(free, stats["quota_bytes"] - stored)) if stats.get("quota_bytes") else free
@@ -241,9 +245,12 @@ class Pool:
             result = rbd.rbd_lock_get_owners(handle, byref(mode), owners, byref(count))
             if _checked(result, f"tell who has locked {image}", errno.ENOENT) < 0:
                 return
-            names = owners[: count.value]
+            names = [name for name in owners[: count.value] if name]
             rbd.rbd_lock_get_owners_cleanup(owners, count)
             for name in names:
+                blocklisting = {"blocklistop": "add", "addr": name.decode(), "expire": float(BLOCKLIST_S)}
+                self._ask_monitor("blocklist a client", prefix="osd blocklist", **blocklisting)
+                _checked(_libraries()[0].rados_wait_for_latest_osdmap(self._cluster), "fetch its map")
                 _checked(rbd.rbd_lock_break(handle, mode, name), f"break the lock of {image}", errno.ENOENT)
 
 
