@@ -53,7 +53,7 @@ def make_sockets_folder(host: Host, folder: Path) -> Path:
 
 
 async def send_domain(host: Host, vm: Vm, move: Move, domain: Domain, prepared: Prepared, progress: Progress) -> None:
-    """Migrate the domain. It arrives paused, and is gone from here. Cancelling closes the tunnels, which ends it."""
+    """Migrate the domain. It arrives paused, and is gone from here. Cancelling ends the migration."""
     target = Agent(*move.target_agent, host.access)
     folder = await trio.to_thread.run_sync(make_sockets_folder, host, Path(prepared.sockets))
     try:
@@ -64,8 +64,13 @@ async def send_domain(host: Host, vm: Vm, move: Move, domain: Domain, prepared: 
                     await trio.Path(folder / passage).chmod(0o600 if passage == "libvirt" else 0o666)
                     forward = partial(_forward, target, OpenTunnel(vm.server_id, move.move_id, passage))
                     await nursery.start(trio.serve_listeners, forward, [listener])
+                ended = trio.Event()
                 nursery.start_soon(_watch, host, domain, target, progress)
-                await host.libvirt.call(_migrate, domain, prepared)
+                nursery.start_soon(_abort_unless, ended, host, domain)
+                try:
+                    await host.libvirt.call(_migrate, domain, prepared)
+                finally:
+                    ended.set()
                 nursery.cancel_scope.cancel()
     finally:
         shutil.rmtree(folder, ignore_errors=True)
@@ -93,6 +98,16 @@ def _migrate(domain: Domain, prepared: Prepared) -> None:
 async def _forward(target: Agent, call: OpenTunnel, local: trio.abc.Stream) -> None:
     async with await target.tunnel(call) as remote:
         await relay(local, remote)
+
+
+async def _abort_unless(ended: trio.Event, host: Host, domain: Domain) -> None:
+    """QEMU notices closed tunnels only at its next write."""
+    try:
+        await ended.wait()
+    finally:
+        if not ended.is_set():
+            with trio.CancelScope(shield=True), suppress(HypervisorError):
+                await host.libvirt.call(domain.abortJob)
 
 
 async def _watch(host: Host, domain: Domain, target: Agent, progress: Progress) -> None:
