@@ -36,6 +36,7 @@ from scheduler.drivers.hypervisor import (
     Unreachable,
     VmFacts,
 )
+from scheduler.drivers.table import driver_of
 from scheduler.drivers.traits import Traits
 from scheduler.errors import RequestError
 from scheduler.lifecycle.requests import SERVER_OVERHEAD_MIB, memory_claim_mib
@@ -171,6 +172,12 @@ class Pools:
         """As the function of this name, for two pools by their ids."""
         names_here, names_there = (self.links[pool_id].record.networks for pool_id in (source, target))
         return networks_between(self.seen(source), self.seen(target), names_here, names_there)
+
+    def hosts_of_other_drivers(self, pool_id: str) -> set[str]:
+        """The hosts that no server of this pool can migrate to."""
+        driver = driver_of(self.links[pool_id].record.url)
+        others = [link.inventory for link in self.links.values() if driver_of(link.record.url) is not driver]
+        return {host.uuid for inventory in others if inventory is not None for host in inventory.hosts}
 
     def cut_off(self, pool_id: str, vm: VmFacts) -> dict[str, str]:
         """The hosts that a VM cannot go to, each with the name of a network that the VM is on and that the host is not."""

@@ -47,6 +47,7 @@ from scheduler.records.types import ServerRecord, ServerState, SnapshotRecord, V
 
 ARRIVAL_LOOKS: Final = 5
 """How often the new pool is looked at, ever more slowly, before a move is over without the server having been seen there."""
+OTHER_KIND: Final = "a server cannot migrate to another kind of pool; back it up, and restore the backup there"
 
 
 async def claim_target(job: Job) -> Outcome:
@@ -67,6 +68,8 @@ async def claim_target(job: Job) -> Outcome:
                 lying[volume.id] = (replace(volume, size_bytes=there.size_bytes), there.sr_id)
         to_zone = parse_zone(data.to_zone)
         unfit = (await unfit_for(job.tools, [server.id]))[server.id]
+        strangers = job.tools.pools.hosts_of_other_drivers(job.tools.pools.pool_of_host(held.host.host_id))
+        unfit = {**unfit, **dict.fromkeys(strangers, OTHER_KIND)}
         require_one(data.to_hosts or hosts_in(job.tools.pools, to_zone), unfit)
         cut_off = await _cut_off(job, server, held.host.host_id, data.to_hosts or (), to_zone)
         request = move_request_of(

@@ -18,6 +18,7 @@ from scheduler.drivers.hypervisor import (
     PowerAction,
     PowerState,
 )
+from scheduler.drivers.storage import StorageKind, StorageSpec
 from scheduler.libvirt.calls.moves import CheckTarget, EndMove, PrepareTarget
 from scheduler.libvirt.model import Move
 from scheduler.records.types import Firmware
@@ -42,6 +43,12 @@ async def pool(hosts):
     with trio.CancelScope(shield=True):
         await pool.destroy_server("s1")
         await pool.delete_disk("v1")
+
+
+@pytest.fixture(scope="module")
+def shared(hosts):
+    """The uuid of a storage that both hosts reach."""
+    return trio.run(hosts.pool().storages.add, StorageSpec("nas", StorageKind.SHARED, path=str(hosts.shared))).id
 
 
 async def to(pool, host, *disk_ids):
@@ -78,6 +85,7 @@ async def settled(pool, hosts):
     (other,) = (host for host in hosts.hosts if host is not home)
     assert (domains_of(other), layers_of(other)) == ([], [])
     assert not any(disk.unfinished for disk in view.copies)
+    assert {disk.holder for disk in view.copies if disk.attached_to} == {view.vms["s1"].host}
     return home, other
 
 
@@ -161,8 +169,10 @@ async def test_a_cancelled_move_leaves_the_guest_running_where_it_was(hosts, poo
 
 @pytest.mark.parametrize("stride", [7, pytest.param(1, marks=long_libvirt)])
 @pytest.mark.parametrize("dies", ["source", "target"])
-@pytest.mark.parametrize("runs", [True, False])
-async def test_an_agent_dies_at_each_step_of_a_move(hosts, pool, runs, dies, stride):
+@pytest.mark.parametrize(
+    ("runs", "is_shared"), [(True, False), (True, True), (False, False), pytest.param(False, True, marks=long_libvirt)]
+)
+async def test_an_agent_dies_at_each_step_of_a_move(hosts, pool, shared, runs, is_shared, dies, stride):
     """Exactly one host has the server afterwards, with all that was written, and a running guest runs on."""
     plans = {host: hosts.folder / f"{host.name}.step" for host in hosts.hosts}
 
@@ -172,14 +182,15 @@ async def test_an_agent_dies_at_each_step_of_a_move(hosts, pool, runs, dies, str
 
     for host in hosts.hosts:
         restart(host)
-    await start_idle(pool, hosts[0], "s1")
+    await start_idle(pool, hosts[0], "s1", shared if is_shared else "")
     await pool.snapshot_server("s1", "snap", "before")
     write(hosts[0], written := 1)
     if not runs:
         await pool.power("s1", PowerAction.SHUT_DOWN)
-    home, other = hosts.hosts
+    stride = min(stride, 4) if is_shared else stride  # such a move has few steps
+    (home, other), copied = hosts.hosts, () if is_shared else ("s1-root",)
     for step in itertools.count(stride // 2, stride):
-        victim, migration = home if dies == "source" else other, await to(pool, other, "s1-root")
+        victim, migration = home if dies == "source" else other, await to(pool, other, *copied)
         plans[victim].with_suffix(".new").write_text(str(step))
         plans[victim].with_suffix(".new").replace(plans[victim])
         with suppress(HypervisorError):
