@@ -107,3 +107,12 @@ async def test_an_attached_volume_grows_only_where_the_pool_can(
     await cloud.look()
     with pytest.raises(ServiceError, match="cannot grow attached volumes; detach it first"):
         await cloud.ask(volumes.ExtendVolume("system", "demo", 3 * GIB))
+
+
+async def test_a_server_never_migrates_to_another_kind_of_pool(autojump_clock: trio.abc.Clock) -> None:
+    """The refusal names the way that works."""
+    async with spanning_cloud(spanning_world(zones=1)) as cloud:
+        await cloud.create("web", zone="z3")
+        stranger = next(iter(cloud.world.pools["p1"].hosts.values())).name
+        task = await cloud.attempt(servers.MigrateServer("web", "demo", host=stranger))
+        assert "back it up, and restore the backup there" in task.error
