@@ -114,5 +114,5 @@ async def test_a_server_never_migrates_to_another_kind_of_pool(autojump_clock: t
     async with spanning_cloud(spanning_world(zones=1)) as cloud:
         await cloud.create("web", zone="z3")
         stranger = next(iter(cloud.world.pools["p1"].hosts.values())).name
-        task = await cloud.attempt(servers.MigrateServer("web", "demo", host=stranger))
-        assert "back it up, and restore the backup there" in task.error
+        with pytest.raises(ServiceError, match="back it up, and restore the backup there"):
+            await cloud.ask(servers.MigrateServer("web", "demo", host=stranger))
