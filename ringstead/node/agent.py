@@ -1,7 +1,8 @@
 """The agent: the process of each node that admits new nodes, reports on its own, and follows the cluster record.
 
 Following means: put an approved ring in force if its author died first, start the next step of a change when the last one
-is done, and note which disks this node has. All agents do the same; the conditional write decides whose step counts.
+is done, note which disks this node has, and which nodes are hosts.
+All agents do the same; the conditional write decides whose step counts.
 
 It is not on the data path: without it the node still serves.
 
@@ -32,6 +33,7 @@ from proxy.store.store import ObjectStore
 from ring.generations import TooManyMoves
 from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.node import peers, protocol
+from ringstead.node.compute import host_report
 from ringstead.node.planning import plan_change
 from ringstead.node.record import NewDisk, Place, Record
 from ringstead.node.registry import Registry, put_in_force
@@ -46,6 +48,7 @@ from ringstead.rings.following import RingFollower
 from ringstead.rings.in_force import addresses
 from ringstead.rings.spread import sources_of
 from ringstead.settings.cluster_key import load_cluster_key, write_private
+from ringstead.settings.hosts_file import write_hosts
 from ringstead.settings.wire_tls import client_context, server_context
 from storage_node.cluster_time import MajorityClock
 
@@ -115,6 +118,10 @@ class Agent:
                     record = await self._registry.read_confirmed()  # the ring of a failed write must not count
                     put_in_force(record, self._node.directory.ring_file)
                     await self._next_step(record)
+                hosts = await self._registry.enter_host(
+                    self._node.member, is_host=self._node.settings.config.run_compute
+                )
+                write_hosts(self._node.hosts_file, hosts.addresses(record))
                 logged = ""
             except (StoreError, RingsteadError, TooManyMoves, OSError) as error:
                 if repr(error) != logged:
@@ -181,7 +188,10 @@ class Agent:
                 return await self._admit(request)
             if request["do"] == "report" and hmac.compare_digest(request["proof"], self._proof):
                 silent = {one.name: one.pid for one in await silent_services(self._node.directory.run_dir)}
-                return asdict(await trio.to_thread.run_sync(self._report, silent))
+                report = await trio.to_thread.run_sync(self._report, silent)
+                if request.get("host") and self._node.settings.config.run_compute:
+                    report = replace(report, host=await host_report(self._node.compute()))
+                return asdict(report)
             return {"error": "this node does not answer that request"}
         except RingsteadError as error:
             return {"error": str(error)}

@@ -5,7 +5,7 @@ Invariant: what is stored is the plan that was shown. If nodes or ring have chan
 
 from __future__ import annotations
 
-from collections.abc import Sequence, Set
+from collections.abc import Collection, Sequence, Set
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -35,6 +35,8 @@ class Survey:
     """By id, for all devices of the rings in force; None where one does not answer."""
     reports: dict[int, Report]
     """By number, for the members that answer."""
+    hosts: Collection[int] = ()
+    """The numbers of the compute hosts."""
 
     def missing(self, members: Sequence[Member]) -> list[tuple[Member, Disk]]:
         """New disks that do not answer. A move to one would never end."""
@@ -59,6 +61,8 @@ class Survey:
         """All members once this one, or one of its disks, has left. Raises RingsteadError if it is still needed."""
         chosen = member.disks_named(disk)
         what, words = (f"{disk} of {member}", f"{member.name} --disk {disk}") if disk else (str(member), member.name)
+        if not disk:
+            self._check_host(member, dead=dead)
         lost = [each for each in chosen if each.id in self.devices and not self._works(each)]
         if self.holds_data([each for each in chosen if each not in lost]):
             raise RingsteadError(f"{what} still holds data; run `ringstead node drain {words} --wait` first")
@@ -68,6 +72,13 @@ class Survey:
         if disk and not rest.disks:
             raise RingsteadError(f"{disk} is the last disk of {member}; add another, or let the whole node leave")
         return (self.record.with_member(rest) if disk else self.record.without(member.number)).members
+
+    def _check_host(self, member: Member, *, dead: bool) -> None:
+        report = self.reports.get(member.number)
+        if report is not None and report.host is not None:
+            report.host.check_empty(member)
+        elif report is None and member.number in self.hosts and not dead:
+            raise RingsteadError(f"the host {member} is down; if it is lost for good, fence it and add --dead")
 
     def _works(self, disk: Disk) -> bool:
         figures = self.devices.get(disk.id)
@@ -91,6 +102,13 @@ class Survey:
         if disk.draining:
             return "draining" if disk.id in placed or figures.object_count or figures.row_count else "drained"
         return "full" if figures.full else "filling" if figures.filling else "in use"
+
+    def host_state(self, member: Member) -> str:
+        """Its hypervisor, or `down`; empty for a node that is no host."""
+        report = self.reports.get(member.number)
+        if report is None:
+            return "down" * (member.number in self.hosts)
+        return "" if report.host is None else report.host.hypervisor or "down"
 
     def plan(self, members: tuple[Member, ...]) -> Change | None:
         """How the ring gets to these members; None if it is there. Raises RingsteadError."""
@@ -140,5 +158,6 @@ class Survey:
 async def take_survey(registry: Registry, cluster: Cluster, key_file: Path) -> Survey:
     """Ask every node and device. Raises StoreError."""
     record = await registry.read()
-    reports = await ask_reports(record.members, key_file)
-    return Survey(record, cluster.rings, await ask_statistics(cluster), reports)
+    reports = await ask_reports(record.members, key_file, of_hosts=True)
+    hosts = (await registry.read_hosts()).ports.keys()
+    return Survey(record, cluster.rings, await ask_statistics(cluster), reports, frozenset(hosts))

@@ -14,7 +14,7 @@ import ipaddress
 import os
 import secrets
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -27,11 +27,13 @@ from ring.text import text_of
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.node import disks, protocol
 from ringstead.node.certificates import Authority
+from ringstead.node.compute import HostCheck, check_host
+from ringstead.node.hosts import compute_port
 from ringstead.node.launch import hand_over
 from ringstead.node.location import default_state
 from ringstead.node.planning import first_ring
 from ringstead.node.record import Disk, Member, Place, Record
-from ringstead.node.run import check_port, first_user_file
+from ringstead.node.run import check_compute_port, check_port, first_user_file
 from ringstead.node.settings import ASSIGNED, WORKERS_MAX, NodeSettings, merged, settings_of
 from ringstead.node.state import Node
 from ringstead.node.tokens import SECRET_BYTES, Token
@@ -39,7 +41,7 @@ from ringstead.one_machine import up
 from ringstead.one_machine.layout import LIBVIRT, NODE, DataDirectory, load_shape
 from ringstead.rings.in_force import load_generations
 from ringstead.settings.cluster_key import copy_file, is_copy, load_cluster_key, make_cluster_key, write_private
-from ringstead.settings.config import ApiConfig
+from ringstead.settings.config import ApiConfig, ComputeConfig
 from ringstead.settings.config_file import load_any, read_document
 
 
@@ -52,6 +54,8 @@ class Request:
     disks: Sequence[Path]
     allow_folders: bool
     document: Mapping[str, Any]
+    on_host: Callable[[HostCheck], None] = lambda found: None
+    """Told what a compute host offers, once it is set up."""
 
 
 def new_token(node: Node) -> Token:
@@ -67,6 +71,7 @@ def token_for(at: Place, cluster_key: bytes) -> Token:
 def found(request: Request, replicas: int, part_power: int) -> tuple[Node, list[Token]]:
     """Make the first node of a new cluster; -> it, and tokens for the next ones. Raises RingsteadError, OSError."""
     settings = _check(request, {"run_controller": True})
+    host = _check_host(settings, request.place)
     record = Record(replicas).with_node(request.place, disks.describe(request.disks))
     node = Node(settings, record.members[0])
     _make_folders(settings)
@@ -74,13 +79,13 @@ def found(request: Request, replicas: int, part_power: int) -> tuple[Node, list[
     install(node.directory.ring_file, first_ring(record, part_power, secrets.randbits(63)))
     write_private(first_user_file(node), "")
     tokens = _write_first_record(node, record)
-    _finish(node, request.disks)
+    _finish(node, request, request.disks, host)
     return node, tokens
 
 
 async def join(request: Request, token: Token) -> Node:
     """Make a node of the cluster that issued the token. Raises RingsteadError, OSError."""
-    _check(request, {})
+    host = _check_host(_check(request, {}), request.place)
     settings = _check(request, await protocol.ask_with_token(token, {"do": "settings"}))
     _make_folders(settings)
     described = [asdict(disk) for disk in disks.describe(request.disks)]
@@ -92,7 +97,7 @@ async def join(request: Request, token: Token) -> Node:
         write_private(directory.key_file.with_name("master.keys"), text_of(answer["master_keys"]))
     for data in reversed(answer["rings"]):
         install(directory.ring_file, loads(data))
-    _finish(node, request.disks)
+    _finish(node, request, request.disks, host)
     return node
 
 
@@ -104,6 +109,7 @@ def convert(request: Request, directory: DataDirectory, replicas: int) -> tuple[
         ring = _convertible_ring(directory)
         old = list(ring.disks)
         _check_ports(settings, request.place, len(old))
+        host = _check_host(settings, request.place)
         for device in old:
             if not (directory.devices_dir / device.name).is_dir():
                 raise UsageError(
@@ -129,7 +135,7 @@ def convert(request: Request, directory: DataDirectory, replicas: int) -> tuple[
         finish(directory.ring_file, record.epoch)
         for name in ("ring.toml", "ring.memory", "ring.ring"):  # the builder keeps copies in backups/
             (directory.path / name).unlink(missing_ok=True)
-        _finish(node, ())
+        _finish(node, request, (), host)
     return node, tokens
 
 
@@ -168,6 +174,8 @@ def _settings_of_up(directory: DataDirectory) -> dict[str, Any]:
             for name, value in values.items()
             if name in written and name not in ASSIGNED and value is not None
         }
+        if isinstance(config, ComputeConfig):
+            raise UsageError(f"the hosts of {directory.path} exist only under `ringstead up`; it cannot become a node")
         if isinstance(config, ApiConfig):
             document["api_port"] = config.port
     proxy = document.setdefault("proxy", {})
@@ -199,6 +207,18 @@ def _check(request: Request, inherited: Mapping[str, Any]) -> NodeSettings:
     disks.check_disks(request.disks, (), allow_folders=request.allow_folders)
     _check_ports(settings, request.place, len(request.disks))
     return settings
+
+
+def _check_host(settings: NodeSettings, place: Place) -> HostCheck | None:
+    if not settings.config.run_compute:
+        return None
+    if (port := compute_port(place.port)) in (settings.config.port, settings.config.api_port):
+        raise UsageError(f"a host needs the port {port} for its agent; choose another --node-port")
+    check_compute_port(place)
+    found = check_host(settings)
+    if (found.folder / "host.json").exists():
+        raise UsageError(f"{found.folder} is left from an earlier host; move it away")
+    return found
 
 
 def _check_no_node(file: Path) -> None:
@@ -235,7 +255,10 @@ def _write_first_record(node: Node, record: Record) -> list[Token]:
     return tokens
 
 
-def _finish(node: Node, empty_disks: Sequence[Path]) -> None:
+def _finish(node: Node, request: Request, empty_disks: Sequence[Path], host: HostCheck | None) -> None:
+    if host is not None:
+        host.make_folder()
+        request.on_host(host)
     node.write_member()
     for disk, path in zip(node.member.disks, empty_disks, strict=False):
         node.attach(disk.name, path)

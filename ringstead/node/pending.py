@@ -30,7 +30,7 @@ def pending_changes(record: Record, ring: Ring) -> Pending | None:
     def new(member: Member) -> list[str]:
         return [disk.name for disk in member.disks if disk.id not in approved]
 
-    joined = [member for member in record.members if len(new(member)) == len(member.disks)]
+    joined = [member for member in record.members if member.disks and len(new(member)) == len(member.disks)]
     disks = [f"{name} of {member.name}" for member in record.members if member not in joined for name in new(member)]
     if not joined and not disks:
         return None

@@ -13,7 +13,7 @@ import math
 import ssl
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any, Final
 
@@ -22,6 +22,7 @@ import trio
 
 from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.node.certificates import pin_of
+from ringstead.node.hosts import HostReport
 from ringstead.node.record import Member
 from ringstead.node.tokens import Token
 from ringstead.processes.sockets import tcp_address
@@ -47,6 +48,8 @@ class Report:
     """Its statistics; empty if it does not answer."""
     silent: Mapping[str, int] = field(default_factory=dict)
     """The pids of its services that are there and do not answer, by name. Earlier versions report none."""
+    host: HostReport | None = None
+    """Of a compute host, if that was asked for."""
 
 
 def member_proof(key_file: Path) -> bytes:
@@ -85,18 +88,30 @@ async def ask_with_token(token: Token, request: Mapping[str, Any]) -> dict[str, 
     return await _ask(token.address, token.port, context, token.pin, {**request, "secret": token.secret})
 
 
-async def ask_reports(members: Sequence[Member], key_file: Path, within_s: float = math.inf) -> dict[int, Report]:
+async def ask_reports(
+    members: Sequence[Member], key_file: Path, within_s: float = math.inf, *, of_hosts: bool = False
+) -> dict[int, Report]:
     """The reports of the members that answer in time, by their numbers."""
     context = client_context(key_file)
     assert context is not None
-    request = {"do": "report", "proof": member_proof(key_file)}
+    request = {"do": "report", "proof": member_proof(key_file), "host": of_hosts}
     reports: dict[int, Report] = {}
 
     async def ask(member: Member) -> None:
         with suppress(RingsteadError), trio.move_on_after(within_s):
             said = await _ask(member.place.address, member.place.port, context, None, request)
+            host = (
+                HostReport(**{each.name: told[each.name] for each in fields(HostReport)})
+                if (told := said.get("host"))
+                else None
+            )
             reports[member.number] = Report(
-                said["version"], said["controller"], said["open_disks"], said["replicator"], said.get("silent", {})
+                said["version"],
+                said["controller"],
+                said["open_disks"],
+                said["replicator"],
+                said.get("silent", {}),
+                host,
             )
 
     async with trio.open_nursery() as nursery:

@@ -18,10 +18,12 @@ from proxy.store.store import ObjectStore
 from ring.generations import join
 from ring.moves import MoveState
 from ring.ring import loads
-from ringstead.node.record import Record
+from ringstead.node.hosts import HostPorts
+from ringstead.node.record import Member, Record
 from ringstead.rings.files import RingFiles
 
 RECORD: Final = ObjectName(RESERVED_ACCOUNT, b"\x00nodes", b"record")
+HOSTS: Final = ObjectName(RESERVED_ACCOUNT, b"\x00nodes", b"hosts")
 
 
 class Registry:
@@ -51,6 +53,20 @@ class Registry:
         except Unavailable as error:
             raise Unavailable(f"{error}; `ringstead status` says which disks are down") from error
         return _loads(stored.data)
+
+    async def read_hosts(self) -> HostPorts:
+        """The hosts, to be shown. They may be stale as in `read`."""
+        return HostPorts.loads((await self._records.read_degraded(HOSTS)).data)
+
+    async def enter_host(self, member: Member, *, is_host: bool) -> HostPorts:
+        """The hosts by a majority, once they say of this node what is so."""
+        hosts = HostPorts.loads((await self._records.read(HOSTS)).data)
+        if hosts.with_node(member, is_host=is_host) == hosts:
+            return hosts
+        stored = await self._records.change(
+            HOSTS, lambda data: HostPorts.loads(data).with_node(member, is_host=is_host).dumps()
+        )
+        return HostPorts.loads(stored.data)
 
 
 def _loads(data: bytes | None) -> Record:

@@ -20,7 +20,9 @@ import trio
 
 from ringstead.errors import ClusterBusy, ClusterDown, ConfigError, RingsteadError, ServiceFailed
 from ringstead.node.certificates import RENEW_AFTER, is_due, issue_date
-from ringstead.node.state import AGENT, Node
+from ringstead.node.hosts import compute_port
+from ringstead.node.record import Place
+from ringstead.node.state import AGENT, COMPUTE, Node
 from ringstead.one_machine import up
 from ringstead.one_machine.http_service import api_url
 from ringstead.one_machine.layout import Shape, remove_stale_sockets
@@ -121,10 +123,28 @@ def check_port(address: str, port: int, option: str) -> None:
         raise ClusterBusy(f"port {port} of {address} is in use by another program; {option} chooses another")
 
 
+def check_compute_port(place: Place) -> None:
+    """Raises RingsteadError unless a host's agent can listen there."""
+    if (port := compute_port(place.port)) > 65535:
+        raise ConfigError(f"a host needs the port {port}, which does not exist; it needs a lower --node-port")
+    check_port(place.address, port, "--node-port")
+
+
 def _specs(node: Node, shape: Shape) -> list[ServiceSpec]:
     """Simulated pools run only where the node has inherited them from `ringstead up`."""
     simulated = bool(shape.xen_port and node.settings.tables.get("controller", {}).get("simulator"))
     specs = [spec for spec in up.service_specs(node.directory, shape) if simulated or spec.kind != "xensim"]
+    if node.settings.config.run_compute:
+        serve = (
+            sys.executable,
+            "-m",
+            "ringstead",
+            "serve",
+            COMPUTE,
+            "--config",
+            str(node.directory.config_file(COMPUTE)),
+        )
+        specs.append(ServiceSpec(COMPUTE, COMPUTE, serve, node.directory.logs_dir / f"{COMPUTE}.err", optional=True))
     command = (sys.executable, "-m", "ringstead", "node", "agent", str(node.settings.file))
     return [*specs, ServiceSpec(AGENT, AGENT, command, node.directory.logs_dir / f"{AGENT}.err")]
 

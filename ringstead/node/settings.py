@@ -21,7 +21,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from ringstead.errors import ConfigError
 from ringstead.node.location import SYSTEM_STATE
-from ringstead.settings.config import CONFIG_CLASSES, ProxyConfig, ServiceConfig, setting
+from ringstead.settings.config import CONFIG_CLASSES, ComputeConfig, ProxyConfig, ServiceConfig, setting
 from ringstead.settings.config_file import COMMENT_COLUMNS, from_document, literal, read_document
 
 C = TypeVar("C", bound=ServiceConfig)
@@ -32,8 +32,10 @@ WORKERS_MAX: Final = 28
 ASSIGNED: Final = frozenset(
     {"name", "node", "writer", "listen", "port", "devices", "create_devices", "topology_file"}
     | {"ring_file", "cluster_key_file", "socket_dir", "log_file", "devices_dir", "state_file", "api_file", "proxy_file"}
+    | {"hosts_file"}
 )
 """Settings of services that the node fills in."""
+_ASSIGNED_TO_HOST: Final = frozenset({"host_name", "region", "zone"})
 _HOSTNAME: Final = re.compile(r"(\*\.)?[A-Za-z0-9-]{1,63}(\.[A-Za-z0-9-]{1,63}){0,16}")
 
 
@@ -61,6 +63,9 @@ class NodeConfig:
     run_controller: bool = setting(
         False, "Run the controller of servers and volumes: on one node, or on several that share a PostgreSQL database."
     )
+    run_compute: bool = setting(
+        False, "Run servers on this machine. `ringstead node add-compute` checks it and sets this."
+    )
 
 
 @dataclass(frozen=True)
@@ -75,13 +80,18 @@ class NodeSettings:
         """A service's settings: its table over `assigned` over the defaults. Raises ConfigError."""
         table = self.tables.get(config_class.service, {})
         source = f"{self.file}: [{config_class.service}]"
-        if refused := sorted(ASSIGNED.intersection(table)):
-            at_top = refused[0] in ("listen", "port")
+        is_host = config_class.service == ComputeConfig.service
+        if refused := sorted((ASSIGNED | _ASSIGNED_TO_HOST if is_host else ASSIGNED).intersection(table)):
+            at_top = refused[0] in ("listen", "port") and not is_host
             why = "is set at the top of the file" if at_top else "is assigned by the node"
             raise ConfigError(f"{source}: {refused[0]} {why}; remove it here")
         config = from_document(config_class, table, base=self.file.resolve().parent, source=source)
         fields = {field.name for field in dataclasses.fields(config)} - table.keys()
         return dataclasses.replace(config, **{name: value for name, value in assigned.items() if name in fields})
+
+    def compute(self, **assigned: Any) -> ComputeConfig:
+        """The host's settings. Its folder is beside the state folder, which QEMU must not enter. Raises ConfigError."""
+        return self.service(ComputeConfig, data_dir=Path(f"{self.config.state_dir}-compute"), **assigned)
 
     def check_certificate(self) -> None:
         """Raises ConfigError if the operator's own certificate for HTTPS can't be loaded."""
@@ -101,6 +111,8 @@ class NodeSettings:
         """As a commented file."""
         lines = ["# This machine's Ringstead node. After a change: ringstead node restart"]
         for field in dataclasses.fields(self.config):
+            if field.name == "run_compute" and not self.config.run_compute:
+                continue  # release 0.2 refuses the name
             comment = textwrap.wrap(
                 field.metadata["text"], COMMENT_COLUMNS, initial_indent="# ", subsequent_indent="# "
             )
@@ -153,6 +165,7 @@ def inheritable(settings: NodeSettings) -> dict[str, Any]:
             name: value for name, value in table.items() if name == "master_key_file" or not _is_local(name, value)
         }
         for service, table in settings.tables.items()
+        if service != ComputeConfig.service
     }
     return {"hostnames": list(settings.config.hostnames), **tables}
 

@@ -5,6 +5,7 @@ What differs:
     node.json     this node's entry in the cluster record, as it was last seen: a node starts without asking anybody
     node.first    the cluster's first record, until the first node has stored it
     node.left     there once the node was taken out of the cluster
+    hosts.toml    the cluster's compute hosts, for the controller
     tls/          certificates
     devices/NAME  symbolic links to the disks
     config/       written from node.toml at every start
@@ -26,6 +27,7 @@ from typing import Any, Final
 from ring.durable import sync_directory
 from ringstead.errors import ConfigError
 from ringstead.node.certificates import issue_all, issue_date
+from ringstead.node.hosts import compute_port
 from ringstead.node.record import Member
 from ringstead.node.settings import NodeSettings, load_settings
 from ringstead.one_machine.layout import DataDirectory, Shape, common_settings, load_shape, write_shape
@@ -33,6 +35,7 @@ from ringstead.processes.sockets import tcp_address
 from ringstead.settings.cluster_key import write_private
 from ringstead.settings.config import (
     ApiConfig,
+    ComputeConfig,
     ControllerConfig,
     DaemonsConfig,
     ProxyConfig,
@@ -44,6 +47,7 @@ from ringstead.settings.wire_tls import TlsFiles
 from storage_node.device.device import Device
 
 AGENT: Final = "agent"
+COMPUTE: Final = "compute"
 _WRITERS: Final = {AGENT: -1, "daemons": -2, "controller": -3, "api": -4}
 """Indexes into a member's writer numbers. Proxies count from the front."""
 
@@ -85,6 +89,11 @@ class Node:
         """See the top of this file."""
         return self.directory.path / "node.left"
 
+    @property
+    def hosts_file(self) -> Path:
+        """See the top of this file."""
+        return self.directory.path / "hosts.toml"
+
     def url(self, port: int) -> str:
         """Where clients reach one of its ports."""
         listen = self.settings.config.listen
@@ -109,6 +118,17 @@ class Node:
             listen=config.listen,
             port=config.port,
             tls_certificate_file=self.tls.https,
+        )
+
+    def compute(self) -> ComputeConfig:
+        """Its settings as a host."""
+        at = self.member.place
+        return self.settings.compute(
+            **self._common(COMPUTE),
+            host_name=self.member.name,
+            listen=tcp_address(at.address, compute_port(at.port)),
+            region=at.region,
+            zone=at.zone,
         )
 
     def services(self) -> Iterator[ServiceConfig]:
@@ -137,7 +157,10 @@ class Node:
                 **self._common("controller"),
                 data_dir=directory.path / "scheduler",
                 api_file=directory.config_file("api"),
+                hosts_file=self.hosts_file,
             )
+        if config.run_compute:
+            yield self.compute()
 
     def _common(self, name: str) -> dict[str, Any]:
         return {

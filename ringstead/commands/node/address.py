@@ -18,6 +18,7 @@ from ringstead.errors import ClusterDown, RingsteadError, UsageError
 from ringstead.node import launch
 from ringstead.node.address_change import adopt_address, store_addresses
 from ringstead.node.addresses import at_address, check_changes, mentions
+from ringstead.node.hosts import compute_port
 from ringstead.node.record import Member
 from ringstead.node.run import check_port, has_address
 from ringstead.node.state import Node
@@ -91,6 +92,8 @@ def _check(node: Node, moved: Node) -> None:
         raise UsageError(f"{place.address} is the address of another node; move or remove that node first")
     for port in (place.port, *(disk.port for disk in node.member.disks)):
         check_port(place.address, port, "`node set-address` with another address")
+    if node.settings.config.run_compute:
+        check_port(place.address, compute_port(place.port), "`node set-address` with another address")
 
 
 async def _store(node: Node, changes: Mapping[str, str], wait_s: int, *, serve: bool) -> list[Member]:

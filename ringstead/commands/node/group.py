@@ -4,11 +4,18 @@ from __future__ import annotations
 
 import click
 
-from ringstead.commands.node import address, changes, inspection, joining, running
+from ringstead.commands.node import address, changes, compute, inspection, joining, running
 
 
 @click.group(
-    commands=[*joining.COMMANDS, *running.COMMANDS, *inspection.COMMANDS, *changes.COMMANDS, *address.COMMANDS]
+    commands=[
+        *joining.COMMANDS,
+        *running.COMMANDS,
+        *inspection.COMMANDS,
+        *changes.COMMANDS,
+        *address.COMMANDS,
+        *compute.COMMANDS,
+    ]
 )
 def node() -> None:
     """Build a cluster of several machines, and add, replace and remove machines and disks.

@@ -36,7 +36,7 @@ EXIT_NO: Final = 3
 @click.command("list")
 @json_option
 def list_(as_json: bool) -> None:
-    """Show all nodes with their versions and disks."""
+    """Show all nodes with their versions and disks, and the hypervisors of hosts."""
     found = survey(this_node())
     placed = holders(found.rings)
     nodes = [_describe(found, member, placed) for member in found.record.members]
@@ -48,14 +48,18 @@ def list_(as_json: bool) -> None:
         click.echo(json.dumps({"nodes": nodes, "pending": pending, "moving": moving}))
         return
     own = ("node", "address", "zone", "state", "version")
+    host = ("host",) if any(node["host"] for node in nodes) else ()
     rows = []
     for node in nodes:
         cells = [*(node[name] or "" for name in own), "yes" if node["controller"] else ""]
+        cells += [node["host"]] * len(host)
+        if not node["disks"]:
+            rows.append([*cells, "", "", "", ""])
         for disk in node["disks"]:
             used = "" if disk["used_bytes"] is None else size_text(disk["used_bytes"])
             rows.append([*cells, disk["name"], disk["state"], used, size_text(disk["size_bytes"])])
             cells = [""] * len(cells)
-    left = (*own, "controller", "disk", "disk state")
+    left = (*own, "controller", *host, "disk", "disk state")
     print_table((*left, "used", "size"), rows, left=left)
     if moving:
         click.echo("Data is moving; `ringstead rebalance` shows how far it is.")
@@ -72,6 +76,7 @@ def _describe(found: Survey, member: Member, placed: Set[int]) -> dict[str, Any]
         "state": "up" if report else "down",
         "version": report and report.version,
         "controller": report and report.controller,
+        "host": found.host_state(member),
         "disks": [
             {
                 "name": disk.name,

@@ -21,6 +21,7 @@ from ringstead.commands.node.session import change_record, has_active_controller
 from ringstead.commands.options import json_option
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.node import creation, launch
+from ringstead.node.compute import HostCheck
 from ringstead.node.disks import check_disks, describe
 from ringstead.node.location import node_file
 from ringstead.node.record import DISKS_MAX, Place, Record, canonical
@@ -34,6 +35,9 @@ _PATH: Final = click.Path(path_type=Path, resolve_path=True)
 _TOKEN_BYTES_MAX: Final = 4096
 _APPLY: Final = "`ringstead node apply` on any node shows the plan and moves data."
 _folders_option = click.option("--allow-folders", is_flag=True, help="Accept folders that are not disks of their own.")
+bridge_option = click.option(
+    "--bridge", "bridges", multiple=True, metavar="NAME", help="A bridge that servers may be on; may be repeated."
+)
 
 
 def _machine_options(function: F) -> F:
@@ -58,6 +62,8 @@ def _machine_options(function: F) -> F:
             default=None,
             help="Run the controller of servers and volumes.  [on the first node]",
         ),
+        click.option("--compute", is_flag=True, help="Run servers on this machine, through its libvirt."),
+        bridge_option,
         click.option(
             "--state", "state_dir", type=click.Path(resolve_path=True), help="Folder for keys, ring and logs."
         ),
@@ -84,7 +90,8 @@ def init(
 
     Each DISK is the mount point of an empty local disk.
     """
-    request = _request(**options)
+    hosts: list[HostCheck] = []
+    request = _request(hosts.append, **options)
     if data is not None:
         if request.disks or part_power or options["state_dir"]:
             raise UsageError(
@@ -95,7 +102,7 @@ def init(
         node, tokens = creation.found(request, replicas, part_power or PART_POWER)
     else:
         raise UsageError("name at least one DISK: the mount point of an empty disk")
-    _start(node, no_start, as_json, tokens=[token.text() for token in tokens])
+    _start(node, hosts, no_start, as_json, tokens=[token.text() for token in tokens])
     if not as_json:
         click.echo(f"Keys of the user admin: {node.directory.credentials_file}")
         click.echo("\nOn the next machines, within an hour (each token works once):\n")
@@ -106,16 +113,22 @@ def init(
 
 @click.command()
 @click.argument("token")
-@click.argument("disks", nargs=-1, required=True, type=_PATH, metavar="DISK...")
+@click.argument("disks", nargs=-1, type=_PATH, metavar="DISK...")
 @_machine_options
 def join(token: str, no_start: bool, as_json: bool, **options: Any) -> None:
-    """Make this machine a node of the cluster that printed TOKEN. With `-`, TOKEN is read from standard input."""
-    request = _request(**options)
+    """Make this machine a node of the cluster that printed TOKEN. With `-`, TOKEN is read from standard input.
+
+    A host for servers (--compute) needs no DISK.
+    """
+    hosts: list[HostCheck] = []
+    request = _request(hosts.append, **options)
+    if not request.disks and not options["compute"]:
+        raise UsageError("name at least one DISK, or give --compute for a host without disks")
     if token == "-":
         token = plain_utf8(sys.stdin.buffer.read(_TOKEN_BYTES_MAX)).decode(errors="replace")
     parsed = Token.parse(token)
-    _start(run_command(lambda: creation.join(request, parsed)), no_start, as_json)
-    if not as_json:
+    _start(run_command(lambda: creation.join(request, parsed)), hosts, no_start, as_json)
+    if request.disks and not as_json:
         click.echo(f"Its disks hold nothing yet. When all new machines have joined, {_APPLY}")
 
 
@@ -207,7 +220,7 @@ def _join_command(token: Token, zone: str, *, controller: bool = False, no_start
     return f"  ringstead node join {token.text()} --address ADDRESS --zone {zone}{options} DISK..."
 
 
-def _start(node: Node, no_start: bool, as_json: bool, **more: object) -> None:
+def _start(node: Node, hosts: Sequence[HostCheck], no_start: bool, as_json: bool, **more: object) -> None:
     if as_json:
         if not no_start:
             launch.start(node)
@@ -215,6 +228,7 @@ def _start(node: Node, no_start: bool, as_json: bool, **more: object) -> None:
             "node": node.member.name,
             "endpoint": node.url(node.settings.config.port),
             "ca": str(node.tls.authority),
+            **({"hypervisor": hosts[0].hypervisor} if hosts else {}),
         }
         click.echo(json.dumps({**shown, "state": str(node.directory.path), **more}))
         return
@@ -222,10 +236,13 @@ def _start(node: Node, no_start: bool, as_json: bool, **more: object) -> None:
         click.echo(f"{node.member} is set up; `ringstead node start` or `ringstead node run` starts it.")
     else:
         start_and_say(node)
+    for host in hosts:
+        click.echo(host.text)
     click.echo(f"Settings: {node.settings.file}\nCA certificate for clients: {node.tls.authority}")
 
 
 def _request(
+    on_host: Callable[[HostCheck], None],
     address: str,
     zone: str,
     node_port: int,
@@ -233,13 +250,21 @@ def _request(
     allow_folders: bool,
     assignments: Sequence[str],
     hostnames: Sequence[str],
+    compute: bool,
+    bridges: Sequence[str],
     **settings: Any,
 ) -> creation.Request:
     given = {
         name: value for name, value in {**settings, "hostnames": list(hostnames) or None}.items() if value is not None
     }
+    if bridges and not compute:
+        raise UsageError("--bridge is for a host: add --compute")
+    if compute:
+        given |= {"run_compute": True, "compute": {"bridges": list(dict.fromkeys(bridges))}}
     place = Place(parse_address(address, "--address"), node_port, *_zone(zone))
-    return creation.Request(node_file(), place, disks, allow_folders, merged(given, *map(_assignment, assignments)))
+    return creation.Request(
+        node_file(), place, disks, allow_folders, merged(given, *map(parse_assignment, assignments)), on_host
+    )
 
 
 def parse_address(text: str, what: str) -> str:
@@ -260,7 +285,7 @@ def _zone(text: str) -> tuple[int, int]:
     return int(match[1] or 1), int(match[2])
 
 
-def _assignment(text: str) -> dict[str, Any]:
+def parse_assignment(text: str) -> dict[str, Any]:
     """SERVICE.NAME=VALUE. A value that is not TOML is a text."""
     match = re.fullmatch(r"\s*(\w+)\.(\w+)\s*=(.*)", text)
     if match is None:

@@ -37,8 +37,8 @@ def _packages_to_run(*, as_root: bool) -> list[str]:
     return list(dict.fromkeys(package for program, package in programs.items() if find_program(program) is None))
 
 
-def _packages_to_compile() -> list[str]:
-    """libvirt-python has no wheel."""
+def packages_to_compile() -> list[str]:
+    """What is missing to install libvirt-python, which has no wheel."""
     pkg_config = find_program("pkg-config")
     present = {
         "gcc": find_program("cc"),
@@ -52,12 +52,12 @@ def _packages_to_compile() -> list[str]:
 def missing_packages(*, as_root: bool) -> str:
     """The commands that install what is missing; empty if nothing is."""
     has_binding = importlib.util.find_spec("libvirt") is not None
-    packages = _packages_to_run(as_root=as_root) + ([] if has_binding else _packages_to_compile())
+    packages = _packages_to_run(as_root=as_root) + ([] if has_binding else packages_to_compile())
     commands = [f"apt-get install {' '.join(packages)}"] if packages else []
     return " && ".join(commands + ([] if has_binding else ["pip install libvirt-python"]))
 
 
 if __name__ == "__main__":
     to_run = _packages_to_run(as_root=os.geteuid() == 0) if "--all" in sys.argv else []
-    if missing := to_run + _packages_to_compile():
+    if missing := to_run + packages_to_compile():
         sys.exit(f"real guests need more packages: apt-get install {' '.join(missing)}")

@@ -54,6 +54,13 @@ def choose_hypervisor(capabilities: str, can_virtualize: bool, wanted: str = "")
     return wanted or usable[0]
 
 
+def qemu_ids(capabilities: str) -> tuple[int, int] | None:
+    """The user and group that QEMU runs with, from libvirt's capabilities. None under Xen and in a user's session."""
+    label = ElementTree.fromstring(capabilities).findtext("host/secmodel[model='dac']/baselabel") or ""
+    found = re.fullmatch(r"\+(\d+):\+(\d+)", label)
+    return (int(found[1]), int(found[2])) if found else None
+
+
 def read_machine(connection: Any, wanted: str) -> Machine:
     """Blocks. Raises libvirt's errors, Refused."""
     can_virtualize = has_virtualization(Path("/proc/cpuinfo").read_text())

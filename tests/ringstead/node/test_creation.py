@@ -91,6 +91,12 @@ def test_unfit_mounts_are_refused(path: str, allow_folders: bool, reason: str) -
         ("disk --set proxy.writer=7", "assigned by the node"),
         ("disk --set proxy.s3_regoin=x", "did you mean 's3_region'"),
         ("disk --set proxy.tls_certificate_file=missing.pem", "missing.pem"),
+        ("disk --bridge br0", "add --compute"),
+        ("disk --compute --bridge a/b", "no name of a bridge"),
+        ("disk --compute --bridge rs-missing0", "no bridge rs-missing0"),
+        ("disk --compute --set compute.zone=2", "assigned by the node"),
+        ("disk --compute --port 6300", "needs the port 6300"),
+        ("disk --compute --set compute.libvirt_uri=qemu+unix:///system?socket=missing", "libvirt does not answer"),
         ("--from used", "holds no cluster"),
     ],
 )

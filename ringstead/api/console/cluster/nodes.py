@@ -92,6 +92,7 @@ async def nodes(visit: Visit) -> Page:
             "Disks": disks,
             "Version": lambda one: reports[one.number].version if one.number in reports else "",
             "Controller": lambda one: "yes" * (one.number in reports and reports[one.number].controller),
+            "Host": found.host_state,
         },
         key=lambda one: {"node": one.name},
         actions=_ACTIONS,

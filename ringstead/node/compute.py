@@ -1,0 +1,185 @@
+"""Making a machine a compute host: the checks before anything changes, and its folder.
+
+Problem: QEMU runs as a user of its own, so that a guest which breaks out of it finds neither root nor the cluster key. The
+agent is not root either. Both must use the same disks, and no other local user may.
+
+Idea: the host's folder belongs to the agent's user and to QEMU's group, with the set-group-id bit and no rights for others.
+Everything below inherits that group. It lies beside the state folder, which QEMU must not be able to enter.
+"""
+
+from __future__ import annotations
+
+import grp
+import importlib.util
+import json
+import os
+import pwd
+import re
+import socket
+import stat
+import subprocess
+import sys
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from ringstead.errors import RingsteadError, UsageError
+from ringstead.node.hosts import HostReport
+from ringstead.node.location import SYSTEM_FILE, service_user
+from ringstead.node.settings import NodeSettings
+from ringstead.one_machine.hosts.requirements import find_program, packages_to_compile
+from ringstead.settings.cluster_key import load_wire_key
+from ringstead.settings.config import ComputeConfig
+from ringstead.settings.wire_tls import client_context
+
+FOLDER_MODE: Final = 0o2750
+PROBE_S: Final = 180.0
+"""At its first connection, libvirt starts each emulator to ask what it can do."""
+REPORT_S: Final = 20.0
+_PACKAGED: Final = "/usr/lib/ringstead"
+_WORDS: Final = {"kvm": "KVM", "xen": "Xen", "emulation": "emulation, which is slow: KVM is missing or switched off"}
+
+
+@dataclass(frozen=True)
+class HostCheck:
+    """A machine that can be a host. `group` is the one that QEMU runs with."""
+
+    hypervisor: str
+    version: str
+    folder: Path
+    bridges: tuple[str, ...]
+    user: int
+    group: int
+
+    @property
+    def text(self) -> str:
+        """For the operator."""
+        network = f"Bridges: {', '.join(self.bridges)}" if self.bridges else "They get no network without --bridge"
+        return f"It runs servers with {_WORDS[self.hypervisor]} ({self.version}).\n{network}. Disks: {self.folder}"
+
+    def make_folder(self) -> None:
+        """Raises OSError."""
+        self.folder.mkdir(mode=0o700, exist_ok=True)
+        os.chown(self.folder, self.user, self.group)
+        self.folder.chmod(FOLDER_MODE)
+
+
+def check_host(settings: NodeSettings) -> HostCheck:
+    """Whether this machine can run servers with these settings. It changes nothing. Raises RingsteadError."""
+    config = settings.compute()
+    if missing := _missing_packages():
+        raise RingsteadError(f"a compute host needs more packages: {missing}")
+    for bridge in config.bridges:
+        _check_bridge(bridge)
+    user = (service_user() if settings.file == SYSTEM_FILE else None) or pwd.getpwuid(os.geteuid())
+    groups = os.getgrouplist(user.pw_name, user.pw_gid) if os.geteuid() == 0 else [os.getegid(), *os.getgroups()]
+    found = _probe(config, user, groups)
+    qemu_user, group = found["qemu"] or (0, user.pw_gid)
+    if qemu_user in (0, user.pw_uid):
+        group = user.pw_gid
+    elif user.pw_uid != 0 and group not in groups:
+        raise RingsteadError(
+            f"{user.pw_name} must share disks with QEMU: run `usermod -aG {_group(group)} {user.pw_name}`"
+        )
+    _check_folder(config.data_dir, qemu_user, group)
+    return HostCheck(found["hypervisor"], found["version"], config.data_dir, config.bridges, user.pw_uid, group)
+
+
+def _missing_packages() -> str:
+    is_xen = Path("/proc/xen/capabilities").exists()
+    wanted = {"libvirtd": "libvirt-daemon-system", "qemu-img": "qemu-utils"}
+    wanted |= {} if is_xen else {"qemu-system-x86_64": "qemu-system-x86"}
+    packages = [package for program, package in wanted.items() if find_program(program) is None]
+    lacks_binding, is_packaged = importlib.util.find_spec("libvirt") is None, sys.prefix == _PACKAGED
+    if lacks_binding:
+        packages += ["python3-libvirt"] if is_packaged else packages_to_compile()
+    commands = [f"apt-get install {' '.join(packages)}"] * bool(packages)
+    return " && ".join(commands + ["pip install libvirt-python"] * (lacks_binding and not is_packaged))
+
+
+def _check_bridge(name: str) -> None:
+    if name not in (device for _, device in socket.if_nameindex()):
+        raise UsageError(f"this machine has no bridge {name}; create it first (docs/libvirt-hosts.md)")
+    device = Path("/sys/class/net") / name
+    if device.exists() and not (device / "bridge").exists():
+        raise UsageError(f"{name} is no Linux bridge; create one with {name} as its port (docs/libvirt-hosts.md)")
+
+
+def _probe(config: ComputeConfig, user: pwd.struct_passwd, groups: list[int]) -> dict[str, Any]:
+    hypervisor = "" if config.hypervisor == "auto" else config.hypervisor
+    as_user: dict[str, Any] = {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": groups}
+    try:
+        done = subprocess.run(
+            [sys.executable, "-m", "scheduler.libvirt.agent.probe", config.libvirt_uri, hypervisor],
+            capture_output=True,
+            text=True,
+            cwd="/",
+            timeout=PROBE_S,
+            check=False,
+            **(as_user if os.geteuid() == 0 else {}),
+        )
+    except subprocess.TimeoutExpired:
+        raise RingsteadError(f"libvirt has not answered in {PROBE_S:.0f} s; see `journalctl -u libvirtd`") from None
+    if done.returncode == 0:
+        return dict(json.loads(done.stdout))
+    why = done.stderr.strip().rpartition("\n")[2]
+    if re.search(r"Permission denied|authentication", why):
+        raise RingsteadError(
+            f"{user.pw_name} may not use libvirt: run `usermod -aG libvirt,libvirt-qemu {user.pw_name}`"
+        )
+    raise RingsteadError(why + "; install libvirt-daemon-system, and start libvirtd" * ("does not answer" in why))
+
+
+def _check_folder(folder: Path, qemu_user: int, group: int) -> None:
+    instead = "choose another with --set compute.data_dir=PATH"
+    if not folder.parent.is_dir() or not os.access(folder if folder.exists() else folder.parent, os.W_OK):
+        raise UsageError(f"the host's folder {folder} cannot be made; {instead}")
+    if folder.exists() and not (folder / "host.json").exists() and set(os.listdir(folder)) - {"lost+found"}:
+        raise UsageError(f"the host's folder {folder} is not empty; {instead}")
+    for parent in folder.resolve().parents if qemu_user else ():
+        about = parent.stat()
+        right = stat.S_IXUSR if about.st_uid == qemu_user else stat.S_IXGRP if about.st_gid == group else stat.S_IXOTH
+        if not about.st_mode & right:
+            raise UsageError(f"QEMU's user cannot enter {parent} to reach the host's folder; {instead}")
+
+
+def _group(number: int) -> str:
+    with suppress(KeyError):
+        return grp.getgrgid(number).gr_name
+    return str(number)
+
+
+async def host_report(config: ComputeConfig) -> HostReport:
+    """Ask this machine's compute agent."""
+    from scheduler.disk_ids import cached_image  # most nodes never need these
+    from scheduler.drivers.hypervisor import HypervisorError
+    from scheduler.libvirt.calls.host import Describe
+    from scheduler.libvirt.wire import Access, Agent
+
+    access = Access(load_wire_key(config.cluster_key_file), client_context(config.cluster_key_file))
+    with trio.move_on_after(REPORT_S):
+        try:
+            report = await Agent(config.host_name, config.address, access).call(Describe())
+        except HypervisorError as error:
+            return HostReport(problem=str(error))
+        local = [sr for sr in report.srs if not sr.facts.shared]
+        disk_count = sum(not cached_image(disk.disk_id) for sr in local for disk in sr.disks)
+        problem = next((sr.problem for sr in local if sr.problem), "")
+        return HostReport(report.host.hypervisor, len(report.vms), disk_count, problem)
+    return HostReport(problem=f"its agent has not answered in {REPORT_S:.0f} s")
+
+
+def with_compute(settings_text: str, *, runs: bool, table: dict[str, str]) -> str:
+    """A node.toml with `run_compute`, and with these TOML values in `[compute]`. Comments and other lines stay."""
+    top, *tables = re.split(r"(?m)^(?=\s*?\[[\w \"']+\][ \t]*(?:#.*)?\r?$)", settings_text.rstrip("\n") + "\n")
+    top = re.sub(r"(?m)^[ \t]*run_compute[ \t]*=.*\n", "", top) + "run_compute = true\n" * runs
+    own = next((n for n, each in enumerate(tables) if re.match(r"\s*\[\W*compute\W*?\]", each)), None)
+    if own is None and table:
+        own, tables = len(tables), [*tables, "\n[compute]\n"]
+    for name, value in table.items():
+        assert own is not None
+        tables[own] = re.sub(rf"(?m)^[ \t]*{name}[ \t]*=\s*(\[[^]]*\])?.*\n", "", tables[own]) + f"{name} = {value}\n"
+    return "".join([top, *tables])

@@ -1,0 +1,80 @@
+"""Which nodes are compute hosts. Pure.
+
+A node is a host if its node.toml says so. Its agent enters it in a record of the store, from which the agents of all nodes
+write their controllers' list of hosts.
+
+That record is a second one beside the cluster record, and names nodes only by number. Release 0.2 would fail on a new field
+in the cluster record, and never reads or writes this one. Addresses, and the end of a membership, come from the cluster
+record, so they count whichever release has changed them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+import msgpack
+
+from ringstead.errors import RingsteadError
+from ringstead.node.record import DISKS_MAX, Member, Record
+from ringstead.processes.sockets import tcp_address
+
+VERSION: Final = 1
+
+
+def compute_port(node_port: int) -> int:
+    """The first port after those of a node's disks."""
+    return node_port + DISKS_MAX + 1
+
+
+@dataclass(frozen=True)
+class HostPorts:
+    """The ports of the hosts' agents, by node number."""
+
+    ports: Mapping[int, int] = field(default_factory=dict)
+
+    def with_node(self, member: Member, *, is_host: bool) -> HostPorts:
+        """With this node entered or left out."""
+        others = {number: port for number, port in self.ports.items() if number != member.number}
+        return HostPorts(others | ({member.number: compute_port(member.place.port)} if is_host else {}))
+
+    def addresses(self, record: Record) -> dict[str, str]:
+        """By name, for those that are members."""
+        hosts = (member for member in record.members if member.number in self.ports)
+        return {host.name: tcp_address(host.place.address, self.ports[host.number]) for host in hosts}
+
+    def dumps(self) -> bytes:
+        """As it is stored."""
+        return bytes(msgpack.packb({"version": VERSION, "ports": sorted(self.ports.items())}))
+
+    @classmethod
+    def loads(cls, data: bytes | None) -> HostPorts:
+        """The reverse of `dumps`. No record means that no node has been a host yet."""
+        if data is None:
+            return cls()
+        plain = msgpack.unpackb(data)
+        if plain["version"] != VERSION:
+            raise RingsteadError("the list of hosts was written by a newer version of Ringstead; upgrade this node")
+        return cls(dict(plain["ports"]))
+
+
+@dataclass(frozen=True)
+class HostReport:
+    """What a host says of itself. With a `problem`, the other fields say nothing."""
+
+    hypervisor: str = ""
+    server_count: int = 0
+    disk_count: int = 0
+    """On its own storage. Cached images do not count."""
+    problem: str = ""
+
+    def check_empty(self, member: Member) -> None:
+        """Raises RingsteadError unless it is known to have nothing that would be lost with it."""
+        if self.problem:
+            raise RingsteadError(f"{member} may still have servers, and cannot say: {self.problem}")
+        if self.server_count or self.disk_count:
+            raise RingsteadError(
+                f"{member} still has servers ({self.server_count}) or local disks ({self.disk_count}); run "
+                f"`ringstead host evacuate {member.name} --wait`, and move or delete its volumes"
+            )

@@ -1,0 +1,85 @@
+"""The list of compute hosts, and a host's settings."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from ring.text import toml_document
+from ringstead.errors import RingsteadError
+from ringstead.node.addresses import at_address
+from ringstead.node.approval import Survey
+from ringstead.node.compute import with_compute
+from ringstead.node.hosts import HostPorts, HostReport
+from ringstead.node.pending import pending_changes
+from ringstead.node.planning import first_ring, plan_change
+from ringstead.node.protocol import Report
+from ringstead.node.record import NewDisk, Place, Record
+from ringstead.node.settings import inheritable, settings_of
+
+RECORD = (
+    Record(3).with_node(Place("192.0.2.1", 6200, 1, 1), [NewDisk("a", 1)]).with_node(Place("192.0.2.2", 7200, 1, 2), [])
+)
+FIRST, HOST = RECORD.members
+RING = first_ring(RECORD, 6, 1)
+
+
+def test_the_list_follows_the_cluster_record() -> None:
+    """A new address and a departure count although the list itself was not changed, as by a node of release 0.2."""
+    hosts = HostPorts.loads(HostPorts.loads(None).with_node(HOST, is_host=True).dumps())
+    assert hosts.addresses(RECORD) == {"n2": "192.0.2.2:7300"}
+    assert hosts.addresses(RECORD.with_member(at_address(HOST, "2001:db8::2"))) == {"n2": "[2001:db8::2]:7300"}
+    assert hosts.addresses(RECORD.without(HOST.number)) == {}
+    assert hosts.with_node(HOST, is_host=False) == HostPorts()
+
+
+def test_a_node_without_disks_waits_for_no_approval() -> None:
+    """The ring has nothing to do with it."""
+    assert pending_changes(RECORD, RING) is None
+    assert plan_change(RECORD.members, 3, [RING]) is None
+
+
+@pytest.mark.parametrize(
+    ("host", "why"),
+    [
+        (HostReport("kvm", server_count=1), "ringstead host evacuate n2"),
+        (HostReport("kvm", disk_count=2), r"local disks \(2\)"),
+        (HostReport(problem="libvirt is down"), "may still have servers"),
+    ],
+)
+def test_a_host_leaves_only_when_it_is_empty(host: HostReport, why: str) -> None:
+    """`--dead` does not help for one that answers, and is needed for one that does not."""
+    report = Report("0.3", False, [], {}, host=host)
+    found = Survey(RECORD, (RING,), {}, {2: report}, {2})
+    with pytest.raises(RingsteadError, match=why):
+        found.without(HOST, None, dead=True)
+    with pytest.raises(RingsteadError, match="fence it and add --dead"):
+        replace(found, reports={}).without(HOST, None, dead=False)
+    assert replace(found, reports={}).without(HOST, None, dead=True) == (FIRST,)
+    assert replace(found, reports={2: replace(report, host=HostReport("kvm"))}).without(HOST, None, dead=False) == (
+        FIRST,
+    )
+
+
+def test_other_nodes_see_nothing_that_release_0_2_refuses(tmp_path: Path) -> None:
+    """Neither in the node.toml of a node that is no host, nor in what a host hands to a joining node."""
+    assert not {"compute", "run_compute"} & toml_document(settings_of(tmp_path / "n", {}).render()).keys()
+    host = settings_of(tmp_path / "n", {"run_compute": True, "compute": {"bridges": ["br0"]}})
+    assert settings_of(tmp_path / "n", toml_document(host.render())).compute().bridges == ("br0",)
+    assert not {"compute", "run_compute"} & inheritable(host).keys()
+
+
+@pytest.mark.parametrize(
+    "table", ["", "[compute] # mine\n", '[compute]\nbridges = [\n  "old",\n]\n', '[compute]\r\nbridges = ["old"]\r\n']
+)
+@pytest.mark.parametrize("top", ["", "run_compute = false\n"])
+def test_editing_node_toml_keeps_the_rest(top: str, table: str) -> None:
+    """Comments and the other tables stay, whichever lines are there already."""
+    before = f'# note\nport = 80\n{top}\n{table}\n[proxy]\ns3_region = "eu"'
+    after = with_compute(before, runs=True, table={"bridges": '["br0"]'})
+    rest = {"port": 80, "compute": {"bridges": ["br0"]}, "proxy": {"s3_region": "eu"}}
+    assert toml_document(after) == {**rest, "run_compute": True}
+    assert after.startswith("# note\n")
+    assert toml_document(with_compute(after, runs=False, table={})) == rest
