@@ -40,7 +40,7 @@ PROBE_S: Final = 180.0
 """At its first connection, libvirt starts each emulator to ask what it can do."""
 REPORT_S: Final = 20.0
 _PACKAGED: Final = "/usr/lib/ringstead"
-_WORDS: Final = {"kvm": "KVM", "xen": "Xen", "emulation": "emulation, which is slow: KVM is missing or switched off"}
+_WORDS: Final = {"kvm": "KVM", "xen": "Xen", "emulation": "emulation, which is slow"}
 
 
 @dataclass(frozen=True)
@@ -82,7 +82,7 @@ def check_host(settings: NodeSettings) -> HostCheck:
         group = user.pw_gid
     elif user.pw_uid != 0 and group not in groups:
         raise RingsteadError(
-            f"{user.pw_name} must share disks with QEMU: run `usermod -aG {_group(group)} {user.pw_name}`"
+            f"the user {user.pw_name} must share disks with QEMU: run `usermod -aG {_group(group)} {user.pw_name}`"
         )
     _check_folder(config.data_dir, qemu_user, group)
     return HostCheck(found["hypervisor"], found["version"], config.data_dir, config.bridges, user.pw_uid, group)
@@ -128,7 +128,7 @@ def _probe(config: ComputeConfig, user: pwd.struct_passwd, groups: list[int]) ->
     why = done.stderr.strip().rpartition("\n")[2]
     if re.search(r"Permission denied|authentication", why):
         raise RingsteadError(
-            f"{user.pw_name} may not use libvirt: run `usermod -aG libvirt,libvirt-qemu {user.pw_name}`"
+            f"the user {user.pw_name} may not use libvirt: run `usermod -aG libvirt,libvirt-qemu {user.pw_name}`"
         )
     raise RingsteadError(why + "; install libvirt-daemon-system, and start libvirtd" * ("does not answer" in why))
 

@@ -30,6 +30,7 @@ from scheduler.drivers.metrics import MetricVerbs
 from scheduler.drivers.notes import MemoryNotes, Notes
 from scheduler.libvirt.calls.host import SetEnabled
 from scheduler.libvirt.hosts import Hosts, Member
+from scheduler.libvirt.takeover import Takeover
 from scheduler.libvirt.verbs.adoption import Adoptions
 from scheduler.libvirt.verbs.building import Building
 from scheduler.libvirt.verbs.changes import Changes
@@ -70,6 +71,7 @@ class LibvirtPool:
         self._building = Building(self.hosts, self.volumes)
         self.changes: ChangeVerbs = Changes(self.hosts, self.volumes)
         self.disowning = Adoptions(self.hosts)
+        self.fencing = Takeover(self.hosts)
         self.limits = Limits(self.hosts)
         self.metrics: MetricVerbs = Metrics(self.hosts)
 
@@ -81,6 +83,7 @@ class LibvirtPool:
         async with trio.open_nursery() as nursery:
             await nursery.start(self.hosts.run)
             nursery.start_soon(self.storages.run)
+            nursery.start_soon(self.fencing.run)
             task_status.started()
 
     async def close(self) -> None:
@@ -90,6 +93,7 @@ class LibvirtPool:
         """See `Hypervisor.inventory`."""
         if fresh or not self.hosts.is_followed:
             await self.hosts.refresh()
+            await self.hosts.read_failures()
         self.hosts.require_any()
         marks = await self.task_marks.recent(fresh=fresh)
         return replace(self.hosts.view.inventory(self.name), task_marks=marks)
@@ -105,6 +109,7 @@ class LibvirtPool:
 
     async def destroy_server(self, server_id: str) -> None:
         """See `Hypervisor.destroy_server`."""
+        await self.fencing.before_destroy(server_id)
         await self._building.destroy(server_id)
 
     async def remove_vm(self, uuid: str) -> None:
@@ -113,7 +118,8 @@ class LibvirtPool:
 
     async def power(self, server_id: str, action: PowerAction, host: str = "") -> VmFacts:
         """See `Hypervisor.power`."""
-        return await self.servers.power(server_id, action, host)
+        is_off = await self.fencing.before_power(server_id, action, host)
+        return is_off or await self.servers.power(server_id, action, host)
 
     async def adopt_server(self, adoption: Adoption) -> VmFacts:
         """See `Hypervisor.adopt_server`."""
@@ -137,7 +143,8 @@ class LibvirtPool:
 
     async def detach_disk(self, server_id: str, disk_id: str) -> None:
         """See `Hypervisor.detach_disk`."""
-        await self.servers.detach(server_id, disk_id)
+        if not await self.fencing.detach(server_id, disk_id):
+            await self.servers.detach(server_id, disk_id)
 
     async def snapshot_server(self, server_id: str, snapshot_id: str, name: str) -> None:
         """See `Hypervisor.snapshot_server`."""
@@ -184,6 +191,10 @@ class LibvirtPool:
     ) -> tuple[str, ...]:
         """See `Hypervisor.migrate`."""
         return await self._migrations.migrate(server_id, migration, progress)
+
+    async def declare_dead(self, host: str) -> None:
+        """See `Hypervisor.declare_dead`. The caller must know that the host's power is off."""
+        await self.fencing.declare_dead(host)
 
     async def set_host_enabled(self, host: str, enabled: bool) -> None:
         """See `Hypervisor.set_host_enabled`."""

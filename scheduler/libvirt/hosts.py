@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import itertools
 import zlib
-from collections.abc import AsyncIterable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeVar
@@ -23,9 +23,10 @@ import trio
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextHost, NextSr, Progress, Unreachable
 from scheduler.drivers.notes import Notes
 from scheduler.libvirt.calls.host import AwaitChange, Describe
+from scheduler.libvirt.missed import Missed, caught_up
 from scheduler.libvirt.model import Disk, Report
 from scheduler.libvirt.view import Placed, Seen, View
-from scheduler.libvirt.wire import NO_ANSWER, Access, Agent, Call, pack, unpack
+from scheduler.libvirt.wire import NO_ANSWER, UNIX, Access, Agent, Call, pack, unpack
 
 A = TypeVar("A")
 
@@ -37,6 +38,9 @@ SETTLE_S: Final = 0.2
 REPORT_S_MAX: Final = 60.0
 MEMBERS_EVERY_S: Final = 1.0
 _NOTE: Final = "host/"
+_MISSED: Final = "missed/"
+_LEFT: Final = f"{UNIX}/nonexistent/it-has-left-the-cluster"
+"""The address of a host that has left with servers on it. Its old one may be another machine's by now."""
 
 log = structlog.get_logger("scheduler.libvirt")
 
@@ -69,6 +73,8 @@ class Link:
     """Whether its agent answered the last call, even if only with an error."""
     dead: bool = False
     """It was declared dead, and has not answered since."""
+    missed: Mapping[str, Missed] = field(default_factory=dict)
+    """By the uuid of the VM."""
     noted: Any = None
     noting: trio.Lock = field(default_factory=trio.Lock)
     following: trio.CancelScope | None = None
@@ -88,13 +94,17 @@ class Hosts:
         self._orders = itertools.count(1)
         self._view: View | None = None
         self._updating = trio.Lock()
+        self._members: dict[str, Agent] | None = None
+        self._noting_failure = trio.Lock()
 
     @property
     def view(self) -> View:
         """Of the last reports."""
         if self._view is None:
             links = self.links.values()
-            self._view = View(self.owner, (Seen(k.report, k.order, k.problem, k.dead) for k in links if k.report))
+            self._view = View(
+                self.owner, (Seen(caught_up(k.report, k.missed), k.order, k.problem, k.dead) for k in links if k.report)
+            )
         return self._view
 
     @property
@@ -126,19 +136,29 @@ class Hosts:
     async def _update_members(self) -> None:
         async with self._updating:
             wanted = {member.name: Agent(member.name, member.address, self.access) for member in self.members()}
-            if wanted == {name: link.agent for name, link in self.links.items()}:
+            gone = any(link.agent.address == _LEFT and not self._is_needed(link) for link in self.links.values())
+            if wanted == self._members and not gone:
                 return
             notes = await self.notes.read()
+            self._members = dict(wanted)
+            # A host that has left stays until its servers have been restarted elsewhere or deleted.
+            for name in {key.removeprefix(_NOTE) for key in notes if key.startswith(_NOTE)} - wanted.keys():
+                former = self.links.get(name) or _restored(Link(Agent(name, _LEFT, self.access)), notes)
+                if self._is_needed(former):
+                    wanted[name], self.links[name] = Agent(name, _LEFT, self.access), former
             for name, agent in wanted.items():
                 link = self.links.setdefault(name, Link(agent))
                 link.agent = agent
-                if link.report is None and (stored := notes.get(_NOTE + name)):
-                    note = unpack(zlib.decompress(stored), Note)
-                    link.report, link.dead = note.report, note.dead
+                if link.report is None:
+                    _restored(link, notes)
             for name in self.links.keys() - wanted.keys():
                 if scope := self.links.pop(name).following:
                     scope.cancel()
             self.changed()
+
+    def _is_needed(self, link: Link) -> bool:
+        vms = caught_up(link.report, link.missed).vms if link.report else ()
+        return any(each.vm.owner == self.owner for each in vms)
 
     async def _follow(self, link: Link, scope: trio.CancelScope) -> None:
         try:
@@ -189,6 +209,40 @@ class Hosts:
                 if (lasting, report.definitions) != link.noted:
                     await self.notes.write(_NOTE + link.agent.name, zlib.compress(pack(Note(report, link.dead)), 1))
                     link.noted = (lasting, report.definitions)
+
+    async def note_dead(self, link: Link) -> None:
+        """Take a silent host for dead, durably. Raises TryAgain."""
+        async with self._noting_failure:
+            was_dead, link.dead = link.dead, True
+            try:
+                await self.note(link)
+            except BaseException:
+                link.dead = link.dead and was_dead
+                raise
+            finally:
+                self.changed()
+
+    async def note_missed(self, link: Link, vm_uuid: str, missed: Missed | None) -> None:
+        """Store what a host has missed of a VM, or that it has caught up. Raises TryAgain."""
+        async with self._noting_failure:
+            await self.notes.write(f"{_MISSED}{link.agent.name}/{vm_uuid}", pack(missed) if missed else None)
+            others = {key: each for key, each in link.missed.items() if key != vm_uuid}
+            link.missed = {**others, vm_uuid: missed} if missed else others
+            self.changed()
+
+    async def read_failures(self) -> None:
+        """Learn what other controllers have noted of the hosts that are silent. Raises TryAgain."""
+        if all(link.answers for link in self.links.values()):
+            return
+        async with self._noting_failure:
+            notes = await self.notes.read()
+            for link in self.links.values():
+                if not link.answers and link.report is not None:
+                    stored = _restored(Link(link.agent), notes)
+                    is_dead = stored.dead and stored.report is not None and stored.report.boot == link.report.boot
+                    if (is_dead, stored.missed) != (link.dead, link.missed):
+                        link.dead, link.missed = is_dead, stored.missed
+                        self.changed()
 
     async def refresh(self, hosts: Iterable[str] | None = None) -> View:
         """With new reports of these hosts, or of all. Hosts that are known to be silent are left to their followers."""
@@ -301,6 +355,16 @@ class Hosts:
             return self.host_of_sr(disk.sr)
         except NextSr as error:
             raise Unreachable(str(error)) from error
+
+
+def _restored(link: Link, notes: Mapping[str, bytes]) -> Link:
+    """The link, given what the notes say of its host."""
+    if stored := notes.get(_NOTE + link.agent.name):
+        note = unpack(zlib.decompress(stored), Note)
+        link.report, link.dead = note.report, note.dead
+    prefix = f"{_MISSED}{link.agent.name}/"
+    link.missed = {key[len(prefix) :]: unpack(each, Missed) for key, each in notes.items() if key.startswith(prefix)}
+    return link
 
 
 def _with_last_disks(report: Report, last: Report | None) -> Report:

@@ -7,8 +7,8 @@ Agents store the records and send them to the controller, so a new field needs a
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from scheduler.drivers.hypervisor import DiskFacts, HostFacts, PowerState, SrFacts, VmFacts
@@ -46,6 +46,11 @@ class Disk:
     limits: DiskLimits = field(default_factory=DiskLimits)
     used_bytes: int = field(default=0, compare=False)
     """Physically taken. Only reports have it."""
+
+    @property
+    def user(self) -> str:
+        """The id of the server that has it or owns it; empty for a free volume."""
+        return self.attached_to or self.server_id
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,6 +149,11 @@ class Vm:
     def slot_of(self, disk_id: str) -> Slot | None:
         """Where that disk or CD is in it."""
         return next((slot for slot in self.media if slot.disk_id == disk_id), None)
+
+    def without(self, disk_ids: Collection[str]) -> Vm:
+        """Without these, whether they are disks or the CD."""
+        vm = replace(self, slots=tuple(slot for slot in self.slots if slot.disk_id not in disk_ids))
+        return replace(vm, cd=None, cd_first=False) if vm.cd is not None and vm.cd.disk_id in disk_ids else vm
 
     def is_arriving_at(self, host: str) -> bool:
         """Whether that host's record is only a preparation: the VM is still the source's."""

@@ -105,6 +105,10 @@ class View:
         """Whether it answered the last call for its report."""
         return host in self.hosts and not self.hosts[host].problem
 
+    def is_dead(self, host: str) -> bool:
+        """Whether it was declared dead, and has not answered since."""
+        return host in self.hosts and self.hosts[host].dead
+
     def is_current(self, placed: Placed) -> bool:
         """Whether this record is the VM, and not one that a move has left or prepared."""
         return placed.vm.uuid in self._current and self._current[placed.vm.uuid].host == placed.host
@@ -112,7 +116,10 @@ class View:
     def inventory(self, name: str) -> PoolInventory:
         """As `Hypervisor.inventory`."""
         reports = [each.report for each in self.hosts.values()]
-        hosts = (replace(each.report.host, live=not each.problem, problem=each.problem) for each in self.hosts.values())
+        hosts = (
+            replace(each.report.host, live=not each.problem, problem=each.problem, fenced=each.dead)
+            for each in self.hosts.values()
+        )
         bridges = sorted({bridge for report in reports for bridge in report.bridges})
         networks = (
             NetworkFacts(network_uuid(b), b, b, frozenset(each.host.uuid for each in reports if b in each.bridges))

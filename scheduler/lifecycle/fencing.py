@@ -74,7 +74,7 @@ async def fence(tools: Tools, host: HostRecord, login: BmcLogin | None) -> None:
         raise WrongState(f"host {host.name} answers; `ringstead host evacuate {host.name}` moves its servers away")
     if facts.unverified or (verbs is not None and await verbs.signs_of_life(host.id) is Signs.AGENT):
         raise WrongState(f"host {host.name} answers, so its servers may be running: {facts.problem or 'try again'}")
-    if login is not None and not facts.fenced:
+    if login is not None:
         await power_off(login)
         log.warning("a host's power is off", host=host.name, bmc=str(login.address))
     if verbs is not None:

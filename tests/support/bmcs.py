@@ -9,18 +9,19 @@ import hashlib
 import socket
 import ssl
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 import trustme
 
+from tests.support.guest import built
 from tests.support.waiting import until
 
-BIN = Path(__file__).resolve().parents[2] / "build" / "bmc" / "bin"
+BIN = built("bmc") / "bin"
 USER, PASSWORD = "admin", "s3cret pass"
-SYSTEM = "27946b59-9e44-4fa7-8e91-f3527a1ef094"
+_SYSTEM = "27946b59-9e44-4fa7-8e91-f3527a1ef094"
 
 
 @dataclass(frozen=True)
@@ -50,8 +51,11 @@ def _running(folder: Path, *command: str | Path) -> Iterator[subprocess.Popen[by
 
 
 @contextmanager
-def redfish(folder: Path, notify_url: str = "") -> Iterator[Emulator]:
-    """sushy-tools with one machine that is on. Before it reports a change of power, it sends a PUT to `notify_url`."""
+def redfish(folder: Path, notify_url: str = "", inside: Sequence[str] = ()) -> Iterator[Emulator]:
+    """sushy-tools with one machine that is on. Before it reports a change of power, it sends a PUT to `notify_url`.
+
+    `inside` goes before its command.
+    """
     folder.mkdir(exist_ok=True)
     authority, port = trustme.CA(), _free_port(socket.SOCK_STREAM)
     certificate = authority.issue_cert("127.0.0.1")
@@ -59,7 +63,7 @@ def redfish(folder: Path, notify_url: str = "") -> Iterator[Emulator]:
     authority.cert_pem.write_to_path(folder / "ca.pem")
     hashing = f"import bcrypt; print(bcrypt.hashpw({PASSWORD.encode()!r}, bcrypt.gensalt(4)).decode())"
     (folder / "users").write_text(f"{USER}:{subprocess.check_output([BIN / 'python', '-c', hashing], text=True)}")
-    machine = {"uuid": SYSTEM, "name": "host", "power_state": "On", "external_notifier": bool(notify_url), "nics": []}
+    machine = {"uuid": _SYSTEM, "name": "host", "power_state": "On", "external_notifier": bool(notify_url), "nics": []}
     settings = {
         "SUSHY_EMULATOR_LISTEN_IP": "127.0.0.1",
         "SUSHY_EMULATOR_LISTEN_PORT": port,
@@ -71,13 +75,12 @@ def redfish(folder: Path, notify_url: str = "") -> Iterator[Emulator]:
         "EXTERNAL_NOTIFICATION_URL": notify_url,
     }
     (folder / "sushy.conf").write_text("".join(f"{name} = {value!r}\n" for name, value in settings.items()))
-
-    def listens() -> bool:
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", port)) == 0
-
-    with _running(folder, BIN / "sushy-emulator", "--fake", "--config", folder / "sushy.conf"):
-        until(listens, "sushy-emulator does not listen", timeout_s=300)
+    with _running(folder, *inside, BIN / "sushy-emulator", "--fake", "--config", folder / "sushy.conf"):
+        until(
+            lambda: b"Running on" in (folder / "emulator.log").read_bytes(),
+            "sushy-emulator does not listen",
+            timeout_s=300,
+        )
         shown = ssl.PEM_cert_to_DER_cert(certificate.cert_chain_pems[0].bytes().decode())
         yield Emulator(f"redfish://127.0.0.1:{port}", hashlib.sha256(shown).hexdigest(), folder / "ca.pem")
 

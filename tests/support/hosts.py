@@ -182,7 +182,13 @@ class TestHosts:
     switch: switch.Switch
 
     def __init__(
-        self, count: int, *, key_file: Path | None = None, qemu_as_root: bool = False, **settings: Any
+        self,
+        count: int,
+        *,
+        key_file: Path | None = None,
+        qemu_as_root: bool = False,
+        agents: bool = True,
+        **settings: Any,
     ) -> None:
         """`settings` are fields of ComputeConfig, for all hosts. `key_file` is the key of a cluster that is to use them."""
         # Not pytest's folder: QEMU's user must reach this one, and the sockets in it need short paths.
@@ -199,6 +205,7 @@ class TestHosts:
         self.members = [Member(host.name, host.config.address) for host in self.hosts]
         """What pools take for the cluster's hosts. Tests may change it."""
         self.notes = MemoryNotes()
+        self._agents = agents
         self._stack = ExitStack()
 
     def __enter__(self) -> TestHosts:
@@ -209,7 +216,8 @@ class TestHosts:
             for host in self.hosts:
                 stack.callback(keep_capabilities, host.local.capabilities_cache)
                 stack.callback(host.power_cut)
-                host.power_on()
+                host.agent_log.touch()
+                host.power_on(agent=self._agents)
             self._stack = stack.pop_all()
         return self
 

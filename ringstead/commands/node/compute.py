@@ -44,7 +44,7 @@ def add_compute(bridges: Sequence[str], assignments: Sequence[str]) -> None:
         check_compute_port(node.member.place)
     found.make_folder()
     _apply(node, text, settings)
-    click.echo(f"{node.member} is a host. {found.text}")
+    click.echo(f"{node.member} is a host.\n{found.text}")
 
 
 @click.command("remove-compute")

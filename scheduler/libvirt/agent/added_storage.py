@@ -18,6 +18,7 @@ import trio
 
 from scheduler.drivers.hypervisor import HypervisorError, Refused
 from scheduler.drivers.storage import StorageKind
+from scheduler.libvirt.agent.access import require_group
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.files import encode_record, read_record, sync, write_file
 from scheduler.libvirt.agent.host import Host
@@ -56,14 +57,15 @@ def _open_directory(host: Host, definition: Definition, secret_file: Path) -> St
 async def _probe_directory(host: Host, call: ProbeStorage) -> str:
     if call.repair:
         raise Refused(f"storage {call.definition.spec.name} has no label to repair")
-    return await trio.to_thread.run_sync(_see_directory, call, abandon_on_cancel=True)
+    return await trio.to_thread.run_sync(_see_directory, call, host.group, abandon_on_cancel=True)
 
 
-def _see_directory(call: ProbeStorage) -> str:
+def _see_directory(call: ProbeStorage, group: int | None) -> str:
     """The label could be a copy. The sign is new, so a host that finds it has the same folder as the first host."""
     path, sign = Path(call.definition.spec.path), call.definition.id.encode()
     if not path.is_dir():
         raise Refused(f"{path} is not a folder; create or mount it first")
+    require_group(path, group)
     if call.is_first:
         sr = label(path, str(uuid.uuid4()))
         write_file(path / SIGN, sign)

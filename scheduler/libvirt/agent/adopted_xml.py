@@ -136,7 +136,7 @@ def description(vm: Vm, platform: Platform, media: Mapping[str, Medium]) -> str:
     if not vm.adopted:
         return usual_xml
     usual, old, domain = fromstring(usual_xml), fromstring(vm.adopted), fromstring(vm.adopted)
-    managed = ("name", "uuid", "title", "memory", "vcpu")
+    managed = ("name", "uuid", "title", "memory", "vcpu", "seclabel")
     drives = "devices/disk" if vm.cd else f"devices/disk[@{_DISK_ID}]"
     _remove(domain, (*managed, drives, "devices/interface"))
     domain.attrib = usual.attrib

@@ -48,8 +48,7 @@ def with_slot(vm: Vm, slot: Slot) -> Vm:
 
 def without_disk(vm: Vm, disk_id: str) -> Vm:
     """Whether it was a disk or the CD."""
-    vm = replace(vm, slots=tuple(slot for slot in vm.slots if slot.disk_id != disk_id))
-    return replace(vm, cd=None, cd_first=False) if vm.cd is not None and vm.cd.disk_id == disk_id else vm
+    return vm.without({disk_id})
 
 
 async def _plugged(host: Host, domain: Domain, slot: Slot) -> Element | None:

@@ -1,7 +1,7 @@
 """A guest's screen and serial port as tunnels, and its console log.
 
 The screen has no port: libvirt hands over a connected socket. The serial port's terminal is opened directly, because
-libvirt's streams buffer without a limit when one end does not read.
+libvirt's streams buffer without a limit when one end does not read. On a node, the port is a socket in the VM's folder.
 
 virtlogd writes the log and rolls it over. Where QEMU writes it by itself, `trim_log` does.
 """
@@ -81,9 +81,14 @@ def _open_terminal(domain: Domain) -> int:
 
 async def open_serial(host: Host, call: OpenSerial, channel: Channel) -> None:
     """See `OpenSerial`."""
-    descriptor = await host.libvirt.call(_open_terminal, await _running(host, call.server_id))
-    async with trio.lowlevel.FdStream(descriptor) as port:
-        caller, key = await channel.tunnel(), (host.uuid, call.server_id)
+    domain, key = await _running(host, call.server_id), (host.uuid, call.server_id)
+    port: trio.abc.Stream
+    if await trio.Path(socket := host.vms.files(call.server_id).serial_socket).is_socket():
+        port = await trio.open_unix_socket(socket)  # QEMU accepts it when the earlier session has ended
+    else:
+        port = trio.lowlevel.FdStream(await host.libvirt.call(_open_terminal, domain))
+    async with port:
+        caller = await channel.tunnel()
         if earlier := _sessions.get(key):
             earlier.cancel()
         with trio.CancelScope() as scope:
@@ -99,7 +104,8 @@ def _opened(path: Path, flags: int) -> Iterator[BinaryIO]:
 
 
 def _tail(path: Path, length: int) -> bytes:
-    with suppress(FileNotFoundError), _opened(path, os.O_RDONLY) as file:
+    # When virtlogd rolls a log over, the new file is root's until the server's next start.
+    with suppress(FileNotFoundError, PermissionError), _opened(path, os.O_RDONLY) as file:
         file.seek(max(0, file.seek(0, os.SEEK_END) - length))
         return file.read(length)
     return b""

@@ -29,6 +29,7 @@ EMULATED_CPU: Final = "Westmere"
 CD_DEVICES: Final = ("hdc", "sdc")
 """On `pc` and on `q35`."""
 _QEMU: Final = "{http://libvirt.org/schemas/domain/qemu/1.0}"
+_SOCKET_PATH_BYTES_MAX: Final = 107
 _FIRST_SLOT: Final = 0x03
 _VIDEO, _SERIAL, _RANDOM, _USB, _BALLOON = 0x02, 0x1B, 0x1C, 0x1D, 0x1E
 _NOT_IN_XML: Final = re.compile("[^\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
@@ -43,6 +44,8 @@ class Platform:
     files: VmFiles
     outbound: bool = False
     """Whether guests on USER_NETWORK may open connections."""
+    qemu_ids: tuple[int, int] | None = None
+    """QEMU's user and group, if libvirt is to leave the owners of files alone."""
 
 
 @dataclass(frozen=True)
@@ -92,7 +95,22 @@ def domain_xml(vm: Vm, platform: Platform, media: Mapping[str, Medium]) -> str:
         devices.append(cd_element(vm, media[vm.cd.disk_id]))
     devices.extend(nic_element(vm, nic) for nic in vm.nics if nic.bridge != USER_NETWORK)
     _add_user_mode_nics(domain, vm, platform.outbound)
-    _add_fixed_devices(devices, vm, platform.files)
+    _add_fixed_devices(devices, vm, platform)
+    if platform.qemu_ids is not None:
+        label = add(domain, "seclabel", type="static", model="dac", relabel="no")
+        add(label, "label", "+{}:+{}".format(*platform.qemu_ids))
+    return text_of(domain)
+
+
+def firmware_probe_xml(vm: Vm, platform: Platform, uuid: str) -> str:
+    """A domain with the VM's firmware and nothing else. Its UEFI variables are in a file of their own."""
+    domain = Element("domain", type=DOMAIN_TYPES[platform.hypervisor])
+    add(domain, "name", f"ringstead-firmware-{uuid}")
+    add(domain, "uuid", uuid)
+    add(domain, "memory", 32, unit="MiB")
+    _add_firmware(domain, vm, platform.files)
+    for nvram in domain.findall("os/nvram"):
+        nvram.text = str(platform.files.folder / "nvram-probe")
     return text_of(domain)
 
 
@@ -125,7 +143,8 @@ def _add_cpu(domain: Element, vm: Vm, platform: Platform) -> None:
     add(cpu, "topology", sockets=1, cores=vm.vcpu_count, threads=1)  # desktop Windows uses at most two sockets
 
 
-def _add_fixed_devices(devices: Element, vm: Vm, files: VmFiles) -> None:
+def _add_fixed_devices(devices: Element, vm: Vm, platform: Platform) -> None:
+    files = platform.files
     if machine_type(vm.firmware) == "q35":
         add(devices, "controller", type="pci", index=0, model="pcie-root")
         for place in range(NICS_MAX + SLOTS_MAX):
@@ -133,7 +152,11 @@ def _add_fixed_devices(devices: Element, vm: Vm, files: VmFiles) -> None:
             address = _pci(port, _FIRST_SLOT + place // 8, function=place % 8)
             if place % 8 == 0:
                 address.set("multifunction", "on")
-    add(add(devices, "serial", type="pty"), "log", file=files.console_log, append="on")
+    has_socket = platform.qemu_ids is not None and len(bytes(files.serial_socket)) <= _SOCKET_PATH_BYTES_MAX
+    serial = add(devices, "serial", type="unix" if has_socket else "pty")
+    if has_socket:  # a terminal would belong to QEMU's user alone
+        add(serial, "source", mode="bind", path=files.serial_socket)
+    add(serial, "log", file=files.console_log, append="on")
     add(add(devices, "graphics", type="vnc"), "listen", type="none")
     video = add(devices, "video")
     add(video, "model", type="vga")
@@ -253,6 +276,10 @@ def relocated(xml: str, vm: Vm, files: VmFiles, media: Mapping[str, Medium]) -> 
             disk.extend(deepcopy(child) for child in new)
     for log in domain.findall("devices/*/log"):
         log.set("file", str(files.console_log))
+    for source in domain.findall("devices/serial[@type='unix']/source") + domain.findall(
+        "devices/console[@type='unix']/source"
+    ):
+        source.set("path", str(files.serial_socket))
     for nvram in domain.findall("os/nvram"):
         nvram.text = str(files.rescue_nvram if vm.rescue else files.nvram)
     return text_of(domain)

@@ -6,6 +6,7 @@ A server's lock is taken before a disk's. A disk that a VM has changes only unde
 from __future__ import annotations
 
 import errno
+import os
 import time
 import uuid
 from collections import Counter
@@ -17,6 +18,7 @@ from typing import Any
 import trio
 
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Refused, TryAgain, WrongState
+from scheduler.libvirt.agent.access import shared_group
 from scheduler.libvirt.agent.connection import Domain, Libvirt
 from scheduler.libvirt.agent.files import read_record, write_record
 from scheduler.libvirt.agent.machine import MIB, OVERHEAD_MIB, Machine, boot_id, default_uri, read_machine
@@ -49,6 +51,10 @@ class Host:
         self.settings = settings
         self.access = access
         self.name = settings.name
+        self.group = shared_group(settings.folder)
+        """See `scheduler.libvirt.agent.access`."""
+        if self.group is not None:
+            os.umask(0o007)
         self.vms = Vms(settings.folder / "vms")
         self._identity_file = settings.folder / "host.json"
         self.identity = read_record(self._identity_file, Identity) or Identity(str(uuid.uuid4()))

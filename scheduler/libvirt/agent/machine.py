@@ -26,6 +26,7 @@ class Machine:
     memory_bytes: int
     cpu_count: int
     version: str
+    qemu_ids: tuple[int, int] | None = None
 
 
 def default_uri() -> str:
@@ -64,12 +65,13 @@ def qemu_ids(capabilities: str) -> tuple[int, int] | None:
 def read_machine(connection: Any, wanted: str) -> Machine:
     """Blocks. Raises libvirt's errors, Refused."""
     can_virtualize = has_virtualization(Path("/proc/cpuinfo").read_text())
-    hypervisor = choose_hypervisor(connection.getCapabilities(), can_virtualize, wanted)
+    capabilities = connection.getCapabilities()
+    hypervisor = choose_hypervisor(capabilities, can_virtualize, wanted)
     _, memory_mib, cpu_count, *_ = connection.getInfo()
     version = (
         f"libvirt {_dotted(connection.getLibVersion())}, {connection.getType()} {_dotted(connection.getVersion())}"
     )
-    return Machine(hypervisor, memory_mib * MIB, cpu_count, version)
+    return Machine(hypervisor, memory_mib * MIB, cpu_count, version, qemu_ids(capabilities))
 
 
 def _dotted(version: int) -> str:

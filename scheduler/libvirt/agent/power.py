@@ -7,6 +7,7 @@ Invariant: saved memory is resumed at most once. Its disks have moved on after t
 
 from __future__ import annotations
 
+import uuid
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
@@ -28,15 +29,17 @@ from scheduler.drivers.hypervisor import (
     WrongState,
 )
 from scheduler.libvirt.agent import holding
+from scheduler.libvirt.agent.access import create_nvram, keep_readable
 from scheduler.libvirt.agent.adopted_xml import description
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.connection import Domain
-from scheduler.libvirt.agent.domain_xml import Platform, relocated
+from scheduler.libvirt.agent.domain_xml import Platform, firmware_probe_xml, relocated
 from scheduler.libvirt.agent.files import sync
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.report import memory_of, read_domains
 from scheduler.libvirt.calls.servers import Power
 from scheduler.libvirt.model import Vm
+from scheduler.records.types import Firmware
 
 ASK_AGAIN_S: Final = 5.0
 """A guest that is still booting misses the power button."""
@@ -145,19 +148,25 @@ async def require_room(host: Host, vm: Vm) -> None:
         raise NextHost(f"host {host.name} has {free >> 20} MiB of memory free; {vm.name} needs {needed >> 20} MiB")
 
 
+async def _platform(host: Host, vm: Vm) -> Platform:
+    machine, settings, files = await host.machine(), host.settings, host.vms.files(vm.server_id)
+    qemu_ids = None if host.group is None else machine.qemu_ids
+    return Platform(machine.hypervisor, settings.cpu_model, files, settings.user_mode_outbound, qemu_ids)
+
+
 async def xml_of(host: Host, vm: Vm) -> str:
     """The domain that a start would make now."""
-    files = host.vms.files(vm.server_id)
-    platform = Platform(
-        (await host.machine()).hypervisor, host.settings.cpu_model, files, host.settings.user_mode_outbound
-    )
-    return description(vm, platform, await holding.media(host, vm))
+    return description(vm, await _platform(host, vm), await holding.media(host, vm))
 
 
 async def _start(host: Host, vm: Vm) -> None:
     await require_room(host, vm)
-    xml = await xml_of(host, vm)
-    await trio.Path(host.vms.files(vm.server_id).console_log).touch(0o640)  # or it would belong to libvirt alone
+    xml, platform = await xml_of(host, vm), await _platform(host, vm)
+    await trio.to_thread.run_sync(keep_readable, platform.files.console_log)
+    nvram = platform.files.rescue_nvram if vm.rescue else platform.files.nvram
+    if platform.qemu_ids is not None and vm.firmware is not Firmware.BIOS and not await trio.Path(nvram).exists():
+        probe = firmware_probe_xml(vm, platform, str(uuid.uuid4()))
+        await host.libvirt.call(create_nvram, host.libvirt.connection, probe, nvram)
     await host.libvirt.call(host.libvirt.connection.createXML, xml, 0)
 
 

@@ -14,7 +14,7 @@ from typing import Any
 import libvirt
 
 from scheduler.drivers.hypervisor import Refused
-from scheduler.libvirt.agent.machine import default_uri, qemu_ids, read_machine
+from scheduler.libvirt.agent.machine import default_uri, read_machine
 
 
 def probe(uri: str, hypervisor: str) -> dict[str, Any]:
@@ -24,7 +24,7 @@ def probe(uri: str, hypervisor: str) -> dict[str, Any]:
         return {
             "hypervisor": machine.hypervisor,
             "version": machine.version,
-            "qemu": qemu_ids(connection.getCapabilities()),
+            "qemu": machine.qemu_ids,
         }
 
 

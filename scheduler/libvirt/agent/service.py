@@ -33,6 +33,7 @@ from scheduler.libvirt.agent import (
     quiescing,
     report,
     snapshots,
+    takeover,
     volumes,
 )
 from scheduler.libvirt.agent.channel import Handlers, answer
@@ -55,6 +56,7 @@ HANDLERS: Final[Handlers] = {
     **power.HANDLERS,
     **report.HANDLERS,
     **metrics.HANDLERS,
+    **takeover.HANDLERS,
     **volumes.HANDLERS,
     **snapshots.HANDLERS,
     **copying.HANDLERS,
@@ -72,6 +74,7 @@ BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
     merging.keep_merging,
     recovery.end_moves,
     attaching.release_leftovers,
+    takeover.guard_disks,
     guests.watch,
     leases.watch_leases,
     added_storage.tend_added_storage,

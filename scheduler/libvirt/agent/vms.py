@@ -17,6 +17,8 @@ from scheduler.libvirt.agent.files import read_record, sync, write_file, write_r
 from scheduler.libvirt.model import Vm
 
 _ID: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{0,127}")
+FOLDER_MODE: Final = 0o755
+"""QEMU opens files in a VM's folder, and must not replace its record."""
 _REMOVED: Final = ".removed-"
 
 
@@ -58,6 +60,11 @@ class VmFiles:
         """What it wrote to its serial port."""
         return self.folder / "console.log"
 
+    @property
+    def serial_socket(self) -> Path:
+        """Its serial port, where the agent may not open QEMU's terminals."""
+        return self.folder / "serial"
+
     def read_nvram(self) -> bytes:
         """Compressed; empty if it has none yet. Blocks."""
         try:
@@ -79,7 +86,7 @@ class Vms:
     def __init__(self, folder: Path) -> None:
         """Reads them. Raises Unreadable, OSError: a host that hid a VM would let it be taken for lost."""
         self._folder = folder
-        folder.mkdir(parents=True, exist_ok=True)
+        folder.mkdir(FOLDER_MODE, parents=True, exist_ok=True)
         for removed in folder.glob(f"{_REMOVED}*"):
             shutil.rmtree(removed)
         found = (read_record(VmFiles(each).record, Vm) for each in sorted(folder.iterdir()) if each.is_dir())
@@ -107,7 +114,7 @@ class Vms:
 
         def write(files: VmFiles) -> None:
             if vm.server_id not in self._records:
-                files.folder.mkdir(exist_ok=True)
+                files.folder.mkdir(FOLDER_MODE, exist_ok=True)
                 sync(self._folder)
             write_record(files.record, vm)
 

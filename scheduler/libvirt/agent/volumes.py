@@ -16,6 +16,7 @@ import trio
 from scheduler.disk_ids import cache_disk_id, cached_image
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Progress, Refused, TryAgain, WrongState
 from scheduler.drivers.limits import DISK_BYTES_MAX
+from scheduler.libvirt.agent.access import require_group, shared_group
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.files import write_file
 from scheduler.libvirt.agent.host import Host
@@ -40,7 +41,9 @@ async def open_local_storage(host: Host) -> None:
     path, made = host.settings.folder.absolute() / "disks", host.settings.folder / "disks.made"
     sr = str(uuid.uuid5(uuid.UUID(host.uuid), "local"))
     if not made.exists():
-        path.mkdir(exist_ok=True)
+        path.mkdir(0o755, exist_ok=True)
+        if shared_group(path) != host.group:  # a mount point inherits nothing
+            require_group(path, host.group)
         label(path, sr)
         write_file(made, b"")
     host.storages[sr] = Directory(path, sr, f"{host.name}-local", host.uuid, shared=False)

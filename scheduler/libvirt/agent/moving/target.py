@@ -47,7 +47,7 @@ async def _decision(host: Host, move_id: str) -> Decision | None:
 async def _decide(host: Host, move_id: str, committed: bool) -> None:
     def write(path: Path) -> None:
         if not path.parent.exists():
-            path.parent.mkdir()
+            path.parent.mkdir(0o700)
             sync(path.parent.parent)
         write_record(path, Decision(committed))
 
@@ -120,7 +120,7 @@ async def prepare_target(host: Host, call: PrepareTarget, channel: Channel) -> P
             disk = await host.disk(slot.sr, slot.disk_id)
             media[slot.disk_id] = Medium(await host.storage(slot.sr).element(disk), disk.limits)
         await trio.Path(files.console_log).touch(0o640)
-        folder = await trio.to_thread.run_sync(make_sockets_folder, host, sockets_folder(host, move))
+        folder = await make_sockets_folder(host, sockets_folder(host, move))
         return Prepared(relocated(call.domain, vm, files, media), str(folder), devices, shallow)
 
 

@@ -8,6 +8,7 @@ The source's agent is libvirt's client on both hosts. If it dies, libvirt ends t
 
 from __future__ import annotations
 
+import os
 import shutil
 from contextlib import suppress
 from functools import partial
@@ -45,17 +46,28 @@ def sockets_folder(host: Host, move: Move) -> Path:
     return host.settings.migration_folder / checked_id(move.move_id)[:13]
 
 
-def make_sockets_folder(host: Host, folder: Path) -> Path:
-    """For this agent and QEMU alone. Blocks."""
-    folder.mkdir(parents=True, exist_ok=True)
-    folder.chmod(0o777)
+async def make_sockets_folder(host: Host, folder: Path) -> Path:
+    """For this agent and QEMU alone: the guest's memory passes through it."""
+    _, group = (await host.machine()).qemu_ids or (-1, -1)
+
+    def make() -> None:
+        for parent in reversed(folder.parents):
+            if not parent.exists():
+                parent.mkdir(exist_ok=True)
+                parent.chmod(0o755)
+        folder.mkdir(0o700, exist_ok=True)
+        with suppress(PermissionError):  # a QEMU that runs as root needs no group
+            os.chown(folder, -1, group)
+        folder.chmod(0o770)
+
+    await trio.to_thread.run_sync(make)
     return folder
 
 
 async def send_domain(host: Host, vm: Vm, move: Move, domain: Domain, prepared: Prepared, progress: Progress) -> None:
     """Migrate the domain. It arrives paused, and is gone from here. Cancelling ends the migration."""
     target = Agent(*move.target_agent, host.access)
-    folder = await trio.to_thread.run_sync(make_sockets_folder, host, Path(prepared.sockets))
+    folder = await make_sockets_folder(host, Path(prepared.sockets))
     try:
         with first_error():
             async with trio.open_nursery() as nursery:

@@ -30,6 +30,7 @@ from pathlib import Path
 from typing import Final
 
 from scheduler.drivers.hypervisor import Gone, NextSr, Refused, TryAgain
+from scheduler.libvirt.agent.access import shared_group
 from scheduler.libvirt.agent.files import (
     Unreadable,
     decode_record,
@@ -89,8 +90,8 @@ def label(path: Path, new_uuid: str) -> str:
     if (found := read_record(path / LABEL, Label)) is not None:
         return found.uuid
     for name in ("records", "layers", "hidden", "work"):
-        (path / name).mkdir(exist_ok=True)
-    for folder in (path, path / "layers"):  # QEMU's user must get through
+        (path / name).mkdir(path.stat().st_mode & 0o777, exist_ok=True)
+    for folder in (path, path / "layers") if shared_group(path) is None else ():  # QEMU's user must get through
         folder.chmod(folder.stat().st_mode | 0o011)
     with open(os.open(path / JOURNAL, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o660), "r+b", buffering=0) as journal:
         if not try_lock(journal.fileno()):

@@ -1,0 +1,61 @@
+"""How an agent that is not root shares files with a QEMU that is not root either.
+
+Problem: by default libvirt gives each file to QEMU's user while a domain runs, and to root afterwards. Only a root agent
+could still open it.
+
+Idea: the host's folder has QEMU's group and the set-group-id bit (`ringstead.node.compute`), so all files get that group.
+Disks and UEFI variables are writable for the group, and libvirt is told to leave owners alone. That also suits NFS, where
+root may not change owners and another host may have the file open. AppArmor's labels are not affected.
+
+A folder without that bit, as under `ringstead up`, keeps libvirt's default.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+from xml.etree.ElementTree import fromstring
+
+import libvirt
+
+from scheduler.drivers.hypervisor import Refused
+from scheduler.libvirt.agent.files import write_file
+
+
+def shared_group(folder: Path) -> int | None:
+    """The group that new files in the folder get; None if they get their creator's. Raises OSError."""
+    about = folder.stat()
+    return about.st_gid if about.st_mode & stat.S_ISGID else None
+
+
+def require_group(folder: Path, group: int | None) -> None:
+    """For a further storage directory of a host whose own folder has this group. Raises Refused, OSError."""
+    if group is not None and (shared_group(folder) != group or folder.stat().st_mode & 0o077 != 0o070):
+        raise Refused(f"{folder} must be for QEMU's group alone: run `chgrp {group} {folder} && chmod 2770 {folder}`")
+
+
+def keep_readable(log: Path) -> None:
+    """Create a log before libvirt does, or in the place of one that it has made for root alone. Blocks."""
+    if not os.access(log, os.R_OK | os.W_OK):
+        log.unlink(missing_ok=True)
+    log.touch(0o640)
+
+
+def create_nvram(connection: Any, probe_xml: str, nvram: Path) -> None:
+    """Give a VM its first UEFI variables. libvirt would make the file for QEMU alone, and the agent must read it. Blocks.
+
+    Only a domain tells which template libvirt chooses, so one without disks is created paused. `probe_xml` describes it.
+    """
+    domain = connection.createXML(probe_xml, libvirt.VIR_DOMAIN_START_PAUSED | libvirt.VIR_DOMAIN_START_AUTODESTROY)
+    try:
+        found = fromstring(domain.XMLDesc(0)).find("os/nvram")
+    finally:
+        domain.destroy()
+    if found is None or not (template := found.get("template")):
+        raise Refused("libvirt names no template for UEFI variables; install the package ovmf")
+    with suppress(FileNotFoundError):
+        os.unlink(found.text or "")
+    write_file(nvram, Path(template).read_bytes(), 0o660)

@@ -1,0 +1,151 @@
+"""A host's part in another one's failure, and its last defence against a second writer.
+
+Invariants:
+- A disk's holder changes only from a host that the caller names, and only while the disk belongs to the same server.
+- The disks are taken before the VM's record is written, so a new home never has a VM that it may not start.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+import structlog
+import trio
+
+from scheduler.drivers.hypervisor import Gone, HypervisorError, NextHost, Refused, TryAgain
+from scheduler.libvirt.agent.changes import require_firmware
+from scheduler.libvirt.agent.channel import Channel, Handlers
+from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.agent.power import cut, require_bridges
+from scheduler.libvirt.agent.report import read_domains
+from scheduler.libvirt.agent.vms import FOLDER_MODE
+from scheduler.libvirt.calls.takeover import Forget, FreeDisk, Probe, TakeDisks, TakeOver
+from scheduler.libvirt.model import Disk, Vm
+from scheduler.libvirt.probe import machine_answers
+
+GUARD_S: Final = 5.0
+
+log = structlog.get_logger("scheduler.agent")
+
+
+async def probe(host: Host, call: Probe, channel: Channel) -> bool:
+    """See `Probe`."""
+    return await machine_answers(call.address)
+
+
+async def take_disks(host: Host, call: TakeDisks, channel: Channel) -> None:
+    """See `TakeDisks`."""
+    async with host.locks[call.server_id]:
+        vm = host.vms.find(call.server_id)
+        if not call.as_home or (vm is not None and vm.move is None):
+            await _take_disks(host, call.server_id, call.from_hosts)
+
+
+async def _take_disks(host: Host, server_id: str, from_hosts: tuple[str, ...]) -> None:
+    def taken(disk: Disk) -> Disk:
+        is_wanted = disk.holder in from_hosts and disk.user == server_id
+        return replace(disk, holder=host.uuid) if is_wanted else disk
+
+    for report in await host.watch.reports(each for each in host.storages.values() if each.shared):
+        for disk in report.disks:
+            if taken(disk) != disk:
+                with suppress(Gone):
+                    await host.storage(disk.sr).change(disk.disk_id, taken)
+
+
+async def take_over(host: Host, call: TakeOver, channel: Channel) -> None:
+    """See `TakeOver`."""
+    vm = call.vm
+    async with host.locks[vm.server_id]:
+        present = host.vms.find(vm.server_id)
+        if present is not None and present.uuid == vm.uuid and present.epoch >= vm.epoch:
+            return
+        if present is not None and (present.uuid != vm.uuid or await host.domain(present) is not None):
+            raise NextHost(f"host {host.name} still has an earlier copy of server {vm.name}")
+        require_bridges(host, vm)
+        await require_firmware(host, vm.firmware)
+        for slot in vm.media:
+            host.storage(slot.sr)
+        await _take_disks(host, vm.server_id, call.from_hosts)
+        vm = await _with_held_disks(host, vm)
+        await cut(host, vm)  # memory that was saved here before does not fit the disks any more
+        files = host.vms.files(vm.server_id)
+        await trio.Path(files.folder).mkdir(FOLDER_MODE, exist_ok=True)
+        await trio.to_thread.run_sync(files.write_nvram, call.nvram)
+        await host.vms.save(vm)
+        log.warning("a failed host's server is taken over", server=vm.name)
+
+
+async def _with_held_disks(host: Host, vm: Vm) -> Vm:
+    """The record is from the failed host's last report, so a volume may have left it since."""
+    left = set()
+    for slot in vm.media:
+        disk = await host.storage(slot.sr).find(slot.disk_id)
+        if disk is None or disk.attached_to != vm.server_id:
+            if slot.position == 0 and slot is not vm.cd:
+                raise Refused(f"server {vm.name} no longer has its boot disk {slot.disk_id}")
+            left.add(slot.disk_id)
+        elif disk.holder != host.uuid:
+            raise TryAgain(f"disk {disk.name} is held by a host that is not fenced")
+    return vm.without(left)
+
+
+async def free_disk(host: Host, call: FreeDisk, channel: Channel) -> None:
+    """See `FreeDisk`."""
+
+    def freed(disk: Disk) -> Disk:
+        if (disk.holder, disk.attached_to, disk.server_id) != (call.from_host, call.server_id, ""):
+            return disk
+        return replace(disk, holder="", attached_to="")
+
+    with suppress(Gone):
+        await host.storage(call.sr).change(call.disk_id, freed)
+
+
+async def forget(host: Host, call: Forget, channel: Channel) -> None:
+    """See `Forget`."""
+    async with host.locks[call.server_id]:
+        vm = host.vms.find(call.server_id)
+        if vm is not None and vm.uuid == call.uuid and vm.epoch <= call.epoch_max:
+            await cut(host, vm)
+            await host.vms.remove(vm.server_id)
+            log.info("a server that has restarted elsewhere is forgotten", server=vm.name)
+
+
+async def guard_disks(host: Host) -> None:
+    """Destroy domains whose disks name another holder: this host was declared dead, and is not. Runs until cancelled."""
+    while True:
+        with suppress(HypervisorError, OSError):
+            await _guard(host)
+        await trio.sleep(GUARD_S)
+
+
+async def _guard(host: Host) -> None:
+    """Without the servers' locks, which a backup or a move can hold for hours. A storage that is away proves nothing."""
+    shared = {sr: storage for sr, storage in host.storages.items() if storage.shared}
+    if not (vms := [vm for vm in host.vms if any(slot.sr in shared for slot in vm.slots)]):
+        return
+    domains = await host.libvirt.call(read_domains, host.libvirt.connection)
+    vms = [vm for vm in vms if vm.uuid in domains]
+    reports = await host.watch.reports(
+        shared[sr] for sr in {slot.sr for vm in vms for slot in vm.slots} & shared.keys()
+    )
+    holders = {(disk.sr, disk.disk_id): disk.holder for report in reports for disk in report.disks}
+    for vm in vms:
+        allowed = {"", host.uuid, *((vm.move.source, vm.move.target) if vm.move else ())}
+        is_taken = any(holders.get((slot.sr, slot.disk_id), "") not in allowed for slot in vm.slots)
+        # A disk is taken before it enters a record and released after it has left, so the record must not have changed.
+        if is_taken and host.vms.find(vm.server_id) is vm:
+            log.error("another host has taken a running server's disk; its power is cut", server=vm.name)
+            await cut(host, vm)
+
+
+HANDLERS: Final[Handlers] = {
+    Probe: probe,
+    TakeDisks: take_disks,
+    TakeOver: take_over,
+    FreeDisk: free_disk,
+    Forget: forget,
+}

@@ -1,0 +1,55 @@
+"""Calls for when another host has failed. `from_hosts` are hosts that are off, or are known not to run the server."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from scheduler.libvirt.model import Vm
+from scheduler.libvirt.wire import Call
+
+
+@dataclass(frozen=True)
+class Probe(Call[bool]):
+    """Whether the machine of another agent answers, seen from here."""
+
+    changes = False
+
+    address: str
+
+
+@dataclass(frozen=True)
+class TakeDisks(Call[None]):
+    """Become the holder of a server's disks, on all shared storage that this host reaches."""
+
+    server_id: str
+    from_hosts: tuple[str, ...]
+    as_home: bool = False
+    """Only if this host still has the VM, and is not moving it."""
+
+
+@dataclass(frozen=True)
+class TakeOver(Call[None]):
+    """Take a VM's disks, and then become its home. Raises NextHost, and TryAgain if another host holds a disk."""
+
+    vm: Vm
+    from_hosts: tuple[str, ...]
+    nvram: bytes = field(default=b"", repr=False)
+
+
+@dataclass(frozen=True)
+class FreeDisk(Call[None]):
+    """Release a shared disk that a dead host holds for that server, or for none."""
+
+    sr: str
+    disk_id: str
+    server_id: str
+    from_host: str
+
+
+@dataclass(frozen=True)
+class Forget(Call[None]):
+    """Stop a VM that has another home by now, and remove its record if that is not newer. No disk is touched."""
+
+    server_id: str
+    uuid: str
+    epoch_max: int

@@ -1,0 +1,294 @@
+"""The servers of a dead host: giving them a new home, deleting them, and bringing the host up to date when it returns.
+
+Problem: a VM's record is on its host, and only that host releases its disks. A dead host does neither.
+
+Idea: the controller has the host's last report. Another host takes the shared disks from the dead one, and writes the record
+again with a higher epoch. Whatever a crash or a returning host leaves between those steps, `tidy` finds in the reports.
+
+Invariants:
+- A disk is taken only from a host that was declared dead, or that has just reported that it does not have the server.
+- A returning host deletes no shared disk that another host holds, and local disks only for a server that was deleted.
+- The notes guard no data. Without them a stale record still loses by its epoch, and its disks name another holder.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+import structlog
+import trio
+
+from scheduler.drivers.fencing import Signs
+from scheduler.drivers.hypervisor import (
+    HypervisorError,
+    NextHost,
+    NextSr,
+    PowerAction,
+    PowerState,
+    Refused,
+    TryAgain,
+    VmFacts,
+    WrongState,
+)
+from scheduler.libvirt.calls.moves import EndMove
+from scheduler.libvirt.calls.servers import DestroyVm, Detach
+from scheduler.libvirt.calls.takeover import Forget, FreeDisk, Probe, TakeDisks, TakeOver
+from scheduler.libvirt.hosts import Hosts, Link
+from scheduler.libvirt.missed import Missed
+from scheduler.libvirt.model import Disk
+from scheduler.libvirt.probe import PROBE_S, machine_answers
+from scheduler.libvirt.verbs.servers import RELEASE_S
+from scheduler.libvirt.view import Placed, View
+
+TIDY_S: Final = 1.0
+NOTES_EVERY_S: Final = 10.0
+"""While a host is silent: how often the notes of other controllers are read."""
+WITNESSES_MAX: Final = 3
+_UP: Final = (PowerState.RUNNING, PowerState.PAUSED)
+
+Repair = Callable[[], Awaitable[object]]
+
+log = structlog.get_logger("scheduler.libvirt")
+
+
+def hosts_without(view: View, server_id: str) -> tuple[str, ...]:
+    """The hosts that cannot be writing to a server's disks: the dead, and live ones that have no record of it."""
+    having = {each.host for each in view.records if each.vm.server_id == server_id}
+    return tuple(host for host, seen in view.hosts.items() if seen.dead or (view.is_live(host) and host not in having))
+
+
+def is_orphan(view: View, placed: Placed) -> bool:
+    """Whether a VM waits for a dead host: its home, or the target of a move whose guest has left the source."""
+    move = placed.vm.move
+    if view.is_dead(placed.host):
+        return True
+    has_left = move is not None and move.source == placed.host and move.prepared and placed.report.power not in _UP
+    return move is not None and has_left and not move.copied and view.is_dead(move.target)
+
+
+class Takeover:
+    """The `FencingVerbs` of one pool."""
+
+    def __init__(self, hosts: Hosts) -> None:
+        self._hosts = hosts
+        self._lock = trio.Lock()
+        """Keeps `tidy` from undoing half a takeover."""
+
+    # ----------------------------------------------------------------------------------------------------------- hosts
+
+    async def signs_of_life(self, host: str) -> Signs:
+        """See `FencingVerbs.signs_of_life`."""
+        hosts, link = self._hosts, self._hosts.link(host)
+        witnesses = [each for each in hosts.links.values() if each is not link and each.answers][:WITNESSES_MAX]
+        found = {Signs.NONE}
+
+        async def ask(question: Callable[[], Awaitable[bool]], sign: Signs) -> None:
+            with suppress(HypervisorError), trio.move_on_after(3 * PROBE_S):
+                if await question():
+                    found.add(sign)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(hosts.refresh, [host])
+            nursery.start_soon(ask, partial(machine_answers, link.agent.address), Signs.MACHINE)
+            for witness in witnesses:
+                nursery.start_soon(ask, partial(witness.agent.call, Probe(link.agent.address)), Signs.SEEN_BY_OTHERS)
+        return Signs.AGENT if link.answers else next(sign for sign in Signs if sign in found)
+
+    async def declare_dead(self, host: str) -> None:
+        """See `Hypervisor.declare_dead`. It holds until the host's agent answers again."""
+        hosts = self._hosts
+        await hosts.refresh([host] if host in hosts.view.hosts else None)
+        link = hosts.link(host)
+        if link.answers:
+            raise WrongState(f"host {link.agent.name} answers, so its servers may be running")
+        await hosts.note_dead(link)
+
+    # --------------------------------------------------------------------------------------------------------- servers
+
+    async def take_over(self, server_id: str, host: str) -> VmFacts:
+        """See `FencingVerbs.take_over`."""
+        hosts = self._hosts
+        async with self._lock:
+            await self._catch_up()
+            placed = await hosts.vm(server_id)
+            if is_orphan(hosts.view, placed):
+                await self._take_over(placed, host)
+                placed = await hosts.vm(server_id)
+            elif not hosts.view.is_live(placed.host) or (placed.host != host and placed.report.power in _UP):
+                name = hosts.agent(placed.host).name
+                raise WrongState(f"server {placed.vm.name} is on host {name}, which is not fenced (any more)")
+            return hosts.view.vm_facts(placed)
+
+    async def _take_over(self, placed: Placed, host: str) -> None:
+        hosts, view, vm = self._hosts, self._hosts.view, placed.vm
+        if vm.unfinished:
+            raise WrongState(f"the VM of server {vm.name} is not finished")
+        if any(slot.sr in view.srs and not view.srs[slot.sr].facts.shared for slot in vm.media):
+            raise Refused(f"server {vm.name} has a disk on the dead host {hosts.agent(placed.host).name}")
+        await hosts.require_live(host)
+        ends = {placed.host} if vm.move is None else {vm.move.source, vm.move.target}
+        from_hosts = {placed.host, *hosts_without(hosts.view, vm.server_id)}
+        if unsure := (ends & view.hosts.keys()) - from_hosts:
+            raise TryAgain(f"server {vm.name} was moving, and host {hosts.agent(min(unsure)).name} may still run it")
+        # The other end of a move may have a record of the next epoch that no report has shown.
+        epoch = vm.epoch + (1 if vm.move is None else 2)
+        await hosts.call(host, TakeOver(replace(vm, epoch=epoch, move=None), tuple(from_hosts), placed.report.nvram))
+        for end in (ends & view.hosts.keys()) - {host}:
+            await hosts.note_missed(hosts.link(end), vm.uuid, Missed(vm.server_id, epoch - 1))
+
+    async def before_power(self, server_id: str, action: PowerAction, host: str) -> VmFacts | None:
+        """A dead host's server starts by a takeover. Returns its facts where nothing is left to do."""
+        view = self._hosts.view
+        placed = view.vms.get(server_id)
+        if placed is None or not view.is_dead(placed.host):
+            return None
+        if action in (PowerAction.CUT, PowerAction.SHUT_DOWN):
+            return view.vm_facts(placed)
+        name = self._hosts.agent(placed.host).name
+        if action is not PowerAction.START:
+            raise WrongState(f"server {placed.vm.name} is off, because its host {name} is dead")
+        if host in ("", placed.host):
+            raise NextHost(f"host {name} is dead; `ringstead host evacuate {name}` gives its servers other hosts")
+        await self.take_over(server_id, host)
+        return None
+
+    async def before_destroy(self, server_id: str) -> None:
+        """Let the server be deleted without its dead hosts. They delete their local disks when they return."""
+        hosts = self._hosts
+        if not any(link.dead for link in hosts.links.values()):
+            return
+        async with self._lock:
+            await self._catch_up()
+            view = hosts.view
+            for each in view.records:
+                if (each.vm.server_id, each.vm.owner) == (server_id, hosts.owner) and view.is_dead(each.host):
+                    await hosts.note_missed(hosts.link(each.host), each.vm.uuid, Missed(server_id, deleted=True))
+            held = [disk for disk in view.copies if disk.user == server_id and self._is_held_by_dead(disk)]
+            for sr in sorted({disk.sr for disk in held}):
+                await hosts.call(hosts.host_of_sr(sr), TakeDisks(server_id, tuple({disk.holder for disk in held})))
+
+    async def detach(self, server_id: str, disk_id: str) -> bool:
+        """Take a shared volume out of a dead host's server. False for a server whose host is not dead."""
+        hosts = self._hosts
+        if (placed := hosts.view.vms.get(server_id)) is None or not hosts.view.is_dead(placed.host):
+            return False
+        async with self._lock:
+            link, disk = hosts.link(placed.host), await hosts.find_disk(disk_id)
+            if not link.dead:
+                return False
+            if disk is None or disk.attached_to != server_id:
+                return True
+            if disk.server_id or not hosts.view.srs[disk.sr].facts.shared:
+                raise WrongState(f"disk {disk.name} stays in its server until the dead host {link.agent.name} returns")
+            before = link.missed.get(placed.vm.uuid, Missed(server_id))
+            detached = tuple(sorted({*before.detached, (disk.sr, disk_id)}))
+            await hosts.note_missed(link, placed.vm.uuid, replace(before, detached=detached))
+            await hosts.call(hosts.host_of_sr(disk.sr), FreeDisk(disk.sr, disk_id, server_id, placed.host))
+        return True
+
+    def _is_held_by_dead(self, disk: Disk) -> bool:
+        view = self._hosts.view
+        return disk.owner == view.owner and view.srs[disk.sr].facts.shared and view.is_dead(disk.holder)
+
+    # --------------------------------------------------------------------------------------------------------- tidying
+
+    async def run(self) -> None:
+        """Tidy up until cancelled."""
+        tidied, notes_due = None, 0.0
+        while True:
+            await trio.sleep(TIDY_S)
+            if trio.current_time() >= notes_due:
+                notes_due = trio.current_time() + NOTES_EVERY_S
+                with suppress(HypervisorError):
+                    await self._hosts.read_failures()
+            if self._hosts.view is not tidied:
+                view = self._hosts.view
+                if await self.tidy():
+                    tidied = view
+
+    async def tidy(self) -> bool:
+        """Finish what dead hosts have left open, and bring those that have returned up to date. False if that failed."""
+        async with self._lock:
+            try:
+                return not any(self._repairs()) or await self._catch_up()
+            except HypervisorError:
+                return False
+
+    async def _catch_up(self) -> bool:
+        """Each repair is decided from reports that were read after the previous one."""
+        hosts, tried, is_done = self._hosts, set[object](), True
+        await hosts.read_failures()
+        await hosts.refresh_all()
+        while found := next((each for each in self._repairs() if each[0] not in tried), None):
+            key, repair = found
+            tried.add(key)
+            try:
+                await repair()
+            except HypervisorError as error:
+                log.warning("what a host's failure has left is not tidied yet", reason=str(error))
+                is_done = False
+            await hosts.refresh_all()
+        return is_done
+
+    def _repairs(self) -> Iterator[tuple[object, Repair]]:
+        """Each with a key that names it."""
+        hosts, view = self._hosts, self._hosts.view
+        for link in hosts.links.values():
+            for vm_uuid, missed in link.missed.items() if not link.problem else ():
+                yield ("missed", link.agent.name, vm_uuid), partial(self._make_up, link, vm_uuid, missed)
+        for placed in view.records:
+            if placed.vm.owner == view.owner and (repair := self._repair_of(placed)):
+                yield ("record", placed.host, placed.vm.uuid), repair
+        for disk in view.copies:
+            if disk.owner == view.owner and disk.holder and (repair := self._repair_of_disk(disk)):
+                yield ("disk", disk.uuid), repair
+
+    def _repair_of(self, placed: Placed) -> Repair | None:
+        hosts, view, vm = self._hosts, self._hosts.view, placed.vm
+        is_live, current = view.is_live(placed.host), view.vms.get(vm.server_id)
+        if vm.move is not None and vm.is_arriving_at(placed.host):
+            if is_live and view.is_dead(vm.move.source):
+                return partial(hosts.call, placed.host, EndMove(vm.server_id, vm.move.move_id, commit=False))
+        elif current is not None and current.vm.uuid == vm.uuid and current.vm.epoch > vm.epoch:
+            # The source of a move lets go by itself, and deletes its old copies then.
+            if view.is_dead(placed.host) or (is_live and vm.move is None):
+                return partial(hosts.note_missed, hosts.link(placed.host), vm.uuid, Missed(vm.server_id, vm.epoch))
+        elif is_live and is_orphan(view, placed):
+            return partial(self._take_over, placed, placed.host)
+        return None
+
+    def _repair_of_disk(self, disk: Disk) -> Repair | None:
+        hosts, view = self._hosts, self._hosts.view
+        if not disk.user and self._is_held_by_dead(disk):
+            with suppress(NextSr):
+                return partial(hosts.call, hosts.host_of_sr(disk.sr), FreeDisk(disk.sr, disk.disk_id, "", disk.holder))
+        home = view.vms.get(disk.user)
+        if home is None or home.host == disk.holder or home.vm.move or not view.srs[disk.sr].facts.shared:
+            return None
+        if (
+            view.is_live(home.host)
+            and home.host in view.reach[disk.sr]
+            and disk.holder in hosts_without(view, disk.user)
+        ):
+            return partial(hosts.call, home.host, TakeDisks(disk.user, (disk.holder,), as_home=True))
+        return None
+
+    async def _make_up(self, link: Link, vm_uuid: str, missed: Missed) -> None:
+        """Do on a host what it has missed."""
+        hosts = self._hosts
+        assert link.report is not None
+        host, vm = link.report.host.uuid, next((each.vm for each in link.report.vms if each.vm.uuid == vm_uuid), None)
+        if vm is not None and missed.deleted:
+            await hosts.call(host, DestroyVm(missed.server_id))
+        elif vm is not None and vm.epoch <= missed.epoch_max:
+            if vm.move is not None and vm.move.copied:
+                raise TryAgain(f"host {link.agent.name} has not ended the move of server {vm.name} yet")
+            await hosts.call(host, Forget(missed.server_id, vm_uuid, missed.epoch_max))
+        elif vm is not None:
+            for sr, disk_id in missed.detached:
+                await hosts.call(host, Detach(missed.server_id, sr, disk_id, RELEASE_S))
+        await hosts.note_missed(link, vm_uuid, None)

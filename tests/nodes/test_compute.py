@@ -1,0 +1,176 @@
+"""Three machines with libvirt become a cloud by commands alone, as the package's user, and outlive a host's failure."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from ringstead.one_machine.hosts.mounts import QEMU_ID
+from tests.nodes.site import DEADLINE_S, QUICK, tokens_in, until
+from tests.support import bmcs
+from tests.support.guest import demo_image, idle_disk
+from tests.support.hosts import BRIDGE, TestHost, TestHosts, needs_hosts
+from tests.support.long_libvirt import long_libvirt
+from tests.support.service_user import add_service_user
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow, long_libvirt, needs_hosts, pytest.mark.timeout(3600)]
+
+HOST = ("--set", "compute.memory_mib=4096", "--set", "compute.hypervisor=emulation", "--bridge", BRIDGE)
+POWER_SUPPLY = """
+import http.server, json, os, select, signal, sys
+machine = os.pidfd_open(int(sys.argv[1]))
+class Switch(http.server.BaseHTTPRequestHandler):
+    def do_PUT(self):
+        if json.loads(self.rfile.read(int(self.headers["Content-Length"])))["power_state"] == "Off":
+            signal.pidfd_send_signal(machine, signal.SIGKILL)
+            select.select([machine], [], [])
+        self.send_response(200)
+        self.end_headers()
+server = http.server.HTTPServer(("127.0.0.1", 0), Switch)
+print(server.server_port, flush=True)
+server.serve_forever()
+"""
+
+
+def run(host: TestHost, *words: str | Path, code: int | None = 0) -> str:
+    """`ringstead WORDS` as root on a host; -> its output, with its complaint where it is to fail."""
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("RINGSTEAD_")}
+    done = host.run(sys.executable, "-m", "ringstead", *words, check=False, env=environment, timeout=DEADLINE_S)
+    said = done.stdout + done.stderr
+    print(f"{time.strftime('%T')} {host.name}$ ringstead", *words, f"\n{'' if '--json' in words else said}")
+    assert code in (None, done.returncode), said
+    return said if code else done.stdout
+
+
+def shown(host: TestHost, *words: str) -> Any:
+    """What a command says with `--json`."""
+    return json.loads(run(host, *words, "--json"))
+
+
+def states(host: TestHost) -> dict[str, str]:
+    """Of the hosts, by name."""
+    return {each["name"]: each["state"] for each in shown(host, "host", "list")}
+
+
+@contextmanager
+def bmc_of(machine: TestHost, reached_from: TestHost, folder: Path) -> Iterator[bmcs.Emulator]:
+    """sushy-tools, wired so that its "off" kills the machine with all its guests."""
+    inside = ("nsenter", f"--target={reached_from.local.namespaces.pid}", "--net")
+    command = [*inside, sys.executable, "-c", POWER_SUPPLY, str(machine.local.namespaces.pid)]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as supply:
+        try:
+            with bmcs.redfish(folder, f"http://127.0.0.1:{int(supply.stdout.readline())}", inside) as emulator:
+                yield emulator
+        finally:
+            supply.kill()
+
+
+def form_cluster(hosts: TestHosts) -> None:
+    """n1 has the store's disk and becomes a host later; n2 and n3 are hosts without disks."""
+    one, two, three = hosts.hosts
+    for uid, host in enumerate(hosts.hosts, 64901):
+        add_service_user(host, uid, groups=host is not two)
+    disk = hosts.folder / "disk"
+    disk.mkdir()
+    common = ("--workers", "1", "--allow-folders")
+    tokens = tokens_in(run(one, "node", "init", "--address", one.address, "--zone", "z1", *common, *QUICK, disk))
+    joins = [
+        ("node", "join", token, "--address", host.address, "--zone", zone, *common, "--compute", *HOST)
+        for token, host, zone in zip(tokens, (two, three), ("z2", "z3"), strict=True)
+    ]
+    for group in ("libvirt", "libvirt-qemu"):
+        assert re.search(rf"usermod -aG \S*{group}\S* ringstead", run(two, *joins[0], code=1))
+        two.run("usermod", "-aG", group, "ringstead")
+    assert "eth0 is no Linux bridge" in run(two, *joins[0], "--bridge", "eth0", code=2)
+    assert two.run("find", "/var/lib/ringstead", "/etc/ringstead/", "-mindepth", "1").stdout == ""
+    assert "runs servers with emulation" in run(two, *joins[0])
+    run(three, *joins[1])
+    assert "is a host" in run(one, "node", "add-compute", *HOST)
+    until(lambda: states(one) == {"n1": "up", "n2": "up", "n3": "up"})
+    run(one, "node", "list")
+    listed = shown(two, "node", "list")
+    assert ([node["host"] for node in listed["nodes"]], listed["pending"]) == (["emulation"] * 3, False)
+    tls = hosts.run_in_switch("openssl", "s_client", "-brief", "-connect", f"{two.address}:6300", check=False)
+    assert "TLSv1.3" in tls.stderr
+    os.chown(hosts.shared, 0, QEMU_ID)
+    hosts.shared.chmod(0o2770)
+    run(one, "volume", "storage", "add", "shared", "nfs", hosts.shared)
+
+
+def test_hosts_join_fail_and_leave(tmp_path: Path) -> None:
+    """A host that loses its network is powered off through Redfish, and its guest boots elsewhere with its data."""
+    with TestHosts(3, agents=False) as hosts:
+        one, two, three = hosts.hosts
+        form_cluster(hosts)
+        key, idle, password = (hosts.folder / name for name in ("key", "idle.raw", "password"))
+        idle.write_bytes(idle_disk())
+        password.write_text(bmcs.PASSWORD)
+        subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
+        for name, image in (("demo", demo_image()), ("idle", idle)):
+            run(one, "image", "create", name, image, "--wait")
+        run(one, "flavor", "create", "mini", "--memory", "128M", "--vcpus", "1", "--disk", "128M")
+        create = ("server", "create", "--flavor", "mini", "--wait")
+        run(one, *create, "db", "--image", "idle", "--storage", "local", "--zone", "z3")
+        for name in ("n1", "n2"):
+            run(one, "host", "disable", name)
+        run(one, *create, "web", "--image", "demo", "--storage", "shared", "--ssh-key", f"{key}.pub")
+        run(one, "host", "enable", "n2")
+
+        def ssh(command: str) -> str:
+            (mac,) = re.findall(r"\b02(?::[0-9a-f]{2}){5}", run(one, "server", "show", "web"))
+            options = ["-oStrictHostKeyChecking=no", "-oUserKnownHostsFile=/dev/null", "-oConnectTimeout=60", "-i", key]
+            said: list[str] = []
+
+            def works() -> bool:
+                done = hosts.run_in_switch("ssh", *options, f"root@{hosts.address_of(mac)}", command, check=False)
+                said.append(done.stdout)
+                return done.returncode == 0
+
+            until(works, 3.0)
+            return said[-1]
+
+        boot = ssh("echo kept >/root/file && sync && cat /proc/sys/kernel/random/boot_id")
+        assert three.run("ps", "-o", "uid=", "-C", "qemu-system-x86_64").stdout.split() == [str(QEMU_ID)] * 2
+        assert "still has servers" in run(one, "node", "leave", "n3", "--yes", code=1)
+
+        with bmc_of(three, one, tmp_path) as bmc:
+            login = ("--bmc", bmc.url, "--bmc-user", bmcs.USER, "--bmc-password-file", password)
+            assert bmc.fingerprint in run(one, "host", "set", "n3", *login, code=1)
+            run(one, "host", "set", "n3", *login, "--fingerprint", bmc.fingerprint, "--fence-after", "30s")
+            run(three, "node", "stop")
+            until(lambda: "its machine answers" in shown(one, "host", "show", "n3")["obstacle"], 3.0)
+            run(one, "host", "show", "n3")
+            assert "may still run" in run(one, "host", "evacuate", "n3", code=1)
+            assert ssh("cat /proc/sys/kernel/random/boot_id") == boot
+
+            three.run("ip", "link", "set", "eth0", "down")
+            began_s = time.monotonic()
+            until(lambda: two.virsh("list", "--name"))
+            print(f"restarted {time.monotonic() - began_s:.0f} s after the cable was pulled")
+            assert not three.local.is_on
+        assert ssh("cat /root/file") == "kept\n"
+        assert "server db: a disk of it is on the dead host" in run(one, "host", "show", "n3")
+        run(one, "server", "delete", "db", "--wait")
+
+        three.power_cut()
+        three.power_on(agent=False)
+        add_service_user(three, 64903)
+        run(three, "node", "start")
+        until(lambda: "has left the cluster" in run(one, "node", "leave", "n3", "--yes", code=None))
+        assert three.run("find", "/var/lib/ringstead-compute", "-name", "vm.json").stdout == ""
+        run(one, "node", "remove-compute")
+        two.run("ip", "address", "add", "10.231.0.99/16", "dev", BRIDGE)
+        run(two, "node", "set-address", "10.231.0.99")
+        until(lambda: states(one) == {"n2": "up"})
+        assert ssh("cat /root/file") == "kept\n"
+        run(one, "reconcile")
