@@ -16,7 +16,10 @@ from ringstead.cli import main
 
 CHANGING = {
     libvirt.virConnect: ("createXML", "restoreFlags"),
-    libvirt.virDomain: ("resume", "destroy", "save", "attachDeviceFlags", "detachDeviceFlags", "migrate3"),
+    libvirt.virDomain: (
+        *("resume", "destroy", "save", "attachDeviceFlags", "detachDeviceFlags", "migrate3"),
+        *("suspend", "fsFreeze", "snapshotCreateXML", "blockCommit"),
+    ),
 }
 
 

@@ -68,6 +68,8 @@ async def _capture(host: Host, vm: Vm, pairs: Sequence[tuple[Disk, Disk]]) -> No
         storage = host.storage(disk.sr)
         if (running := await host.running(disk)) is None:
             await storage.snapshot(disk, snapshot, None)
+        elif (await host.machine()).hypervisor == "xen":
+            raise WrongState(f"Xen cannot snapshot a disk of a running server; stop server {vm.name} first")
         elif isinstance(storage, Directory):
             tops.append((running, await storage.begin_snapshot(disk, snapshot, running)))
             begun.append(snapshot)

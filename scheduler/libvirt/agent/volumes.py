@@ -137,6 +137,8 @@ async def grow_disk(host: Host, call: GrowDisk, channel: Channel) -> Disk:
                 and not host.is_writable(disk)
             ):
                 raise WrongState(f"server {vm.name} has disk {disk.name} read-only; detach the disk before it grows")
+            if running is not None and (await host.machine()).hypervisor == "xen":
+                raise WrongState(f"Xen cannot grow disk {disk.name} while its server runs; stop the server first")
             await host.storage(call.sr).grow(disk, size_bytes, running)
         disk = await host.disk(call.sr, call.disk_id)
     await merge_briefly(host, [(call.sr, call.disk_id)])

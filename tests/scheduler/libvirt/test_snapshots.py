@@ -2,20 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator
+import base64
+import itertools
+import json
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from contextlib import ExitStack
 from dataclasses import dataclass, replace
+from pathlib import Path
 from xml.etree.ElementTree import fromstring
 
 import pytest
 import trio
 
-from scheduler.drivers.hypervisor import DiskSpec, PowerAction, PowerState, WrongState
+from scheduler.drivers.hypervisor import (
+    DiskSpec,
+    HypervisorError,
+    Migration,
+    PowerAction,
+    PowerState,
+    Unreachable,
+    WrongState,
+)
 from scheduler.libvirt.agent.files import write_record
 from scheduler.libvirt.agent.quiescing import Stillness
 from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.driver import LibvirtPool
-from tests.scheduler.libvirt.idle import MIB, place_of, start_idle, until
+from tests.scheduler.libvirt.idle import MIB, idle_spec, place_of, start_idle, until
+from tests.scheduler.xen.simulated import Image
+from tests.support.guest import demo_image
 from tests.support.hosts import TestHost, TestHosts, needs_hosts
+from tests.support.long_libvirt import long_libvirt
+from tests.support.storage_servers import Tgt
 
 pytestmark = [pytest.mark.cluster, needs_hosts]
 
@@ -59,16 +76,16 @@ class Guest:
         """By all layers."""
         return sum(disk.used_bytes for disk in (await self.pool.inventory(fresh=True)).disks) // MIB
 
-    async def restart_agent(self) -> None:
+    async def restart_agent(self, *program: str) -> None:
         """As after a crash."""
         self.host.kill_agent()
-        self.host.start_agent()
+        self.host.start_agent(program or ("-m", "ringstead"))
         await self.pool.inventory(fresh=True)
 
 
 @pytest.fixture(scope="module")
 def hosts() -> Iterator[TestHosts]:
-    with TestHosts(1) as made:
+    with TestHosts(2) as made:
         yield made
 
 
@@ -82,7 +99,7 @@ async def guest(hosts: TestHosts) -> AsyncIterator[Guest]:
     await pool.destroy_server("s1")
     for disk_id in ("a", "b"):
         await pool.delete_disk(disk_id)
-    assert [path.name[:6] for path in (host.folder / "disks/layers").iterdir()] == ["image-"]
+    assert {path.name[:6] for path in hosts.folder.glob("h*/disks/*/**/*") if path.is_file()} == {"image-"}
 
 
 async def test_deleting_snapshots_of_a_running_disk_gives_space_back(guest: Guest) -> None:
@@ -156,7 +173,13 @@ async def test_a_snapshot_that_never_reached_the_domain_is_made_again(guest: Gue
     assert (await guest.holds("a"), await guest.at_rest()) == ([1], [1, 2])
 
 
-@pytest.mark.parametrize("then", ["still runs", "has ended", "has ended, and the domain too"])
+@pytest.mark.parametrize(
+    "then",
+    [
+        "has ended",
+        *(pytest.param(each, marks=long_libvirt) for each in ("still runs", "has ended, and the domain too")),
+    ],
+)
 async def test_a_merge_outlives_its_agent(guest: Guest, then: str) -> None:
     """The next operation finds out what QEMU has done, and no layer is lost or left over."""
     for snapshot_id, value in (("a", 1), ("b", 2)):
@@ -176,3 +199,113 @@ async def test_a_merge_outlives_its_agent(guest: Guest, then: str) -> None:
     await guest.pool.resize_disk("d", 20 * MIB)
     assert (await guest.holds("b"), await guest.at_rest()) == ([0, 1, 2, 2, 2], [3, 1, 2, 2, 2])
     assert len(await guest.storage.chain("b")) == 1
+
+
+@pytest.mark.parametrize("through", ["directory", pytest.param("iSCSI", marks=long_libvirt)])
+async def test_snapshots_move_with_a_running_server(hosts: TestHosts, guest: Guest, through: str) -> None:
+    """The server goes back to one after moving there and back. On iSCSI, one of its disks is of each kind."""
+    pool, (here, local), (there, other) = guest.pool, *[await place_of(guest.pool, host) for host in hosts.hosts]
+    with ExitStack() as stack:
+        sr = (
+            other
+            if through == "directory"
+            else (await pool.storages.add(stack.enter_context(Tgt(hosts)).new_lun(512 * MIB))).id
+        )
+        guest.write(0, 1)
+        await pool.snapshot_server("s1", "one", "one")
+        guest.write(1, 2)
+        await pool.snapshot_disk("d", "a", "a")
+        guest.write(2, 3)
+        await pool.migrate("s1", Migration(there, {"s1-root": other, "d": sr}))
+        moved = replace(guest, host=hosts[1])
+        if through == "directory":
+            assert len(moved.open_layers()) == 3
+        await pool.snapshot_server("s1", "two", "two")
+        moved.write(3, 4)
+        await pool.migrate("s1", Migration(here, {"s1-root": local, "d": local}))
+        assert (await guest.holds("a"), await guest.at_rest()) == ([1, 2], [1, 2, 3, 4])
+        for snapshot_id, content in (("one", [1]), ("two", [1, 2, 3])):
+            await pool.revert_server("s1", snapshot_id)
+            assert await guest.holds("d") == content
+        if through != "directory":
+            await pool.storages.remove(sr)
+
+
+@long_libvirt
+@pytest.mark.timeout(1800)
+async def test_the_agent_dies_at_each_step_of_a_snapshot_and_its_deletion(guest: Guest) -> None:
+    """The guest writes after each crash. A repetition finishes the work, and no write is lost."""
+    pool, plan = guest.pool, guest.host.folder / "plan"
+
+    async def repeated(verb: Callable[..., Awaitable[object]], *arguments: str) -> None:
+        """A merge in the background can also be what dies."""
+        try:
+            await verb(*arguments)
+        except Unreachable:
+            assert not plan.exists()
+            await guest.restart_agent("-m", "tests.support.dying_agent", str(plan))
+            guest.write(6, value)
+            await verb(*arguments)
+
+    await guest.restart_agent("-m", "tests.support.dying_agent", str(plan))
+    for step in itertools.count():
+        value = step % 200 + 1
+        guest.write(0, value, 6)
+        plan.with_suffix(".new").write_text(str(step))
+        plan.with_suffix(".new").replace(plan)
+        await repeated(pool.snapshot_server, "s1", "one", "one")
+        guest.write(7, value, 5)
+        await repeated(pool.delete_server_snapshot, "one")
+        guest.write(12, value)
+        if plan.exists():
+            plan.unlink()
+            break
+        await repeated(pool.snapshot_disk, "d", "a", "a")
+        assert await guest.holds("a") == [value] * 13, step
+        await pool.delete_disk("a")
+        await until(lambda: trio.to_thread.run_sync(lambda: len(guest.open_layers()) <= 2))
+    assert step > 20
+    await guest.restart_agent()
+
+
+@long_libvirt
+async def test_linux_is_frozen_for_a_snapshot_and_always_thawed(hosts: TestHosts, tmp_path: Path) -> None:
+    """A file that the guest has not synced is in the snapshot, and a guest that a dead agent left frozen writes again."""
+    pool, host, plan = hosts.pool(), hosts[0], hosts[0].folder / "plan"
+    await trio.run_process(["qemu-img", "convert", "-f", "qcow2", "-O", "raw", demo_image(), tmp_path / "raw"])
+    uuid, sr = await place_of(pool, host)
+    root = DiskSpec("s1-root", "root", 0, sr, Image((tmp_path / "raw").read_bytes()))
+    await pool.create_server(idle_spec("s1", sr, root=root, memory_bytes=128 * MIB, nics=()), uuid)
+    await pool.power("s1", PowerAction.START, uuid)
+
+    def ask(command: str, **arguments: object) -> object:
+        text = json.dumps({"execute": f"guest-{command}", "arguments": arguments})
+        return json.loads(host.virsh("qemu-agent-command", DOMAIN, "--timeout", "60", text))["return"]
+
+    def write(text: bytes) -> None:
+        handle = ask("file-open", path="/root/note", mode="w")
+        ask("file-write", handle=handle, **{"buf-b64": base64.b64encode(text).decode()})
+        ask("file-close", handle=handle)
+
+    await until(lambda: trio.to_thread.run_sync(lambda: "state='connected'" in host.virsh("dumpxml", DOMAIN)))
+    write(b"never synced by the guest")
+    await pool.snapshot_disk("s1-root", "a", "a")
+    async with pool.export_disk("a", "raw") as pieces:
+        assert b"never synced by the guest" in b"".join([piece async for piece in pieces])
+    for step in itertools.count():
+        host.kill_agent()
+        host.start_agent(("-m", "tests.support.dying_agent", str(plan)))
+        await pool.inventory(fresh=True)
+        plan.write_text(str(step))
+        with pytest.raises(HypervisorError):
+            await pool.snapshot_disk("s1-root", f"b{step}", "b")
+        if ask("fsfreeze-status") == "frozen":
+            break
+    host.kill_agent()
+    host.start_agent()
+    await until(lambda: trio.to_thread.run_sync(lambda: ask("fsfreeze-status") == "thawed"))
+    write(b"again")
+    await pool.inventory(fresh=True)
+    await pool.destroy_server("s1")
+    for disk_id in ("a", *(f"b{each}" for each in range(step + 1))):
+        await pool.delete_disk(disk_id)

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from scheduler.backups import vhd
 from scheduler.disk_ids import cached_image
 from scheduler.drivers.hypervisor import DiskSpec, ImageFormat, NextSr, Refused, TryAgain
 from scheduler.libvirt.driver import LibvirtPool
@@ -78,6 +79,18 @@ async def test_an_export_is_a_vhd_that_qemu_reads_and_the_reverse(site: Site, tm
     )
 
 
+async def test_a_vhd_with_small_blocks_is_imported(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Some tools write blocks of 512 KiB."""
+    block = bytes(range(256)) * 2048
+    monkeypatch.setattr(vhd, "BLOCK_BYTES", len(block))
+
+    async def blocks() -> vhd.Blocks:
+        yield 3, block
+
+    await site.pool.create_disk(DiskSpec("v1", "v1", 0, site.here, vhd.VhdImage(3 * MIB, [3], blocks)))
+    assert await site.read("v1") == bytes(3 * len(block)) + block + bytes(MIB)
+
+
 async def test_first_uses_at_once_upload_an_image_once(site: Site) -> None:
     """The disks are thin overlays, and keep their content when the cached image is deleted."""
     image = Image(b"\1" * 2 * MIB)
@@ -108,17 +121,17 @@ async def test_a_bad_upload_leaves_nothing(site: Site, image_id: str) -> None:
             raise ConnectionError("the store went away")
 
     await site.pool.create_disk(DiskSpec("v0", "v0", 0, site.here, Image(CONTENT)))
-    vhd = await site.read("v0", "vhd")
+    whole = await site.read("v0", "vhd")
     await site.pool.delete_disk("v0")
-    differencing = bytearray(vhd)
-    differencing[63], differencing[67] = 4, vhd[67] - 1
+    differencing = bytearray(whole)
+    differencing[63], differencing[67] = 4, whole[67] - 1
     spec = DiskSpec("v1", "v1", 8 * MIB, site.here, image_id=image_id)
     for image, error in (
         (Broken(b"x" * 4 * MIB), ConnectionError),
         (Short(b"x" * 3 * MIB), TryAgain),
         (Image(bytes(9 * MIB)), Refused),
         (Image(b"QFI\xfb" + bytes(MIB)), Refused),
-        (Image(vhd[: 3 * MIB], "vhd"), Refused),
+        (Image(whole[: 3 * MIB], "vhd"), Refused),
         (Image(bytes(differencing), "vhd"), Refused),
     ):
         with pytest.raises(error):

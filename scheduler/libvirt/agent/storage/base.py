@@ -62,7 +62,7 @@ class Storage(Protocol):
         ...
 
     async def create(self, disk: Disk) -> None:
-        """Make a disk that reads as zeros. Its record is unfinished, and is written first. Raises NextSr."""
+        """Make a disk that reads as zeros. Its record is unfinished, and nothing exists without it. Raises NextSr."""
         ...
 
     async def element(self, disk: Disk) -> Element:
