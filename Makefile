@@ -88,8 +88,7 @@ test-all: $(DEV_STAMP)
 as-user:
 	@.ci/as-user $(ARGS)
 
-boot: $(DEV_STAMP)
-	sh tests/scheduler/first_boot/debootstrap.sh build/debian
+boot: $(DEV_STAMP) build/debian/.complete
 	RINGSTEAD_DEBIAN=$(CURDIR)/build/debian RINGSTEAD_CLOUD_INIT=$(CURDIR)/build/debian \
 		$(BIN)/python -m pytest tests/scheduler/first_boot tests/ringstead/commands/cloud/test_week.py $(ARGS)
 
@@ -103,6 +102,13 @@ packages: $(DEV_STAMP) build/kubernetes/installed
 build/demo.qcow2: $(wildcard scheduler/images/demo/*.py scheduler/images/demo/guest/*)
 	@mkdir -p $(@D)
 	$(PYTHON) -m scheduler.images.demo.build $@
+
+build/xen/root.raw: tests/guests/xen/build.py | $(DEV_STAMP)
+	$(BIN)/python -m tests.guests.xen.build $(@D)
+
+build/debian/.complete:
+	command -v debootstrap >/dev/null || apt-get install -y -qq --no-install-recommends debootstrap
+	sh tests/scheduler/first_boot/debootstrap.sh $(@D)
 
 # These programs need other versions of some libraries than ours, so each gets its own environment.
 build/kubernetes/installed: WANTED = kubernetes-validate==1.37.0
@@ -122,7 +128,8 @@ ceph:
 
 # The whole tree for every client, 5 GiB for the large object, every crash point, 10,000 steps beside an operator of the pools:
 # more than two hours on two cores.
-long: $(DEV_STAMP) libvirt ceph build/demo.qcow2 build/bmc/installed build/horizon/installed build/ansible/installed
+long: $(DEV_STAMP) libvirt ceph build/demo.qcow2 build/xen/root.raw build/debian/.complete \
+		build/bmc/installed build/horizon/installed build/ansible/installed
 	RINGSTEAD_HORIZON=$(CURDIR)/build/horizon RINGSTEAD_ANSIBLE=$(CURDIR)/build/ansible \
 		RINGSTEAD_TREE_FILES=5000 RINGSTEAD_LARGE_OBJECT_MIB=5120 RINGSTEAD_FAULT_TESTS=all RINGSTEAD_CRASH_POINTS=all \
 		RINGSTEAD_ALL_CLIENTS=1 RINGSTEAD_BACKUP_TESTS=all RINGSTEAD_EXERCISE_TESTS=all RINGSTEAD_POLICY_CASES=20000 RINGSTEAD_NODE_TESTS=all \

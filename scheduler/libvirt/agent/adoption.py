@@ -219,6 +219,8 @@ def _read_domain(connection: Any, domain: Domain) -> tuple[Element, foreign.Devi
 
 
 async def _record(host: Host, call: AdoptVm, domain: Domain) -> None:
+    if (await host.machine()).is_xen:  # the next start would give it other hardware
+        raise Refused(f"host {host.name} runs Xen, whose domains cannot be adopted; import the disk as an image")
     wanted = call.adoption
     root, devices, runs, nvram = await host.libvirt.call(_read_domain, host.libvirt.connection, domain)
     name, elements = root.findtext("name", ""), disks_of(root)

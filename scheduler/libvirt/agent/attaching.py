@@ -17,7 +17,8 @@ import structlog
 import trio
 
 from scheduler.drivers.hypervisor import Gone, HypervisorError, PowerState, Refused, TryAgain, Unreachable, WrongState
-from scheduler.libvirt.agent import holding
+from scheduler.drivers.traits import DiskLimits
+from scheduler.libvirt.agent import holding, xen_xml
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.connection import Domain
 from scheduler.libvirt.agent.domain_xml import disk_element, find_disk, text_of
@@ -74,7 +75,12 @@ async def attach(host: Host, call: Attach, channel: Channel) -> None:
         if domain is None or slot is vm.cd or await _plugged(host, domain, slot) is not None:
             return
         try:
-            element = disk_element(vm, slot, await holding.medium(host, vm, slot))
+            medium, machine = await holding.medium(host, vm, slot), await host.machine()
+            element = (
+                xen_xml.disk_element(vm, slot, medium, machine.has_hvm)
+                if machine.is_xen
+                else disk_element(vm, slot, medium)
+            )
             await host.libvirt.call(domain.attachDeviceFlags, text_of(element), libvirt.VIR_DOMAIN_AFFECT_LIVE)
         except Unreachable:
             raise
@@ -124,8 +130,11 @@ async def unplug(host: Host, domain: Domain, plugged: Callable[[], Awaitable[Ele
 async def set_limits(host: Host, call: SetLimits, channel: Channel) -> None:
     """See `SetLimits`."""
     async with host.locked_disk(call.sr, call.disk_id) as disk:
+        is_xen = (await host.machine()).is_xen
+        if is_xen and call.limits != DiskLimits():
+            raise Refused(f"host {host.name}: {xen_xml.NO_LIMITS}")
         await host.storage(call.sr).change(call.disk_id, lambda disk: replace(disk, limits=call.limits))
-        if (running := await host.running(disk)) is not None:
+        if not is_xen and (running := await host.running(disk)) is not None:
             limits = {"total_iops_sec": call.limits.iops, "total_bytes_sec": call.limits.bytes_per_s}
             await host.libvirt.call(
                 running.domain.setBlockIoTune, running.device, limits, libvirt.VIR_DOMAIN_AFFECT_LIVE

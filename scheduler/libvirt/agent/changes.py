@@ -10,7 +10,7 @@ import libvirt
 import trio
 
 from scheduler.drivers.hypervisor import NextHost, Refused, WrongState
-from scheduler.libvirt.agent import holding
+from scheduler.libvirt.agent import holding, xen_xml
 from scheduler.libvirt.agent.attaching import free_position, with_slot, without_disk
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.domain_xml import cd_element, machine_type, text_of
@@ -47,6 +47,8 @@ async def require_firmware(host: Host, firmware: Firmware) -> None:
     """Raises NextHost."""
     if firmware in (Firmware.BIOS, Firmware.DEFAULT):
         return
+    if (await host.machine()).is_xen:
+        raise NextHost(f"host {host.name} runs Xen, which keeps no UEFI variables; use the firmware bios")
     kind = DOMAIN_TYPES[(await host.machine()).hypervisor]
     xml = await host.libvirt.call(
         host.libvirt.connection.getDomainCapabilities, None, "x86_64", machine_type(firmware), kind
@@ -84,8 +86,12 @@ async def remove_own_disk(host: Host, call: RemoveOwnDisk, channel: Channel) -> 
                 raise Refused(f"disk {disk.name} is not the own disk of server {vm.name}")
         if (slot := vm.slot_of(call.disk_id)) is not None:
             if slot is vm.cd and (domain := await host.domain(vm)) is not None:
-                flags = libvirt.VIR_DOMAIN_AFFECT_LIVE | libvirt.VIR_DOMAIN_DEVICE_MODIFY_FORCE
-                await host.libvirt.call(domain.updateDeviceFlags, text_of(cd_element(vm, None)), flags)
+                empty, flags = cd_element(vm, None), libvirt.VIR_DOMAIN_DEVICE_MODIFY_FORCE
+                if (await host.machine()).is_xen:
+                    empty, flags = xen_xml.cd_element(None), 0
+                await host.libvirt.call(
+                    domain.updateDeviceFlags, text_of(empty), flags | libvirt.VIR_DOMAIN_AFFECT_LIVE
+                )
             else:
                 await host.require_halted(vm)
             await host.vms.save(without_disk(vm, call.disk_id))

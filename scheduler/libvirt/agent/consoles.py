@@ -27,7 +27,7 @@ from scheduler.libvirt.agent.connection import Domain
 from scheduler.libvirt.agent.files import write_file
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.calls.consoles import OpenScreen, OpenSerial, ReadLog
-from scheduler.libvirt.wire import relay
+from scheduler.libvirt.wire import relay, short_path
 
 LOG_FILE_BYTES_MAX: Final = 4 << 20
 """Twice the size at which virtlogd rolls over by default."""
@@ -39,12 +39,22 @@ async def _running(host: Host, server_id: str) -> Domain:
     vm = host.vms.get(server_id)
     if (domain := await host.domain(vm)) is None:
         raise WrongState(f"server {vm.name} does not run, so it has no console")
+    if (await host.machine()).is_xen and os.geteuid() != 0:
+        raise Refused(f"on Xen, consoles belong to root, and the agent of host {host.name} does not run as root")
     return domain
 
 
 async def open_screen(host: Host, call: OpenScreen, channel: Channel) -> None:
     """See `OpenScreen`."""
     domain = await _running(host, call.server_id)
+    if (machine := await host.machine()).is_xen:
+        if not machine.has_hvm:
+            raise Refused("a paravirtualized guest on Xen has no screen; use the serial console")
+        with short_path(host.vms.files(call.server_id).screen) as path:
+            screen = await trio.open_unix_socket(path)
+        async with screen:
+            await relay(await channel.tunnel(), screen)
+        return
     screens = ElementTree.fromstring(await host.libvirt.call(domain.XMLDesc)).findall("devices/graphics")
     kinds = [screen.get("type") for screen in screens]
     if "vnc" not in kinds:
@@ -133,6 +143,8 @@ def trim_log(path: Path) -> None:
 async def read_log(host: Host, call: ReadLog, channel: Channel) -> bytes:
     """See `ReadLog`."""
     host.vms.get(call.server_id)
+    if host.libvirt.uri.startswith("xen"):  # the log needs no libvirt, so libvirt is not asked
+        raise Refused("Xen keeps no console log; use the serial console")
     return await trio.to_thread.run_sync(log_tail, host.vms.files(call.server_id).console_log)
 
 

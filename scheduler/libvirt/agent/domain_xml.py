@@ -19,15 +19,15 @@ from xml.etree.ElementTree import Element, SubElement, fromstring, tostring
 from scheduler.drivers.traits import DiskLimits
 from scheduler.libvirt.agent.machine import DOMAIN_TYPES
 from scheduler.libvirt.agent.vms import VmFiles
-from scheduler.libvirt.model import NICS_MAX, SLOTS_MAX, USER_NETWORK, Nic, Slot, Vm, device_name
+from scheduler.libvirt.model import NICS_MAX, SLOTS_MAX, USER_NETWORK, Nic, Slot, Vm, device_name, disk_prefix
 from scheduler.records.types import Firmware
 
 NAME_PREFIX: Final = "ringstead-"
 GUEST_AGENT: Final = "org.qemu.guest_agent.0"
 EMULATED_CPU: Final = "Westmere"
 """The oldest model that has all of x86-64-v2, which current distributions need, and AES."""
-CD_DEVICES: Final = ("hdc", "sdc")
-"""On `pc` and on `q35`."""
+CD_DEVICES: Final = ("hdc", "sdc", "hdd")
+"""On `pc`, on `q35` and on Xen."""
 _QEMU: Final = "{http://libvirt.org/schemas/domain/qemu/1.0}"
 _SOCKET_PATH_BYTES_MAX: Final = 107
 _FIRST_SLOT: Final = 0x03
@@ -73,14 +73,20 @@ def machine_type(firmware: Firmware) -> str:
     return "q35" if firmware is Firmware.SECURE_BOOT else "pc"
 
 
-def domain_xml(vm: Vm, platform: Platform, media: Mapping[str, Medium]) -> str:
-    """`media` has each of the VM's disks by its id."""
-    domain = Element("domain", type=DOMAIN_TYPES[platform.hypervisor])
+def new_domain(vm: Vm, hypervisor: str) -> Element:
+    """Its names and its size."""
+    domain = Element("domain", type=DOMAIN_TYPES[hypervisor])
     add(domain, "name", NAME_PREFIX + vm.server_id)
     add(domain, "uuid", vm.uuid)
     add(domain, "title", _NOT_IN_XML.sub(" ", vm.name))
     add(domain, "memory", -(-vm.memory_bytes // 1024), unit="KiB")
     add(domain, "vcpu", vm.vcpu_count)
+    return domain
+
+
+def domain_xml(vm: Vm, platform: Platform, media: Mapping[str, Medium]) -> str:
+    """For QEMU. `media` has each of the VM's disks by its id."""
+    domain = new_domain(vm, platform.hypervisor)
     _add_firmware(domain, vm, platform.files)
     _add_cpu(domain, vm, platform)
     clock = add(domain, "clock", offset="utc")
@@ -264,7 +270,8 @@ def find_nic(domain: Element, mac: str) -> Element | None:
 def relocated(xml: str, vm: Vm, files: VmFiles, media: Mapping[str, Medium]) -> str:
     """The description of a domain that has run, with this host's paths. All that the guest can see stays as it is."""
     domain = fromstring(xml)
-    places = {device_name(slot.position): slot for slot in vm.slots}
+    prefix = disk_prefix(domain.get("type", ""))
+    places = {device_name(slot.position, prefix): slot for slot in vm.slots}
     places |= dict.fromkeys(CD_DEVICES, vm.cd) if vm.cd is not None else {}
     for device, slot in places.items():
         if (disk := find_disk(domain, device)) is not None:

@@ -202,4 +202,7 @@ class Host:
         slot = None if vm is None else vm.slot_of(disk.disk_id)
         if vm is None or slot is None or slot is vm.cd or (domain := await self.domain(vm)) is None:
             return None
-        return Running(self.libvirt, domain, device_name(slot.position, disk_prefix((await self.machine()).hypervisor)))
+        machine = await self.machine()
+        return Running(
+            self.libvirt, domain, device_name(slot.position, disk_prefix(machine.hypervisor)), machine.is_xen
+        )

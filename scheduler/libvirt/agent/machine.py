@@ -27,6 +27,13 @@ class Machine:
     cpu_count: int
     version: str
     qemu_ids: tuple[int, int] | None = None
+    has_hvm: bool = True
+    """False on a Xen host that can run only paravirtualized guests."""
+
+    @property
+    def is_xen(self) -> bool:
+        """Whether libvirt uses its libxl driver."""
+        return self.hypervisor == "xen"
 
 
 def default_uri() -> str:
@@ -71,7 +78,8 @@ def read_machine(connection: Any, wanted: str) -> Machine:
     version = (
         f"libvirt {_dotted(connection.getLibVersion())}, {connection.getType()} {_dotted(connection.getVersion())}"
     )
-    return Machine(hypervisor, memory_mib * MIB, cpu_count, version, qemu_ids(capabilities))
+    has_hvm = ElementTree.fromstring(capabilities).find("guest[os_type='hvm']") is not None
+    return Machine(hypervisor, memory_mib * MIB, cpu_count, version, qemu_ids(capabilities), has_hvm)
 
 
 def _dotted(version: int) -> str:

@@ -12,6 +12,7 @@ from xml.etree.ElementTree import Element, fromstring
 import libvirt
 
 from scheduler.drivers.hypervisor import Gone, HypervisorError, PowerState, Refused, TryAgain, Unreachable, WrongState
+from scheduler.libvirt.agent import xen_xml
 from scheduler.libvirt.agent.attaching import unplug
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.connection import Domain
@@ -70,7 +71,7 @@ async def _add(host: Host, vm: Vm, mac: str, bridge: str) -> Vm:
         await host.vms.save(vm)
     if domain is not None and bridge != USER_NETWORK and await _plugged(host, domain, mac) is None:
         try:
-            xml = text_of(nic_element(vm, nic))
+            xml = text_of(xen_xml.nic_element(nic) if (await host.machine()).is_xen else nic_element(vm, nic))
             await host.libvirt.call(domain.attachDeviceFlags, xml, libvirt.VIR_DOMAIN_AFFECT_LIVE)
         except Unreachable:
             raise

@@ -28,7 +28,7 @@ from scheduler.drivers.hypervisor import (
     Unreachable,
     WrongState,
 )
-from scheduler.libvirt.agent import holding
+from scheduler.libvirt.agent import holding, xen, xen_xml
 from scheduler.libvirt.agent.access import create_nvram, keep_readable
 from scheduler.libvirt.agent.adopted_xml import description
 from scheduler.libvirt.agent.channel import Channel, Handlers
@@ -103,6 +103,10 @@ async def _switch(host: Host, vm: Vm, action: PowerAction, state: PowerState, do
         await _suspend(host, vm, domain)
     elif action is PowerAction.PAUSE:
         await host.libvirt.call(domain.suspend)
+    elif action is PowerAction.RESET and (await host.machine()).is_xen:  # libxl has no reset
+        xml = await xml_of(host, vm)
+        await cut(host, vm)
+        await xen.start(host, xml)
     else:
         if action is PowerAction.RESET:
             await host.libvirt.call(domain.reset)
@@ -115,6 +119,9 @@ async def cut(host: Host, vm: Vm) -> None:
     if (domain := await host.domain(vm)) is not None:
         with suppress(Gone, WrongState):  # it has just stopped by itself
             await host.libvirt.call(domain.destroy)
+        if (await host.machine()).is_xen:
+            with suppress(Gone):
+                await host.libvirt.call(xen.forget_stopped, host.libvirt.connection, domain)
         if await host.domain(vm) is not None:
             raise TryAgain(f"the process of server {vm.name} on host {host.name} has not ended yet")
     if await host.is_suspended(vm):
@@ -156,11 +163,16 @@ async def _platform(host: Host, vm: Vm) -> Platform:
 
 async def xml_of(host: Host, vm: Vm) -> str:
     """The domain that a start would make now."""
+    if (machine := await host.machine()).is_xen:
+        return xen_xml.domain_xml(vm, machine.has_hvm, host.vms.files(vm.server_id), await holding.media(host, vm))
     return description(vm, await _platform(host, vm), await holding.media(host, vm))
 
 
 async def _start(host: Host, vm: Vm) -> None:
     await require_room(host, vm)
+    if (await host.machine()).is_xen:
+        await xen.start(host, await xml_of(host, vm))
+        return
     xml, platform = await xml_of(host, vm), await _platform(host, vm)
     await trio.to_thread.run_sync(keep_readable, platform.files.console_log)
     nvram = platform.files.rescue_nvram if vm.rescue else platform.files.nvram
@@ -173,6 +185,9 @@ async def _start(host: Host, vm: Vm) -> None:
 async def _suspend(host: Host, vm: Vm, domain: Domain) -> None:
     """libvirt marks the file as whole only at the end, and syncs it before it stops the domain."""
     memory = host.vms.files(vm.server_id).memory
+    if (await host.machine()).is_xen:
+        await host.libvirt.call(xen.save, domain, memory)
+        return
     await trio.Path(memory).touch(0o660)
     try:
         await host.libvirt.call(domain.save, str(memory))
@@ -187,6 +202,10 @@ async def _suspend(host: Host, vm: Vm, domain: Domain) -> None:
 async def _resume(host: Host, vm: Vm) -> None:
     await require_room(host, vm)
     files, connection = host.vms.files(vm.server_id), host.libvirt.connection
+    if (await host.machine()).is_xen:
+        await trio.to_thread.run_sync(xen.relocate_saved, vm, files, await holding.media(host, vm))
+        await _restore(host, files.memory, None, 0)
+        return
     try:
         saved = await host.libvirt.call(connection.saveImageGetXMLDesc, str(files.memory), 0)
     except Refused as error:
@@ -197,13 +216,17 @@ async def _resume(host: Host, vm: Vm) -> None:
         await _start(host, vm)
         return
     xml = relocated(saved, vm, files, await holding.media(host, vm))
-    used = files.memory.with_suffix(".used")
-    await trio.to_thread.run_sync(_rename, files.memory, used)
+    await _restore(host, files.memory, xml, libvirt.VIR_DOMAIN_SAVE_RUNNING)
+
+
+async def _restore(host: Host, memory: Path, xml: str | None, flags: int) -> None:
+    used = memory.with_suffix(".used")
+    await trio.to_thread.run_sync(_rename, memory, used)
     try:
-        await host.libvirt.call(connection.restoreFlags, str(used), xml, libvirt.VIR_DOMAIN_SAVE_RUNNING)
+        await host.libvirt.call(host.libvirt.connection.restoreFlags, str(used), xml, flags)
     except HypervisorError as error:
         if not isinstance(error, Unreachable):  # then the guest has not run
-            await trio.to_thread.run_sync(_rename, used, files.memory)
+            await trio.to_thread.run_sync(_rename, used, memory)
         raise
     await trio.to_thread.run_sync(_remove, used)
 
@@ -212,6 +235,8 @@ async def _ask_guest(host: Host, vm: Vm, domain: Domain, action: PowerAction, wa
     reboots = host.libvirt.reboots[vm.uuid]
 
     async def has_obeyed() -> bool:
+        if action is PowerAction.REBOOT and (await host.machine()).is_xen:
+            return (now := await host.domain(vm)) is not None and now.ID() not in (domain.ID(), -1)
         if action is PowerAction.REBOOT:
             return host.libvirt.reboots[vm.uuid] > reboots
         return (now := await host.domain(vm)) is None or now.ID() != domain.ID()

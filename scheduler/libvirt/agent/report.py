@@ -49,11 +49,14 @@ def read_domains(connection: Any) -> dict[str, DomainFacts]:
     for domain in connection.listAllDomains():
         try:
             (state, reason), (_, memory_kib, _, vcpu_count, _) = domain.state(), domain.info()
+            is_transient = state == libvirt.VIR_DOMAIN_SHUTOFF and not domain.isPersistent()
         except libvirt.libvirtError as error:
             if error.get_error_code() == libvirt.VIR_ERR_NO_DOMAIN:
                 continue
             raise
         is_passing = state == libvirt.VIR_DOMAIN_PAUSED and reason in _PASSING_PAUSES
+        # Xen reboots a guest by making a new domain. Meanwhile the old one is listed, though it is transient.
+        is_passing |= is_transient
         power = PowerState.RUNNING if is_passing else _POWER.get(state, PowerState.RUNNING)
         if domain.ID() != 0:
             found[domain.UUIDString()] = DomainFacts(domain.name(), power, memory_kib << 10, vcpu_count)

@@ -65,6 +65,11 @@ class VmFiles:
         """Its serial port, where the agent may not open QEMU's terminals."""
         return self.folder / "serial"
 
+    @property
+    def screen(self) -> Path:
+        """The socket of its VNC server, on Xen."""
+        return self.folder / "screen"
+
     def read_nvram(self) -> bytes:
         """Compressed; empty if it has none yet. Blocks."""
         try:

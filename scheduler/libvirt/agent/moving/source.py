@@ -18,6 +18,7 @@ from scheduler.drivers.hypervisor import (
     NextHost,
     NextSr,
     PowerState,
+    Refused,
     TryAgain,
     Unreachable,
     WrongState,
@@ -86,6 +87,8 @@ async def move_vm(host: Host, call: MoveVm, channel: Channel) -> None:
 
 async def _describe(host: Host, vm: Vm, power: PowerState, domain: Domain | None) -> str:
     """The domain that the guest's memory belongs to, if it has any."""
+    if power is not PowerState.HALTED and (await host.machine()).is_xen:
+        raise Refused(f"host {host.name} runs Xen, from which only stopped servers move; stop server {vm.name} first")
     if domain is not None:
         return str(await host.libvirt.call(domain.XMLDesc, libvirt.VIR_DOMAIN_XML_MIGRATABLE))
     if power is PowerState.SUSPENDED:

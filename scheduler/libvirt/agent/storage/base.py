@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 from xml.etree.ElementTree import Element
 
+from scheduler.drivers.hypervisor import Refused
 from scheduler.libvirt.model import Disk, SrReport
 
 if TYPE_CHECKING:
@@ -31,6 +32,12 @@ class Running:
     libvirt: Libvirt
     domain: Domain
     device: str
+    is_xen: bool = False
+
+    def require_qemu(self, what: str) -> None:
+        """Raises Refused on Xen: libxl has no snapshots, block jobs, dirty bitmaps or resizing."""
+        if self.is_xen:
+            raise Refused(f"Xen cannot {what} while its server runs; stop the server first")
 
 
 @dataclass(frozen=True)

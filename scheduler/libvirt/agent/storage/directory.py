@@ -374,6 +374,7 @@ class Directory:
 
     async def begin_snapshot(self, disk: Disk, snapshot: Disk, running: Running) -> Path:
         """Record an unfinished snapshot. The caller switches the domain to the returned layer, and then finishes it."""
+        running.require_qemu("take a snapshot or a backup of a disk")
         return await self.push(await self.settle(disk.disk_id, running), snapshot=replace(snapshot, unfinished=True))
 
     async def revert(self, disk: Disk, snapshot: Disk) -> None:

@@ -1,0 +1,1 @@
+"""Real Xen inside QEMU, as a host for tests."""
