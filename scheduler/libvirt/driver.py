@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
-from typing import Any, cast
 
 import trio
 
@@ -66,7 +65,7 @@ class LibvirtPool:
         self.networking = BridgeNetworking(self.hosts)
         self.task_marks = TaskMarks(self.hosts)
         self.checks: CheckVerbs = Checks(
-            self.hosts, lambda owner: cast("Any", LibvirtPool(name, owner, access, members, MemoryNotes()))
+            self.hosts, lambda owner: LibvirtPool(name, owner, access, members, MemoryNotes())
         )
         self._building = Building(self.hosts, self.volumes)
         self.changes: ChangeVerbs = Changes(self.hosts, self.volumes)

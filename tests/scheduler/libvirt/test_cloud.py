@@ -234,7 +234,8 @@ async def test_a_real_guest_shows_its_screen_serial_console_log_and_addresses(ap
     assert not [line for host in hosts.hosts for line in host.run("ss", "-Hltnp").stdout.splitlines() if "qemu" in line]
 
     async def agent_has_told():
-        return pool.networking.guests()[server_id].system
+        """Nothing else knows the guest's link-local address."""
+        return any(each.startswith("fe80:") for each in pool.networking.guests()[server_id].cards[0].addresses)
 
     await until(agent_has_told)
     vm = await pool.find_server(server_id)
