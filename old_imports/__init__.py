@@ -16,14 +16,19 @@ from __future__ import annotations
 import importlib
 import sys
 from collections.abc import Callable, Sequence
-from importlib.abc import Loader, MetaPathFinder
 from importlib.machinery import ModuleSpec
 from types import ModuleType
+from typing import TYPE_CHECKING
 
 from old_imports.table import MOVED, RENAMED, RESTORED
 
+if TYPE_CHECKING:
+    from importlib.abc import Loader
+else:
+    Loader = object  # importing the real one takes every command 10 ms
 
-class _Moved(MetaPathFinder, Loader):
+
+class _Moved(Loader):
     """Finds moved modules by their old paths. It comes first, since the parent of an old path may hold a file of that
     name."""
 
@@ -31,6 +36,9 @@ class _Moved(MetaPathFinder, Loader):
         self, fullname: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
         return ModuleSpec(fullname, self) if fullname in MOVED else None
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        return None
 
     def exec_module(self, module: ModuleType) -> None:
         # The import system returns what stands in sys.modules afterwards.

@@ -21,9 +21,8 @@ from typing import Any, NoReturn
 
 import click
 
-from ringstead.commands.options import config_option, data_option, json_option
+from ringstead.commands.options import ImportedChoice, config_option, data_option, json_option
 from ringstead.errors import RingsteadError
-from ringstead.settings.config import CONFIG_CLASSES, ProxyConfig
 
 _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "az": ("ringstead.commands.cloud.pools", "Availability zones."),
@@ -86,6 +85,7 @@ _LOGGING = frozenset(
     }
 )
 """Commands whose code logs."""
+_SERVICE = ImportedChoice("ringstead.settings.config", "CONFIG_CLASSES")
 IMPORTED_OBJECTS_MAX = 300_000
 """More than a cloud command has made when it sends its request."""
 
@@ -152,7 +152,7 @@ def version() -> None:
 
 
 @cli.command()
-@click.argument("service", type=click.Choice(sorted(CONFIG_CLASSES)))
+@click.argument("service", type=_SERVICE)
 @click.option(
     "--config", "config_path", type=click.Path(path_type=Path), required=True, metavar="FILE", help="Its settings."
 )
@@ -226,7 +226,7 @@ def config_group() -> None:
 
 
 @config_group.command(name="show")
-@click.argument("service", type=click.Choice(sorted(CONFIG_CLASSES)))
+@click.argument("service", type=_SERVICE)
 @click.option("--config", "config_path", type=click.Path(path_type=Path), metavar="FILE", help="With what FILE sets.")
 def config_show(service: str, config_path: Path | None) -> None:
     """Print all settings of a service, explained, as a file to begin with."""
@@ -241,6 +241,7 @@ def config_show(service: str, config_path: Path | None) -> None:
 @click.argument("files", nargs=-1, required=True, type=click.Path(path_type=Path), metavar="FILE...")
 def config_check(files: tuple[Path, ...]) -> None:
     """Check settings files (node.toml, or with a line `service = "…"`), and the certificates that they name."""
+    from ringstead.settings.config import ProxyConfig
     from ringstead.settings.config_file import load_any, read_document
 
     for path in files:

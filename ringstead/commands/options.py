@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from functools import cached_property
+from importlib import import_module
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -77,3 +79,17 @@ def service_option(function: F) -> F:
 def json_option(function: F) -> F:
     """`--json`: for programs."""
     return click.option("--json", "as_json", is_flag=True, help="Print JSON.")(function)
+
+
+class ImportedChoice(click.Choice[str]):
+    """The values of an enum, or the keys of a table. Its module is imported only if the option is used or explained."""
+
+    def __init__(self, module: str, name: str, *, case_sensitive: bool = True) -> None:
+        self._place = module, name
+        self.case_sensitive = case_sensitive
+
+    @cached_property
+    def choices(self) -> tuple[str, ...]:  # type: ignore[override]
+        """Without an enum's empty value, which stands for the default."""
+        found: Iterable[Any] = getattr(import_module(self._place[0]), self._place[1])
+        return tuple(sorted(found) if isinstance(found, dict) else (each.value for each in found if each.value))

@@ -14,24 +14,24 @@ Invariants: whatever is sent, the process answers with a line or closes; a clien
 from __future__ import annotations
 
 import json
-import socket
 from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 import trio
 
-from ringstead.errors import ClusterDown
-from ringstead.processes.sockets import listen, reachable
+from ringstead.processes.control_client import ANSWER_BYTES_MAX as ANSWER_BYTES_MAX
+from ringstead.processes.control_client import Answer as Answer
+from ringstead.processes.control_client import ask as ask
+from ringstead.processes.control_client import control_path as control_path
+from ringstead.processes.sockets import listen
 
 REQUEST_BYTES_MAX: Final = 512 * 1024
 """The largest request is a new server with its user data, keys and metadata."""
-ANSWER_BYTES_MAX: Final = 16 * 1024**2
 REQUEST_TIMEOUT_S: Final = 10.0
 CONNECTIONS_MAX: Final = 64
 ACCEPT_PAUSE_S: Final = 1.0
 
-Answer: TypeAlias = dict[str, Any]
 Operation: TypeAlias = Callable[[Mapping[str, Any]], Awaitable[Answer]]
 
 
@@ -43,11 +43,6 @@ def _log() -> Any:
     import structlog  # commands only ask, and would pay 0.1 s for it
 
     return structlog.get_logger("ringstead.control")
-
-
-def control_path(socket_dir: Path, name: str) -> Path:
-    """Where the process of that name listens."""
-    return socket_dir / f"{name}.control"
 
 
 async def serve_control(
@@ -124,24 +119,3 @@ async def _receive_line(stream: trio.SocketStream, bytes_max: int) -> bytes:
         if len(received) > bytes_max:
             raise ValueError("the request is too long")
     return received
-
-
-def ask(path: Path, operation: str, timeout_s: float = 10.0, **arguments: Any) -> Answer:
-    """Ask the process that listens at `path`. Blocks. Raises ClusterDown when none answers in time."""
-    try:
-        with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as connection:
-            connection.settimeout(timeout_s)
-            connection.connect(reachable(path))
-            connection.sendall(json.dumps({"do": operation, **arguments}).encode() + b"\n")
-            received = bytearray()
-            while not received.endswith(b"\n"):
-                piece = connection.recv(1 << 20)
-                received += piece
-                if not piece or len(received) > ANSWER_BYTES_MAX:
-                    break
-        answer = json.loads(received)
-    except (OSError, ValueError) as error:
-        raise ClusterDown(f"{path}: no answer ({getattr(error, 'strerror', None) or error})") from error
-    if not isinstance(answer, dict):
-        raise ClusterDown(f"{path}: the answer makes no sense")
-    return answer

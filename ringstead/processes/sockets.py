@@ -16,7 +16,6 @@ from pathlib import Path
 from typing import Final
 
 from ringstead.errors import ClusterBusy, ConfigError
-from storage_node.wire import sockets
 
 SOCKET_PATH_BYTES_MAX: Final = 107
 STORAGE_PORT_FIRST: Final = 10_000
@@ -55,6 +54,8 @@ def reachable(path: Path) -> str:
 
 def listen(address: str) -> socket.socket:
     """A listening socket at "unix:PATH" or "IP:PORT". Raises ClusterBusy when it is taken, ConfigError for no address."""
+    from storage_node.wire import sockets  # with trio, which commands would wait for
+
     try:
         if address.startswith("unix:"):
             Path(address[5:]).parent.mkdir(parents=True, exist_ok=True, mode=0o700)

@@ -19,7 +19,7 @@ from ringstead.commands.cloud.client import (
     wait_option,
 )
 from ringstead.commands.cloud.first_boot import first_boot_options, take_first_boot
-from scheduler.records.types import Firmware
+from ringstead.commands.options import ImportedChoice
 
 if TYPE_CHECKING:
     from scheduler.service.service import Request
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 def firmware_option(function: F) -> F:
     """`--firmware`."""
-    choice = click.Choice([each.value for each in Firmware if each], case_sensitive=False)
+    choice = ImportedChoice("scheduler.records.types", "Firmware", case_sensitive=False)
     return click.option("--firmware", type=choice, help="How it boots.  [as the image needs]")(function)
 
 
@@ -88,6 +88,7 @@ def rename(name: str, project: str, new_name: str, **options: Any) -> None:
 @_of_server
 def rebuild(name: str, project: str, image: str | None, firmware: str | None, **options: Any) -> None:
     """Reinstall a server. Everything on its root disk is lost; addresses, volumes, keys and user data stay."""
+    from scheduler.records.types import Firmware
     from scheduler.service.changes import RebuildServer
 
     first_boot = take_first_boot(Controller(options["data"], options["config"]), project, options)

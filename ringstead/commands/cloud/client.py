@@ -2,6 +2,7 @@
 
 A command builds a request of `scheduler.service` and sends it to the controller's socket. It imports the request's class
 when it runs, because the service's modules take longer to import than all the rest and `--help` doesn't need them.
+`server create` and waiting name the class instead, because that import takes longer than starting a guest.
 
 What takes long comes back as a task; with `--wait` the command stays and shows how far it is: a line that is rewritten on
 a terminal, a line a stage elsewhere. Whoever does not wait gets the task's number.
@@ -11,13 +12,14 @@ A controller that is just starting is given a moment: `ringstead up` has the obj
 
 from __future__ import annotations
 
+import base64
 import json
 import sys
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import wraps
-from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
@@ -28,7 +30,7 @@ from ringstead.commands.sizes import LIMIT as LIMIT
 from ringstead.commands.sizes import SIZE as SIZE
 from ringstead.commands.sizes import BinarySize as BinarySize
 from ringstead.errors import ClusterDown, RingsteadError, UsageError
-from ringstead.processes.control import ask, control_path
+from ringstead.processes.control_client import ask, control_path
 from ringstead.settings.sizes import short_size_text
 from scheduler.errors import RequestError
 
@@ -39,11 +41,15 @@ A = TypeVar("A")
 F = TypeVar("F", bound=Callable[..., Any])
 
 CONTROLLER: Final = "controller"
+REQUEST_OPERATION: Final = "request"
+DEFAULT_PROJECT: Final = "default"
+"""Both as the controller has them, whose modules take long to import."""
 CONNECT_TIMEOUT_S: Final = 30.0
 """How long a controller that does not answer yet is waited for. After a crash it can take 20 s to get its lease."""
 DEATHS_MAX: Final = 4
 """One that has died so often is not waited for."""
 ANSWER_TIMEOUT_S: Final = 90.0
+PING_S: Final = 2.0
 WAIT_STEP_S: Final = 2.0
 REFUSALS_MAX: Final = 7
 """How often in a row a pool refuses what has to be done before nobody waits for it any longer: after half a minute."""
@@ -78,6 +84,15 @@ class Controller:
         operation, arguments = found
         return self.ask(operation, **arguments)
 
+    def send_fields(self, request_class: str, **fields: Any) -> dict[str, Any]:
+        """As `send`, without importing the class: the controller checks the fields, which are JSON values."""
+        try:
+            return self.ask(REQUEST_OPERATION, type=request_class, fields=fields)
+        except OldController:
+            from ringstead.services.controller import wire
+
+            return self.send(wire.decode_request({"type": request_class, "fields": fields}))
+
     def call(self, request: Request[A]) -> A:
         """The answer as `CloudService.ask` gives it. Raises RingsteadError with what the controller refuses."""
         from ringstead.services.controller import wire
@@ -109,6 +124,15 @@ class Controller:
                 threading.Event().wait(0.2)
 
     def _find(self) -> Path:
+        usual = control_path(self._data.absolute() / "run", CONTROLLER)
+        if self._config is None:
+            with suppress(ClusterDown):  # reading the settings takes longer than most requests
+                ask(usual, "ping", PING_S)
+                self._path = usual
+                return usual
+        return self._find_by_settings()
+
+    def _find_by_settings(self) -> Path:
         from ringstead.commands.access import service_settings
         from ringstead.one_machine.layout import DataDirectory, load_shape
 
@@ -145,12 +169,10 @@ class Controller:
     def follow(self, task: int, *, quiet: bool) -> dict[str, Any]:
         """Wait for a task, showing how far it is; its last state. Raises RingsteadError if it failed, or if it cannot go on
         before somebody does something."""
-        from scheduler.service.tasks import WaitForTask
-
         shown, started = "", time.monotonic()
         terminal = sys.stderr.isatty() and not quiet
         while True:
-            state: dict[str, Any] = self.send(WaitForTask(task, WAIT_STEP_S))["task"]
+            state: dict[str, Any] = self.send_fields("WaitForTask", task_id=task, within_s=WAIT_STEP_S)["task"]
             line = _progress_line(state)
             if terminal:
                 click.echo(f"\r\x1b[K{line}  {time.monotonic() - started:.0f} s", nl=False, err=True)
@@ -226,14 +248,18 @@ def owner_option(function: F) -> F:
 
 
 def _owner(_context: click.Context, _option: click.Parameter, project: str | None) -> str:
-    from scheduler.service.service import DEFAULT_PROJECT
-
     return project or DEFAULT_PROJECT
 
 
 def given(**options: Any) -> dict[str, Any]:
     """Options as fields of a request. Those that were left out are dropped, so that the request's defaults apply."""
     return {name: value for name, value in options.items() if value is not None}
+
+
+def filled(**fields: Any) -> dict[str, Any]:
+    """For `Controller.send_fields`, of a class whose defaults are all empty: those that are not."""
+    given = {name: value for name, value in fields.items() if value}
+    return {name: base64.b64encode(v).decode() if isinstance(v, bytes) else v for name, v in given.items()}
 
 
 def disk_size(size_bytes: int | None) -> int:
@@ -263,7 +289,7 @@ def finish(
 ) -> None:
     """Print what became of a request: at once, or once its task is done, and then as the thing (`noun`) is by then.
 
-    `again` asks for the thing anew where `_show_request` does not.
+    `again` asks for the thing anew where there is no request `ShowNOUN`.
     """
     task = answer.get("task")
     if "deletes" in answer:
@@ -273,7 +299,7 @@ def finish(
             answer, task = {**answer, noun: {**answer[noun], "state": "deleted"}, "task": state}, None
     if wait and task is not None:
         state = controller.follow(int(task), quiet=as_json)
-        anew = again() if again is not None else controller.send(_show_request(noun, answer[noun]["id"]))
+        anew = again() if again is not None else controller.send_fields(f"Show{noun.title()}", name=answer[noun]["id"])
         answer = {**answer, **anew, "task": state}
     if as_json:
         click.echo(json.dumps(answer))
@@ -284,12 +310,6 @@ def finish(
         click.echo(f"{noun} {name}: {thing.get('state', 'done')}" if thing else "done")
     else:
         click.echo(f"{noun} {name}: task {task} is at work; --wait waits, `ringstead task wait {task}`, too")
-
-
-def _show_request(noun: str, key: str) -> Request[Any]:
-    """`ShowServer` for a server, and so on. Only that one module of the service is imported."""
-    request: Request[Any] = getattr(import_module(f"scheduler.service.{noun}s"), f"Show{noun.title()}")(key)
-    return request
 
 
 def say(answer: dict[str, Any], text: str, *, as_json: bool) -> None:

@@ -54,18 +54,22 @@ def first_boot_options(function: F) -> F:
 def take_first_boot(controller: Controller, project: str, options: dict[str, Any]) -> FirstBoot:
     """Remove `first_boot_options` from a command's options, and read the files that they name. UsageError."""
     from scheduler.first_boot.servers import FirstBoot
-    from scheduler.service.key_pairs import ListKeyPairs
 
+    return FirstBoot(**take_first_boot_fields(controller, project, options))
+
+
+def take_first_boot_fields(controller: Controller, project: str, options: dict[str, Any]) -> dict[str, Any]:
+    """The same, as the fields of a `FirstBoot`."""
     ssh_keys, user_data = options.pop("ssh_keys"), options.pop("user_data")
     # A key pair comes before a file of its name. Only the service knows the pairs, and only this process the files.
-    pairs = controller.send(ListKeyPairs(project))["keypairs"] if ssh_keys else ()
+    pairs = controller.send_fields("ListKeyPairs", project=project)["keypairs"] if ssh_keys else ()
     names = {pair[field] for pair in pairs for field in ("name", "id")}
-    return FirstBoot(
-        hostname=options.pop("hostname") or "",
-        key_pairs=tuple(each for each in ssh_keys if each in names),
-        public_keys=tuple(_keys_of(each) for each in ssh_keys if each not in names),
-        user_data=b"" if user_data is None else _user_data(user_data),
-    )
+    return {
+        "hostname": options.pop("hostname") or "",
+        "key_pairs": tuple(each for each in ssh_keys if each in names),
+        "public_keys": tuple(_keys_of(each) for each in ssh_keys if each not in names),
+        "user_data": b"" if user_data is None else _user_data(user_data),
+    }
 
 
 def _keys_of(written: str) -> str:

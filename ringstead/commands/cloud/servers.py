@@ -5,14 +5,13 @@ from __future__ import annotations
 import json
 import uuid
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from ringstead.commands.cloud.adoption import adopt, disown
 from ringstead.commands.cloud.cards import (
     network_option,
-    new_card,
     nic,
     security_group_option,
     ssh_forwards,
@@ -25,6 +24,7 @@ from ringstead.commands.cloud.client import (
     Controller,
     cloud_command,
     disk_size,
+    filled,
     finish,
     given,
     owner_option,
@@ -39,17 +39,13 @@ from ringstead.commands.cloud.client import (
     wait_option,
 )
 from ringstead.commands.cloud.console import console, log
-from ringstead.commands.cloud.first_boot import first_boot_options, take_first_boot
+from ringstead.commands.cloud.first_boot import first_boot_options, take_first_boot_fields
 from ringstead.commands.cloud.ssh import ssh
 from ringstead.commands.cloud.stats import server_stats
 from ringstead.commands.cloud.when import when_text
+from ringstead.commands.options import ImportedChoice
 from ringstead.errors import UsageError
 from ringstead.settings.sizes import short_size_text
-from scheduler.placement.request import Policy
-from scheduler.records.types import Firmware, Restart
-
-if TYPE_CHECKING:
-    from scheduler.lifecycle.operations import NewServer
 
 _SPEC_OPTIONS = (
     click.option("--flavor", required=True, metavar="NAME", help="Its size; `ringstead flavor list`."),
@@ -84,14 +80,10 @@ def spec_options(function: Any) -> Any:
     return function
 
 
-def _new_server(options: dict[str, Any], **more: Any) -> NewServer:
-    """The server that `spec_options` describe. RequestError."""
-    from scheduler.lifecycle.operations import NewServer
-
-    wanted = with_cards(options)
-    wanted["cards"] = tuple(new_card(each) for each in wanted.get("cards", ()))
-    wanted["disk_bytes"] = disk_size(wanted["disk_bytes"])
-    return NewServer(**given(**wanted), **more)
+def _new_server(options: dict[str, Any], **more: Any) -> dict[str, Any]:
+    """The fields of the `NewServer` that `spec_options` describe. RequestError."""
+    fields = {**with_cards(options), "disk_bytes": disk_size(options["disk_bytes"]), **more}
+    return {**filled(**fields), "name": options["name"], "flavor": options["flavor"]}
 
 
 @click.group()
@@ -135,19 +127,16 @@ def create(
     **options: Any,
 ) -> None:
     """Create a server."""
-    from scheduler.lifecycle.labels import Labels
-    from scheduler.service.servers import CreateServer
-
     controller = Controller(data, config)
-    first_boot = take_first_boot(controller, options["project"], options)
+    first_boot = take_first_boot_fields(controller, options["project"], options)
     wanted = _new_server(
         options,
         id=str(uuid.uuid4()),
-        first_boot=first_boot,
-        firmware=Firmware(firmware or ""),
-        labels=Labels(tags, metadata),
+        first_boot=filled(**first_boot),
+        firmware=firmware,
+        labels=filled(tags=tags, metadata=metadata),
     )
-    answer = controller.send(CreateServer(wanted))
+    answer = controller.send_fields("CreateServer", wanted=wanted)
     finish(controller, answer, "server", wait=wait, as_json=as_json)
 
 
@@ -288,7 +277,7 @@ _power_command("resume", "RESUME", "Let a paused or suspended server run on.")
 @click.argument("name")
 @click.option(
     "--restart",
-    type=click.Choice([each.value for each in Restart]),
+    type=ImportedChoice("scheduler.records.types", "Restart"),
     help="Start it again by itself after its host lost power, or also after its guest shut down.",
 )
 @click.option("--start-order", type=int, metavar="N", help="Of several that return, lower numbers start first.")
@@ -391,9 +380,7 @@ def revert(name: str, snapshot: str, project: str, data: Path, config: Path | No
 @cloud_command
 def place(data: Path, config: Path | None, as_json: bool, explain: bool, **wanted: Any) -> None:
     """Say where a server would go. Nothing is created or claimed."""
-    from scheduler.service.servers import ExplainPlacement
-
-    answer = Controller(data, config).send(ExplainPlacement(_new_server(wanted)))
+    answer = Controller(data, config).send_fields("ExplainPlacement", wanted=_new_server(wanted))
     if as_json:
         click.echo(json.dumps(answer))
     elif answer["chosen"] is None:
@@ -430,7 +417,7 @@ def group() -> None:
 @click.argument("name")
 @click.option(
     "--policy",
-    type=click.Choice([policy.value for policy in Policy]),
+    type=ImportedChoice("scheduler.placement.request", "Policy"),
     help="Together or apart; `soft`: if possible.  [default: anti-affinity]",
 )
 @owner_option
