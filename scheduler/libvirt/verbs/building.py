@@ -98,14 +98,26 @@ class Building:
         return hosts.view.vm_facts(built)
 
     async def _make_disks(self, spec: ServerSpec, host: str, progress: Progress) -> None:
+        """All at once. A failure waits for the others, so that no disk appears after the VM has been removed."""
         own: list[DiskSpec] = [*([] if spec.root_is_volume else [spec.root]), *spec.disks, *filter(None, [spec.cd])]
         weights = [1 + (disk.image.size_bytes if disk.image else 0) for disk in own]
-        for index, disk in enumerate(own):
+        shares, errors = [0.0] * len(own), list[Exception]()
 
-            def part(done: float, index: int = index) -> None:
-                progress((sum(weights[:index]) + done * weights[index]) / sum(weights))
+        async def make(index: int) -> None:
+            def part(done: float) -> None:
+                shares[index] = max(shares[index], done * weights[index])
+                progress(sum(shares) / sum(weights))
 
-            await self._volumes.make(disk, host, spec.server_id, part)
+            try:
+                await self._volumes.make(own[index], host, spec.server_id, part, report=False)
+            except Exception as error:
+                errors.append(error)
+
+        async with trio.open_nursery() as nursery:
+            for index in range(len(own)):
+                nursery.start_soon(make, index)
+        if errors:
+            raise errors[0]
 
     async def destroy(self, server_id: str) -> None:
         """See `Hypervisor.destroy_server`. Its home comes last: the server stays known for as long as anything is left."""

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import replace
+from functools import partial
+from typing import TypeAlias
 
 from scheduler.backups.vhd import BLOCK_BYTES, ZEROS, VhdImage
 from scheduler.drivers.hypervisor import DiskFacts, DiskSpec, ImageFormat, ImageSource, Progress, Refused, TryAgain
@@ -16,6 +18,8 @@ from scheduler.libvirt.hosts import Hosts
 from scheduler.libvirt.locks import Locks
 from scheduler.libvirt.model import Disk
 
+_Send: TypeAlias = Callable[..., Awaitable[Disk | None]]
+
 
 class Volumes:
     """The disks of one pool."""
@@ -25,37 +29,46 @@ class Volumes:
         self._uploads = Locks()
 
     async def make(
-        self, spec: DiskSpec, host: str, server_id: str = "", progress: Progress = lambda done: None
+        self,
+        spec: DiskSpec,
+        host: str,
+        server_id: str = "",
+        progress: Progress = lambda done: None,
+        *,
+        report: bool = True,
     ) -> Disk:
         """A finished disk on `spec.sr`, made through that host. With `server_id` it is that server's own, and held by the
-        host from its first moment. Raises NextSr, Gone (`copy_of`), Refused."""
+        host from its first moment. Without `report` the caller reads the host's report afterwards.
+
+        Raises NextSr, Gone (`copy_of`), Refused."""
         disk = Disk(spec.disk_id, self._hosts.owner, str(uuid.uuid4()), spec.sr, spec.name, spec.size_bytes)
         if server_id:
             disk = replace(disk, server_id=server_id, attached_to=server_id, holder=host)
+        send: _Send = partial(self._hosts.call, host) if report else self._hosts.agent(host).call
         if spec.image is not None:
-            made = await self._from_image(MakeDisk(disk, spec.image_id), spec.image, host, progress)
+            made = await self._from_image(MakeDisk(disk, spec.image_id), spec.image, send, progress)
         else:
             source = self.source(await self._hosts.disk(spec.copy_of)) if spec.copy_of else None
-            made = await self._hosts.call(host, MakeDisk(disk, copy_of=source), progress)
+            made = await send(MakeDisk(disk, copy_of=source), progress)
         assert made is not None
         progress(1.0)
         return made
 
-    async def _from_image(self, call: MakeDisk, image: ImageSource, host: str, progress: Progress) -> Disk | None:
+    async def _from_image(self, call: MakeDisk, image: ImageSource, send: _Send, progress: Progress) -> Disk | None:
         """Of several first uses of an image on one storage, one uploads it."""
 
         async def upload() -> Disk | None:
             async with image.open() as pieces:
                 sent = replace(call, upload=Upload(image.format, image.size_bytes))
-                return await self._hosts.call(host, sent, progress, pieces)
+                return await send(sent, progress, pieces)
 
         if not call.image_id:
             return await upload()
-        if made := await self._hosts.call(host, call):
+        if made := await send(call):
             return made
         async with self._uploads[f"{call.disk.sr} {call.image_id}"]:
             if self._hosts.view.srs[call.disk.sr].caches_images:
-                return await self._hosts.call(host, call) or await upload()
+                return await send(call) or await upload()
         return await upload()
 
     def source(self, disk: Disk) -> Source:
