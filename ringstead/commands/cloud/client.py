@@ -199,7 +199,8 @@ class Controller:
 def _progress_line(task: dict[str, Any]) -> str:
     if task.get("held"):
         return f"{task['verb']}: held"
-    line = f"{task['verb']}: {task['stage'] if task['state'] == 'open' else task['state']}"
+    stage = "working" if task["stage"] == "do" else task["stage"]  # the name of a task's only stage says nothing
+    line = f"{task['verb']}: {stage if task['state'] == 'open' else task['state']}"
     if task["state"] == "open":
         if 0 < task["progress"] < 1:
             line += f" {task['progress']:.0%}"
