@@ -127,7 +127,7 @@ def prepare(system: Ringstead, pools: int) -> Cloud:
     """Replace the small pools of `up` by large ones."""
     options = f"--port 0 --pools {pools} --hosts 4 --cpus 128 --memory-gib 512 --latency 0"
     system.spawn([sys.executable, "-m", "ringstead", "xensim", *options.split()], "xensim", {})
-    _await_lines(system.folder / "up.log", "Ringstead is up", 1)
+    system.await_line("Ringstead is up")
     cloud = Cloud(system)
     _await_lines(system.data / "logs" / "controller.log", "pools are added", 1)
     for pool in cloud.ask("pool.list")["pools"]:

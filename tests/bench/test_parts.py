@@ -9,6 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.hosts import needs_hosts
+from tests.support.long_libvirt import long_libvirt
+
 ROOT = Path(__file__).resolve().parents[2]
 RUN_S = 120
 
@@ -48,3 +51,15 @@ def test_replication(tmp_path: Path) -> None:
 def test_the_command_is_the_module() -> None:
     """`ringstead bench` hands its arguments to the harness."""
     assert run("ringstead", "bench", "--list") == run("bench", "--list")
+
+
+@pytest.mark.slow
+@pytest.mark.cluster
+@needs_hosts
+@long_libvirt
+def test_the_first_server() -> None:
+    """All three ways start a domain. One round on a busy machine may miss a target, so the exit code is left out."""
+    command = [sys.executable, "-m", "bench.first_server", "--rounds", "1", "--idle-seconds", "1"]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
+    assert len(re.findall(r"running after \d+ ms", done.stdout)) == 3, done.stderr
+    assert re.search(r"^idle agent with 3 guests: [0-9.]+% of a core, \d+ MB resident$", done.stdout, re.MULTILINE)
