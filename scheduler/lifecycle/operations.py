@@ -156,8 +156,9 @@ def check_zone(desk: TransactionContext, text: str) -> str:
     zone = parse_zone(text)
     if zone is None:
         return ""
-    if zone not in desk.zones:
-        known = ", ".join(zone_name(known) for known in sorted(desk.zones)) or "none: add a pool first"
+    # A controller that has just started has not heard from the hosts yet.
+    if zone not in desk.zones and zone not in (zones := desk.zones | RecordedZones(desk.connection).all()):
+        known = ", ".join(zone_name(known) for known in sorted(zones)) or "none: add a pool first"
         raise RequestError(f"there is no availability zone {text}; there are {known}")
     return zone_name(zone)
 

@@ -11,6 +11,7 @@ import trio
 
 from ring.topology import Device, Topology
 from ringstead.services.controller.topology import with_compute
+from scheduler.lifecycle.operations import check_zone
 from scheduler.lifecycle.pools import topology_devices
 from scheduler.records.types import HostRecord, SrRecord
 from scheduler.records.zones import ReportedZonesRecord
@@ -146,3 +147,9 @@ async def test_the_pool_commands_need_no_login(autojump_clock: trio.abc.Clock, c
     cloud.world.pools[url] = cloud.pool
     cloud.controller._connect = lambda record: cloud.world._connect(record, "")
     assert (await cloud.ask(pools.AddPool("hosts", url))).zones == ("r1z1", "r1z2", "r1z3")
+
+
+async def test_zones_are_known_before_the_first_look(autojump_clock: trio.abc.Clock, cloud: SpanningCloud) -> None:
+    """A controller that has just started takes a request for a zone whose hosts it has not heard from yet."""
+    found = await cloud.controller.request(lambda desk: check_zone(replace(desk, zones=frozenset()), "z2"))
+    assert found == "r1z2"
