@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
+from enum import Enum
 from typing import Any, Final, Protocol, TypeAlias, cast
 
 import trio
@@ -30,8 +31,13 @@ class Unsupported(Refused):
 
 
 def is_temporary(disk_id: str) -> bool:
-    """Whether a disk has neither record nor claim: `scheduler.lifecycle.backups.planner` removes it after use."""
+    """Whether a disk, or a test restore's server, has no record: `scheduler.lifecycle.backups.planner` removes it."""
     return disk_id.startswith((BACKUP_DISK, SCRATCH_DISK))
+
+
+def scratch_server_id(scratch: str) -> str:
+    """The id of the server that a test restore boots, and of its claim. `scratch` is the task's."""
+    return f"{SCRATCH_DISK}{scratch}-vm"
 
 
 class BackupVerbs(Protocol):
@@ -67,6 +73,27 @@ class BackupVerbs(Protocol):
 
     async def set_boot_settings(self, server_id: str, settings: Mapping[str, Any]) -> None:
         """Give them to a halted server."""
+        ...
+
+
+class Consistency(Enum):
+    """In what state the file systems in a snapshot are."""
+
+    UNUSED = "unused"
+    """No guest was writing to the disks."""
+    FROZEN = "frozen"
+    NOT_FROZEN = "not frozen"
+    """As after a power cut."""
+
+
+class InstantVerbs(Protocol):
+    """What a driver's `BackupVerbs` may offer in addition."""
+
+    async def snapshot_together(self, snapshots: Sequence[tuple[str, str, str]]) -> Consistency:
+        """Snapshot one disk, or several of one server, at one instant, with its file systems frozen if the guest permits.
+
+        Each is given as the arguments of `Hypervisor.snapshot_disk`. A repetition takes them all anew.
+        """
         ...
 
 
@@ -140,6 +167,12 @@ def serial_verbs(hypervisor: Hypervisor) -> SerialVerbs | None:
 def backup_verbs(hypervisor: Hypervisor) -> BackupVerbs:
     """Raises Refused."""
     return cast("BackupVerbs", _offered(hypervisor, "backups"))
+
+
+def instant_verbs(hypervisor: Hypervisor) -> InstantVerbs | None:
+    """None for a driver without them."""
+    verbs = backup_verbs(hypervisor)
+    return cast("InstantVerbs", verbs) if hasattr(verbs, "snapshot_together") else None
 
 
 def console_verbs(hypervisor: Hypervisor) -> ConsoleVerbs:

@@ -31,6 +31,7 @@ from scheduler.libvirt.calls.host import SetEnabled
 from scheduler.libvirt.hosts import Hosts, Member
 from scheduler.libvirt.takeover import Takeover
 from scheduler.libvirt.verbs.adoption import Adoptions
+from scheduler.libvirt.verbs.backups import Backups
 from scheduler.libvirt.verbs.building import Building
 from scheduler.libvirt.verbs.changes import Changes
 from scheduler.libvirt.verbs.checks import Checks
@@ -71,6 +72,7 @@ class LibvirtPool:
         self.changes: ChangeVerbs = Changes(self.hosts, self.volumes)
         self.disowning = Adoptions(self.hosts)
         self.fencing = Takeover(self.hosts)
+        self.backups = Backups(self.hosts, self.volumes)
         self.limits = Limits(self.hosts)
         self.metrics: MetricVerbs = Metrics(self.hosts)
 

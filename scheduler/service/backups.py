@@ -284,6 +284,8 @@ class RestoreNewServer(InProject[ServerWork]):
                 connection, self.network, self.project, pools_too=wanted.pool_networks
             ):
                 check_unmanaged(connection, controller.tools.pools, self.network, self.project)
+            if not self.network and wanted.pool_networks:
+                restores.check_networks(controller.tools.pools, manifest, self.zone)
             server, build, last = restores.to_new_server(desk, manifest, wanted, macs)
             return build.id, ServerWork(server_details(connection, server), last.id)
 

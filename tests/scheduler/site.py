@@ -22,6 +22,8 @@ from sqlalchemy import event
 from ringstead.services.controller.backup_store import StoreBackups
 from scheduler.claims.sql import SqlClaims
 from scheduler.database import Database
+from scheduler.drivers.hypervisor import Hypervisor
+from scheduler.drivers.table import LIBVIRT
 from scheduler.lifecycle.backups import planner
 from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.controller import Controller, ControllerSettings
@@ -49,9 +51,9 @@ long = pytest.mark.skipif(not os.environ.get("RINGSTEAD_BACKUP_TESTS"), reason="
 
 
 class Site:
-    """Pools p1 and p2 in zones z1 and z2. `xe` has an operator's calls to each."""
+    """Pools p1 and p2 in zones z1 and z2. `xe` has an operator's calls to each. `hosts` is a libvirt pool beside them."""
 
-    def __init__(self, sim: Simulation, objects: StoreBackups, may: May) -> None:
+    def __init__(self, sim: Simulation, objects: StoreBackups, may: May, hosts: Hypervisor | None = None) -> None:
         self.sim, self.objects, self.ahead_s = sim, objects, 0.0
         self.engine, self._random = memory_engine(), random.Random(1)
         # Without it, sqlite3 commits a savepoint that is the first write of a transaction.
@@ -63,6 +65,10 @@ class Site:
             links[name] = PoolLink(record, sim.xen_pool(index, password="root"))
             with self.engine.begin() as connection:
                 store.add(connection, record)
+        if hosts is not None:
+            links["hosts"] = PoolLink(PoolRecord("hosts", "hosts", LIBVIRT.url, "", "off", 1, 1, 0.0), hosts)
+            with self.engine.begin() as connection:
+                store.add(connection, links["hosts"].record)
         self.xe = [Calls(sim.site, pool) for pool in sim.site.pools]
         claims, shelf = SqlClaims(self.engine, time.time), Shelf({"debian": b"an operating system".ljust(MIB, b".")})
         chooser, pools = RingChooser(claims, time.monotonic), Pools(lambda record: links[record.id].hypervisor, links)
@@ -183,10 +189,12 @@ class Site:
 
 
 @asynccontextmanager
-async def running_site(folder: Path, may: May = lambda *question: True) -> AsyncIterator[Site]:
+async def running_site(
+    folder: Path, may: May = lambda *question: True, hosts: Hypervisor | None = None
+) -> AsyncIterator[Site]:
     """With the flavor `small` and the image `debian`."""
     async with simulation(folder, pools=2) as sim, small_cluster(1) as cluster, trio.open_nursery() as nursery:
-        site = Site(sim, StoreBackups(cluster.store), may)
+        site = Site(sim, StoreBackups(cluster.store), may, hosts)
         await site.controller.refresher.look()
         await nursery.start(site.controller.executor.run)
         await site.ask(images.CreateFlavor("small", 256, 1, 8 * MIB))

@@ -199,7 +199,11 @@ def status(age_s_max: int | None, project: str | None, data: Path, config: Path 
 
 @backup.command()
 @click.argument("name")
-@click.option("--restore", is_flag=True, help="Also restore it to temporary disks, and compare those.")
+@click.option(
+    "--restore",
+    is_flag=True,
+    help="Also restore it to temporary disks, compare those, and boot a server without a network.",
+)
 @owner_option
 @wait_option
 @cloud_command

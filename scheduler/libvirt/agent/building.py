@@ -53,6 +53,7 @@ async def finish_vm(host: Host, call: FinishVm, channel: Channel) -> None:
 
 async def destroy_vm(host: Host, call: DestroyVm, channel: Channel) -> None:
     """See `DestroyVm`."""
+    host.interrupt(call.server_id)
     async with host.locks[call.server_id]:
         vm = host.vms.find(call.server_id)
         if call.uuid:

@@ -110,6 +110,8 @@ async def replace_disk(host: Host, call: ReplaceDisk, channel: Channel) -> None:
             if new.unfinished or (vm is not None and vm.slot_of(call.by_disk_id) is not None):
                 raise WrongState(f"disk {new.name} is unfinished or attached, so it cannot replace another")
             host.require_holder(new)
+            if call.epoch and not is_there:
+                await storage.change(call.by_disk_id, lambda found: replace(found, epoch=call.epoch))
             await storage.replace(call.disk_id, call.by_disk_id)
 
 

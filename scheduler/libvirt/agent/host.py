@@ -10,10 +10,10 @@ import os
 import time
 import uuid
 from collections import Counter
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, Final
 
 import trio
 
@@ -30,6 +30,8 @@ from scheduler.libvirt.definitions import Definition
 from scheduler.libvirt.locks import Locks
 from scheduler.libvirt.model import Disk, Guest, Slot, Vm, device_name, disk_prefix
 from scheduler.libvirt.wire import Access
+
+GIVE_WAY_S: Final = 3.0
 
 
 @dataclass(frozen=True)
@@ -74,6 +76,7 @@ class Host:
         """By SR and disk id: how many exports and copies read a disk."""
         self.unreleased: set[str] = set()
         """Ids of the servers whose guests may still be frozen or paused for a snapshot."""
+        self._giving_way: dict[str, trio.CancelScope] = {}
         self.generation = uuid.uuid4().hex
         self.next_change = trio.Event()
         self._machine: tuple[Any, Machine] | None = None
@@ -118,6 +121,23 @@ class Host:
             if vm.unfinished:
                 raise WrongState(f"the VM of server {vm.name} is not finished")
             yield vm
+
+    @contextmanager
+    def giving_way(self, server_id: str) -> Iterator[None]:
+        """Around long work under a server's lock that `interrupt` may end. It then raises TryAgain."""
+        with trio.CancelScope() as scope:
+            self._giving_way[server_id] = scope
+            try:
+                yield
+            finally:
+                self._giving_way.pop(server_id, None)
+        if scope.cancelled_caught:
+            raise TryAgain(f"server {server_id} was needed for something else")
+
+    def interrupt(self, server_id: str) -> None:
+        """Before waiting for a server's lock to switch or delete it. Work that is about to end may still do so."""
+        if (scope := self._giving_way.get(server_id)) is not None:
+            scope.deadline = min(scope.deadline, trio.current_time() + GIVE_WAY_S)
 
     @staticmethod
     def _refuse_if_moving(vm: Vm) -> None:
@@ -195,6 +215,10 @@ class Host:
         """Whether a VM of this host has the disk for writing."""
         vm = self.vms.find(disk.attached_to)
         return vm is not None and Slot(0, disk.disk_id, disk.sr) in (replace(slot, position=0) for slot in vm.slots)
+
+    async def writing(self, disk: Disk) -> Running | None:
+        """The domain that writes to this disk."""
+        return await self.running(disk) if self.is_writable(disk) else None
 
     async def running(self, disk: Disk) -> Running | None:
         """The domain that has this disk open as a disk. None for a CD, which is never written."""

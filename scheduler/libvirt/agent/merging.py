@@ -22,7 +22,7 @@ import trio
 
 from scheduler.drivers.hypervisor import Gone, HypervisorError, TryAgain
 from scheduler.libvirt.agent.host import Host
-from scheduler.libvirt.agent.storage import live, qemu
+from scheduler.libvirt.agent.storage import bitmaps, live, qemu
 from scheduler.libvirt.agent.storage.base import Running
 from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.agent.storage.layers import CHAIN_MAX, Entry, Layer, chain
@@ -134,7 +134,7 @@ async def _merge_locked(host: Host, storage: Directory, disk_id: str) -> bool:
             await _merge_live(storage, entry, below[0], running)
         elif may_push and len(in_use) < CHAIN_MAX and await _is_worth_a_top(storage, entry, uppers):
             may_push = False
-            await storage.push(entry)
+            await storage.push(entry, is_live=True)
             continue
         else:
             return all(upper.name == entry.top for upper in uppers)
@@ -170,7 +170,12 @@ async def _merge_files(storage: Directory, disk_id: str, entry: Entry | None, up
     if entry is not None and entry.disk.holder not in ("", folder.host):
         raise TryAgain(f"another host has taken disk {disk_id}")
     async with storage.merge_lock(disk_id):
-        await qemu.commit(folder.layers / upper.name)
+        upper_path, lower_path = folder.layers / upper.name, folder.layers / upper.backing
+        if await bitmaps.state(lower_path) is not bitmaps.State.MISSING:
+            await bitmaps.remove(lower_path)
+        await qemu.commit(upper_path)
+        if entry is not None and entry.top == upper.name and entry.tracking is not None:
+            await bitmaps.copy(upper_path, lower_path)
         await storage.transact(finish)
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from typing import Final
 
@@ -23,13 +23,15 @@ from scheduler.libvirt.agent.merging import merge_briefly
 from scheduler.libvirt.agent.power import cut
 from scheduler.libvirt.agent.quiescing import quiesced
 from scheduler.libvirt.agent.storage import live
+from scheduler.libvirt.agent.storage.base import prepared
 from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.agent.vms import checked_id
 from scheduler.libvirt.calls.disks import DeleteVmSnapshot, RevertVm, SnapshotDisk, SnapshotVm
 from scheduler.libvirt.model import Disk, Slot, Vm, VmSnapshot
 
 
-def _snapshot_record(disk: Disk, snapshot_id: str, name: str, server_id: str = "") -> Disk:
+def snapshot_record(disk: Disk, snapshot_id: str, name: str, server_id: str = "") -> Disk:
+    """The record of a new snapshot of that disk."""
     made = Disk(checked_id(snapshot_id), disk.owner, str(uuid.uuid4()), disk.sr, name, disk.size_bytes)
     return replace(made, server_id=server_id, snapshot_of=disk.disk_id, epoch=disk.epoch)
 
@@ -48,10 +50,10 @@ async def snapshot_disk(host: Host, call: SnapshotDisk, channel: Channel) -> Dis
             if not found.unfinished:
                 return found
             await storage.delete(call.snapshot_id)
-        snapshot = _snapshot_record(disk, call.snapshot_id, call.name)
+        snapshot = snapshot_record(disk, call.snapshot_id, call.name)
         try:
             if isinstance(storage, Directory) and (vm := host.vms.find(disk.attached_to)) is not None:
-                await _capture(host, vm, [(disk, snapshot)])
+                await capture(host, vm, [(disk, snapshot)])
             else:  # other storage may copy for minutes, which is too long for a frozen guest
                 await storage.snapshot(disk, snapshot, await host.running(disk))
         except (HypervisorError, OSError):
@@ -61,27 +63,32 @@ async def snapshot_disk(host: Host, call: SnapshotDisk, channel: Channel) -> Dis
         return await host.disk(call.sr, call.snapshot_id)
 
 
-async def _capture(host: Host, vm: Vm, pairs: Sequence[tuple[Disk, Disk]]) -> None:
-    """Snapshot these disks at one instant. QEMU switches those in directories together; for others the guest is paused."""
-    tops, others, begun = [], [], []
-    for disk, snapshot in pairs:
-        storage = host.storage(disk.sr)
-        if (running := await host.running(disk)) is None:
-            await storage.snapshot(disk, snapshot, None)
-        elif (await host.machine()).hypervisor == "xen":
-            raise WrongState(f"Xen cannot snapshot a disk of a running server; stop server {vm.name} first")
-        elif isinstance(storage, Directory):
-            tops.append((running, await storage.begin_snapshot(disk, snapshot, running)))
-            begun.append(snapshot)
-        else:
-            others.append((disk, snapshot, running))
-    if tops or others:
-        async with quiesced(host, vm, pause=len(others) + bool(tops) > 1):
-            await live.switch(tops)
-            for disk, snapshot, running in others:
-                await host.storage(disk.sr).snapshot(disk, snapshot, running)
+async def capture(host: Host, vm: Vm, pairs: Sequence[tuple[Disk, Disk]]) -> bool:
+    """Snapshot these disks at one instant, and return whether the guest's file systems were frozen.
+
+    QEMU switches those in directories together; for others the guest is paused, once their copies have caught up.
+    """
+    tops, others, begun, is_frozen = [], [], [], False
+    async with AsyncExitStack() as stack:
+        for disk, snapshot in sorted(pairs, key=lambda pair: isinstance(host.storage(pair[0].sr), Directory)):
+            storage = host.storage(disk.sr)
+            if (running := await host.writing(disk)) is None:
+                await storage.snapshot(disk, snapshot, None)
+            elif (await host.machine()).hypervisor == "xen":
+                raise WrongState(f"Xen cannot snapshot a disk of a running server; stop server {vm.name} first")
+            elif isinstance(storage, Directory):
+                tops.append((running, await storage.begin_snapshot(disk, snapshot, running)))
+                begun.append(snapshot)
+            else:
+                others.append(await stack.enter_async_context(prepared(storage, disk, snapshot, running)))
+        if tops or others:
+            async with quiesced(host, vm, pause=len(others) + bool(tops) > 1) as is_frozen:
+                await live.switch(tops)
+                for take in others:
+                    await take()
     for snapshot in begun:
         await host.storage(snapshot.sr).change(snapshot.disk_id, lambda found: replace(found, unfinished=False))
+    return is_frozen
 
 
 def _find(vm: Vm, snapshot_id: str) -> VmSnapshot | None:
@@ -104,13 +111,13 @@ async def snapshot_vm(host: Host, call: SnapshotVm, channel: Channel) -> None:
             if (disk := await host.disk(slot.sr, slot.disk_id)).server_id == vm.server_id:
                 host.require_holder(disk)
                 kept_id = str(uuid.uuid5(uuid.NAMESPACE_OID, f"{call.snapshot_id}/{disk.disk_id}"))
-                pairs.append((disk, _snapshot_record(disk, kept_id, disk.name, vm.server_id)))
+                pairs.append((disk, snapshot_record(disk, kept_id, disk.name, vm.server_id)))
                 listed.append((slot, kept_id))
         nvram = await trio.to_thread.run_sync(host.vms.files(vm.server_id).read_nvram)
         made = VmSnapshot(call.snapshot_id, str(uuid.uuid4()), call.name, tuple(listed), True, vm.firmware, nvram)
         vm = await host.vms.save(_with(vm, call.snapshot_id, made))
         try:
-            await _capture(host, vm, pairs)
+            await capture(host, vm, pairs)
         except (HypervisorError, OSError):
             with suppress(HypervisorError, OSError):
                 await _delete(host, vm, made)

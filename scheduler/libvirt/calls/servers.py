@@ -131,6 +131,8 @@ class ReplaceDisk(Call[None]):
     sr: str
     disk_id: str
     by_disk_id: str
+    epoch: int = 0
+    """For the new disk, where the old one is on other storage."""
 
 
 @dataclass(frozen=True)

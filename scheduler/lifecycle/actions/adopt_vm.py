@@ -14,13 +14,14 @@ from typing import Final
 from sqlalchemy import Connection
 
 from scheduler import references
+from scheduler.drivers.boot_settings import firmware_of
 from scheduler.drivers.capabilities import backup_verbs, disown_verbs
 from scheduler.drivers.hypervisor import Adoption, HypervisorError, TryAgain, Unreachable
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.first_boot.read_back import read_guest
 from scheduler.first_boot.servers import FirstBoot, first_boot_with, put_first_boot
 from scheduler.lifecycle.actions.servers import forget_server, read_server
-from scheduler.lifecycle.backups.description import config_drive_id, firmware_of, vm_of
+from scheduler.lifecycle.backups.description import config_drive_id, vm_of
 from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.lifecycle.networking import hosts, keeper
 from scheduler.lifecycle.observed.changes import STATES

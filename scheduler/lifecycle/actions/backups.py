@@ -19,7 +19,7 @@ from scheduler.backups import policy
 from scheduler.backups.manifest import BlockMap, Damaged, Manifest
 from scheduler.backups.repository import Repository, Written, block_map
 from scheduler.backups.vhd import BLOCK_BYTES, Blocks, exported
-from scheduler.drivers.capabilities import backup_verbs
+from scheduler.drivers.capabilities import Consistency, backup_verbs, instant_verbs
 from scheduler.drivers.hypervisor import (
     DiskSpec,
     Gone,
@@ -32,14 +32,14 @@ from scheduler.drivers.hypervisor import (
     TryAgain,
 )
 from scheduler.lifecycle import tasks
-from scheduler.lifecycle.backups import description
+from scheduler.lifecycle.backups import boot_test, description
 from scheduler.lifecycle.backups.operations import Source, backup_store, repository_of, scratch_id, snapshot_id
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.task_data import BackupData, BackupProgress, NewBackupData, PruneData
 from scheduler.lifecycle.tools import Change, Job, Outcome
 from scheduler.records import store
-from scheduler.records.backups import ROOT, BackupDisk, BackupRecord, BackupState
+from scheduler.records.backups import ROOT, BackupDisk, BackupRecord, BackupState, SourceKind
 from scheduler.records.types import ServerRecord, TaskData, VolumeRecord
 
 COPY_SHARE: Final = 0.7
@@ -47,6 +47,11 @@ COPY_SHARE: Final = 0.7
 PRUNE_AGAIN_S: Final = 3600.0
 FAILURES_KEPT: Final = 3
 """Records of a schedule's failed backups of one source."""
+_TEST_NOTE: Final = "test restore: "
+_CONSISTENCY_NOTES: Final = {
+    Consistency.FROZEN: "file systems were frozen",
+    Consistency.NOT_FROZEN: "file systems were not frozen: that needs a running guest whose qemu-guest-agent answers",
+}
 
 
 def _change(backup_id: str, **values: Any) -> Change:
@@ -62,7 +67,7 @@ def part_of(progress: Progress, index: int, count: int) -> Progress:
 
 
 async def snapshot_for_backup(job: Job) -> Outcome:
-    """Snapshot all disks, one right after the other. A repetition takes all anew, so they are never far apart."""
+    """Snapshot all disks: at one instant, or one right after the other. A repetition takes all anew."""
     backup = await read_backup(job)
     source, volumes = await job.tools.database.transact(lambda c: _idle_source(c, backup))
     if await repository_of(job.tools, backup).has_manifest(backup.id):
@@ -75,6 +80,7 @@ async def snapshot_for_backup(job: Job) -> Outcome:
     if isinstance(source, ServerRecord):
         described = await job.tools.database.transact(lambda c: description.describe(c, source, inventory))
         described["boot"] = await verbs.boot_settings(source.id)
+        described[boot_test.SIGN] = await boot_test.sign_of_life(hypervisor, source.id)
     untracked = []
     for index, disk in enumerate(disks):
         await hypervisor.delete_disk(snapshot_id(backup.id, index))
@@ -82,8 +88,12 @@ async def snapshot_for_backup(job: Job) -> Outcome:
             untracked.append(index)
             notes.append(f"whole disks are read: {reason}")
     taken_s = job.tools.now_s()
-    for index, disk in enumerate(disks):
-        await hypervisor.snapshot_disk(disk.disk_id, snapshot_id(backup.id, index), f"backup {backup.name} {disk.name}")
+    wanted = [(d.disk_id, snapshot_id(backup.id, i), f"backup {backup.name} {d.name}") for i, d in enumerate(disks)]
+    if (instant := instant_verbs(hypervisor)) is None:
+        for each in wanted:
+            await hypervisor.snapshot_disk(*each)
+    elif note := _CONSISTENCY_NOTES.get(await instant.snapshot_together(wanted)):
+        notes.append(note)
     return Outcome(
         data=BackupProgress(pool=source.pool_id, described=described, untracked=tuple(untracked), notices=tuple(notes)),
         changes=[_change(backup.id, contents=[asdict(disk) for disk in disks], created_s=taken_s)],
@@ -210,6 +220,8 @@ class _Export:
             return None
         earlier = {(each.uuid, each.size_bytes): position for position, each in enumerate(base.record.disks)}
         if (position := earlier.get((disk.uuid, disk.size_bytes))) is None:
+            if any(each.disk_id == disk.disk_id for each in base.record.disks):
+                self._notes.append(f"disk {disk.name} was read whole: it was resized, replaced or moved")
             return None
         try:
             written = await self._changes(index, snapshot_id(base.record.id, position), base.blocks[position], progress)
@@ -290,32 +302,53 @@ async def verify_backup(job: Job) -> Outcome:
 
 
 async def restore_for_test(job: Job) -> Outcome:
-    """Restore each disk to the storage that has most room, read it back from there, and delete it."""
+    """Restore the disks, read them back, and delete them. A server is booted in between, if a host has room for it."""
     try:
-        manifest = await read_manifest(job, certain=True)
-        for index, disk in enumerate(manifest.record.disks):
-            room, sr_id = max(((room, sr_id) for sr_id, room in (await room_by_sr(job)).items()), default=(0, ""))
-            if room < disk.size_bytes:
-                raise NextSr(f"no storage has {disk.size_bytes:,} bytes free for a test restore of disk {disk.name}")
-            hypervisor = job.tools.pools.hypervisor(job.tools.pools.pool_of_sr(sr_id))
-            image = repository_of(job.tools, manifest.record).image(manifest, index)
-            spec = DiskSpec(
-                scratch_id(job.task, index), f"test of {manifest.record.name}", disk.size_bytes, sr_id, image
-            )
-            await hypervisor.create_disk(spec, part_of(job.progress, index, len(manifest.blocks)))
-            await assert_content(hypervisor, spec.disk_id, manifest.blocks[index])
-            await hypervisor.delete_disk(spec.disk_id)
+        manifest, result = await read_manifest(job, certain=True), ""
+        if manifest.record.source_kind is SourceKind.VOLUME:
+            await _restore_disks(job, manifest)
+        else:
+            try:
+                result = await boot_test.boot(job, manifest, assert_content)
+            except boot_test.NoPlace as error:
+                result = f"not booted: {error}"
+                await _restore_disks(job, manifest)
         # A restore reads from any replica, which proves nothing about a majority.
         await repository_of(job.tools, manifest.record).verify(manifest.digests(), job.progress)
     except Damaged as error:
         return _damaged(job, error)
-    return _verified(job, tested_s=job.tools.now_s(), test_fault="")
+    notices = (_TEST_NOTE + result,) if result else ()
+    note = "; ".join(filter(None, (await _own_note(job), *notices)))
+    outcome = _verified(job, tested_s=job.tools.now_s(), test_fault="", note=note)
+    return replace(outcome, data=TaskData(notices=notices))
+
+
+async def _restore_disks(job: Job, manifest: Manifest) -> None:
+    """One at a time, each to the storage that has most room."""
+    for index, disk in enumerate(manifest.record.disks):
+        room, sr_id = max(((room, sr_id) for sr_id, room in (await room_by_sr(job)).items()), default=(0, ""))
+        if room < disk.size_bytes:
+            raise NextSr(f"no storage has {disk.size_bytes:,} bytes free for a test restore of disk {disk.name}")
+        hypervisor = job.tools.pools.hypervisor(job.tools.pools.pool_of_sr(sr_id))
+        image = repository_of(job.tools, manifest.record).image(manifest, index)
+        spec = DiskSpec(scratch_id(job.task, index), f"test of {manifest.record.name}", disk.size_bytes, sr_id, image)
+        await hypervisor.create_disk(spec, part_of(job.progress, index, len(manifest.blocks)))
+        await assert_content(hypervisor, spec.disk_id, manifest.blocks[index])
+        await hypervisor.delete_disk(spec.disk_id)
+
+
+async def _own_note(job: Job) -> str:
+    """The backup's note without the result of an earlier test."""
+    backup = await job.tools.database.transact(lambda c: store.find(c, BackupRecord, job.data(BackupData).backup))
+    return "" if backup is None else backup.note.partition(_TEST_NOTE)[0].removesuffix("; ")
 
 
 async def fail_test(job: Job) -> Outcome:
-    """Record why."""
+    """Record why, and remove the test's server. If its pool is down, the planner does that later."""
     data = job.data(BackupData)
-    return Outcome(changes=[_change(data.backup, tested_s=job.tools.now_s(), test_fault=data.reason or "failed")])
+    await boot_test.remove(job)
+    values = {"tested_s": job.tools.now_s(), "test_fault": data.reason or "failed", "note": await _own_note(job)}
+    return Outcome(changes=[_change(data.backup, **values)])
 
 
 async def room_by_sr(job: Job) -> dict[str, int]:

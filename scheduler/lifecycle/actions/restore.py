@@ -10,19 +10,27 @@ As a new server: its build has restored the root disk. If a volume cannot be res
 from __future__ import annotations
 
 from collections import Counter
-from typing import Final
+from collections.abc import Mapping
+from typing import Any, Final
 
 import trio
 from sqlalchemy import Connection
 
+from scheduler.drivers.boot_settings import (
+    UNNAMED_KIND,
+    firmware_of,
+    is_paravirtualised,
+    kind_of,
+    restore_boot_settings,
+)
 from scheduler.drivers.capabilities import backup_verbs
 from scheduler.drivers.changes import can_change, change_verbs
-from scheduler.drivers.hypervisor import DiskSpec, Gone, Hardware, NextSr, PowerAction, Refused
+from scheduler.drivers.hypervisor import DiskSpec, Gone, Hardware, Hypervisor, NextSr, PowerAction, Refused
 from scheduler.errors import RequestError
 from scheduler.lifecycle.actions.backups import assert_content, part_of, room_by_sr
 from scheduler.lifecycle.actions.changes import configure_restored
 from scheduler.lifecycle.actions.servers import TURN_POLL_S, read_server, start_again
-from scheduler.lifecycle.backups.description import config_drive_id, firmware_of
+from scheduler.lifecycle.backups.description import config_drive_id
 from scheduler.lifecycle.backups.operations import repository_of, scratch_id
 from scheduler.lifecycle.backups.restores import read_backup, read_manifest, to_new_volume
 from scheduler.lifecycle.operations import TransactionContext
@@ -33,7 +41,7 @@ from scheduler.lifecycle.volume_limits import apply_limits
 from scheduler.lifecycle.volume_operations import delete_volume
 from scheduler.records import store
 from scheduler.records.backups import SourceKind
-from scheduler.records.types import Firmware, ServerRecord, ServerState, VolumeRecord, VolumeState
+from scheduler.records.types import Firmware, ServerRecord, ServerState, TaskData, VolumeRecord, VolumeState
 
 
 async def fill_disks(job: Job) -> Outcome:
@@ -42,8 +50,8 @@ async def fill_disks(job: Job) -> Outcome:
     present = {disk.disk_id: disk for disk in (await job.tools.pools.look(pool_id, fresh=True)).disks}
     hypervisor = job.tools.pools.hypervisor(pool_id)
     with_root = manifest.record.source_kind is SourceKind.SERVER and 0 in job.data(RestoreData).targets.values()
-    if with_root and can_change(hypervisor) and firmware_of(manifest.server["boot"]) is Firmware.DEFAULT:
-        await change_verbs(hypervisor).check_hardware(Hardware(Firmware.BIOS), job.task.subject)
+    if with_root and can_change(hypervisor):
+        await _check_firmware(hypervisor, job.task.subject, manifest.server["boot"])
     room, specs = Counter(await room_by_sr(job)), {}
     for disk_id, index in job.data(RestoreData).targets.items():
         disk, old = manifest.record.disks[index], present.get(disk_id)
@@ -66,6 +74,17 @@ async def fill_disks(job: Job) -> Outcome:
     )
 
 
+async def _check_firmware(hypervisor: Hypervisor, server_id: str, boot: Mapping[str, Any]) -> None:
+    """Before the exchange, which cannot be given up. XCP-ng takes its own UEFI settings as they are."""
+    firmware = firmware_of(boot)
+    present = await backup_verbs(hypervisor).boot_settings(server_id)
+    kinds = {kind_of(boot), kind_of(present)}
+    if firmware is Firmware.DEFAULT or kinds != {UNNAMED_KIND}:
+        await change_verbs(hypervisor).check_hardware(Hardware(firmware or Firmware.BIOS), server_id)
+    if len(kinds) > 1 and is_paravirtualised(present):
+        raise RequestError("the server is paravirtualised (PV) and the backup is not; restore it as a new server")
+
+
 async def exchange_disks(job: Job) -> Outcome:
     """The scratch disks take the places of the old ones."""
     verbs = backup_verbs(job.tools.pools.hypervisor(job.task.data.pool))
@@ -79,10 +98,10 @@ async def exchange_server_disks(job: Job) -> Outcome:
     """The same, in a server that is switched off for it. Its guest is asked first: it may have disks that stay."""
     hypervisor, server_id = job.tools.pools.hypervisor(job.task.data.pool), job.task.subject
     await hypervisor.power(server_id, PowerAction.CUT if job.task.attempt else PowerAction.SHUT_DOWN)
-    done = await exchange_disks(job)
-    await backup_verbs(hypervisor).set_boot_settings(server_id, job.data(RestoreData).boot)
+    await exchange_disks(job)
+    notices = await restore_boot_settings(hypervisor, server_id, job.data(RestoreData).boot)
     return Outcome(
-        data=done.data,
+        data=RestoreProgress(boot={}, notices=(*job.task.data.notices, *notices)),
         changes=[
             lambda c: store.change(
                 c, ServerRecord, server_id, state=ServerState.STOPPED, **job.data(RestoreData).fields
@@ -135,7 +154,7 @@ async def assemble_server(job: Job) -> Outcome:
     server, _, _ = await read_server(job)
     hypervisor = job.tools.pools.hypervisor(server.pool_id)
     saved, drive = (await read_manifest(job)).server, config_drive_id(server)
-    await backup_verbs(hypervisor).set_boot_settings(server.id, saved["boot"])
+    notices = await restore_boot_settings(hypervisor, server.id, saved["boot"])
     order, place = [key for _, key, _ in job.data(RestoreNewData).volumes], saved.get("disks_before_drive", 0)
     if place and any(disk.disk_id == drive for disk in (await job.tools.pools.look(server.pool_id, fresh=True)).disks):
         await hypervisor.detach_disk(server.id, drive)  # the build has given it a volume's device name
@@ -150,7 +169,7 @@ async def assemble_server(job: Job) -> Outcome:
                 connection, VolumeRecord, key, state=VolumeState.IN_USE, server_id=server.id, device=disk.device
             )
 
-    return Outcome(changes=[note])
+    return Outcome(data=TaskData(notices=(*job.task.data.notices, *notices)), changes=[note])
 
 
 async def undo_restore(job: Job) -> Outcome:

@@ -9,7 +9,7 @@ configures them; but no user data, which has run on these disks already.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import asdict, dataclass, replace
 from itertools import takewhile
 from typing import Any, Final
@@ -19,6 +19,7 @@ from sqlalchemy import Connection
 from scheduler import references
 from scheduler.backups.manifest import Manifest
 from scheduler.disk_ids import Companion, is_companion
+from scheduler.drivers.boot_settings import firmware_of as firmware_of
 from scheduler.drivers.hypervisor import Gone, PoolInventory, VmFacts
 from scheduler.errors import RequestError
 from scheduler.first_boot.guest import hostname_for
@@ -33,7 +34,6 @@ from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.networks import PortRecord
 from scheduler.records.types import (
-    Firmware,
     PoolRecord,
     Restart,
     ServerOptions,
@@ -203,10 +203,3 @@ def _add_port(desk: TransactionContext, server: ServerRecord, card: SavedCard, *
             notice = f"the server has a new address on network {card.network}: {error}"
     ports.add_cards(connection, desk.new_id, server, [NewCard(card.network)], card.groups)
     return notice
-
-
-def firmware_of(boot: Mapping[str, Any]) -> Firmware:
-    """The firmware in `BackupVerbs.boot_settings`; a BIOS is the default."""
-    if boot.get("HVM_boot_params", {}).get("firmware") != "uefi":
-        return Firmware.DEFAULT
-    return Firmware.SECURE_BOOT if boot.get("platform", {}).get("secureboot") == "true" else Firmware.UEFI

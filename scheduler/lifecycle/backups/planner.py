@@ -1,4 +1,4 @@
-"""The planner: starts what schedules make due, and removes temporary disks that nothing needs.
+"""The planner: starts what schedules make due, and removes temporary disks and servers that nothing needs.
 
 Every controller runs one. A round is one transaction that holds the schedules' rows, so two never start the same backup.
 
@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Final
 
 import structlog
@@ -19,7 +20,7 @@ from sqlalchemy import Connection
 
 from scheduler.backups import policy
 from scheduler.drivers.capabilities import BACKUP_DISK, SCRATCH_DISK, backup_verbs, is_temporary
-from scheduler.drivers.hypervisor import HypervisorError, PoolInventory
+from scheduler.drivers.hypervisor import Hypervisor, HypervisorError, PoolInventory
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.backups import operations
 from scheduler.lifecycle.backups.operations import Source, queue_of
@@ -120,14 +121,13 @@ async def sweep(tools: Tools) -> None:
     seen = [
         (link.hypervisor, link.inventory)
         for link in tools.pools.links.values()
-        if link.inventory is not None
-        and not link.problem
-        and any(is_temporary(d.disk_id) for d in link.inventory.disks)
+        if link.inventory is not None and not link.problem and _has_temporary(link.inventory)
     ]
     if not seen:
         return
     working, bases = await tools.database.transact(lambda connection: _needed(connection, tools.now_s()))
     for hypervisor, inventory in seen:
+        await _remove_test_servers(tools, hypervisor, inventory, working)
         verbs, unneeded = backup_verbs(hypervisor), _unneeded(inventory, working, bases)
         full = [
             disk.disk_id
@@ -139,6 +139,23 @@ async def sweep(tools: Tools) -> None:
                 await (verbs.discard if disk_id in unneeded else verbs.drop_data)(disk_id)
             except HypervisorError as error:
                 log.warning("a temporary disk could not be removed", disk=disk_id, reason=str(error))
+
+
+def _has_temporary(inventory: PoolInventory) -> bool:
+    return any(map(is_temporary, (*(d.disk_id for d in inventory.disks), *(vm.server_id for vm in inventory.vms))))
+
+
+async def _remove_test_servers(
+    tools: Tools, hypervisor: Hypervisor, inventory: PoolInventory, working: tuple[str, ...]
+) -> None:
+    found = {*(vm.server_id for vm in inventory.vms), *(disk.server_id for disk in inventory.disks)}
+    for server_id in sorted(each for each in found if is_temporary(each) and not each.startswith(working)):
+        try:
+            await hypervisor.destroy_server(server_id)
+        except HypervisorError as error:
+            log.warning("the server of a test restore could not be removed", server=server_id, reason=str(error))
+        else:
+            await tools.database.block(partial(tools.claims.release, [server_id]))
 
 
 def _needed(connection: Connection, now_s: float) -> tuple[tuple[str, ...], dict[str, str]]:
@@ -164,5 +181,8 @@ def _unneeded(inventory: PoolInventory, working: tuple[str, ...], bases: dict[st
     return [
         disk.disk_id
         for disk in inventory.disks
-        if is_temporary(disk.disk_id) and not disk.disk_id.startswith(working) and bases.get(disk.disk_id) not in ours
+        if is_temporary(disk.disk_id)
+        and not disk.server_id
+        and not disk.disk_id.startswith(working)
+        and bases.get(disk.disk_id) not in ours
     ]

@@ -14,7 +14,10 @@ from scheduler.drivers.hypervisor import Gone, ImageSource
 from scheduler.errors import RequestError
 from scheduler.lifecycle.backups import description
 from scheduler.lifecycle.backups.operations import complete_backup, repository_of
+from scheduler.lifecycle.networking.hosts import candidates
 from scheduler.lifecycle.operations import NAME_CHARACTERS_MAX, TransactionContext, check_name, idle_server
+from scheduler.lifecycle.pools import Pools
+from scheduler.lifecycle.requests import parse_zone
 from scheduler.lifecycle.task_data import (
     BackupData,
     BuildData,
@@ -70,6 +73,25 @@ def one_disk(backup: BackupRecord, name: str) -> int:
             f"backup {backup.name} has several disks; name one: {', '.join(d.name for d in backup.disks)}"
         )
     return indexes[0]
+
+
+def check_networks(pools: Pools, manifest: Manifest, zone: str) -> None:
+    """RequestError if the pools of that zone, or all, lack one of the pools' networks that the server was on."""
+    hosts = set(pools.hosts_in(parse_zone(zone)))
+    links = [
+        link for link in pools.links.values() if not link.inventory or hosts & {h.uuid for h in link.inventory.hosts}
+    ]
+    if not links or not all(link.inventory for link in links):
+        return
+    for name in (card["network"] for card in manifest.server.get("cards", ()) if not card["has_port"]):
+        if not any(candidates(link, name) for link in links):
+            there = sorted({each.name for link in links if link.inventory for each in link.inventory.networks})
+            listed = f" ({', '.join(there[:5])})" if there else ""
+            raise RequestError(
+                f"the server of backup {manifest.record.name} was on network {name!r}, which no pool"
+                f"{f' in zone {zone}' if zone else ''} has; choose another with --network"
+                f"{listed}, or map it with `ringstead pool set --network`"
+            )
 
 
 def to_new_server(

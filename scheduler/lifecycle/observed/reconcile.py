@@ -197,7 +197,7 @@ def _vms(picture: Picture) -> Iterable[Difference]:
     whole = vms_of_servers(picture)
     for pool_id, inventory in picture.pools.items():
         for vm in inventory.vms:
-            if not vm.server_id or vm.server_id in picture.busy or vm.snapshot_id:
+            if not vm.server_id or vm.server_id in picture.busy or vm.snapshot_id or is_temporary(vm.server_id):
                 continue
             server = picture.servers.get(vm.server_id)
             if server is None and vm.uuid in picture.removed:

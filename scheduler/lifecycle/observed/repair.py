@@ -14,6 +14,7 @@ import structlog
 import trio
 from sqlalchemy import Connection, select
 
+from scheduler.drivers.capabilities import scratch_server_id
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.errors import SchedulerError
 from scheduler.lifecycle.observed.adoption import adoptions
@@ -113,7 +114,7 @@ def _read(
     snapshots = {snapshot.id for snapshot in store.all_of(connection, SnapshotRecord)}
     for subject, data in connection.execute(query):
         uses = Uses.of(data)
-        busy |= {subject, uses.server}
+        busy |= {subject, uses.server, uses.scratch and scratch_server_id(uses.scratch)}
         snapshots |= {uses.snapshot, uses.frozen}
     busy.discard("")
     return servers, volumes, busy, snapshots

@@ -62,3 +62,13 @@ async def start_idle(pool: LibvirtPool, host: TestHost, server_id: str, sr: str 
 def domains_of(host: TestHost) -> list[str]:
     """The names of all domains that its libvirt has."""
     return host.virsh("list", "--all", "--name").split()
+
+
+def write_through_qemu(host: TestHost, server_id: str, position: int, offset: int, length: int, value: int) -> None:
+    """Fill a part of a running server's disk durably, as its guest would. Zeros are discarded."""
+    device = f"/machine/peripheral/virtio-disk{position}/virtio-backend"
+    commands = (f"write -q {f'-P {value}' if value else '-z -u'} {offset} {length}", "flush")
+    script = "; ".join(
+        f"qemu-monitor-command ringstead-{server_id} --hmp 'qemu-io -d {device} \"{c}\"'" for c in commands
+    )
+    assert host.virsh(script) == ""

@@ -12,10 +12,11 @@ Methods raise HypervisorError or OSError. Callers hold the lock of the disk, or 
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Protocol
+from functools import partial
+from typing import TYPE_CHECKING, Protocol, TypeAlias
 from xml.etree.ElementTree import Element
 
 from scheduler.drivers.hypervisor import Refused
@@ -23,6 +24,9 @@ from scheduler.libvirt.model import Disk, SrReport
 
 if TYPE_CHECKING:
     from scheduler.libvirt.agent.connection import Domain, Libvirt
+
+Take: TypeAlias = Callable[[], Awaitable[None]]
+"""Takes a prepared snapshot, within a moment."""
 
 
 @dataclass(frozen=True)
@@ -112,6 +116,16 @@ async def opened(storage: Storage, disk: Disk) -> AsyncIterator[QemuImage]:
         return
     async with kept(disk) as image:
         yield image
+
+
+@asynccontextmanager
+async def prepared(storage: Storage, disk: Disk, snapshot: Disk, running: Running) -> AsyncIterator[Take]:
+    """`Storage.snapshot` in two steps, for a snapshot that does not exist. Storage that has to copy does so on entering."""
+    if (preparing := getattr(storage, "prepared", None)) is None:
+        yield partial(storage.snapshot, disk, snapshot, running)
+        return
+    async with preparing(disk, snapshot, running) as take:
+        yield take
 
 
 async def evict(storage: Storage, disk: Disk) -> None:

@@ -30,12 +30,13 @@ import trio
 from scheduler.disk_ids import cached_image
 from scheduler.drivers.hypervisor import DiskFacts, HypervisorError, NextSr, Progress, Refused, SrFacts, TryAgain
 from scheduler.libvirt.agent.files import sync
-from scheduler.libvirt.agent.storage import live, qemu
+from scheduler.libvirt.agent.storage import bitmaps, live, qemu
 from scheduler.libvirt.agent.storage.base import QemuImage, Running
 from scheduler.libvirt.agent.storage.content import Content, fill
 from scheduler.libvirt.agent.storage.folder import JOURNAL, LABEL, LOCK_S_MAX, MERGES, Folder, Locked, try_lock
 from scheduler.libvirt.agent.storage.layers import CHAIN_MAX, Entry, Layer, image_name, new_name
 from scheduler.libvirt.agent.storage.links import links
+from scheduler.libvirt.agent.storage.tracking import Tracking, Unread
 from scheduler.libvirt.locks import Locks
 from scheduler.libvirt.model import Disk, SrReport
 
@@ -155,6 +156,9 @@ class Directory:
     async def element(self, disk: Disk) -> Element:
         """See `Storage.element`. The whole chain is given, so libvirt reads no header."""
         chain = await self._chain_to_open(disk)
+        if disk.holder == self.folder.host:
+            with suppress(TryAgain):  # a domain has it open
+                await self._repair_bitmaps(disk.disk_id, chain)
         self._cache_mode = self._cache_mode or await trio.to_thread.run_sync(_cache_mode, self.folder.path / LABEL)
         element = parent = Element("disk", type="file")
         SubElement(element, "driver", name="qemu", type="qcow2", cache=self._cache_mode, discard="unmap")
@@ -293,6 +297,8 @@ class Directory:
             entry = await self.transact(lambda: self._end_merge(disk_id))
         if running is not None:
             await live.switch([(running, self.folder.layers / entry.top)])
+        if entry.tracking is not None and entry.tracking.unread is not None:
+            entry = await self._read_bitmap(entry, entry.tracking, entry.tracking.unread)
         return entry
 
     def _is_merged(self, entry: Entry) -> bool:
@@ -313,14 +319,22 @@ class Directory:
         folder.commit(replace(entry, merging=""), *moved)
         return folder.get(disk_id)
 
-    async def push(self, entry: Entry, size_bytes: int = 0, snapshot: Disk | None = None) -> Path:
-        """Give a settled disk a new, empty top. The old one becomes the snapshot, or hidden."""
+    async def push(
+        self, entry: Entry, size_bytes: int = 0, snapshot: Disk | None = None, *, is_live: bool = False
+    ) -> Path:
+        """Give a settled disk a new, empty top. The old one becomes the snapshot, or hidden.
+
+        `is_live`: a domain writes to the disk, and is to be switched to the new top.
+        """
+        tracking = entry.tracking
+        if tracking is not None:
+            tracking = replace(tracking, unread=Unread(entry.top, snapshot.disk_id if snapshot else "", is_live))
         below = await self.transact(lambda: self._top_with_room(entry))
         size_bytes = max(size_bytes, below.size_bytes)
 
         def work(top: str) -> None:
             now = self._unchanged(entry)
-            written = [replace(now, top=top, disk=replace(now.disk, size_bytes=size_bytes))]
+            written = [replace(now, top=top, tracking=tracking, disk=replace(now.disk, size_bytes=size_bytes))]
             if snapshot is not None:
                 self.require_free(snapshot.disk_id)
                 written.append(Entry(replace(snapshot, size_bytes=below.size_bytes), entry.top))
@@ -328,6 +342,8 @@ class Directory:
             self.has_changed |= snapshot is None
 
         async with self.new_layer(size_bytes, entry.top) as top:
+            if tracking is not None and not is_live:
+                await bitmaps.add(self.folder.work / top)
             await self.transact(lambda: work(top))
         return self.folder.layers / top
 
@@ -375,7 +391,8 @@ class Directory:
     async def begin_snapshot(self, disk: Disk, snapshot: Disk, running: Running) -> Path:
         """Record an unfinished snapshot. The caller switches the domain to the returned layer, and then finishes it."""
         running.require_qemu("take a snapshot or a backup of a disk")
-        return await self.push(await self.settle(disk.disk_id, running), snapshot=replace(snapshot, unfinished=True))
+        entry = await self.settle(disk.disk_id, running)
+        return await self.push(entry, snapshot=replace(snapshot, unfinished=True), is_live=True)
 
     async def revert(self, disk: Disk, snapshot: Disk) -> None:
         """See `Storage.revert`."""
@@ -421,6 +438,62 @@ class Directory:
                 self.has_changed = True
 
         await self.transact(work)
+
+    # -------------------------------------------------------------------------------------------------------- tracking
+
+    async def track(self, disk_id: str, running: Running | None) -> None:
+        """Track a disk's changes from its next snapshot on. `running` is the domain that writes to it."""
+        entry = await self.settle(disk_id, running)
+        if entry.tracking is None or not entry.tracking.has_bitmap:
+            tracking = (entry.tracking or Tracking()).without_bitmap()
+            entry = await self._set_tracking(entry, tracking)
+            if running is not None:
+                await bitmaps.add_live(running)
+                await self._set_tracking(entry, replace(tracking, has_bitmap=True))
+
+    async def _set_tracking(self, entry: Entry, tracking: Tracking) -> Entry:
+        def work() -> Entry:
+            self.folder.commit(replace(self._unchanged(entry), tracking=tracking))
+            return self.folder.get(entry.disk.disk_id)
+
+        return await self.transact(work)
+
+    async def _read_bitmap(self, entry: Entry, before: Tracking, unread: Unread) -> Entry:
+        """Add the former top's bitmap to the records of the disk and of the snapshot that the layer has become."""
+        written = await bitmaps.read(self.folder.layers / unread.layer)
+        then = before.without_bitmap() if written is None else before.with_written(written)
+        now = replace(then, has_bitmap=then.has_bitmap or not unread.is_live)
+        now = now.with_mark(unread.snapshot_id) if unread.snapshot_id else now
+
+        def work() -> Entry:
+            changed = [replace(self._unchanged(entry), tracking=now)]
+            snapshot = self.folder.find(unread.snapshot_id) if unread.snapshot_id else None
+            if snapshot is not None and snapshot.top == unread.layer:
+                changed.append(replace(snapshot, tracking=then))
+            self.folder.commit(*changed)
+            return self.folder.get(entry.disk.disk_id)
+
+        return await self.transact(work)
+
+    async def _repair_bitmaps(self, disk_id: str, chain: list[Layer]) -> None:
+        """Before a domain opens a disk: remove the bitmaps that a crash has broken, and give a tracked top a new one."""
+        entry = await self.transact(lambda: self.folder.get(disk_id))
+        if entry.tracking is not None:
+            entry = await self.settle(disk_id, None)
+        has_bitmap = False
+        for layer in (each for each in chain if each.has_bitmaps):
+            state = await bitmaps.state(self.folder.layers / layer.name)
+            has_bitmap |= layer is chain[0] and state is bitmaps.State.GOOD
+            if state is bitmaps.State.BROKEN:
+                with suppress(TryAgain):  # a backup reads the layer
+                    await bitmaps.remove(self.folder.layers / layer.name)
+        if entry.tracking is not None and not has_bitmap:
+            await bitmaps.state(self.folder.layers / entry.top)  # a running domain stores its bitmap only at the end
+            tracking = entry.tracking.without_bitmap()
+            entry = await self._set_tracking(entry, tracking)
+            with suppress(Refused):  # the server matters more than its next backup's speed
+                await bitmaps.add(self.folder.layers / entry.top)
+                await self._set_tracking(entry, replace(tracking, has_bitmap=True))
 
 
 def _same_holder(entry: Entry, disk: Disk) -> Entry:

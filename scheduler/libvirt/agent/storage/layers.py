@@ -14,17 +14,20 @@ import uuid
 from collections import Counter
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
 from scheduler.libvirt.agent.files import Unreadable
+from scheduler.libvirt.agent.storage.tracking import Tracking
 from scheduler.libvirt.model import Disk
 
 CHAIN_MAX: Final = 64
 """Layers under one disk. Each costs an open file and a cache in QEMU, and libvirt stops at 200."""
 HEADER_BYTES: Final = 4096
 NAME: Final = re.compile(r"(image-)?[0-9a-f]{32}\.qcow2")
-_HEADER: Final = struct.Struct(">4s4xQI4xQ")
+_HEADER: Final = struct.Struct(">4s4xQI4xQ56xQ")
+_HAS_BITMAPS: Final = 1
+"""Among the header's autoclear features."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +40,8 @@ class Entry:
     """Differs after each write."""
     merging: str = ""
     """A layer below the top, which a running domain was told to merge into the one below that."""
+    tracking: Tracking | None = None
+    """None until a backup asks for the disk's changes, and again after its content was replaced."""
 
     @property
     def family(self) -> str:
@@ -51,6 +56,7 @@ class Layer:
     name: str
     backing: str
     size_bytes: int
+    has_bitmaps: bool = field(default=False, compare=False)
 
 
 Layers: TypeAlias = Mapping[str, Layer]
@@ -79,11 +85,11 @@ def is_image(name: str) -> bool:
 
 def parse_header(name: str, header: bytes, where: object) -> Layer:
     """From a file's first HEADER_BYTES. Raises Unreadable, naming `where`."""
-    magic, backing_at, backing_bytes, size_bytes = _HEADER.unpack_from(header.ljust(_HEADER.size))
+    magic, backing_at, backing_bytes, size_bytes, autoclear = _HEADER.unpack_from(header.ljust(_HEADER.size))
     backing = header[backing_at : backing_at + backing_bytes].decode(errors="replace").rpartition("/")[2]
     if magic != b"QFI\xfb" or (backing_at and not NAME.fullmatch(backing)):
         raise Unreadable(f"{where} is damaged; restore it from a backup, or delete its disk")
-    return Layer(name, backing if backing_at else "", size_bytes)
+    return Layer(name, backing if backing_at else "", size_bytes, bool(autoclear & _HAS_BITMAPS))
 
 
 def chain(layers: Layers, top: str) -> list[str]:

@@ -20,7 +20,8 @@ Opener = Callable[[], AbstractAsyncContextManager[Rig]]
 OFFERS = {
     "memory": "guests failover migration adoption task_marks",
     "xen": "guests failover migration adoption task_marks backups changes consoles disowning networking checks",
-    "libvirt": "failover libvirt migration adoption task_marks changes consoles serial_ports disowning networking checks",
+    "libvirt": "failover libvirt migration adoption task_marks backups changes consoles serial_ports disowning networking"
+    " checks",
 }
 """By driver: its optional protocols, named as its attributes; groups of verbs; and `guests`, which obey the power button
 and give devices back."""

@@ -28,7 +28,7 @@ from scheduler.drivers.hypervisor import NextSr, TryAgain
 from scheduler.drivers.storage import split_address
 from scheduler.libvirt.agent.files import decode_record, encode_record
 from scheduler.libvirt.agent.storage import qemu
-from scheduler.libvirt.agent.storage.base import QemuImage, Running
+from scheduler.libvirt.agent.storage.base import QemuImage, Running, Take
 from scheduler.libvirt.agent.storage.catalog import Catalog, Entry, Place, Spare
 from scheduler.libvirt.agent.storage.iscsi import mirror
 from scheduler.libvirt.agent.storage.iscsi.extents import best_fit, disk_bytes, extended, extent_bytes, gaps
@@ -128,14 +128,27 @@ class IscsiStorage(NetworkStorage):
         await self.tend()
         if not await self._needs_snapshot(snapshot):
             return
+        if running is None:
+            size_bytes = await self._image_bytes((await self._held_entry(disk)).place)
+            await self._copy(disk, replace(snapshot, size_bytes=size_bytes), None)
+            return
+        async with self.prepared(disk, snapshot, running) as take:
+            await take()
+
+    @asynccontextmanager
+    async def prepared(self, disk: Disk, snapshot: Disk, running: Running) -> AsyncIterator[Take]:
+        """See `base.prepared`."""
+        await self.tend()
         entry = await self._held_entry(disk)
         snapshot = replace(snapshot, size_bytes=await self._image_bytes(entry.place))
-        if running is None:
-            await self._copy(disk, snapshot, None)
-            return
         async with self._mirror(entry, snapshot.size_bytes, running) as spare:
-            await mirror.end(running, pivot=False)
-            await self._commit(spare, snapshot, None)
+
+            async def take() -> None:
+                await mirror.is_ready(running, self._source_name)
+                await mirror.end(running, pivot=False)
+                await self._commit(spare, snapshot, None)
+
+            yield take
 
     @asynccontextmanager
     async def _mirror(

@@ -1,0 +1,91 @@
+"""Which blocks of a disk have changed since its recent snapshots. Pure.
+
+Problem: a dirty bitmap belongs to one qcow2 file, and a disk is a chain of files that snapshots lengthen and merges shorten.
+A bitmap that is put together from several files is silently wrong as soon as one merge drops a part of it.
+
+Idea: only the top layer's bitmap counts. When a layer stops being the top, its bitmap is read once and added to the disk's
+record, which keeps the changed blocks for each of a few recent snapshots. Those snapshots need not exist any more.
+
+Invariant: a mark's blocks and the top layer's bitmap together cover every write since that snapshot, or the mark says why
+they do not. So marks are given up before a bitmap is added to a layer that may have been written to.
+"""
+
+from __future__ import annotations
+
+import base64
+import zlib
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from typing import Final
+
+from scheduler.drivers.capabilities import BACKUP_DISK
+
+MARKS_MAX: Final = 8
+"""Of backups. Failed ones and those of a volume's server count too, so this is more than one."""
+NO_BITMAP: Final = "its dirty bitmap was lost, as in a crash of QEMU or of its host"
+
+
+@dataclass(frozen=True, slots=True)
+class Mark:
+    """What was written since one snapshot, up to the top layer."""
+
+    snapshot_id: str
+    blocks: str = ""
+    """See `packed`."""
+    lost: str = ""
+    """Why `blocks` is incomplete."""
+
+
+@dataclass(frozen=True, slots=True)
+class Unread:
+    """A layer that has stopped being the top, and whose bitmap has not been read yet."""
+
+    layer: str
+    snapshot_id: str
+    is_live: bool
+    """A domain had it open. libvirt then gives the new top a bitmap only if this layer had a good one."""
+
+
+@dataclass(frozen=True, slots=True)
+class Tracking:
+    """Part of a disk's record. A snapshot's record has the marks as they were at its instant."""
+
+    marks: tuple[Mark, ...] = ()
+    has_bitmap: bool = False
+    """Whether the top layer has one, unless a crash has taken it."""
+    unread: Unread | None = None
+
+    def mark(self, snapshot_id: str) -> Mark | None:
+        """Of that snapshot."""
+        return next((mark for mark in self.marks if mark.snapshot_id == snapshot_id), None)
+
+    def without_bitmap(self) -> Tracking:
+        """After writes that nothing has recorded."""
+        return Tracking(tuple(Mark(mark.snapshot_id, lost=NO_BITMAP) for mark in self.marks))
+
+    def with_written(self, blocks: list[int]) -> Tracking:
+        """After a layer's bitmap was read."""
+        marks = (m if m.lost else replace(m, blocks=packed([*unpacked(m.blocks), *blocks])) for m in self.marks)
+        return Tracking(tuple(marks), has_bitmap=True)
+
+    def with_mark(self, snapshot_id: str) -> Tracking:
+        """After a snapshot. Of those that are no backup's only the newest is kept, so they push out no backup's."""
+        marks = [*(mark for mark in self.marks if mark.snapshot_id != snapshot_id), Mark(snapshot_id)]
+        backups = [mark for mark in marks if mark.snapshot_id.startswith(BACKUP_DISK)]
+        others = [mark for mark in marks if not mark.snapshot_id.startswith(BACKUP_DISK)]
+        return replace(self, marks=(*backups[-MARKS_MAX:], *others[-1:]))
+
+
+def packed(blocks: Iterable[int]) -> str:
+    """Indexes of blocks as text: one bit for each, compressed."""
+    bits = bytearray()
+    for index in blocks:
+        bits.extend(bytes(max(0, index // 8 + 1 - len(bits))))
+        bits[index // 8] |= 1 << index % 8
+    return base64.b64encode(zlib.compress(bits)).decode() if bits else ""
+
+
+def unpacked(text: str) -> list[int]:
+    """The reverse of `packed`, ascending."""
+    bits = zlib.decompress(base64.b64decode(text)) if text else b""
+    return [at * 8 + bit for at, byte in enumerate(bits) if byte for bit in range(8) if byte >> bit & 1]
