@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from scheduler.drivers.hypervisor import DiskSpec, PowerAction, ServerSpec
+from scheduler.drivers.hypervisor import DiskSpec, PowerAction, ServerSpec, TryAgain
 from scheduler.lifecycle.backups import boot_test
 from scheduler.placement.claim import Batch, Claim, HostShare
 from scheduler.records.backups import BackupRecord, BackupState
@@ -56,6 +56,24 @@ async def test_a_guest_must_come_up_only_if_it_did_before(site: Site, monkeypatc
     await site.backup("silent", server="web")
     task = await site.do(backups.VerifyBackup("silent", "demo", restore=True))
     assert ("unknown whether it booted" in task.data.notices[0], await left(site)) == (True, [])
+
+
+async def test_a_repeated_test_first_removes_what_a_crash_has_left(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The planner and the reconciler leave the server alone while its task is open."""
+    await site.server("web")
+    await site.backup("night", server="web")
+    remove, seen = boot_test.remove, []
+
+    async def die_before_removal(job, *, must: bool = False) -> None:
+        if not must and not seen:
+            seen.append(await left(site))
+            raise TryAgain("the controller has died")
+        await remove(job, must=must)
+
+    monkeypatch.setattr(boot_test, "remove", die_before_removal)
+    await site.do(TEST)
+    assert ("test of night" in seen[0], any("claim" in each or "mark" in each for each in seen[0])) == (True, False)
+    assert await left(site) == []
 
 
 async def test_without_memory_only_the_disks_are_tested(site: Site) -> None:

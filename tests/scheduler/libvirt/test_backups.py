@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
-import os
 import random
-import signal
 import subprocess
 from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
@@ -198,24 +196,23 @@ class History:
         self.written = None
         await self.await_hosts()
 
-    async def crash_agent(self) -> None:
-        """At some moment of a backup's first stage."""
-        delay_s, pid = self.random.uniform(0, 0.5), self.host.agent_pid
-
-        async def attempt() -> None:
-            with suppress(HypervisorError):
-                await self.snapshot()
-
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(attempt)
-            await trio.sleep(delay_s)
-            os.kill(pid, signal.SIGKILL)
+    async def crash_agent(self, step: int | None = None) -> bool:
+        """At that step of a backup's first stage, or at some step. False if the stage has fewer."""
+        plan = self.hosts.folder / "plan"
+        self.host.kill_agent()
+        self.host.start_agent(("-m", "tests.support.dying_agent", str(plan)))
+        await self.await_hosts()
+        plan.write_text(str(self.random.randrange(40) if step is None else step))
+        with suppress(HypervisorError):
+            await self.snapshot()
+        has_died = not plan.exists()
+        plan.unlink(missing_ok=True)
         self.host.kill_agent()
         self.host.start_agent()
-        self.written = None
         await self.await_hosts()
         for disk_id in [each for each in self.pool.hosts.view.disks if each.startswith(BACKUP_DISK)]:
             await self.drop(disk_id)
+        return has_died
 
     async def await_hosts(self) -> None:
         """Until all answer."""
@@ -265,7 +262,6 @@ async def test_changes_are_exact_across_stops_snapshots_merges_and_growth(histor
     await history.play("backup write merge grow write backup write stop merge backup merge backup")
     assert len(history.refusals) == 1
     assert {tuple(bitmaps_in(path)) for path in layers_of(history.hosts)} <= {(), ("ringstead",)}
-    assert history.host.virsh("list", "--all", "--with-checkpoint") == ""
 
 
 @long_libvirt
@@ -335,6 +331,21 @@ async def test_no_history_makes_an_increment_wrong(history: History, seed: int) 
         before, after = history.random.choice(("", "write", "write")), history.random.choice(("", "write"))
         await history.play(f"{before} {event} {after} {history.random.choice(('', 'backup'))}")
     await history.play("backup")
+
+
+@long_libvirt
+async def test_an_agent_that_dies_in_a_backup_loses_no_track(history: History) -> None:
+    """At every seventh step. No checkpoint stays."""
+    await history.begin()
+    await history.play("backup")
+    for step in itertools.count(0, 7):
+        await history.write()
+        has_died = await history.crash_agent(step)
+        await history.play("write backup")
+        if not has_died:
+            break
+    assert (step > 14, len(history.refusals)) == (True, 1)
+    assert history.host.virsh("checkpoint-list", "ringstead-s1") == ""
 
 
 def paused_count(host: TestHost) -> int:
