@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 import shutil
 import socket
+import struct
 import subprocess
 import sys
 import time
@@ -28,6 +29,19 @@ POLL_S: Final = 0.05
 START_S_MAX: Final = 120.0
 CAPABILITIES_CACHE: Final = "cache/libvirt/qemu/capabilities"
 _MADE_AT_BOOT: Final = ("overlay", "run/lock", "lib/libvirt/images", "log/libvirt", CAPABILITIES_CACHE)
+_UTMP: Final = struct.Struct("=h338xi40x")
+"""Type and time of a record of utmp(5)."""
+_BOOT_TIME: Final = 2
+
+
+def boot_record() -> bytes:
+    """A utmp file with the machine's boot time, which must be the same for all its hosts.
+
+    libvirt counts a file's users in an attribute that is valid for one boot time. Without utmp each daemon works that out
+    anew, give or take a second. The source of a migration then takes a shared disk away from the target's QEMU.
+    """
+    fields = Path("/proc/stat").read_text().split()
+    return _UTMP.pack(_BOOT_TIME, int(fields[fields.index("btime") + 1]))
 
 
 def qemu_settings(*, as_root: bool) -> str:
@@ -102,6 +116,7 @@ class LocalHost:
         for name in OWN_FOLDERS.values():
             for path in (self.folder / name, *(self.folder / name).glob("libvirt")):
                 path.chmod(0o755)  # for QEMU's user, whatever the umask
+        (self.folder / "run/utmp").write_bytes(boot_record())
         # libvirt refuses a migration between hosts with the same uuid, and all of these have the machine's.
         host_uuid = uuid.uuid5(uuid.NAMESPACE_DNS, self.name)
         (self.folder / "etc/libvirtd.conf").write_text(
