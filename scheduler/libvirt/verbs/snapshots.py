@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from scheduler.drivers.hypervisor import DiskFacts
+from scheduler.drivers.hypervisor import DiskFacts, Unreachable
 from scheduler.libvirt.calls.disks import DeleteVmSnapshot, RevertVm, SnapshotDisk, SnapshotVm
 from scheduler.libvirt.hosts import Hosts
 from scheduler.libvirt.verbs.volumes import Volumes
@@ -24,8 +24,11 @@ class Snapshots:
         return self._volumes.facts(made)
 
     async def of_server(self, server_id: str, snapshot_id: str, name: str) -> None:
-        """See `Hypervisor.snapshot_server`."""
+        """See `Hypervisor.snapshot_server`. It succeeds only once a report lists it, since `delete` looks there."""
         await self._hosts.call((await self._hosts.vm(server_id)).host, SnapshotVm(server_id, snapshot_id, name))
+        placed = self._hosts.view.vms.get(server_id)
+        if placed is None or all(each.snapshot_id != snapshot_id for each in placed.vm.snapshots):
+            raise Unreachable(f"the host of server {server_id} fell silent before it reported snapshot {name}")
 
     async def revert(self, server_id: str, snapshot_id: str) -> None:
         """See `Hypervisor.revert_server`."""

@@ -20,13 +20,16 @@ from scheduler.drivers.hypervisor import (
     Migration,
     PowerAction,
     PowerState,
+    TryAgain,
     Unreachable,
     WrongState,
 )
 from scheduler.libvirt.agent.files import write_record
 from scheduler.libvirt.agent.quiescing import Stillness
 from scheduler.libvirt.agent.storage.directory import Directory
+from scheduler.libvirt.calls.disks import SnapshotVm
 from scheduler.libvirt.driver import LibvirtPool
+from scheduler.libvirt.wire import Agent
 from tests.scheduler.libvirt.idle import MIB, idle_spec, place_of, start_idle, until
 from tests.scheduler.xen.simulated import Image
 from tests.support.guest import demo_image
@@ -144,6 +147,25 @@ async def test_a_server_goes_back_and_forth_between_snapshots(guest: Guest) -> N
     assert len(await guest.storage.chain("d")) == 1
 
 
+async def test_a_snapshot_is_confirmed_only_after_a_report_lists_it(
+    guest: Guest, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise deleting it would succeed, and do nothing, while its host is silent."""
+    call = Agent.call
+
+    async def then_die(agent: Agent, request, *arguments):
+        answer = await call(agent, request, *arguments)
+        if isinstance(request, SnapshotVm):
+            guest.host.kill_agent()
+        return answer
+
+    with monkeypatch.context() as patched:
+        patched.setattr(Agent, "call", then_die)
+        with pytest.raises(Unreachable):
+            await guest.pool.snapshot_server("s1", "one", "one")
+    await guest.restart_agent()
+
+
 async def test_a_suspended_server_resumes_on_the_right_layer(guest: Guest) -> None:
     """Its snapshot does not change afterwards, and its disk does not grow behind its memory."""
     guest.write(0, 1)
@@ -241,7 +263,7 @@ async def test_the_agent_dies_at_each_step_of_a_snapshot_and_its_deletion(guest:
         """A merge in the background can also be what dies."""
         try:
             await verb(*arguments)
-        except Unreachable:
+        except (Unreachable, TryAgain):
             assert not plan.exists()
             await guest.restart_agent("-m", "tests.support.dying_agent", str(plan))
             guest.write(6, value)
