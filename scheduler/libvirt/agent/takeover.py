@@ -20,6 +20,7 @@ from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.power import cut, require_bridges
 from scheduler.libvirt.agent.report import read_domains
+from scheduler.libvirt.agent.storage.base import evict
 from scheduler.libvirt.agent.vms import FOLDER_MODE
 from scheduler.libvirt.calls.takeover import Forget, FreeDisk, Probe, TakeDisks, TakeOver
 from scheduler.libvirt.model import Disk, Vm
@@ -70,6 +71,8 @@ async def take_over(host: Host, call: TakeOver, channel: Channel) -> None:
             host.storage(slot.sr)
         await _take_disks(host, vm.server_id, call.from_hosts)
         vm = await _with_held_disks(host, vm)
+        for slot in vm.slots:
+            await evict(host.storage(slot.sr), await host.disk(slot.sr, slot.disk_id))
         await cut(host, vm)  # memory that was saved here before does not fit the disks any more
         files = host.vms.files(vm.server_id)
         await trio.Path(files.folder).mkdir(FOLDER_MODE, exist_ok=True)
@@ -101,6 +104,8 @@ async def free_disk(host: Host, call: FreeDisk, channel: Channel) -> None:
         return replace(disk, holder="", attached_to="")
 
     with suppress(Gone):
+        if freed(disk := await host.disk(call.sr, call.disk_id)) != disk:
+            await evict(host.storage(call.sr), disk)
         await host.storage(call.sr).change(call.disk_id, freed)
 
 

@@ -129,6 +129,6 @@ async def prepared(storage: Storage, disk: Disk, snapshot: Disk, running: Runnin
 
 
 async def evict(storage: Storage, disk: Disk) -> None:
-    """Before a disk is taken from a dead holder: have the storage refuse that host's writes, if it can."""
+    """Have the storage refuse a dead holder's writes, if it can. No other host may have the disk open."""
     if (evicting := getattr(storage, "evict", None)) is not None:
         await evicting(disk)

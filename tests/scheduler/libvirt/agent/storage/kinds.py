@@ -35,6 +35,7 @@ class Site:
 
     def host(self, name: str) -> Host:
         """As after a start of its agent. Its libvirt is not connected."""
+        (self.folder / name).mkdir(exist_ok=True)
         return Host(AgentSettings(name, self.folder / name, "unix:none"), Access(b"key"))
 
     async def probe(self, *, is_first: bool = False, repair: bool = False) -> str:
