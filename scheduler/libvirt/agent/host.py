@@ -53,6 +53,7 @@ class Host:
         self.settings = settings
         self.access = access
         self.name = settings.name
+        settings.folder.mkdir(parents=True, exist_ok=True)
         self.group = shared_group(settings.folder)
         """See `scheduler.libvirt.agent.access`."""
         if self.group is not None:

@@ -280,15 +280,16 @@ class Histories(RuleBasedStateMachine):
 
     @rule(pick=picks, crash=crashes)
     def merge(self, pick: int, crash: int | None) -> None:
-        """Afterwards nothing is left to merge."""
+        """Afterwards nothing is left to merge, except under a disk that a crash has left unfinished."""
 
         async def work() -> None:
             for sr in ("shared", "local"):
                 host = self.hosts[self.index(sr, pick)]
                 storage = host.storages[sr]
-                assert await merging.merge_all(host, storage)
-                layers = await storage.transact(storage.folder.all_layers)
-                assert await storage.transact(partial(storage.folder.mergeable, layers)) == {}
+                is_done = await merging.merge_all(host, storage)
+                if not any(disk.unfinished for disk in (await storage.report()).disks):
+                    layers = await storage.transact(storage.folder.all_layers)
+                    assert (is_done, await storage.transact(partial(storage.folder.mergeable, layers))) == (True, {})
 
         self.step(work, crash)
 
