@@ -63,8 +63,8 @@ def _about_guests(running: Running) -> list[str]:
         return [simulated] if running.shape.xen else []
     folder = HostsFolder(running.directory.path)
     return [
-        f"Real guests run on {_count(len(folder.numbers), 'host')}. Ctrl-C shuts them down; they return at the next start.",
-        "Guests have no route out of this machine; docs/first-server.md shows how to add one.",
+        f"Real guests run on {_count(len(folder.numbers), 'host')}. Ctrl-C shuts them down until the next start.",
+        "By default guests have no route out; docs/first-server.md shows how to add one.",
     ]
 
 

@@ -250,6 +250,7 @@ async def _supervise(
                 await await_api(supervisor.services["controller" if shape.xen else API], say)
             if shape.has_hosts:
                 await _prepare_hosts(directory, shape, say)
+        if not stop.asked:
             settle()
             with contextlib.suppress(OSError):  # nobody reads what we print: no reason to stop
                 announce(Running(directory, shape, endpoint_of(shape), credentials, api_url(directory)))

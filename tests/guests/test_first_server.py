@@ -19,7 +19,7 @@ from ringstead.one_machine.hosts.requirements import missing_packages
 from ringstead.processes.sockets import is_port_free
 from tests.support.capabilities import seed_capabilities
 from tests.support.cluster import UP_LINE, GuestCluster, TestCluster
-from tests.support.guest import ROOT, demo_image
+from tests.support.guest import ROOT, demo_image, idle_disk
 from tests.support.hosts import missing, needs_hosts
 from tests.support.long_libvirt import long_libvirt
 from tests.support.waiting import TIMEOUT_S, until
@@ -184,7 +184,13 @@ def test_a_cluster_switches_from_the_simulator_and_remembers_it(tmp_path: Path) 
     """A simulated pool with a server stays, disabled, until it is empty. Then the simulator no longer runs."""
     cluster = TestCluster(tmp_path / "data", "--devices-per-zone", "1", "--workers", "1", xen=True).start()
     try:
-        cluster.ringstead("server", "create", "old", "--flavor", "tiny", "--template", "Other install media", "--wait")
+        until(lambda: "r1z3" in cluster.ringstead("host", "list").stdout, "the simulated hosts are there")
+        (tmp_path / "disk.raw").write_bytes(idle_disk())
+        cluster.ringstead("image", "create", "idle", str(tmp_path / "disk.raw"))
+        made = cluster.ringstead(
+            "server", "create", "old", "--flavor", "tiny", "--image", "idle", "--wait", check=False
+        )
+        assert made.returncode == 0, made.stderr
         assert "is simulated" in cluster.ringstead("server", "ssh", "old", check=False).stderr
         cluster.stop()
         assert "run no guests" in cluster.output

@@ -128,11 +128,12 @@ def make_folder(folder: HostsFolder) -> None:
         if not path.exists():
             path.mkdir(parents=True)
             path.chmod(0o755)  # for QEMU's user, whatever the umask
-    if not folder.public_key_file.exists():
+    if not (folder.public_key_file.exists() and folder.key_file.exists()):
         from scheduler.first_boot.keys import generate
 
         public, private = generate("ringstead-up")
         folder.key_file.parent.mkdir(exist_ok=True, mode=0o700)
+        folder.public_key_file.unlink(missing_ok=True)
         write_private(folder.key_file, private)
         write_private(folder.public_key_file, public.line + "\n")
 

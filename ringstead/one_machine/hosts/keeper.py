@@ -16,7 +16,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from ringstead.processes.fork_server import become_subreaper
+from ringstead.processes.fork_server import become_subreaper, close_others
+from ringstead.processes.life import die_with_parent
 
 TEND_S: Final = 0.2
 """libvirt takes an ended QEMU for a running one until it is reaped."""
@@ -24,13 +25,26 @@ RESTART_EVERY: Final = 5
 """A daemon that has ended is started again after at most so many rounds."""
 
 
+def _start(daemon: str) -> int:
+    """Its pid. It ends with this process, so that the next keeper can take its place."""
+    keeper = os.getpid()
+    if pid := os.fork():
+        return pid
+    try:
+        die_with_parent(keeper)
+        os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+        close_others(0, 1, 2)
+        os.execv(daemon, [daemon])
+    finally:
+        os._exit(1)
+
+
 def keep(daemons: Sequence[str]) -> None:
     """Until standard input ends."""
     running: dict[int, str] = {}
-    no_input = [(os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0)]
     while True:
         for daemon in set(daemons) - set(running.values()):
-            running[os.posix_spawn(daemon, [daemon], os.environ, file_actions=no_input)] = daemon
+            running[_start(daemon)] = daemon
         for _ in range(RESTART_EVERY):
             if select.select([sys.stdin], [], [], TEND_S)[0]:
                 return
