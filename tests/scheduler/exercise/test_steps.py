@@ -39,6 +39,12 @@ PARTS = {
 NOT_ON_POOLS = {
     "ImageSource": "the caller implements it",
     "SerialVerbs": "the simulator's pools lack it; `tests.scheduler.libvirt.test_cloud` exercises it",
+    "Notes": "the caller implements it",
+    "InstantVerbs": "the simulator's pools lack it",
+    "LimitVerbs": "the simulator's pools lack it",
+    "StorageVerbs": "it would affect other servers",
+    "FencingVerbs": "it is about hosts that are silent",
+    "MetricVerbs": "it only reads, and the controller does that all the time",
     "AccessVerbs": "it changes only the driver's own settings",
     "CheckVerbs.inspect": "it is the check without --exercise",
     "CheckVerbs.remedy": "it only explains a failure",
