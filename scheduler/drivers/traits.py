@@ -35,6 +35,8 @@ class Traits:
     """Disks and volumes in one server, without its config drive and CD."""
     makes_vlans: bool = True
     """Whether `Networking.create_vlan` works."""
+    moves_cds: bool = False
+    """Whether a server keeps its CD when its disks move to other storage."""
 
     @property
     def disk_bus(self) -> str:

@@ -154,6 +154,7 @@ class View:
             grows_attached_disks="xen" not in kinds,
             disks_max=SLOTS_MAX - 2,  # a config drive and a rescue disk take one each
             makes_vlans=False,
+            moves_cds=True,
         )
 
     def _sr_facts(self, sr: str) -> SrFacts:

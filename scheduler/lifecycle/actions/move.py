@@ -154,7 +154,8 @@ async def move_server(job: Job) -> Outcome:
     if pool_id != data.pool:
         networks = job.tools.pools.networks_between(pool_id, data.pool)
     migration = Migration(data.host, moving, networks, ticket)
-    notices = await _leave_iso(job, server, pool_id) if server.iso and ticket is not None else ()
+    ejects = server.iso and ticket is not None and not inventory.traits.moves_cds
+    notices = await _leave_iso(job, server, pool_id) if ejects else ()
     notices += await job.tools.pools.hypervisor(pool_id).migrate(server.id, migration, job.progress)
     return Outcome(data=replace(MoveData(power=vm.power), notices=notices))
 
