@@ -17,6 +17,7 @@ import pytest
 
 from ringstead.one_machine.hosts.mounts import QEMU_ID
 from tests.nodes.site import DEADLINE_S, QUICK, tokens_in, until
+from tests.nodes.test_upgrade import LAST_RELEASE, source_of
 from tests.support import bmcs
 from tests.support.guest import demo_image, idle_disk
 from tests.support.hosts import BRIDGE, TestHost, TestHosts, needs_hosts
@@ -42,9 +43,10 @@ server.serve_forever()
 """
 
 
-def run(host: TestHost, *words: str | Path, code: int | None = 0) -> str:
+def run(host: TestHost, *words: str | Path, code: int | None = 0, source: Path | None = None) -> str:
     """`ringstead WORDS` as root on a host; -> its output, with its complaint where it is to fail."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("RINGSTEAD_")}
+    environment |= {"PYTHONPATH": str(source)} if source else {}
     done = host.run(sys.executable, "-m", "ringstead", *words, check=False, env=environment, timeout=DEADLINE_S)
     said = done.stdout + done.stderr
     print(f"{time.strftime('%T')} {host.name}$ ringstead", *words, f"\n{'' if '--json' in words else said}")
@@ -174,3 +176,25 @@ def test_hosts_join_fail_and_leave(tmp_path: Path) -> None:
         until(lambda: states(one) == {"n2": "up"})
         assert ssh("cat /root/file") == "kept\n"
         run(one, "reconcile")
+
+
+def test_a_node_of_the_last_release_admits_a_host(tmp_path: Path) -> None:
+    """It changes the cluster record without dropping the host, and knows the host after its own upgrade."""
+    with TestHosts(2, agents=False) as hosts:
+        one, two = hosts.hosts
+        old = source_of(LAST_RELEASE, tmp_path / "old")
+        disk = hosts.folder / "disk"
+        disk.mkdir()
+        common = ("--workers", "1", "--allow-folders")
+        init = ("node", "init", "--address", one.address, "--zone", "z1", *common, *QUICK, disk)
+        token = tokens_in(run(one, *init, source=old))[0]
+        run(two, "node", "join", token, "--address", two.address, "--zone", "z2", *common, "--compute", *HOST)
+        until(lambda: "n2" in two.run("cat", "/var/lib/ringstead/hosts.toml", check=False).stdout)
+        listed = json.loads(run(one, "node", "list", "--json", source=old))
+        assert [(node["state"], "host" in node) for node in listed["nodes"]] == [("up", False)] * 2
+        run(one, "node", "token", source=old)
+        run(one, "node", "apply", "--yes", source=old)
+        assert [node["host"] for node in shown(two, "node", "list")["nodes"]] == ["", "emulation"]
+        run(one, "node", "stop", source=old)
+        run(one, "node", "start")
+        until(lambda: states(one) == {"n2": "up"})

@@ -120,7 +120,7 @@ class FencedPool(MemoryHypervisor):
     """A driver with the verbs of fencing."""
 
     def __init__(self, site: Site) -> None:
-        super().__init__(site.world.pools["p1"])
+        super().__init__(*site.world.pools.values())
         self.site, self.fencing = site, self
 
     async def declare_dead(self, host: str) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ringstead.api.console.cloud.things import state_badge
+from ringstead.api.console.cluster.fencing import failure_notices
 from ringstead.api.console.cluster.hosts import ACTIONS, host_memory, host_state, host_vcpus, offers
 from ringstead.api.console.cluster.load import STYLES, cpu_cell, load_charts, memory_cell, period_of
 from ringstead.api.console.cluster.storage import usage_columns
@@ -58,7 +59,7 @@ async def show(visit: Visit) -> Page:
     charts = load_charts(period, series, host.processors, stats.memory_bytes)
     return Page(
         host.name,
-        [*_notices(stats), _facts(stats), *charts, servers, storage],
+        [*(await failure_notices(visit, [host]) or _notices(stats)), _facts(stats), *charts, servers, storage],
         subtitle=host_state(host),
         buttons=[Button(path, {"name": host.id}) for path in ACTIONS if offers(host, path)],
         crumbs=[Link("Hosts", "/hosts")],
