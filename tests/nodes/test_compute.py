@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
 import subprocess
 import sys
 import time
@@ -110,7 +111,10 @@ def form_cluster(hosts: TestHosts) -> None:
 
 
 def test_hosts_join_fail_and_leave(tmp_path: Path) -> None:
-    """A host that loses its network is powered off through Redfish, and its guest boots elsewhere with its data."""
+    """A host that loses its network is powered off through Redfish, and its guest boots elsewhere with its data.
+
+    Its server with a local disk is restored by the command that is offered, and deleted, while the host is off.
+    """
     with TestHosts(3, agents=False) as hosts:
         one, two, three = hosts.hosts
         form_cluster(hosts)
@@ -123,6 +127,7 @@ def test_hosts_join_fail_and_leave(tmp_path: Path) -> None:
         run(one, "flavor", "create", "mini", "--memory", "128M", "--vcpus", "1", "--disk", "128M")
         create = ("server", "create", "--flavor", "mini", "--wait")
         run(one, *create, "db", "--image", "idle", "--storage", "local", "--zone", "z3")
+        run(one, "backup", "create", "db", "--wait")
         for name in ("n1", "n2"):
             run(one, "host", "disable", name)
         run(one, *create, "web", "--image", "demo", "--storage", "shared", "--ssh-key", f"{key}.pub")
@@ -161,7 +166,12 @@ def test_hosts_join_fail_and_leave(tmp_path: Path) -> None:
             print(f"restarted {time.monotonic() - began_s:.0f} s after the cable was pulled")
             assert not three.local.is_on
         assert ssh("cat /root/file") == "kept\n"
-        assert "server db: a disk of it is on the dead host" in run(one, "host", "show", "n3")
+        (offered,) = re.findall(r"`ringstead (backup restore .*)`", run(one, "server", "show", "db"))
+        run(one, *shlex.split(offered))
+        assert (shown(one, "server", "show", "db-restored")["host"], len(two.virsh("list", "--name").split())) == (
+            "n2",
+            2,
+        )
         run(one, "server", "delete", "db", "--wait")
 
         three.power_cut()
