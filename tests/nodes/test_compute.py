@@ -103,7 +103,9 @@ def form_cluster(hosts: TestHosts) -> None:
     run(one, "node", "list")
     listed = shown(two, "node", "list")
     assert ([node["host"] for node in listed["nodes"]], listed["pending"]) == (["emulation"] * 3, False)
-    tls = hosts.run_in_switch("openssl", "s_client", "-brief", "-connect", f"{two.address}:6300", check=False)
+    tls = hosts.run_in_switch(
+        "openssl", "s_client", "-brief", "-connect", f"{two.address}:6300", check=False, errors="replace"
+    )
     assert "TLSv1.3" in tls.stderr
     os.chown(hosts.shared, 0, QEMU_ID)
     hosts.shared.chmod(0o2770)
