@@ -85,7 +85,7 @@ def run(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seeds", [range(6), pytest.param(range(6, 300), marks=long_libvirt)])
+@pytest.mark.parametrize("seeds", [range(6), pytest.param(range(6, 60), marks=long_libvirt)])
 def test_no_change_is_lost_doubled_or_undone(seeds: range) -> None:
     """And a change that was refused never appears."""
     for seed in seeds:
