@@ -6,7 +6,6 @@ import json
 import os
 import shutil
 import signal
-import socket
 import subprocess
 import tempfile
 import uuid
@@ -19,6 +18,7 @@ import pytest
 
 from ringstead.one_machine.hosts.namespaces import child_of, kill_inside
 from scheduler.drivers.storage import StorageKind, StorageSpec
+from tests.support.cluster import free_port
 from tests.support.hosts import SWITCH_ADDRESS, TestHosts
 from tests.support.waiting import TIMEOUT_S, until
 
@@ -33,8 +33,7 @@ class _Servers:
         self._hosts = hosts
         self._processes: list[subprocess.Popen[bytes]] = []
         self._environment: dict[str, str] = {}
-        with socket.create_server(("127.0.0.1", 0)) as free:
-            self.address = f"{SWITCH_ADDRESS if hosts else '127.0.0.1'}:{free.getsockname()[1]}"
+        self.address = f"{SWITCH_ADDRESS if hosts else '127.0.0.1'}:{free_port()}"
 
     def __enter__(self) -> Self:
         try:

@@ -151,9 +151,10 @@ async def test_a_running_server_is_disowned_and_adopted(api, hosts):
 
 
 async def test_a_check_names_what_these_hosts_lack(api):
-    """They emulate, and share no storage."""
+    """They emulate, and share no storage. How full their own storage is depends on the machine."""
     check = await api.cloud.ask(CheckPool("hosts"))
     troubles = {(each.area, each.subject) for each in check.findings if each.status is not Status.OK}
+    troubles -= {("storage", "host-1-local"), ("storage", "host-2-local")}
     assert check.usable
     assert troubles == {("hypervisors", "host-1"), ("hypervisors", "host-2"), ("storage", "all hosts")}
 
