@@ -34,7 +34,7 @@ from scheduler.drivers.hypervisor import (
     VmFacts,
     WrongState,
 )
-from scheduler.libvirt.calls.moves import EndMove
+from scheduler.libvirt.calls.moves import EndMove, Readdress
 from scheduler.libvirt.calls.servers import DestroyVm, Detach
 from scheduler.libvirt.calls.takeover import Forget, FreeDisk, Probe, TakeDisks, TakeOver
 from scheduler.libvirt.hosts import Hosts, Link
@@ -131,7 +131,9 @@ class Takeover:
             raise Refused(f"server {vm.name} has a disk on the dead host {hosts.agent(placed.host).name}")
         await hosts.require_live(host)
         ends = {placed.host} if vm.move is None else {vm.move.source, vm.move.target}
-        from_hosts = {placed.host, *hosts_without(hosts.view, vm.server_id)}
+        # A source whose guest has left starts none while it waits for its dead target.
+        waiting = (each.host for each in hosts.view.records if each.vm.uuid == vm.uuid and is_orphan(hosts.view, each))
+        from_hosts = {placed.host, *waiting, *hosts_without(hosts.view, vm.server_id)}
         if unsure := (ends & view.hosts.keys()) - from_hosts:
             raise TryAgain(f"server {vm.name} was moving, and host {hosts.agent(min(unsure)).name} may still run it")
         # The other end of a move may have a record of the next epoch that no report has shown.
@@ -241,11 +243,23 @@ class Takeover:
             for vm_uuid, missed in link.missed.items() if not link.problem else ():
                 yield ("missed", link.agent.name, vm_uuid), partial(self._make_up, link, vm_uuid, missed)
         for placed in view.records:
+            if placed.vm.owner == view.owner and (call := self._readdress(placed)):
+                yield ("address", placed.host, placed.vm.uuid), partial(hosts.call, placed.host, call)
             if placed.vm.owner == view.owner and (repair := self._repair_of(placed)):
                 yield ("record", placed.host, placed.vm.uuid), repair
         for disk in view.copies:
             if disk.owner == view.owner and disk.holder and (repair := self._repair_of_disk(disk)):
                 yield ("disk", disk.uuid), repair
+
+    def _readdress(self, placed: Placed) -> Readdress | None:
+        """A move ends only when its hosts reach each other."""
+        hosts, move = self._hosts, placed.vm.move
+        if move is None or not all(map(hosts.view.is_live, (move.source, move.target))):
+            return None
+        source, target = ((agent.name, agent.address) for agent in map(hosts.agent, (move.source, move.target)))
+        if (source, target) == (move.source_agent, move.target_agent):
+            return None
+        return Readdress(placed.vm.server_id, move.move_id, source, target)
 
     def _repair_of(self, placed: Placed) -> Repair | None:
         hosts, view, vm = self._hosts, self._hosts.view, placed.vm

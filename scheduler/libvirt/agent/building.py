@@ -6,14 +6,17 @@ says which disks may be deleted.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from scheduler.drivers.hypervisor import NextHost, Superseded, TryAgain, WrongState
+from scheduler.drivers.hypervisor import Gone, NextHost, Superseded, TryAgain, Unreachable, WrongState
 from scheduler.libvirt.agent import holding
 from scheduler.libvirt.agent.changes import require_firmware
 from scheduler.libvirt.agent.channel import Channel, Handlers
+from scheduler.libvirt.agent.domain_xml import NAME_PREFIX
 from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.agent.moving import source, target
 from scheduler.libvirt.agent.power import cut, require_bridges
 from scheduler.libvirt.agent.storage.base import Storage
 from scheduler.libvirt.calls.servers import BeginVm, DestroyVm, FinishVm
@@ -61,13 +64,36 @@ async def destroy_vm(host: Host, call: DestroyVm, channel: Channel) -> None:
                 return
             if await host.domain(vm) is not None:
                 raise WrongState(f"VM {vm.name} is running")
+        if vm is not None and vm.move is not None:
+            vm = await _end_move(host, vm)
         await _destroy(host, call.server_id, vm)
+
+
+async def _end_move(host: Host, vm: Vm) -> Vm | None:
+    """Only the move's record says which copies of the server's volumes are to go. Returns what is left of the VM."""
+    assert vm.move is not None
+    with suppress(Unreachable):  # the other host may be dead for good
+        if vm.move.target == host.uuid:
+            await target.end(host, vm.server_id, vm.move.move_id, commit=False)
+        else:
+            await source.end(host, vm)
+    return host.vms.find(vm.server_id)
+
+
+async def _cut_unrecorded(host: Host, server_id: str) -> None:
+    """After the host's folder was restored, a guest may run without a record. It must not keep released volumes open."""
+    with suppress(Gone):
+        domain = await host.libvirt.call(host.libvirt.connection.lookupByName, NAME_PREFIX + server_id)
+        if not await host.libvirt.call(domain.isPersistent):  # a disowned one is not ours
+            await host.libvirt.call(domain.destroy)
 
 
 async def _destroy(host: Host, server_id: str, vm: Vm | None) -> None:
     if vm is not None:
         await cut(host, vm)
         await host.vms.save(replace(vm, unfinished=True))
+    else:
+        await _cut_unrecorded(host, server_id)
     used = {slot.sr for slot in vm.media} if vm is not None else set()
     for storage in list(host.storages.values()):
         report = await storage.report()

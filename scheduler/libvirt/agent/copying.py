@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import os
 import uuid
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 from functools import partial
@@ -87,11 +87,15 @@ async def finish(host: Host, sr: str, disk_id: str) -> None:
         await storage.change(disk.disk_id, lambda found: replace(found, unfinished=False))
 
 
-async def discard(host: Host, sr: str, disk_id: str) -> None:
-    """Delete a disk that no domain has open, with its snapshots, from one storage. Another host's disk stays."""
+async def discard(host: Host, sr: str, disk_id: str, only: Callable[[Disk], bool] = lambda disk: True) -> None:
+    """Delete a disk that no domain has open, with its snapshots, from one storage. Another host's disk stays.
+
+    `only` is asked about the disk, or about a snapshot if the disk is gone. A host can end a move days late, when the real
+    disk has been moved to the place of its copy.
+    """
     storage = host.storage(sr)
     members = await _members(storage, disk_id)
-    if all(disk.holder in ("", host.uuid) for disk in members):
+    if members and only(members[-1]) and all(disk.holder in ("", host.uuid) for disk in members):
         for disk in members:
             await storage.delete(disk.disk_id)
 

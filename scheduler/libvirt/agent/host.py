@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import trio
 
-from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Refused, TryAgain, WrongState
+from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Refused, TryAgain, Unreachable, WrongState
 from scheduler.libvirt.agent.access import shared_group
 from scheduler.libvirt.agent.connection import Domain, Libvirt
 from scheduler.libvirt.agent.files import read_record, write_record
@@ -104,6 +104,11 @@ class Host:
     async def overhead_bytes(self) -> int:
         """What each VM takes here beyond its own memory."""
         return OVERHEAD_MIB[(await self.machine()).hypervisor] * MIB
+
+    def require_self(self, asked: tuple[str, str] | None) -> None:
+        """Raises Unreachable if a call is meant for another uuid and name. A rename or a reinstall changes only one."""
+        if asked is not None and asked[0] != self.uuid and asked[1] != self.name:
+            raise Unreachable(f"host {self.name} answers at the address of host {asked[1]}")
 
     def error_of(self, error: OSError) -> HypervisorError:
         """A failed system call, for the controller."""

@@ -75,6 +75,8 @@ class EndMove(Call[bool]):
     server_id: str
     move_id: str
     commit: bool
+    asked: tuple[str, str] | None = None
+    """The target's uuid and name: another host may have its address by now, and must not decide for it."""
 
 
 @dataclass(frozen=True)
@@ -85,3 +87,15 @@ class IsMoving(Call[bool]):
 
     server_id: str
     move_id: str
+    asked: tuple[str, str] | None = None
+    """The source's uuid and name."""
+
+
+@dataclass(frozen=True)
+class Readdress(Call[None]):
+    """Tell either host of a move the names and addresses that both have now."""
+
+    server_id: str
+    move_id: str
+    source_agent: tuple[str, str]
+    target_agent: tuple[str, str]

@@ -25,8 +25,6 @@ async def take_disks(host: Host, vm: Vm, move: Move) -> None:
     def taken(disk: Disk) -> Disk:
         return replace(disk, holder=host.uuid) if disk.holder == move.source else disk
 
-    for disk_id, _, new_sr in move.copied:
-        await copying.finish(host, new_sr, disk_id)
     copied, used = {disk_id for disk_id, _, _ in move.copied}, {slot.sr for slot in vm.media}
     for storage in [each for each in host.storages.values() if each.shared]:
         report = await storage.report()

@@ -10,9 +10,7 @@ import trio
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.moving import source, target
-from scheduler.libvirt.calls.moves import IsMoving
 from scheduler.libvirt.model import Move
-from scheduler.libvirt.wire import Agent
 
 RETRY_S: Final = 1.0
 
@@ -41,7 +39,7 @@ async def end_moves(host: Host) -> None:
 
 async def _end(host: Host, server_id: str, move: Move) -> None:
     is_arriving = move.target == host.uuid and not move.committed
-    if is_arriving and await Agent(*move.source_agent, host.access).call(IsMoving(server_id, move.move_id)):
+    if is_arriving and await target.is_awaited(host, server_id, move):
         return
     async with host.locks[server_id]:
         vm = host.vms.find(server_id)

@@ -29,9 +29,9 @@ from scheduler.libvirt.agent.copying import discard
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.moving.tunnels import send_domain
 from scheduler.libvirt.agent.power import state_of
-from scheduler.libvirt.calls.moves import CheckTarget, EndMove, IsMoving, MoveVm, PrepareTarget
+from scheduler.libvirt.calls.moves import CheckTarget, EndMove, IsMoving, MoveVm, PrepareTarget, Readdress
 from scheduler.libvirt.model import Move, Slot, Vm
-from scheduler.libvirt.wire import PIECE_BYTES, Agent
+from scheduler.libvirt.wire import CONNECT_S, PIECE_BYTES, Agent
 
 PREPARE_SHARE: Final = 0.3
 """Of the progress of a live move."""
@@ -121,16 +121,17 @@ async def end(host: Host, vm: Vm) -> bool:
     if (move := vm.move) is None:
         return False
     target, domain = Agent(*move.target_agent, host.access), await host.domain(vm)
+    asked = (move.target, move.target_agent[0])
     if domain is not None:
         await _keep_running(host, move, domain)
-    elif move.prepared and await target.call(EndMove(vm.server_id, move.move_id, commit=True)):
+    elif move.prepared and await target.call(EndMove(vm.server_id, move.move_id, True, asked)):
         for disk_id, old_sr, _ in move.copied:
-            await discard(host, old_sr, disk_id)
+            await discard(host, old_sr, disk_id, lambda disk: disk.user == vm.server_id)
         await host.vms.remove(vm.server_id)
         return True
     await host.vms.save(replace(vm, move=None))
     with trio.move_on_after(NOTIFY_S_MAX), suppress(HypervisorError):  # or the target asks, later
-        await target.call(EndMove(vm.server_id, move.move_id, commit=False))
+        await target.call(EndMove(vm.server_id, move.move_id, False, asked))
     return False
 
 
@@ -148,8 +149,21 @@ async def _keep_running(host: Host, move: Move, domain: Domain) -> None:
 
 async def is_moving(host: Host, call: IsMoving, channel: Channel) -> bool:
     """See `IsMoving`."""
+    host.require_self(call.asked)
     vm = host.vms.find(call.server_id)
     return vm is not None and vm.move is not None and vm.move.move_id == call.move_id
 
 
-HANDLERS: Final[Handlers] = {MoveVm: move_vm, IsMoving: is_moving}
+async def readdress(host: Host, call: Readdress, channel: Channel) -> None:
+    """See `Readdress`. A move that is still at work keeps the lock, and so reaches the other host."""
+    with trio.move_on_after(2 * CONNECT_S):
+        async with host.locks[call.server_id]:
+            vm = host.vms.find(call.server_id)
+            if vm is not None and vm.move is not None and vm.move.move_id == call.move_id:
+                move = replace(vm.move, source_agent=call.source_agent, target_agent=call.target_agent)
+                await host.vms.save(replace(vm, move=move))
+            return
+    raise TryAgain(f"server {call.server_id} is being moved")
+
+
+HANDLERS: Final[Handlers] = {MoveVm: move_vm, IsMoving: is_moving, Readdress: readdress}

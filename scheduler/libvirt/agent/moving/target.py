@@ -13,10 +13,10 @@ from xml.etree.ElementTree import fromstring
 import libvirt
 import trio
 
-from scheduler.drivers.hypervisor import MigrationFailed, NextHost, PowerState, Refused, TryAgain
+from scheduler.drivers.hypervisor import MigrationFailed, NextHost, PowerState, Refused, TryAgain, Unreachable
 from scheduler.libvirt.agent.changes import require_firmware
 from scheduler.libvirt.agent.channel import Channel, Handlers
-from scheduler.libvirt.agent.copying import discard
+from scheduler.libvirt.agent.copying import discard, finish
 from scheduler.libvirt.agent.domain_xml import Medium, relocated, text_of
 from scheduler.libvirt.agent.files import read_record, sync, write_record
 from scheduler.libvirt.agent.host import Host
@@ -25,8 +25,9 @@ from scheduler.libvirt.agent.moving.disks import copy_disks, take_disks
 from scheduler.libvirt.agent.moving.tunnels import make_sockets_folder, sockets_folder
 from scheduler.libvirt.agent.power import cut, require_bridges, require_room, state_of
 from scheduler.libvirt.agent.vms import checked_id
-from scheduler.libvirt.calls.moves import CheckTarget, EndMove, Prepared, PrepareTarget
+from scheduler.libvirt.calls.moves import CheckTarget, EndMove, IsMoving, Prepared, PrepareTarget
 from scheduler.libvirt.model import Move, Vm
+from scheduler.libvirt.wire import Agent
 
 
 @dataclass(frozen=True)
@@ -135,6 +136,7 @@ async def _receive_memory(path: Path, channel: Channel) -> None:
 
 async def end_move(host: Host, call: EndMove, channel: Channel) -> bool:
     """See `EndMove`."""
+    host.require_self(call.asked)
     async with host.locks[call.server_id]:
         return await end(host, call.server_id, call.move_id, call.commit)
 
@@ -165,6 +167,12 @@ async def _is_whole(host: Host, vm: Vm, move: Move) -> bool:
     return state == libvirt.VIR_DOMAIN_PAUSED and not is_receiving
 
 
+async def is_awaited(host: Host, server_id: str, move: Move) -> bool:
+    """Whether the source still has the move. Raises Unreachable."""
+    asked = (move.source, move.source_agent[0])
+    return await Agent(*move.source_agent, host.access).call(IsMoving(server_id, move.move_id, asked))
+
+
 async def _arrive(host: Host, vm: Vm, move: Move) -> None:
     if not move.committed:
         vm = await host.vms.save(replace(vm, move=replace(move, committed=True)))
@@ -175,7 +183,15 @@ async def _arrive(host: Host, vm: Vm, move: Move) -> None:
             await host.libvirt.call(domain.resume)
         if move.power is PowerState.PAUSED:
             await host.libvirt.call(domain.suspend)
-    await take_disks(host, vm, move)
+    # A target that returns from the dead must not take the disks from a source that has restarted the server meanwhile.
+    # Where the source cannot be asked, the controller hands them over.
+    is_entitled = not move.committed or domain is not None
+    with suppress(Unreachable):
+        is_entitled = is_entitled or await is_awaited(host, vm.server_id, move)
+    for disk_id, _, new_sr in move.copied:
+        await finish(host, new_sr, disk_id)
+    if is_entitled:
+        await take_disks(host, vm, move)
     await _decide(host, move.move_id, committed=True)
     await _remove_sockets(host, move)
     await host.vms.save(replace(vm, move=None))
@@ -185,7 +201,7 @@ async def _abandon(host: Host, vm: Vm, move: Move) -> None:
     await _decide(host, move.move_id, committed=False)
     await cut(host, vm)
     for disk_id, _, new_sr in move.copied:
-        await discard(host, new_sr, disk_id)
+        await discard(host, new_sr, disk_id, lambda disk: disk.unfinished and disk.user == vm.server_id)
     await _remove_sockets(host, move)
     await host.vms.remove(vm.server_id)
 
