@@ -5,7 +5,10 @@ Problem: only the hosts know what exists, and any of them can be silent, also wh
 Idea: each host is followed by a call that returns when something has changed. Its report is then read again, and stored in
 the notes. A verb confirms what it finds with a new report, and reads another after its call.
 
-Invariant: a report replaces only one that was asked for earlier.
+Invariants:
+- A report replaces only one that was asked for earlier, and only one of the same host. Links go by name and hosts by uuid,
+  so what is known of a renamed or reinstalled host moves to another link.
+- A host is forgotten only when it has no VM and holds no disk.
 """
 
 from __future__ import annotations
@@ -41,6 +44,8 @@ _NOTE: Final = "host/"
 _MISSED: Final = "missed/"
 _LEFT: Final = f"{UNIX}/nonexistent/it-has-left-the-cluster"
 """The address of a host that has left with servers on it. Its old one may be another machine's by now."""
+_REPLACED: Final = "~"
+"""Between the name and the uuid of a host whose machine was reinstalled."""
 
 log = structlog.get_logger("scheduler.libvirt")
 
@@ -78,6 +83,13 @@ class Link:
     noted: Any = None
     noting: trio.Lock = field(default_factory=trio.Lock)
     following: trio.CancelScope | None = None
+    is_misdirected: bool = False
+    """Another host of the pool answers at its address."""
+
+    @property
+    def is_replaced(self) -> bool:
+        """Whether its machine is another host by now."""
+        return self.agent.address == _LEFT and _REPLACED in self.agent.name
 
 
 class Hosts:
@@ -142,23 +154,68 @@ class Hosts:
             notes = await self.notes.read()
             self._members = dict(wanted)
             # A host that has left stays until its servers have been restarted elsewhere or deleted.
-            for name in {key.removeprefix(_NOTE) for key in notes if key.startswith(_NOTE)} - wanted.keys():
-                former = self.links.get(name) or _restored(Link(Agent(name, _LEFT, self.access)), notes)
-                if self._is_needed(former):
-                    wanted[name], self.links[name] = Agent(name, _LEFT, self.access), former
-            for name, agent in wanted.items():
+            noted = (key.removeprefix(_NOTE) for key in notes if key.startswith(_NOTE))
+            former = {name: Agent(name, _LEFT, self.access) for name in (*noted, *self.links) if name not in wanted}
+            for name, agent in {**wanted, **former}.items():
                 link = self.links.setdefault(name, Link(agent))
                 link.agent = agent
                 if link.report is None:
                     _restored(link, notes)
-            for name in self.links.keys() - wanted.keys():
+            self.changed()
+            for name in [name for name in former if not self._is_needed(self.links[name])]:
                 if scope := self.links.pop(name).following:
                     scope.cancel()
             self.changed()
 
     def _is_needed(self, link: Link) -> bool:
-        vms = caught_up(link.report, link.missed).vms if link.report else ()
-        return any(each.vm.owner == self.owner for each in vms)
+        if link.report is None:
+            return False
+        view, held = self.view, (self.owner, link.report.host.uuid)
+        return any(each.vm.owner == self.owner for each in caught_up(link.report, link.missed).vms) or any(
+            (disk.owner, disk.holder) == held and view.srs[disk.sr].facts.shared for disk in view.copies
+        )
+
+    async def _identify(self, link: Link, report: Report) -> None:
+        """Before a report is taken for the link's. Raises Unreachable if it is another member's, and TryAgain."""
+        name = link.agent.name
+
+        def others() -> list[Link]:
+            known = (each for each in self.links.values() if each.report and each.report.host.uuid == report.host.uuid)
+            return [each for each in known if each is not link]
+
+        def is_other_host() -> bool:
+            return link.report is not None and link.report.host.uuid != report.host.uuid
+
+        if others() or is_other_host():
+            async with self._updating:
+                member = next((each for each in others() if each.agent.address != _LEFT), None)
+                if member is not None and (link.report is None or is_other_host()):
+                    link.is_misdirected = True
+                    raise Unreachable(
+                        f"the agent at the address of host {name} has the identity of host {member.agent.name}; "
+                        "correct the address, or empty its data folder if that was copied",
+                        NO_ANSWER,
+                    )
+                if link.report is not None and is_other_host():
+                    log.warning("a host was reinstalled; what it had stays with its earlier self", host=name)
+                    earlier = Agent(f"{name}{_REPLACED}{link.report.host.uuid[:8]}", _LEFT, self.access)
+                    await self._hand_over(link, self.links.setdefault(earlier.name, Link(earlier)))
+                for each in [each for each in others() if each.agent.address == _LEFT]:
+                    await self._hand_over(each, link)
+        link.is_misdirected = False
+
+    async def _hand_over(self, old: Link, new: Link) -> None:
+        """Move what is known of a host to another link. A crash leaves it in both, and the next report repeats this."""
+        new.report, new.dead = new.report or old.report, old.dead
+        await self.note(new)
+        for vm_uuid, missed in old.missed.items():
+            await self.note_missed(new, vm_uuid, missed)
+        for vm_uuid in old.missed:
+            await self.note_missed(old, vm_uuid, None)
+        async with old.noting:
+            await self.notes.write(_NOTE + old.agent.name, None)
+            old.report, old.dead, old.noted = None, False, None
+        self.changed()
 
     async def _follow(self, link: Link, scope: trio.CancelScope) -> None:
         try:
@@ -185,7 +242,10 @@ class Hosts:
         report, problem, answers = None, f"host {name} did not finish its report in {REPORT_S_MAX:.0f} s", True
         try:
             with trio.move_on_after(REPORT_S_MAX):
-                report, problem = await link.agent.call(Describe()), ""
+                found = await link.agent.call(Describe())
+                if order > link.order:
+                    await self._identify(link, found)
+                report, problem = found, ""
         except HypervisorError as error:
             problem, answers = str(error), error.code != NO_ANSWER
         if order < link.order:
@@ -279,6 +339,8 @@ class Hosts:
     ) -> A:
         """Call a host's agent. Afterwards, the view shows what the call has changed."""
         link = self.link(host)
+        if link.is_misdirected:
+            raise Unreachable(link.problem, NO_ANSWER)
         try:
             answer = await link.agent.call(call, progress, upload)
         except HypervisorError as error:

@@ -70,6 +70,18 @@ def is_orphan(view: View, placed: Placed) -> bool:
     return move is not None and has_left and not move.copied and view.is_dead(move.target)
 
 
+def _require_no_guests(view: View, host: str) -> None:
+    """A host that has lost only its folder has another uuid, and still runs its guests. Raises WrongState."""
+    names = {each.vm.uuid: each.vm.name for each in view.records if each.host == host}
+    for seen in (seen for seen in view.hosts.values() if not seen.dead):
+        for vm in seen.report.foreign:
+            if vm.uuid in names and vm.power in _UP:
+                raise WrongState(
+                    f"server {names[vm.uuid]} still runs on host {seen.report.host.name}; "
+                    f"stop it there with `virsh destroy {vm.name}`"
+                )
+
+
 class Takeover:
     """The `FencingVerbs` of one pool."""
 
@@ -84,7 +96,7 @@ class Takeover:
         """See `FencingVerbs.signs_of_life`."""
         hosts, link = self._hosts, self._hosts.link(host)
         witnesses = [each for each in hosts.links.values() if each is not link and each.answers][:WITNESSES_MAX]
-        found = {Signs.NONE}
+        found = {Signs.MACHINE if link.is_replaced else Signs.NONE}  # or its BMC would switch off its successor
 
         async def ask(question: Callable[[], Awaitable[bool]], sign: Signs) -> None:
             with suppress(HypervisorError), trio.move_on_after(3 * PROBE_S):
@@ -103,6 +115,8 @@ class Takeover:
         hosts = self._hosts
         await hosts.refresh([host] if host in hosts.view.hosts else None)
         link = hosts.link(host)
+        if link.is_replaced:
+            _require_no_guests(await hosts.refresh(), host)
         if link.answers:
             raise WrongState(f"host {link.agent.name} answers, so its servers may be running")
         await hosts.note_dead(link)
