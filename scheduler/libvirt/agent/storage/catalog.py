@@ -35,6 +35,8 @@ class Entry:
 
     disk: Disk
     place: Place
+    serial: int = 0
+    """Counts its changes, so a disk that was taken, written to and released does not look untouched."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +84,8 @@ class Catalog:
 
     def with_entry(self, entry: Entry) -> Catalog:
         """In the place of the one with its id."""
+        if (old := self.find(entry.disk.disk_id)) is not None:
+            entry = replace(entry, serial=old.serial + 1)
         return replace(self, entries=(*self.without_entry(entry.disk.disk_id).entries, entry))
 
     def without_entry(self, disk_id: str) -> Catalog:
@@ -96,8 +100,13 @@ class Catalog:
         """Its place is free."""
         return replace(self, spares=tuple(each for each in self.spares if each.id != spare_id))
 
-    def committed(self, spare_id: str, disk: Disk, expected: Entry | None) -> Catalog:
-        """The spare's place is that disk's. Raises TryAgain unless the disk's entry is still `expected`."""
+    def committed(self, spare_id: str, disk: Disk, expected: Entry | None, source: Entry | None = None) -> Catalog:
+        """The spare's place is that disk's. Raises TryAgain unless the disk's entry is still `expected`.
+
+        `source` is the entry that was copied into the place, as it was before the copy began. It must be unchanged too.
+        """
+        if source is not None and self.find(source.disk.disk_id) != source:
+            raise TryAgain(f"disk {source.disk.name} was changed by another host while it was copied")
         spare = self.spare(spare_id)
         if spare is None or spare.is_discarded or self.find(disk.disk_id) != expected:
             raise TryAgain(f"disk {disk.name} was changed by another host meanwhile")

@@ -159,25 +159,25 @@ class NetworkStorage(ABC):
     async def revert(self, disk: Disk, snapshot: Disk) -> None:
         """See `Storage.revert`. It copies, because overwriting the disk would leave a mixture after a crash."""
         entry = await self._held_entry(disk)
-        await self._copy(snapshot, replace(entry.disk, size_bytes=snapshot.size_bytes), entry)
+        await self._copy(await self._entry(snapshot), replace(entry.disk, size_bytes=snapshot.size_bytes), entry)
 
     @asynccontextmanager
     async def kept(self, disk: Disk) -> AsyncIterator[QemuImage]:
         """See `base.opened`."""
         yield await self.image(disk)
 
-    async def _copy(self, source: Disk, disk: Disk, expected: Entry | None) -> None:
-        """Give `disk` a new place with the content of `source`, which no domain writes to."""
+    async def _copy(self, source: Entry, disk: Disk, expected: Entry | None) -> None:
+        """Give `disk` a new place with the content of `source`. Raises TryAgain if a host has taken that meanwhile."""
         async with self._spare(lambda catalog: self._new_place(catalog, disk.size_bytes)) as spare:
             await self._make_blank(spare.place, disk.size_bytes)
             async with (
-                self.kept(source) as image,
+                self.kept(source.disk) as image,
                 qemu.served(image) as stream,
-                aclosing(NbdClient(stream, f"disk {source.name}")) as reader,
+                aclosing(NbdClient(stream, f"disk {source.disk.name}")) as reader,
             ):
                 await reader.handshake("", None, (ALLOCATION,))
                 await fill(self._image(spare.place), await copied(reader), lambda done: None)
-            await self._commit(spare, disk, expected)
+            await self._commit(spare, disk, expected, source)
 
     async def _needs_snapshot(self, snapshot: Disk) -> bool:
         """False if it is there already. An unfinished one is deleted."""
@@ -234,8 +234,8 @@ class NetworkStorage(ABC):
                     self._is_in_doubt = False
                     return new
 
-    async def _commit(self, spare: Spare, disk: Disk, expected: Entry | None) -> None:
-        await self._update(lambda catalog: catalog.committed(spare.id, disk, expected))
+    async def _commit(self, spare: Spare, disk: Disk, expected: Entry | None, source: Entry | None = None) -> None:
+        await self._update(lambda catalog: catalog.committed(spare.id, disk, expected, source))
 
     @asynccontextmanager
     async def _spare_id(self) -> AsyncIterator[str]:

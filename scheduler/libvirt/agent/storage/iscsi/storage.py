@@ -100,7 +100,7 @@ class IscsiStorage(NetworkStorage):
             async with self.kept(disk) as image:
                 await qemu.img("resize", "-q", *image.arguments, "--image-opts", image.options, str(size_bytes))
         else:
-            await self._copy(entry.disk, replace(entry.disk, size_bytes=size_bytes), entry)
+            await self._copy(entry, replace(entry.disk, size_bytes=size_bytes), entry)
         await self.change(disk.disk_id, lambda found: replace(found, size_bytes=size_bytes))
 
     async def _extend(self, entry: Entry, length: int) -> bool:
@@ -129,8 +129,8 @@ class IscsiStorage(NetworkStorage):
         if not await self._needs_snapshot(snapshot):
             return
         if running is None:
-            size_bytes = await self._image_bytes((await self._held_entry(disk)).place)
-            await self._copy(disk, replace(snapshot, size_bytes=size_bytes), None)
+            entry = await self._held_entry(disk)
+            await self._copy(entry, replace(snapshot, size_bytes=await self._image_bytes(entry.place)), None)
             return
         async with self.prepared(disk, snapshot, running) as take:
             await take()

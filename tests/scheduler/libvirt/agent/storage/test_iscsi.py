@@ -10,10 +10,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from scheduler.drivers.hypervisor import NextSr, Refused
+from scheduler.drivers.hypervisor import NextSr, Refused, TryAgain
+from scheduler.libvirt.agent.storage import network
 from scheduler.libvirt.agent.storage.catalog import Place
 from scheduler.libvirt.agent.storage.iscsi.extents import disk_bytes, extent_bytes, gaps
-from tests.scheduler.libvirt.agent.storage.kinds import MIB, added, connected, content
+from tests.scheduler.libvirt.agent.storage.kinds import MIB, added, connected, content, write
 from tests.support.storage_servers import Tgt, needs_tgt
 
 pytestmark = [pytest.mark.cluster, needs_tgt]
@@ -81,6 +82,29 @@ async def test_an_extent_that_a_host_has_open_goes_to_no_other_disk(tgt: Tgt, tm
             await stalled.write(0, b"\1" * MIB)
             await stalled.flush()
         assert await content(there, "new") == [2]
+
+
+@pytest.mark.parametrize("operation", ["snapshot", "grow"])
+async def test_a_copy_of_a_disk_that_another_host_used_meanwhile_is_dropped(
+    tgt: Tgt, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, operation: str
+) -> None:
+    """It would be a torn snapshot, or a grown disk without those writes. The record reads as before by then."""
+    async with added(tmp_path, tgt.new_lun(LUN_BYTES)) as site:
+        here, there, fill = site.open("a"), site.open("b"), network.fill
+        disk = await site.make(here, "d", 0)
+        await site.make(here, "neighbour", 0)
+
+        async def fill_and_use(*given) -> None:
+            await fill(*given)
+            await there.change("d", lambda found: replace(found, holder="b"))
+            await write(there, "d", 2)
+            await there.change("d", lambda found: replace(found, holder=""))
+
+        monkeypatch.setattr(network, "fill", fill_and_use)
+        wanted = site.record("s", 1, snapshot_of="d") if operation == "snapshot" else 8 * MIB
+        with pytest.raises(TryAgain):
+            await getattr(here, operation)(disk, wanted, None)
+        assert [await content(here, each) for each in ("d", "s")] == [[2], None]
 
 
 async def test_a_restarted_target_is_used_again(tgt: Tgt, tmp_path: Path) -> None:
