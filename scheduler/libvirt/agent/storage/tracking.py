@@ -69,8 +69,12 @@ class Tracking:
         return Tracking(tuple(marks), has_bitmap=True)
 
     def with_mark(self, snapshot_id: str) -> Tracking:
-        """After a snapshot. Of those that are no backup's only the newest is kept, so they push out no backup's."""
-        marks = [*(mark for mark in self.marks if mark.snapshot_id != snapshot_id), Mark(snapshot_id)]
+        """After a snapshot. Of those that are no backup's only the newest is kept, so they push out no backup's.
+
+        A snapshot that is taken anew keeps its first mark: a stalled call can take it again after its backup was stored.
+        """
+        new = self.mark(snapshot_id) or Mark(snapshot_id)
+        marks = [*(mark for mark in self.marks if mark.snapshot_id != snapshot_id), new]
         backups = [mark for mark in marks if mark.snapshot_id.startswith(BACKUP_DISK)]
         others = [mark for mark in marks if not mark.snapshot_id.startswith(BACKUP_DISK)]
         return replace(self, marks=(*backups[-MARKS_MAX:], *others[-1:]))

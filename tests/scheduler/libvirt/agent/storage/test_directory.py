@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from scheduler.drivers.capabilities import BACKUP_DISK
 from scheduler.drivers.hypervisor import NextSr, Refused, TryAgain
 from scheduler.libvirt.agent import merging
 from scheduler.libvirt.agent.files import Unreadable
@@ -19,6 +20,7 @@ from scheduler.libvirt.agent.settings import AgentSettings
 from scheduler.libvirt.agent.storage import directory, qemu
 from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.agent.storage.folder import label
+from scheduler.libvirt.agent.storage.tracking import unpacked
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.wire import Access
 from tests.support.hosts import needs_hosts
@@ -136,6 +138,19 @@ async def test_a_layer_that_names_a_foreign_file_is_not_opened(path: Path, tmp_p
         await storage.element(DISK)
     await storage.delete("d")
     assert not top.exists()
+
+
+async def test_a_backups_snapshot_that_is_taken_again_hides_no_change(path: Path, tmp_path: Path) -> None:
+    """A stalled call takes it again after the backup was stored. The next backup still reads what was written between."""
+    _, storage = host_at(tmp_path / "a", path)
+    await made(storage)
+    await storage.track("d", None)
+    await snapshot(storage, stored := f"{BACKUP_DISK}1")
+    await write(storage, 1)
+    await storage.delete(stored)
+    await snapshot(storage, stored)
+    tracking = (await storage.settle("d", None)).tracking
+    assert unpacked(tracking.mark(stored).blocks) == [0]
 
 
 async def test_a_chain_has_a_limit(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
