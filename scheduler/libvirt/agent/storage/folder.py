@@ -12,6 +12,7 @@ folders first, and nothing is decided by a file's times.
 Invariants:
 - A directory without our label is not mounted. It is never taken for empty, and nothing is written to it.
 - Only a layer that a change has marked as hidden is deleted or merged into. The layers of a lost record stay as they are.
+- Nothing is deleted or merged while a record's chain cannot be read to its end.
 - Records are written before the journal, so finishing a change needs no free space, and neither does deleting a disk.
 """
 
@@ -46,6 +47,8 @@ from scheduler.libvirt.agent.storage.layers import (
     Entry,
     Layer,
     Layers,
+    broken,
+    is_image,
     mergeable,
     parse_header,
     unused,
@@ -207,7 +210,7 @@ class Folder:
         return found
 
     def all_layers(self) -> dict[str, Layer]:
-        """By name. One with a damaged header counts as standing alone: its disk is lost, and can still be deleted."""
+        """By name. One with a damaged header has no size and no backing file, so its disk can still be deleted."""
         found = {}
         for name in filter(NAME.fullmatch, os.listdir(self.layers)):
             try:
@@ -222,7 +225,12 @@ class Folder:
 
     def mergeable(self, layers: Layers) -> dict[str, Layer]:
         """See `layers.mergeable`."""
-        return mergeable(layers, self.hidden() - {entry.top for entry in self.entries().values()})
+        tops = {entry.top for entry in self.entries().values()}
+        return {} if self._is_in_doubt(layers, tops) else mergeable(layers, self.hidden() - tops)
+
+    def _is_in_doubt(self, layers: Layers, tops: set[str]) -> bool:
+        """Whether a record reads through a damaged or missing layer. Any hidden layer could lie below that one."""
+        return any(not is_image(name) and not (self.layers / name).is_symlink() for name in broken(layers, tops))
 
     # -------------------------------------------------------------------------------------------------------- changing
 
@@ -301,8 +309,9 @@ class Folder:
     def _collect(self, newly_hidden: Sequence[str]) -> None:
         """Delete the hidden layers that nothing reads through, and mark the others."""
         entries, layers, marked = self.entries().values(), self.all_layers(), self.hidden()
-        hidden = {*marked, *newly_hidden} & layers.keys() - {entry.top for entry in entries}
-        for name in unused(layers, hidden - _named(entries)):
+        tops = {entry.top for entry in entries}
+        hidden = {*marked, *newly_hidden} & layers.keys() - tops
+        for name in () if self._is_in_doubt(layers, tops) else unused(layers, hidden - _named(entries)):
             if (layer := self.layers / name).is_symlink():  # an adopted file
                 with suppress(FileNotFoundError):
                     layer.resolve().unlink()

@@ -101,6 +101,12 @@ def chain(layers: Layers, top: str) -> list[str]:
     return names
 
 
+def broken(layers: Layers, tops: AbstractSet[str]) -> set[str]:
+    """The layers at which the chains from these tops break off: missing ones, and damaged ones, which have no size."""
+    named = tops | {layers[name].backing for top in tops for name in chain(layers, top)}
+    return {name for name in named if name and (name not in layers or not layers[name].size_bytes)}
+
+
 def unused(layers: Layers, hidden: AbstractSet[str]) -> list[str]:
     """The hidden layers that no other layer reads through."""
     return sorted(hidden - {name for top in layers.keys() - hidden for name in chain(layers, top)})

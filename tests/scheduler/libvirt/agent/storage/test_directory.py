@@ -128,6 +128,29 @@ async def test_a_damaged_record_does_not_count_as_missing(path: Path, tmp_path: 
     assert await storage.find("d") is not None
 
 
+@pytest.mark.parametrize("fault", ["damaged", "missing"])
+async def test_the_layers_below_an_unreadable_one_are_kept(path: Path, tmp_path: Path, fault: str) -> None:
+    """They are neither deleted nor merged with another branch, so the disk is whole again once that file is."""
+    host, storage = host_at(tmp_path / "a", path)
+    await made(storage)
+    await write(storage, 1, 2 * KIB)
+    await snapshot(storage, "fork")
+    await write(storage, 2)
+    await snapshot(storage, "branch")
+    await storage.revert(await storage.find("d"), await storage.find("fork"))
+    top = path / "layers" / (await storage.chain("d"))[0].name
+    top.rename(tmp_path / "whole")
+    if fault == "damaged":
+        top.write_bytes(bytes(4 * KIB))
+    for each in ("fork", "branch"):
+        await storage.delete(each)
+        await merging.merge_all(host, storage)
+    (tmp_path / "whole").replace(top)
+    assert await first_kibs(storage, "d", tmp_path) == [1, 1, 0, 0]
+    await storage.delete("d")
+    assert not os.listdir(path / "layers")
+
+
 async def test_a_layer_that_names_a_foreign_file_is_not_opened(path: Path, tmp_path: Path) -> None:
     """Its disk can still be deleted."""
     _, storage = host_at(tmp_path / "a", path)
