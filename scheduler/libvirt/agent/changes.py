@@ -112,7 +112,7 @@ async def replace_disk(host: Host, call: ReplaceDisk, channel: Channel) -> None:
             host.require_holder(new)
             if call.epoch and not is_there:
                 await storage.change(call.by_disk_id, lambda found: replace(found, epoch=call.epoch))
-            await storage.replace(call.disk_id, call.by_disk_id)
+            await storage.replace(call.disk_id, call.by_disk_id, disk if is_there else None)
 
 
 async def boot_from(host: Host, call: BootFrom, channel: Channel) -> None:

@@ -22,7 +22,7 @@ from scheduler.libvirt.agent.files import write_file
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.merging import merge_briefly
 from scheduler.libvirt.agent.storage import qemu
-from scheduler.libvirt.agent.storage.base import Storage, opened
+from scheduler.libvirt.agent.storage.base import Storage, opened, require_seen
 from scheduler.libvirt.agent.storage.content import SECTOR_BYTES, Content, copied, fill, uploaded
 from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.agent.storage.folder import label
@@ -64,7 +64,7 @@ async def make_disk(host: Host, call: MakeDisk, channel: Channel) -> Disk | None
             if not found.unfinished:
                 return found
             host.require_holder(found)
-            await storage.delete(disk.disk_id)
+            await storage.delete(disk.disk_id, found)
         if call.image_id and isinstance(storage, Directory):
             return await _from_cache(host, storage, call, channel)
         if call.upload is not None:
@@ -99,22 +99,23 @@ async def _from_cache(host: Host, storage: Directory, call: MakeDisk, channel: C
 async def make_filled(storage: Storage, disk: Disk, content: Content | None, progress: Progress) -> Disk:
     """Create a disk and fill it. It stays unfinished if `disk` is. After a failure it is deleted."""
 
-    def finish(found: Disk) -> Disk:
+    def ours(found: Disk) -> Disk:
         if found.uuid != disk.uuid:
             raise TryAgain(f"disk {disk.name} is being made through another host")
-        return replace(found, unfinished=disk.unfinished)
+        return found
 
     try:
         await storage.create(replace(disk, unfinished=True))
         if content is not None:
             async with opened(storage, disk) as image:
+                await storage.change(disk.disk_id, ours)  # it was opened by its id
                 await fill(image, content, progress)
-        return await storage.change(disk.disk_id, finish)
+        return await storage.change(disk.disk_id, lambda found: replace(ours(found), unfinished=disk.unfinished))
     except (HypervisorError, OSError, trio.Cancelled):
         with trio.move_on_after(UNDO_S_MAX, shield=True), suppress(HypervisorError, OSError):
             found = await storage.find(disk.disk_id)
             if found is not None and found.uuid == disk.uuid and found.unfinished:
-                await storage.delete(disk.disk_id)
+                await storage.delete(disk.disk_id, found)
         raise
 
 
@@ -167,25 +168,25 @@ async def delete_disk(host: Host, call: DeleteDisk, channel: Channel) -> None:
             ):
                 raise WrongState(f"disk {disk.name} is in the domain {disk.attached_to}; adopt that, or undefine it")
             if disk.uuid == call.uuid:
-                await _withdraw(host, disk)
-                await host.storage(call.sr).delete(call.disk_id)
+                await host.storage(call.sr).delete(call.disk_id, await _withdraw(host, disk))
         await merge_briefly(host, [(call.sr, disk.snapshot_of or disk.disk_id)])
 
 
-async def _withdraw(host: Host, disk: Disk) -> None:
+async def _withdraw(host: Host, disk: Disk) -> Disk:
     """No other host takes an unfinished volume. So none starts to use this one between our look at it and its deletion."""
 
     def withdrawn(found: Disk) -> Disk:
-        host.require_holder(found)
+        require_seen(found, disk)
         return replace(found, unfinished=True)
 
     storage = host.storage(disk.sr)
     if storage.shared and not (disk.holder or disk.snapshot_of or cached_image(disk.disk_id)):
         try:
-            await storage.change(disk.disk_id, withdrawn)
+            return await storage.change(disk.disk_id, withdrawn)
         except OSError as error:
             if not isinstance(host.error_of(error), NextSr):  # on full storage no other host can take it either
                 raise
+    return disk
 
 
 async def _is_a_domain(host: Host, name: str) -> bool:

@@ -19,7 +19,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol, TypeAlias
 from xml.etree.ElementTree import Element
 
-from scheduler.drivers.hypervisor import Refused
+from scheduler.drivers.hypervisor import Refused, TryAgain
 from scheduler.libvirt.model import Disk, SrReport
 
 if TYPE_CHECKING:
@@ -96,16 +96,29 @@ class Storage(Protocol):
         """Give a disk that no domain has open the content and size of one of its snapshots. All snapshots stay."""
         ...
 
-    async def replace(self, disk_id: str, by_disk_id: str) -> None:
+    async def replace(self, disk_id: str, by_disk_id: str, seen: Disk | None = None) -> None:
         """The second disk's content, size and uuid take the first one's id and place, and the old content is deleted.
 
         No domain has either open. Snapshots of the first stay. If the first is missing, the second only gets its id.
+        `seen` is the first one's record: see `require_seen`.
         """
         ...
 
-    async def delete(self, disk_id: str) -> None:
-        """Delete a disk or a snapshot that no domain has open. Snapshots outlive their disk. Content if it is gone."""
+    async def delete(self, disk_id: str, seen: Disk | None = None) -> None:
+        """Delete a disk or a snapshot that no domain has open. Snapshots outlive their disk. Content if it is gone.
+
+        For `seen`, see `require_seen`.
+        """
         ...
+
+
+def require_seen(found: Disk, seen: Disk | None) -> None:
+    """Within the change that deletes a disk's content: raises TryAgain unless its record is the one the caller decided on.
+
+    A host's locks don't keep out another host, and the caller can stall after it has looked.
+    """
+    if seen is not None and found != seen:
+        raise TryAgain(f"another host has just changed disk {found.name}")
 
 
 @asynccontextmanager

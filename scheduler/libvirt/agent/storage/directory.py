@@ -31,7 +31,7 @@ from scheduler.disk_ids import cached_image
 from scheduler.drivers.hypervisor import DiskFacts, HypervisorError, NextSr, Progress, Refused, SrFacts, TryAgain
 from scheduler.libvirt.agent.files import sync
 from scheduler.libvirt.agent.storage import bitmaps, live, qemu
-from scheduler.libvirt.agent.storage.base import QemuImage, Running
+from scheduler.libvirt.agent.storage.base import QemuImage, Running, require_seen
 from scheduler.libvirt.agent.storage.content import Content, fill
 from scheduler.libvirt.agent.storage.folder import JOURNAL, LABEL, LOCK_S_MAX, MERGES, Folder, Locked, try_lock
 from scheduler.libvirt.agent.storage.layers import CHAIN_MAX, Entry, Layer, image_name, new_name
@@ -409,7 +409,7 @@ class Directory:
         async with self.new_layer(kept.disk.size_bytes, kept.top) as top:
             await self.transact(lambda: work(top))
 
-    async def replace(self, disk_id: str, by_disk_id: str) -> None:
+    async def replace(self, disk_id: str, by_disk_id: str, seen: Disk | None = None) -> None:
         """See `Storage.replace`."""
 
         def work() -> None:
@@ -417,6 +417,8 @@ class Directory:
             if new is None:
                 self.folder.get(disk_id)
                 return
+            if old is not None:
+                require_seen(old.disk, seen)
             place = replace(new.disk, disk_id=disk_id) if old is None else old.disk
             disk = replace(place, uuid=new.disk.uuid, size_bytes=new.disk.size_bytes, unfinished=new.disk.unfinished)
             snapshots = [
@@ -429,11 +431,12 @@ class Directory:
 
         await self.transact(work)
 
-    async def delete(self, disk_id: str) -> None:
+    async def delete(self, disk_id: str, seen: Disk | None = None) -> None:
         """See `Storage.delete`. Layers that others read through stay, hidden."""
 
         def work() -> None:
-            if self.folder.find(disk_id) is not None:
+            if (entry := self.folder.find(disk_id)) is not None:
+                require_seen(entry.disk, seen)
                 self.folder.commit(removed=[disk_id])
                 self.has_changed = True
 

@@ -23,7 +23,7 @@ from scheduler.drivers.storage import split_address
 from scheduler.libvirt.agent.connection import Libvirt
 from scheduler.libvirt.agent.machine import Machine
 from scheduler.libvirt.agent.storage import qemu
-from scheduler.libvirt.agent.storage.base import QemuImage, Running
+from scheduler.libvirt.agent.storage.base import QemuImage, Running, require_seen
 from scheduler.libvirt.agent.storage.catalog import Catalog, Entry, Place, Spare
 from scheduler.libvirt.agent.storage.content import copied, fill
 from scheduler.libvirt.definitions import Definition
@@ -185,15 +185,17 @@ class NetworkStorage(ABC):
             await self.delete(snapshot.disk_id)
         return found is None or found.unfinished
 
-    async def replace(self, disk_id: str, by_disk_id: str) -> None:
+    async def replace(self, disk_id: str, by_disk_id: str, seen: Disk | None = None) -> None:
         """See `Storage.replace`."""
         async with self._spare_id() as spare_id:
-            await self._update(lambda catalog: catalog.replaced(disk_id, by_disk_id, spare_id, self._host.uuid))
+            await self._update(
+                lambda catalog: _as_seen(catalog, seen).replaced(disk_id, by_disk_id, spare_id, self._host.uuid)
+            )
 
-    async def delete(self, disk_id: str) -> None:
+    async def delete(self, disk_id: str, seen: Disk | None = None) -> None:
         """See `Storage.delete`."""
         async with self._spare_id() as spare_id:
-            await self._update(lambda catalog: catalog.deleted(disk_id, spare_id, self._host.uuid))
+            await self._update(lambda catalog: _as_seen(catalog, seen).deleted(disk_id, spare_id, self._host.uuid))
 
     async def tend(self) -> None:
         """Give up the spares that this host has left behind."""
@@ -311,3 +313,9 @@ class NetworkStorage(ABC):
         with suppress(HypervisorError):
             connection = self._host.libvirt.connection
             await self._host.libvirt.call(lambda: connection.secretLookupByUUIDString(self._login_uuid).undefine())
+
+
+def _as_seen(catalog: Catalog, seen: Disk | None) -> Catalog:
+    if seen is not None and (entry := catalog.find(seen.disk_id)) is not None:
+        require_seen(entry.disk, seen)
+    return catalog

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -14,8 +15,11 @@ import trio
 
 from scheduler.drivers.hypervisor import Gone, TryAgain, WrongState
 from scheduler.drivers.storage import StorageKind, StorageSpec
+from scheduler.libvirt.agent import volumes
+from scheduler.libvirt.agent.storage.content import Content
 from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.agent.storage.network import NetworkStorage
+from scheduler.libvirt.calls.disks import MakeDisk
 from tests.scheduler.libvirt.agent.storage.kinds import MIB, Site, added, content, write
 from tests.support.long_libvirt import long_libvirt
 from tests.support.storage_servers import Ceph, Tgt, needs_tgt
@@ -148,6 +152,50 @@ async def test_a_replacement_takes_the_id_and_the_place(site: Site) -> None:
     assert await storage.find("d") == replace(held, uuid=new.uuid, size_bytes=2 * MIB)
     await storage.replace("renamed", "d")
     assert [await content(storage, each) for each in ("renamed", "d", "new", "s")] == [[2, 2], None, None, [1]]
+
+
+@pytest.mark.parametrize("stall", ["before deleting", "before filling"])
+async def test_a_stalled_creation_leaves_the_disk_that_another_host_has_made(site: Site, stall: str) -> None:
+    """The repetition through another host has finished meanwhile, and a guest has written to the disk."""
+    host, here, there = site.host("a"), site.open("a"), site.open("b")
+    host.storages[here.uuid] = here
+    delete, create = here.delete, here.create
+
+    async def overtake() -> None:
+        await there.delete("d")
+        await site.make(there, "d", 2)
+
+    async def late_delete(*given: Any) -> None:
+        await overtake()
+        await delete(*given)
+
+    async def create_and_stall(disk: Any) -> None:
+        await create(disk)
+        await overtake()
+
+    async def extents() -> AsyncIterator[tuple[int, bytes]]:
+        yield 0, b"\1" * MIB
+
+    if stall == "before deleting":
+        await there.create(site.record("d", 1))
+        here.delete = late_delete
+        making = volumes.make_disk(host, MakeDisk(site.record("d", 1)), SimpleNamespace(progress=print))
+    else:
+        here.create = create_and_stall
+        making = volumes.make_filled(here, site.record("d", 1), Content(MIB, MIB, extents()), print)
+    with pytest.raises(TryAgain):
+        await making
+    assert await content(there, "d") == [2]
+
+
+async def test_a_disk_that_was_taken_since_the_caller_looked_is_not_replaced(site: Site) -> None:
+    """Its space would go to other disks while a guest writes to it."""
+    storage = site.open()
+    seen, _ = await site.make(storage, "d", 0), await site.make(storage, "new", 0)
+    held = await storage.change("d", lambda disk: replace(disk, holder="b"))
+    with pytest.raises(TryAgain):
+        await storage.replace("d", "new", seen)
+    assert await storage.find("d") == held
 
 
 class Crash(BaseException):
