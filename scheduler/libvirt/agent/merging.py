@@ -12,19 +12,21 @@ that names the stale upper one. Such a disk first gets a new top.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 import structlog
 import trio
 
-from scheduler.drivers.hypervisor import Gone, HypervisorError, TryAgain
+from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, TryAgain
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.storage import bitmaps, live, qemu
 from scheduler.libvirt.agent.storage.base import Running
-from scheduler.libvirt.agent.storage.directory import Directory
+from scheduler.libvirt.agent.storage.directory import FREE_BYTES_MIN, Directory
 from scheduler.libvirt.agent.storage.layers import CHAIN_MAX, Entry, Layer, chain
 from scheduler.libvirt.wire import first_error
 
@@ -85,7 +87,7 @@ async def _try_merge(host: Host, storage: Directory, disk_id: str) -> bool:
 
 
 async def merge(host: Host, storage: Directory, disk_id: str) -> bool:
-    """The layers of a disk and its snapshots. False if some must wait. Raises TryAgain when it gives way."""
+    """The layers of a disk and its snapshots. False if some must wait. Raises NextSr; TryAgain when it gives way."""
     members = await storage.transact(lambda: [e for e in storage.folder.entries().values() if e.family == disk_id])
     if not members:
         return True
@@ -126,10 +128,13 @@ async def _merge_locked(host: Host, storage: Directory, disk_id: str) -> bool:
     while True:
         entry = None if disk is None else await storage.settle(disk_id, running)
         uppers, in_use, branches = await storage.transact(lambda: _survey(storage, disk_id))
+        fitting = await storage.transact(partial(_with_room, storage, uppers))
+        is_cramped, uppers = len(fitting) < len(uppers), fitting
         if idle := [upper for upper in uppers if not is_open or upper.name not in in_use]:
             await _merge_files(storage, disk_id, entry, idle[0])
         elif running is None or entry is None:
-            return not uppers
+            is_done = not uppers
+            break
         elif below := [upper for upper in uppers if upper.name != entry.top and upper.name not in branches]:
             await _merge_live(storage, entry, below[0], running)
         elif may_push and len(in_use) < CHAIN_MAX and await _is_worth_a_top(storage, entry, uppers):
@@ -137,8 +142,27 @@ async def _merge_locked(host: Host, storage: Directory, disk_id: str) -> bool:
             await storage.push(entry, is_live=True)
             continue
         else:
-            return all(upper.name == entry.top for upper in uppers)
+            is_done = all(upper.name == entry.top for upper in uppers)
+            break
         host.changed()
+    if is_cramped:
+        raise NextSr(f"storage {storage.name} has too little free space for the merge")
+    return is_done
+
+
+def _with_room(storage: Directory, uppers: list[Layer]) -> list[Layer]:
+    """A merge that fills the storage pauses every guest on it, and keeps the space that it has taken."""
+    space = os.statvfs(storage.folder.path)
+    room_bytes = max(0, space.f_bavail * space.f_frsize - FREE_BYTES_MIN)
+
+    def taken_bytes(name: str) -> int:
+        return (storage.folder.layers / name).stat().st_blocks * 512
+
+    return [
+        upper
+        for upper in uppers
+        if min(taken_bytes(upper.name), upper.size_bytes - taken_bytes(upper.backing)) <= room_bytes
+    ]
 
 
 def _survey(storage: Directory, disk_id: str) -> tuple[list[Layer], list[str], set[str]]:

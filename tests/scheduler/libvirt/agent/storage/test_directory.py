@@ -7,6 +7,7 @@ import subprocess
 import tarfile
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -190,6 +191,23 @@ async def test_a_chain_has_a_limit(path: Path, tmp_path: Path, monkeypatch: pyte
         await snapshot(storage, "s3")
     await merging.merge_all(host, storage)
     await snapshot(storage, "s3")
+
+
+async def test_a_merge_waits_for_room(path: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It writes nothing while the upper layer's data might fill the storage."""
+    host, storage = host_at(tmp_path / "a", path)
+    await storage.create(replace(DISK, size_bytes=8 << 20))
+    await storage.change("d", lambda disk: replace(disk, unfinished=False))
+    await snapshot(storage, "s")
+    await write(storage, 1, 2 << 20)
+    await storage.delete("s")
+    with monkeypatch.context() as patched:
+        space = SimpleNamespace(f_bavail=directory.FREE_BYTES_MIN + (1 << 20), f_frsize=1)
+        patched.setattr(os, "statvfs", lambda path: space)
+        assert not await merging.merge_all(host, storage)
+    assert len(await storage.chain("d")) == 2
+    assert await merging.merge_all(host, storage)
+    assert len(await storage.chain("d")) == 1
 
 
 @pytest.mark.parametrize("rival", ["writes from another host", "wants the lock"])
