@@ -71,6 +71,8 @@ class Route:
     handler: Handler
     status: int
     since: Version
+    changes: bool = False
+    """For a GET that changes something: it is audited, and HEAD does not run it."""
 
 
 class Routes:
@@ -81,12 +83,14 @@ class Routes:
         self.all: list[Route] = []
 
     def add(
-        self, method: str, path: str, rule: Rule, status: int = 200, *, since: Version = (0, 0)
+        self, method: str, path: str, rule: Rule, status: int = 200, *, since: Version = (0, 0), changes: bool = False
     ) -> Callable[[H], H]:
         """A decorator that enters its handler. `status` is that of success."""
 
         def enter(handler: H) -> H:
-            self.all += [Route(method, prefix + path, rule, handler, status, since) for prefix in self._prefixes]
+            self.all += [
+                Route(method, prefix + path, rule, handler, status, since, changes) for prefix in self._prefixes
+            ]
             return handler
 
         return enter
@@ -136,7 +140,9 @@ class Api:
         except Exception as error:
             refusal = refusal_for(call, error, self.quota_status)
             response = json_response(self.error_body(refusal), refusal.status, refusal.headers)
-        if call.authenticated is not None and call.request.method not in ("GET", "HEAD", "OPTIONS"):
+        method = call.request.method
+        changes = method not in ("GET", "HEAD", "OPTIONS") or (method in routes and routes[method].changes)
+        if call.authenticated is not None and changes:
             await call.backend.audit.record(audit_entry(call, f"{self.name} API", response.status_code))
         headers = {"x-openstack-request-id": call.request_id}
         if response.status_code == 401:
@@ -151,7 +157,7 @@ class Api:
     async def _handle(self, call: Call, routes: Mapping[str, Route]) -> Response:
         request = call.request
         route = routes.get(request.method) or (routes.get("GET") if request.method == "HEAD" else None)
-        if route is None:
+        if route is None or (route.changes and request.method == "HEAD"):
             message = f"{request.method} {request.url.path} is not supported"
             raise ApiError(405, message, headers={"allow": ", ".join(routes)}) if routes else ApiError(404, message)
         if route.rule is not Rule.PUBLIC:

@@ -98,16 +98,16 @@ async def _type_id(call: Call) -> str:
 # Cinder changes associations with GET.
 
 
-@routes.get(f"{_ONE}/associate", Rule.ADMIN, 202)
+@routes.get(f"{_ONE}/associate", Rule.ADMIN, 202, changes=True)
 async def _associate(call: Call) -> None:
     await call.ask(AssociateQosSpec((await _find(call)).id, await _type_id(call)))
 
 
-@routes.get(f"{_ONE}/disassociate", Rule.ADMIN, 202)
+@routes.get(f"{_ONE}/disassociate", Rule.ADMIN, 202, changes=True)
 async def _disassociate(call: Call) -> None:
     await call.ask(DisassociateQosSpec((await _find(call)).id, await _type_id(call)))
 
 
-@routes.get(f"{_ONE}/disassociate_all", Rule.ADMIN, 202)
+@routes.get(f"{_ONE}/disassociate_all", Rule.ADMIN, 202, changes=True)
 async def _disassociate_all(call: Call) -> None:
     await call.ask(DisassociateQosSpec((await _find(call)).id))

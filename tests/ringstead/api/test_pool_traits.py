@@ -100,8 +100,11 @@ async def test_limits_are_set_through_each_front_end(demo):
     assert (await demo.root.put(path, json={"qos_specs": {"consumer": "back-end"}})).status_code == 400
     volume = await demo.api.cloud.new_volume("data", type="slow")
     assert demo.api.cloud.pool.disk_of(volume.record.id).limits == DiskLimits(100, MIB)
+    assert (await demo.root.head(f"{path}/disassociate_all")).status_code == 405
     await demo.root.get(f"{path}/disassociate_all")
     assert await stored() == (0, 0, False)
+    audited, _ = await demo.api.backend.audit.search("volume API GET", "", 10)
+    assert sorted(each.target for each in audited) == [f"{path}/associate", f"{path}/disassociate_all"]
 
     await demo.root.get(f"{path}/associate?vol_type_id=slow")
     said = await ringstead("volume type set slow --bandwidth 50MiB")
