@@ -20,6 +20,7 @@ class Signs(Enum):
     AGENT = "its agent answers"
     MACHINE = "its machine answers, although its agent does not"
     SEEN_BY_OTHERS = "other hosts reach its machine"
+    LEFT = "it has left the cluster or was reinstalled, so its machine may be another host by now"
     NONE = "nothing answers"
 
 

@@ -44,8 +44,6 @@ _NOTE: Final = "host/"
 _MISSED: Final = "missed/"
 _LEFT: Final = f"{UNIX}/nonexistent/it-has-left-the-cluster"
 """The address of a host that has left with servers on it. Its old one may be another machine's by now."""
-_REPLACED: Final = "~"
-"""Between the name and the uuid of a host whose machine was reinstalled."""
 
 log = structlog.get_logger("scheduler.libvirt")
 
@@ -87,9 +85,9 @@ class Link:
     """Another host of the pool answers at its address."""
 
     @property
-    def is_replaced(self) -> bool:
-        """Whether its machine is another host by now."""
-        return self.agent.address == _LEFT and _REPLACED in self.agent.name
+    def has_left(self) -> bool:
+        """Whether it is no member any more, or its machine was reinstalled."""
+        return self.agent.address == _LEFT
 
 
 class Hosts:
@@ -148,7 +146,7 @@ class Hosts:
     async def _update_members(self) -> None:
         async with self._updating:
             wanted = {member.name: Agent(member.name, member.address, self.access) for member in self.members()}
-            gone = any(link.agent.address == _LEFT and not self._is_needed(link) for link in self.links.values())
+            gone = any(link.has_left and not self._is_needed(link) for link in self.links.values())
             if wanted == self._members and not gone:
                 return
             notes = await self.notes.read()
@@ -188,7 +186,7 @@ class Hosts:
 
         if others() or is_other_host():
             async with self._updating:
-                member = next((each for each in others() if each.agent.address != _LEFT), None)
+                member = next((each for each in others() if not each.has_left), None)
                 if member is not None and (link.report is None or is_other_host()):
                     link.is_misdirected = True
                     raise Unreachable(
@@ -198,9 +196,9 @@ class Hosts:
                     )
                 if link.report is not None and is_other_host():
                     log.warning("a host was reinstalled; what it had stays with its earlier self", host=name)
-                    earlier = Agent(f"{name}{_REPLACED}{link.report.host.uuid[:8]}", _LEFT, self.access)
+                    earlier = Agent(f"{name}~{link.report.host.uuid[:8]}", _LEFT, self.access)
                     await self._hand_over(link, self.links.setdefault(earlier.name, Link(earlier)))
-                for each in [each for each in others() if each.agent.address == _LEFT]:
+                for each in [each for each in others() if each.has_left]:
                     await self._hand_over(each, link)
         link.is_misdirected = False
 

@@ -96,7 +96,7 @@ class Takeover:
         """See `FencingVerbs.signs_of_life`."""
         hosts, link = self._hosts, self._hosts.link(host)
         witnesses = [each for each in hosts.links.values() if each is not link and each.answers][:WITNESSES_MAX]
-        found = {Signs.MACHINE if link.is_replaced else Signs.NONE}  # or its BMC would switch off its successor
+        found = {Signs.LEFT if link.has_left else Signs.NONE}
 
         async def ask(question: Callable[[], Awaitable[bool]], sign: Signs) -> None:
             with suppress(HypervisorError), trio.move_on_after(3 * PROBE_S):
@@ -115,7 +115,7 @@ class Takeover:
         hosts = self._hosts
         await hosts.refresh([host] if host in hosts.view.hosts else None)
         link = hosts.link(host)
-        if link.is_replaced:
+        if link.has_left:
             _require_no_guests(await hosts.refresh(), host)
         if link.answers:
             raise WrongState(f"host {link.agent.name} answers, so its servers may be running")
@@ -297,6 +297,8 @@ class Takeover:
         home = view.vms.get(disk.user)
         if home is None or home.host == disk.holder or home.vm.move or not view.srs[disk.sr].facts.shared:
             return None
+        if view.disks[disk.disk_id] is not disk:  # a move has left this copy, and only its holder deletes it
+            return None
         if (
             view.is_live(home.host)
             and home.host in view.reach[disk.sr]
@@ -317,6 +319,8 @@ class Takeover:
                 raise TryAgain(f"host {link.agent.name} has not ended the move of server {vm.name} yet")
             await hosts.call(host, Forget(missed.server_id, vm_uuid, missed.epoch_max))
         elif vm is not None:
-            for sr, disk_id in missed.detached:
+            # A note from a restored database may name a volume that has been attached again since.
+            held = {(d.sr, d.disk_id) for d in hosts.view.copies if (d.holder, d.attached_to) == (host, vm.server_id)}
+            for sr, disk_id in sorted(set(missed.detached) - held):
                 await hosts.call(host, Detach(missed.server_id, sr, disk_id, RELEASE_S))
         await hosts.note_missed(link, vm_uuid, None)

@@ -1,4 +1,4 @@
-"""Hosts whose name, address or identity changes. Their agents only report."""
+"""Hosts whose name, address or identity changes. Their agents report, and change nothing."""
 
 from dataclasses import replace
 
@@ -7,6 +7,7 @@ import pytest
 from scheduler.drivers.fencing import Signs
 from scheduler.drivers.hypervisor import PowerState, Unreachable, VmFacts, WrongState
 from scheduler.drivers.notes import MemoryNotes
+from scheduler.libvirt.calls.host import Describe
 from scheduler.libvirt.calls.servers import DestroyVm
 from scheduler.libvirt.hosts import Hosts, Member
 from scheduler.libvirt.missed import Missed
@@ -22,6 +23,7 @@ class Site:
         shared = [storage("shared", ROOT)]
         self.reports = {"unix:/a": seen("a", VM, srs=shared).report, "unix:/b": seen("b", srs=shared).report}
         self.members, self.notes = [Member("a", "unix:/a"), Member("b", "unix:/b")], MemoryNotes()
+        self.changes = []
 
     async def controller(self):
         """One that has just started."""
@@ -34,10 +36,12 @@ class Site:
 def site(monkeypatch):
     made = Site()
 
-    async def call(agent, *_):
+    async def call(agent, call, *_):
+        if call.changes:
+            made.changes.append(call)
         if agent.address not in made.reports:
             raise Unreachable("silent", NO_ANSWER)
-        return made.reports[agent.address]
+        return made.reports[agent.address] if isinstance(call, Describe) else None
 
     monkeypatch.setattr(Agent, "call", call)
     return made
@@ -62,7 +66,7 @@ async def test_a_reinstalled_hosts_servers_stay_known(site):
     await hosts.refresh()
     for each in (hosts, await site.controller()):
         assert (each.view.vms["web"].host, each.view.is_live("a"), each.view.is_live("a2")) == ("a", False, True)
-    assert await Takeover(hosts).signs_of_life("a") is not Signs.NONE
+    assert await Takeover(hosts).signs_of_life("a") is Signs.LEFT
     with pytest.raises(WrongState, match="virsh destroy ringstead-web"):
         await Takeover(hosts).declare_dead("a")
     site.reports["unix:/a"] = seen("a2").report
@@ -88,7 +92,27 @@ async def test_a_host_that_has_left_stays_known_while_it_holds_a_disk(site):
     await site.controller()
     del site.members[0]
     hosts = await site.controller()
-    assert sorted(hosts.view.hosts) == ["a", "b"]
+    assert await Takeover(hosts).signs_of_life("a") is Signs.LEFT, "its BMC may belong to another host by now"
     site.reports["unix:/b"] = seen("b", srs=[storage("shared")]).report
     await hosts.refresh()
     assert sorted((await hosts.refresh()).hosts) == ["b"]
+
+
+async def test_the_copy_that_a_move_has_left_stays_with_its_dead_holder(site):
+    """That host deletes it on its return. Nobody would, once it had another holder."""
+    moved = replace(VM, epoch=1, slots=(replace(VM.slots[0], sr="local"),))
+    srs = [storage("shared", ROOT), storage("local", replace(ROOT, sr="local", holder="b", epoch=1))]
+    site.reports["unix:/b"] = seen("b", moved, srs=srs).report
+    fencing = Takeover(await site.controller())
+    del site.reports["unix:/a"]
+    await fencing.declare_dead("a")
+    assert await fencing.tidy()
+    assert site.changes == []
+
+
+async def test_an_old_note_does_not_detach_a_disk_that_was_attached_again(site):
+    """The database was restored from the time when the host was dead."""
+    hosts = await site.controller()
+    await hosts.note_missed(hosts.link("a"), VM.uuid, Missed("web", detached=(("shared", "root"),)))
+    assert await Takeover(hosts).tidy()
+    assert (site.changes, hosts.view.vms["web"].vm.slots) == ([], VM.slots)
