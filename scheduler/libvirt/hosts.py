@@ -14,20 +14,21 @@ Invariants:
 from __future__ import annotations
 
 import itertools
+import math
 import zlib
-from collections.abc import AsyncIterable, Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeVar
 
 import structlog
 import trio
 
-from scheduler.drivers.hypervisor import Gone, HypervisorError, NextHost, NextSr, Progress, Unreachable
+from scheduler.drivers.hypervisor import Gone, HypervisorError, NextHost, NextSr, PowerState, Progress, Unreachable
 from scheduler.drivers.notes import Notes
 from scheduler.libvirt.calls.host import AwaitChange, Describe
 from scheduler.libvirt.missed import Missed, caught_up
-from scheduler.libvirt.model import Disk, Report
+from scheduler.libvirt.model import Disk, Report, Vm, VmReport
 from scheduler.libvirt.view import Placed, Seen, View
 from scheduler.libvirt.wire import NO_ANSWER, UNIX, Access, Agent, Call, pack, unpack
 
@@ -78,6 +79,8 @@ class Link:
     """It was declared dead, and has not answered since."""
     missed: Mapping[str, Missed] = field(default_factory=dict)
     """By the uuid of the VM."""
+    expected: dict[str, tuple[VmReport, float]] = field(default_factory=dict)
+    """By uuid: VMs that are being begun, each with the order after which reports would show it."""
     noted: Any = None
     noting: trio.Lock = field(default_factory=trio.Lock)
     following: trio.CancelScope | None = None
@@ -251,7 +254,8 @@ class Hosts:
         if problem and not link.problem:
             log.warning("a host cannot be used", host=name, reason=problem)
         if report is not None:
-            link.report, link.order = _with_last_disks(report, link.report), order
+            link.expected = {key: each for key, each in link.expected.items() if each[1] > order}
+            link.report, link.order = _with_expected(_with_last_disks(report, link.report), link), order
         link.problem, link.answers, link.dead = problem, answers, link.dead and not answers
         self.changed()
         try:
@@ -301,6 +305,23 @@ class Hosts:
                     if (is_dead, stored.missed) != (link.dead, link.missed):
                         link.dead, link.missed = is_dead, stored.missed
                         self.changed()
+
+    @asynccontextmanager
+    async def expecting(self, host: str, vm: Vm) -> AsyncIterator[None]:
+        """Around the call that begins a VM. The host may make it and fall silent, so it counts as there from now on.
+
+        Only a report that is asked for after the call can say otherwise. Raises TryAgain.
+        """
+        link, expected = self.link(host), VmReport(replace(vm, unfinished=True), PowerState.HALTED)
+        assert link.report is not None
+        link.expected[vm.uuid] = expected, math.inf
+        try:
+            link.report = _with_expected(link.report, link)
+            self.changed()
+            await self.note(link)
+            yield
+        finally:
+            link.expected[vm.uuid] = expected, next(self._orders)
 
     async def refresh(self, hosts: Iterable[str] | None = None) -> View:
         """With new reports of these hosts, or of all. Hosts that are known to be silent are left to their followers."""
@@ -425,6 +446,12 @@ def _restored(link: Link, notes: Mapping[str, bytes]) -> Link:
     prefix = f"{_MISSED}{link.agent.name}/"
     link.missed = {key[len(prefix) :]: unpack(each, Missed) for key, each in notes.items() if key.startswith(prefix)}
     return link
+
+
+def _with_expected(report: Report, link: Link) -> Report:
+    present = {each.vm.server_id for each in report.vms}
+    more = [each for each, _ in link.expected.values() if each.vm.server_id not in present]
+    return replace(report, vms=(*report.vms, *more)) if more else report
 
 
 def _with_last_disks(report: Report, last: Report | None) -> Report:

@@ -2,7 +2,7 @@
 
     python -m tests.support.tripping_controller DATA
 
-A stage has these points: before its action, after each changing call that the action has sent to an agent, and after the
+A stage has these points: before its action, after each call but `_READS` that it has sent to an agent, and after the
 action, when its result is not stored yet. The file `Trap.path` says what to do, and `points_file` gets each point that a
 task of that kind passes. A killed controller is forked again at once.
 """
@@ -23,6 +23,7 @@ from typing import Any
 from ringstead.processes.control import ask, control_path
 
 CONTROLLER = "controller"
+_READS = ("Describe", "ReadMarks")
 
 
 @dataclass(frozen=True)
@@ -89,7 +90,7 @@ def _install(data: Path) -> None:
 
     async def sent(agent: Agent, call: Call[Any]) -> Any:
         stream = await send(agent, call)
-        if (found := at_work.get()) is not None and (call.changes or type(call).__name__.startswith("Open")):
+        if (found := at_work.get()) is not None and type(call).__name__ not in _READS:
             stage, calls = found
             calls.append(name := type(call).__name__)
             reach(f"{stage}: {name} {calls.count(name)}")

@@ -82,7 +82,7 @@ class Building:
         await hosts.require_live(host)
         root_sr = (await hosts.disk(spec.root.disk_id)).sr if spec.root_is_volume else spec.root.sr
         vm = new_vm(hosts.view, spec, root_sr)
-        if await hosts.call(host, BeginVm(vm)):
+        if await self._begin(host, vm):
             try:
                 await self._make_disks(spec, host, progress)
                 await hosts.call(host, FinishVm(vm.server_id, vm.uuid))
@@ -96,6 +96,14 @@ class Building:
         if built is None or built.vm.unfinished:
             built = await hosts.vm(spec.server_id)
         return hosts.view.vm_facts(built)
+
+    async def _begin(self, host: str, vm: Vm) -> bool:
+        try:
+            async with self._hosts.expecting(host, vm):
+                return await self._hosts.call(host, BeginVm(vm))
+        except HypervisorError:
+            await self._hosts.refresh([host])
+            raise
 
     async def _make_disks(self, spec: ServerSpec, host: str, progress: Progress) -> None:
         """All at once. A failure waits for the others, so that no disk appears after the VM has been removed."""

@@ -193,3 +193,20 @@ async def test_a_build_whose_one_disk_fails_leaves_none_of_the_others(hosts, poo
         await pool.create_server(spec, host)
     inventory = await pool.inventory(fresh=True)
     assert (inventory.vms, [disk for disk in inventory.disks if disk.server_id]) == ((), [])
+
+
+async def test_a_build_on_a_host_that_falls_silent_is_not_forgotten(hosts):
+    """No report has shown the VM yet. Still a restarted controller does not take it for deleted before the host says so."""
+    pool = hosts.pool()
+    await until(lambda: all_live(pool))
+    host, sr = await place_of(pool, hosts[0])
+    with pytest.raises(Unreachable):
+        await pool.create_server(idle_spec("s1", sr), host, lambda done: hosts[0].kill_agent())
+    try:
+        with pytest.raises(Unreachable):
+            await hosts.pool().destroy_server("s1")
+    finally:
+        hosts[0].start_agent()
+    await until(lambda: all_live(pool))
+    await pool.destroy_server("s1")
+    assert not list((hosts[0].folder / "vms").iterdir())
