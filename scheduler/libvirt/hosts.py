@@ -29,6 +29,7 @@ from scheduler.drivers.notes import Notes
 from scheduler.libvirt.calls.host import AwaitChange, Describe
 from scheduler.libvirt.missed import Missed, caught_up
 from scheduler.libvirt.model import Disk, Report, Vm, VmReport
+from scheduler.libvirt.probe import machine_answers
 from scheduler.libvirt.view import Placed, Seen, View
 from scheduler.libvirt.wire import NO_ANSWER, UNIX, Access, Agent, Call, pack, unpack
 
@@ -77,6 +78,8 @@ class Link:
     """Whether its agent answered the last call, even if only with an error."""
     dead: bool = False
     """It was declared dead, and has not answered since."""
+    is_death_checked: bool = False
+    """This process has declared it dead, or has found its machine silent after reading the note."""
     missed: Mapping[str, Missed] = field(default_factory=dict)
     """By the uuid of the VM."""
     expected: dict[str, tuple[VmReport, float]] = field(default_factory=dict)
@@ -257,6 +260,7 @@ class Hosts:
             link.expected = {key: each for key, each in link.expected.items() if each[1] > order}
             link.report, link.order = _with_expected(_with_last_disks(report, link.report), link), order
         link.problem, link.answers, link.dead = problem, answers, link.dead and not answers
+        link.is_death_checked &= link.dead
         self.changed()
         try:
             await self.note(link)
@@ -275,7 +279,7 @@ class Hosts:
     async def note_dead(self, link: Link) -> None:
         """Take a silent host for dead, durably. Raises TryAgain."""
         async with self._noting_failure:
-            was_dead, link.dead = link.dead, True
+            was_dead, link.dead, link.is_death_checked = link.dead, True, True
             try:
                 await self.note(link)
             except BaseException:
@@ -283,6 +287,17 @@ class Hosts:
                 raise
             finally:
                 self.changed()
+
+    async def check_deaths(self) -> None:
+        """A restored database can call a host dead that has run guests since. It must be fenced again. Raises TryAgain."""
+        async with self._noting_failure:
+            for link in [each for each in self.links.values() if each.dead and not each.is_death_checked]:
+                if await machine_answers(link.agent.address):
+                    log.warning("a host that was fenced is up again, but its agent is not", host=link.agent.name)
+                    link.dead = False
+                    self.changed()
+                    await self.note(link)
+                link.is_death_checked = link.dead
 
     async def note_missed(self, link: Link, vm_uuid: str, missed: Missed | None) -> None:
         """Store what a host has missed of a VM, or that it has caught up. Raises TryAgain."""

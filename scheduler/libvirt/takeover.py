@@ -193,6 +193,7 @@ class Takeover:
         if (placed := hosts.view.vms.get(server_id)) is None or not hosts.view.is_dead(placed.host):
             return False
         async with self._lock:
+            await hosts.check_deaths()
             link, disk = hosts.link(placed.host), await hosts.find_disk(disk_id)
             if not link.dead:
                 return False
@@ -238,6 +239,7 @@ class Takeover:
         """Each repair is decided from reports that were read after the previous one."""
         hosts, tried, is_done = self._hosts, set[object](), True
         await hosts.read_failures()
+        await hosts.check_deaths()
         await hosts.refresh_all()
         while found := next((each for each in self._repairs() if each[0] not in tried), None):
             key, repair = found

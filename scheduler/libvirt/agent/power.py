@@ -200,6 +200,26 @@ async def _suspend(host: Host, vm: Vm, domain: Domain) -> None:
     await trio.to_thread.run_sync(sync, memory.parent)
 
 
+async def drop_stale_memory(host: Host) -> None:
+    """After each start of libvirt or the agent. A libvirt that dies just after saving a guest lets that guest run on."""
+    checked = None
+    while True:
+        change = host.next_change
+        with suppress(HypervisorError, OSError):
+            if (connection := host.libvirt.connection) is not checked:
+                for vm in [each for each in host.vms if each.move is None and await host.is_suspended(each)]:
+                    await _drop_if_running(host, vm)
+                checked = connection
+        await change.wait()
+
+
+async def _drop_if_running(host: Host, vm: Vm) -> None:
+    async with host.locks[vm.server_id]:
+        state, domain = await state_of(host, vm)
+        if domain is not None and state is PowerState.RUNNING:  # one that is being saved is paused
+            await trio.to_thread.run_sync(_remove, host.vms.files(vm.server_id).memory)
+
+
 async def _resume(host: Host, vm: Vm) -> None:
     await require_room(host, vm)
     files, connection = host.vms.files(vm.server_id), host.libvirt.connection

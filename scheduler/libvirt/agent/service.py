@@ -75,6 +75,7 @@ BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
     quiescing.release_guests,
     merging.keep_merging,
     recovery.end_moves,
+    power.drop_stale_memory,
     attaching.release_leftovers,
     takeover.guard_disks,
     guests.watch,

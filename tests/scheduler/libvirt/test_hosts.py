@@ -116,3 +116,22 @@ async def test_an_old_note_does_not_detach_a_disk_that_was_attached_again(site):
     await hosts.note_missed(hosts.link("a"), VM.uuid, Missed("web", detached=(("shared", "root"),)))
     assert await Takeover(hosts).tidy()
     assert (site.changes, hosts.view.vms["web"].vm.slots) == ([], VM.slots)
+
+
+async def test_a_restored_note_does_not_make_a_running_machine_dead(site, monkeypatch):
+    """Its disks are taken only after it has been fenced again."""
+    hosts = await site.controller()
+    del site.reports["unix:/a"]
+    await Takeover(hosts).declare_dead("a")
+
+    async def is_up(address):
+        return True
+
+    monkeypatch.setattr("scheduler.libvirt.hosts.machine_answers", is_up)
+    restored = await site.controller()
+    with pytest.raises(WrongState, match="not fenced"):
+        await Takeover(restored).take_over("web", "b")
+    assert (site.changes, (await site.controller()).view.is_dead("a")) == ([], False)
+    await Takeover(restored).declare_dead("a")
+    await restored.check_deaths()
+    assert restored.view.is_dead("a")

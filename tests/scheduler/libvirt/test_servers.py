@@ -210,3 +210,19 @@ async def test_a_build_on_a_host_that_falls_silent_is_not_forgotten(hosts):
     await until(lambda: all_live(pool))
     await pool.destroy_server("s1")
     assert not list((hosts[0].folder / "vms").iterdir())
+
+
+async def test_saved_memory_of_a_guest_that_ran_on_is_dropped(hosts, pool):
+    """Resumed later, it would not fit the disks."""
+    host = hosts[0]
+    await start_idle(pool, host, "s1")
+    host.kill_libvirt()
+    memory = trio.Path(host.folder / "vms/s1/memory")
+    await memory.touch()
+    host.start_libvirt()
+
+    async def is_dropped():
+        return not await memory.exists() and await all_live(pool)
+
+    await until(is_dropped)
+    assert (await pool.power("s1", PowerAction.SHUT_DOWN)).power is PowerState.HALTED
