@@ -31,7 +31,7 @@ class Traits:
     """What runs the guests of hosts that do not say: `kvm`, `xen` or `emulation`."""
     disk_bytes_max: int = DISK_BYTES_MAX
     """The largest disk. More than `DISK_BYTES_MAX` has no effect."""
-    disks_max: int = 64
+    disks_max: int = 255
     """Disks and volumes in one server, without its config drive and CD."""
     makes_vlans: bool = True
     """Whether `Networking.create_vlan` works."""

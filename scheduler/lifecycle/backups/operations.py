@@ -27,6 +27,8 @@ from scheduler.records import store
 from scheduler.records.backups import BackupRecord, BackupState, SourceKind
 from scheduler.records.types import ServerRecord, ServerState, TaskRecord, TaskState, VolumeRecord, VolumeState
 
+TESTS_MAX: Final = 4
+"""Test restores of one project at a time. They take memory, and count against no quota."""
 Source: TypeAlias = ServerRecord | VolumeRecord
 
 LOCK_DAYS_MAX: Final = 3660
@@ -135,6 +137,9 @@ def verify_backup(
     """Read all its blocks; with `restore`, write them to a pool and compare what that holds then."""
     backup = complete_backup(desk.connection, name, project)
     kind = "backup-test" if restore else "backup-verify"
+    running = store.all_of(desk.connection, TaskRecord, state=TaskState.OPEN, project=backup.project)
+    if restore and sum(task.kind == kind for task in running) >= TESTS_MAX:
+        raise Busy(f"project {backup.project} runs {TESTS_MAX} test restores already; wait for one to end")
     return backup, desk.submit(
         kind, queue_of(backup.source_id), backup.project, **VerifyData(backup=backup.id, scratch=desk.new_id())
     )

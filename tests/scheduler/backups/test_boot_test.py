@@ -10,6 +10,7 @@ from scheduler.placement.claim import Batch, Claim, HostShare
 from scheduler.records.backups import BackupRecord, BackupState
 from scheduler.records.types import ServerRecord
 from scheduler.service import backups, quotas, servers
+from scheduler.service.errors import ServiceError
 from scheduler.xensim.model import guest
 from tests.scheduler.site import MIB, Site
 from tests.scheduler.xen.simulated import Image
@@ -96,3 +97,15 @@ async def test_the_planner_removes_a_server_whose_task_is_gone(site: Site) -> No
     await pool.create_server(ServerSpec(lost, "test of night", 1, 256 * MIB, 1, root), web.host_id)
     await pool.power(lost, PowerAction.START, web.host_id)
     assert await left(site) == []
+
+
+async def test_a_project_runs_only_a_few_tests_at_a_time(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Backups of deleted servers could otherwise fill all hosts."""
+    for name in ("web", "db"):
+        await site.server(name)
+        await site.backup(name, server=name)
+    monkeypatch.setattr("scheduler.lifecycle.backups.operations.TESTS_MAX", 1)
+    monkeypatch.setattr(guest, "boot", lambda pool, vm: None)
+    await site.ask(backups.VerifyBackup("web", "demo", restore=True))
+    with pytest.raises(ServiceError, match="runs 1 test restores already"):
+        await site.ask(backups.VerifyBackup("db", "demo", restore=True))
