@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
@@ -38,10 +39,11 @@ MAC, SECOND_MAC = "52:54:00:00:00:10", "52:54:00:00:00:11"
 WAIT_S = 1800
 
 
-@pytest.fixture(params=["pv", "hvm"])
-def host(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[XenHost]:
+@pytest.fixture
+def host(tmp_path: Path) -> Iterator[XenHost]:
+    """Its guests are paravirtualized, unless RINGSTEAD_XEN_HVM is set: HVM on an emulated CPU is far slower."""
     (tmp_path / "xen").mkdir()
-    with xen_host(tmp_path / "xen", hvm=request.param == "hvm") as made:
+    with xen_host(tmp_path / "xen", hvm=bool(os.environ.get("RINGSTEAD_XEN_HVM"))) as made:
         yield made
 
 
