@@ -248,7 +248,12 @@ async def abort_move(job: Job) -> Outcome:
         data = job.task.data
         there = pool_id == data.pool and (pool_id != data.from_pool or (vm.host or vm.home) == data.host)
         if there and not await disks_to_move(job, server, volumes, inventory, vm):
-            return Outcome(Event.ARRIVED, data=MoveData(power=vm.power))
+            arrived = MoveData(power=vm.power)
+            if job.task.kind == "evacuate" and server.state is ServerState.ACTIVE and not vm.host:
+                arrived = replace(
+                    arrived, notices=(f"server {server.name} has a new host, but did not start: {data.reason}",)
+                )
+            return Outcome(Event.ARRIVED, data=arrived)
     owners = [server.id, *(volume.id for volume in volumes)]
     await job.tools.database.block(lambda: job.tools.claims.abort_move(owners, guard=job.fenced))
     return Outcome()

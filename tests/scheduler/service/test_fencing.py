@@ -14,7 +14,7 @@ from trio.testing import MockClock
 from scheduler.bmc import power
 from scheduler.bmc.login import BmcError, BmcLogin
 from scheduler.drivers.fencing import Signs
-from scheduler.drivers.hypervisor import PowerAction, PowerState, VmFacts
+from scheduler.drivers.hypervisor import PowerAction, PowerState, Refused, VmFacts
 from scheduler.lifecycle.controller import Controller
 from scheduler.lifecycle.operations import NewServer
 from scheduler.metadata import METADATA
@@ -325,5 +325,27 @@ def test_a_pool_that_guards_its_disks_needs_no_fencing(monkeypatch: pytest.Monke
         await trio.sleep(5)
         assert site.running_on("web") in (H2, H3)
         assert site.cuts == []
+
+    site.run(monkeypatch, work)
+
+
+def test_a_server_that_is_taken_over_and_does_not_start_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It stays stopped on its new host, and the task says why."""
+    site = Site()
+
+    async def refuse(driver: FencedPool, server_id: str, action: PowerAction, host: str = "") -> VmFacts:
+        vm = await driver.find_server(server_id)
+        site.world.pools["p1"].vms[vm.uuid] = replace(vm, home=host)
+        raise Refused("QEMU is missing")
+
+    async def work() -> None:
+        await site.prepare(0, a="shared")
+        await site.silence(H1)
+        monkeypatch.setattr(FencedPool, "power", refuse)
+        await site.ask(FenceHost(H1))
+        await trio.sleep(15)
+        [task] = [task for task in site.world.records(TaskRecord) if task.kind == "evacuate"]
+        assert task.data.notices == ("server a has a new host, but did not start: QEMU is missing",)
+        assert (site.world.server("a").state, site.world.server("a").host_id != H1) == (ServerState.STOPPED, True)
 
     site.run(monkeypatch, work)
