@@ -4,7 +4,7 @@ A first run without a kill finds the points, and their stages are compared with 
 stage is refused finds those of the rollback. `tests.support.tripping_controller` does the killing.
 
 After each kill: the task ends, no host has a domain or file too many or too few, every disk has what was
-written to it, and no guest has been restarted. A task may fail only because an agent was dead when it chose a host.
+written to it, and no guest has been restarted. A task may fail only because the one host that it may use does not answer.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from __future__ import annotations
 import itertools
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -97,7 +98,7 @@ def run_task(ringstead: Operator, line: str, trap: Trap) -> bool:
 
     until(ended, lambda: ringstead("task list"), poll_s=0.5)
     [task] = ended()
-    had_no_host = trap.victim not in ("", CONTROLLER) and "not-live 1" in task["error"]
+    had_no_host = trap.victim not in ("", CONTROLLER) and re.search("does not answer|not-live", task["error"])
     assert task["state"] == ("failed" if trap.fails or had_no_host else "done"), task
     Trap().set(cluster.data)
     until(lambda: {host["state"] for host in ringstead.json("host list")} == {"up"}, "all hosts answer")
