@@ -37,6 +37,7 @@ from scheduler.libvirt.agent.domain_xml import Platform, firmware_probe_xml, rel
 from scheduler.libvirt.agent.files import sync
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.report import memory_of, read_domains
+from scheduler.libvirt.agent.storage.base import end_copies
 from scheduler.libvirt.calls.servers import Power
 from scheduler.libvirt.model import Vm
 from scheduler.records.types import Firmware
@@ -81,6 +82,10 @@ async def power(host: Host, call: Power, channel: Channel) -> None:
     host.interrupt(call.server_id)
     async with host.locked_vm(call.server_id) as vm:
         state, domain = await state_of(host, vm)
+        if state is PowerState.PAUSED and action in (PowerAction.UNPAUSE, PowerAction.RESET):
+            for sr in sorted({slot.sr for slot in vm.slots}):
+                await end_copies(host.storage(sr), vm.uuid)
+            state, domain = await state_of(host, vm)
         if state is _CONTENT_WITH.get(action):
             return
         if state not in _FROM[action]:

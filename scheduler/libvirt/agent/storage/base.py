@@ -141,6 +141,12 @@ async def prepared(storage: Storage, disk: Disk, snapshot: Disk, running: Runnin
         yield take
 
 
+async def end_copies(storage: Storage, domain: str) -> None:
+    """Before the paused domain with that uuid goes on: end the copies that a crash has left. That may resume it."""
+    if (ending := getattr(storage, "end_copies", None)) is not None:
+        await ending(domain)
+
+
 async def evict(storage: Storage, disk: Disk) -> None:
     """Have the storage refuse a dead holder's writes, if it can. No other host may have the disk open."""
     if (evicting := getattr(storage, "evict", None)) is not None:

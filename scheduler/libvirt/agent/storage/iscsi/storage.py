@@ -5,7 +5,8 @@ A snapshot is a full copy.
 
 QEMU cannot lengthen a slice that it has open, so a running disk grows by moving to a longer extent. Once the mirror is
 ready the guest is paused, which flushes both copies. Then the catalog is changed, the domain is switched, and the guest
-goes on. A crash in between leaves two equal copies, and `_vacate` makes domain and catalog agree.
+goes on. A crash in between leaves two equal copies, and `_vacate` makes domain and catalog agree. Until then the guest must
+stay paused (`end_copies`): if the mirror broke, its writes would reach only the extent that the catalog has given up.
 """
 
 from __future__ import annotations
@@ -74,6 +75,13 @@ class IscsiStorage(NetworkStorage):
             await self._catalog()
             await self._register.settle()
         await super().tend()
+
+    async def end_copies(self, domain: str) -> None:
+        """See `base.end_copies`."""
+        for spare in (await self._catalog()).spares:
+            if (spare.host, spare.domain) == (self._host.uuid, domain):
+                async with self._host.locks[spare.id]:
+                    await self._release(spare.id)
 
     async def close(self) -> None:
         """See `NetworkStorage.close`."""
