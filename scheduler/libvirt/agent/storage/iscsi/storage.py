@@ -94,7 +94,7 @@ class IscsiStorage(NetworkStorage):
             yield self._image(spare.place)
 
     async def grow(self, disk: Disk, size_bytes: int, running: Running | None) -> None:
-        """See `Storage.grow`."""
+        """See `Storage.grow`. A disk that nobody holds is copied, since another host can open it at any moment."""
         await self.tend()
         entry = await self._held_entry(disk)
         size_bytes = max(size_bytes, await self._image_bytes(entry.place))  # an earlier attempt may have asked for more
@@ -104,11 +104,12 @@ class IscsiStorage(NetworkStorage):
             await running.libvirt.call(
                 running.domain.blockResize, running.device, size_bytes, libvirt.VIR_DOMAIN_BLOCK_RESIZE_BYTES
             )
-        elif await self._extend(entry, extent_bytes(size_bytes)):
+        elif entry.disk.holder == self._host.uuid and await self._extend(entry, extent_bytes(size_bytes)):
             async with self.kept(disk) as image:
                 await qemu.img("resize", "-q", *image.arguments, "--image-opts", image.options, str(size_bytes))
         else:
             await self._copy(entry, replace(entry.disk, size_bytes=size_bytes), entry)
+            return
         await self.change(disk.disk_id, lambda found: replace(found, size_bytes=size_bytes))
 
     async def _extend(self, entry: Entry, length: int) -> bool:

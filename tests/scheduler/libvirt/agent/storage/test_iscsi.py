@@ -28,6 +28,12 @@ def tgt() -> Iterator[Tgt]:
         yield made
 
 
+def read(path: Path, place: Place) -> bytes:
+    with path.open("rb") as file:
+        file.seek(place.offset)
+        return file.read(place.length)
+
+
 def overwrite(path: Path, offset: int, data: bytes) -> None:
     with path.open("r+b") as file:
         file.seek(offset)
@@ -105,6 +111,19 @@ async def test_a_copy_of_a_disk_that_another_host_used_meanwhile_is_dropped(
         with pytest.raises(TryAgain):
             await getattr(here, operation)(disk, wanted, None)
         assert [await content(here, each) for each in ("d", "s")] == [[2], None]
+
+
+async def test_growth_does_not_write_to_an_image_that_another_host_can_open(tgt: Tgt, tmp_path: Path) -> None:
+    """The disk is detached, and there is room behind it."""
+    async with added(tmp_path, spec := tgt.new_lun(LUN_BYTES)) as site:
+        here, there = site.open("a"), site.open("b")
+        disk = await site.make(here, "d", 1)
+        async with there.kept(disk):
+            place = (await there._entry(disk)).place
+            before = read(tgt.file(spec.lun), place)
+            await here.grow(disk, 2 * MIB, None)
+            assert hash(read(tgt.file(spec.lun), place)) == hash(before)
+        assert await content(there, "d") == [1, 0]
 
 
 async def test_a_restarted_target_is_used_again(tgt: Tgt, tmp_path: Path) -> None:

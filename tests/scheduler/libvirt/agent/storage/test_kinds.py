@@ -116,6 +116,7 @@ async def test_growth_keeps_the_content_and_the_neighbours(site: Site) -> None:
     """The first disk has another right behind it, and the second has room."""
     storage = site.open()
     first, second = await site.make(storage, "first", 1, 2), await site.make(storage, "second", 3)
+    second = await storage.change("second", lambda disk: replace(disk, holder=site.host("a").uuid))
     await storage.grow(second, 3 * MIB, None)
     await storage.grow(first, 12 * MIB, None)
     assert await content(storage, "first") == [1, 2] + [0] * 10
