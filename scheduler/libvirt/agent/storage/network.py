@@ -269,7 +269,10 @@ class NetworkStorage(ABC):
     async def _release(self, spare_id: str) -> None:
         catalog = await self._update(lambda catalog: catalog.discarding(spare_id))
         if (spare := catalog.spare(spare_id)) is not None and await self._vacate(catalog, spare):
-            await self._update(lambda catalog: catalog.without_spare(spare_id))
+            await self._free(spare_id)
+
+    async def _free(self, spare_id: str) -> None:
+        await self._update(lambda catalog: catalog.without_spare(spare_id))
 
     def _facts(self, catalog: Catalog, size_bytes: int, used_bytes: int, *, thin: bool = False) -> SrFacts:
         virtual_bytes = sum(each.disk.size_bytes for each in catalog.entries)

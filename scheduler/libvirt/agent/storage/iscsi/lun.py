@@ -12,6 +12,7 @@ import select
 import socket
 import struct
 from collections.abc import Callable
+from contextlib import suppress
 from ctypes import c_char_p, c_int, c_void_p
 from functools import cache
 from typing import Any, Final
@@ -34,6 +35,7 @@ _NO_DATA, _DATA_IN, _DATA_OUT = 0, 1, 2
 _GOOD, _CHECK_CONDITION, _BUSY, _TASK_SET_FULL = 0x00, 0x02, 0x08, 0x28
 _ILLEGAL_REQUEST, _UNIT_ATTENTION = 0x5, 0x6
 _FORCE_UNIT_ACCESS: Final = 0x08
+_SYNCHRONIZE_CACHE: Final = struct.pack(">B9x", 0x35)
 _FUNCTIONS: Final[dict[str, tuple[Any, ...]]] = {
     "iscsi_create_context": (c_void_p, c_char_p),
     "iscsi_destroy_context": (c_int, c_void_p),
@@ -132,11 +134,21 @@ class Lun:
         for start in range(0, len(data), TRANSFER_BYTES_MAX):
             await self._write(offset + start, data[start : start + TRANSFER_BYTES_MAX])
 
+    async def erase(self, offset: int, length: int) -> None:
+        """Make these bytes zeros, durably. Only what has data is written, so a thin LUN does not fill up."""
+        for start in range(offset, offset + length, TRANSFER_BYTES_MAX):
+            zeros = bytes(min(TRANSFER_BYTES_MAX, offset + length - start))
+            with suppress(CommandFailed):  # a bad sector is overwritten
+                if await self.read(start, len(zeros)) == zeros:
+                    continue
+            await self._write(start, zeros)
+        await self._unless_illegal(_SYNCHRONIZE_CACHE, b"")  # zeros that were read may be only in the cache
+
     async def _write(self, offset: int, data: bytes) -> None:
         """Forcing one write to the medium spares the guests a flush of the whole cache, but a LUN need not offer it."""
         if not await self._unless_illegal(self._block_command(0x8A, offset, len(data), _FORCE_UNIT_ACCESS), data):
             await self._command(self._block_command(0x8A, offset, len(data)), data, within_s=WRITE_S_MAX)
-            await self._unless_illegal(struct.pack(">B9x", 0x35), b"")  # SYNCHRONIZE CACHE
+            await self._unless_illegal(_SYNCHRONIZE_CACHE, b"")
 
     async def _unless_illegal(self, cdb: bytes, data: bytes) -> bool:
         try:

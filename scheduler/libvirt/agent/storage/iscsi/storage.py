@@ -1,6 +1,7 @@
 """Storage on one iSCSI LUN: each disk is a qcow2 image in an extent. See docs/decisions/iscsi-volumes-are-extents.md.
 
 QEMU is confined to the extent by a slice. A new image has no clusters, so it reads as zeros whatever the extent held before.
+An extent is still erased before it is free: a target that loses power can keep a new table entry without its cluster's data.
 A snapshot is a full copy.
 
 QEMU cannot lengthen a slice that it has open, so a running disk grows by moving to a longer extent. Once the mirror is
@@ -40,6 +41,8 @@ from scheduler.libvirt.agent.storage.network import NetworkStorage, StorageHost
 from scheduler.libvirt.definitions import Definition
 from scheduler.libvirt.model import Disk, SrReport
 
+ERASE_BYTES_MAX: Final = 1 << 30
+"""Of one extent at a time, so that no call waits for long. `tend` goes on with the rest."""
 _CLUSTER_BYTES: Final = 64 << 10
 _QCOW2_SIZE: Final = struct.Struct(">24xQ")
 
@@ -191,6 +194,35 @@ class IscsiStorage(NetworkStorage):
         if spare.resumes and await mirror.is_paused(connection, domain):
             await connection.call(domain.resume)
         return True
+
+    async def _free(self, spare_id: str) -> None:
+        """Erase and free the end of a vacated spare. What an entry or another spare also names is left to that one."""
+
+        def without_domain(catalog: Catalog) -> Catalog:
+            """A later round must not resume a guest that its user has paused since."""
+            spare = catalog.spare(spare_id)
+            assert spare is not None
+            return catalog.with_spare(replace(spare, domain="", resumes=False, left_by=""))
+
+        def unshared(catalog: Catalog) -> list[Place]:
+            return gaps(catalog.without_spare(spare_id).places, start, min(end, self.lun.size_bytes))
+
+        def shortened(catalog: Catalog) -> Catalog:
+            if unshared(catalog) != erased:  # another host has given up its spare meanwhile
+                return catalog
+            return catalog.with_spare(rest) if rest.place.length else catalog.without_spare(spare_id)
+
+        catalog = await self._update(without_domain)
+        spare = catalog.spare(spare_id)
+        assert spare is not None
+        start, end = spare.place.offset, spare.place.offset + spare.place.length
+        if unshared(catalog):
+            start = max(start, end - ERASE_BYTES_MAX)
+        rest = replace(spare, place=Place(spare.place.offset, start - spare.place.offset))
+        erased = unshared(catalog)
+        for place in erased:
+            await self.lun.erase(place.offset, place.length)
+        await self._update(shortened)
 
     async def _load(self) -> tuple[Catalog, Version]:
         await self.lun.measure()

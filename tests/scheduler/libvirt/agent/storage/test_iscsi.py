@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from scheduler.drivers.hypervisor import NextSr, Refused, TryAgain
 from scheduler.libvirt.agent.storage import network
 from scheduler.libvirt.agent.storage.catalog import Place
+from scheduler.libvirt.agent.storage.iscsi import storage as iscsi
 from scheduler.libvirt.agent.storage.iscsi.extents import disk_bytes, extent_bytes, gaps
 from tests.scheduler.libvirt.agent.storage.kinds import MIB, added, connected, content, write
 from tests.support.storage_servers import Tgt, needs_tgt
@@ -124,6 +125,24 @@ async def test_growth_does_not_write_to_an_image_that_another_host_can_open(tgt:
             await here.grow(disk, 2 * MIB, None)
             assert hash(read(tgt.file(spec.lun), place)) == hash(before)
         assert await content(there, "d") == [1, 0]
+
+
+async def test_an_extent_is_erased_before_it_is_free(tgt: Tgt, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """In several rounds, by the last host that has it open. Its neighbour stays as it is."""
+    monkeypatch.setattr(iscsi, "ERASE_BYTES_MAX", 4 * MIB)
+    async with added(tmp_path, spec := tgt.new_lun(LUN_BYTES)) as site:
+        here, there = site.open("a"), site.open("b")
+        disk = await site.make(here, "d", 1, 2)
+        await site.make(here, "neighbour", 3)
+        place = (await here._entry(disk)).place
+        overwrite(path := tgt.file(spec.lun), place.offset + place.length - 1, b"x")
+        async with there.kept(disk):
+            await here.delete("d")
+            assert read(path, place).count(2) >= MIB
+        assert [each.place for each in (await here._catalog()).spares] == [Place(place.offset, 3 * MIB)]
+        await there.tend()
+        assert (read(path, place).count(0), (await here._catalog()).spares) == (place.length, ())
+        assert await content(here, "neighbour") == [3]
 
 
 async def test_a_restarted_target_is_used_again(tgt: Tgt, tmp_path: Path) -> None:
