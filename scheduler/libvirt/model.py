@@ -140,6 +140,8 @@ class Vm:
     move: Move | None = None
     adopted: str = field(default="", repr=False)
     """The hardware that it had before its adoption: see `scheduler.libvirt.agent.adopted_xml`."""
+    reverts: int = 0
+    """How many have begun: see `RevertVm`."""
 
     @property
     def media(self) -> tuple[Slot, ...]:

@@ -15,7 +15,7 @@ from typing import Final
 
 import trio
 
-from scheduler.drivers.hypervisor import Gone, HypervisorError, Refused, WrongState
+from scheduler.drivers.hypervisor import Gone, HypervisorError, Refused, TryAgain, WrongState
 from scheduler.libvirt.agent.attaching import free_position, with_slot
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.host import Host
@@ -131,10 +131,13 @@ async def revert_vm(host: Host, call: RevertVm, channel: Channel) -> None:
         snapshot = _find(vm, call.snapshot_id)
         if snapshot is None or snapshot.unfinished:
             raise Gone(f"server {vm.name} has no snapshot {call.snapshot_id}")
+        if vm.reverts != call.reverts:
+            raise TryAgain(f"server {vm.name} has been reverted since this was asked for")
         kept = [(slot, await host.disk(slot.sr, kept_id)) for slot, kept_id in snapshot.disks]
         for slot, _ in kept:
             if (now := vm.slot_of(slot.disk_id)) is not None and now.sr != slot.sr:
                 raise Refused(f"disk {slot.disk_id} of server {vm.name} is on other storage than its snapshot")
+        vm = await host.vms.save(replace(vm, reverts=vm.reverts + 1))
         await cut(host, vm)
         for slot, original in kept:
             await _revert(host, vm, slot, original)

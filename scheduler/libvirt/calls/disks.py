@@ -92,10 +92,11 @@ class SnapshotVm(Call[None]):
 
 @dataclass(frozen=True)
 class RevertVm(Call[None]):
-    """See `Hypervisor.revert_server`."""
+    """See `Hypervisor.revert_server`. Raises TryAgain unless `reverts` is still the VM's, so a late call undoes no write."""
 
     server_id: str
     snapshot_id: str
+    reverts: int
 
 
 @dataclass(frozen=True)

@@ -31,8 +31,10 @@ class Snapshots:
             raise Unreachable(f"the host of server {server_id} fell silent before it reported snapshot {name}")
 
     async def revert(self, server_id: str, snapshot_id: str) -> None:
-        """See `Hypervisor.revert_server`."""
-        await self._hosts.call((await self._hosts.vm(server_id)).host, RevertVm(server_id, snapshot_id))
+        """See `Hypervisor.revert_server`. It names what was known before any wait, since the caller can stall in one."""
+        known = self._hosts.view.vms.get(server_id)
+        placed = await self._hosts.vm(server_id)
+        await self._hosts.call(placed.host, RevertVm(server_id, snapshot_id, (known or placed).vm.reverts))
 
     async def delete(self, snapshot_id: str) -> None:
         """See `Hypervisor.delete_server_snapshot`."""

@@ -147,6 +147,24 @@ async def test_a_server_goes_back_and_forth_between_snapshots(guest: Guest) -> N
     assert len(await guest.storage.chain("d")) == 1
 
 
+async def test_a_late_revert_undoes_no_write(guest: Guest, monkeypatch: pytest.MonkeyPatch) -> None:
+    """While its caller stalls, a repetition finishes the revert and the guest writes."""
+    pool, call = guest.pool, guest.pool.hosts.call
+    await pool.snapshot_server("s1", "one", "one")
+
+    async def overtaken(*arguments):
+        monkeypatch.undo()
+        await pool.revert_server("s1", "one")
+        await pool.power("s1", PowerAction.START)
+        guest.write(0, 1)
+        return await call(*arguments)
+
+    monkeypatch.setattr(pool.hosts, "call", overtaken)
+    with pytest.raises(TryAgain, match="has been reverted since"):
+        await pool.revert_server("s1", "one")
+    assert await guest.at_rest() == [1]
+
+
 async def test_a_snapshot_is_confirmed_only_after_a_report_lists_it(
     guest: Guest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
