@@ -141,10 +141,24 @@ async def export_backup(job: Job) -> Outcome:
         manifest, has_base = await repository.read_manifest(backup.id), False
         await repository.verify(manifest.digests(), job.progress)
     else:
+        before = await _instant_of(job, backup)
         manifest, has_base = await _export(job, backup)
+        if await _instant_of(job, backup) != before:
+            raise TryAgain(f"the snapshots of backup {backup.name} were taken anew while they were read")
     await repository.write_manifest(manifest)  # one that was found may be on a single replica
     note = manifest.record.note
     return Outcome(data=BackupProgress(described={}, has_base=has_base, notices=(note,) if note else ()))
+
+
+async def _instant_of(job: Job, backup: BackupRecord) -> set[str]:
+    """The uuids of snapshots that are of one instant. A stalled attempt can take them anew at any time. TryAgain."""
+    if instant_verbs(job.tools.pools.hypervisor(job.task.data.pool)) is None:
+        return set()
+    ids = {snapshot_id(backup.id, index) for index in range(len(backup.disks))}
+    inventory = await job.tools.pools.look(job.task.data.pool, fresh=True)
+    if len(uuids := {disk.uuid for disk in inventory.disks if disk.disk_id in ids}) < len(ids):
+        raise TryAgain(f"a snapshot of backup {backup.name} is missing")
+    return uuids
 
 
 async def _export(job: Job, backup: BackupRecord) -> tuple[Manifest, bool]:

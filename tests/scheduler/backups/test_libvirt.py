@@ -13,6 +13,8 @@ from sqlalchemy import update
 
 from scheduler.backups.vhd import BLOCK_BYTES
 from scheduler.drivers.hypervisor import PowerAction
+from scheduler.lifecycle.actions.backups import _Export
+from scheduler.lifecycle.backups.operations import snapshot_id
 from scheduler.lifecycle.operations import NewServer
 from scheduler.records.backups import BackupRecord
 from scheduler.records.tables import TASKS
@@ -117,6 +119,30 @@ async def test_a_server_is_backed_up_in_increments_and_restored_on_both_kinds(si
     assert "its first disk is /dev/xvda" in " ".join(task.data.notices)
     assert (await holds(site, "twin"), await holds(site, "twin-data")) == ({3: 1}, {5: 2})
     assert "acpi" in site.vm("twin")["platform"]
+
+
+@long_libvirt
+async def test_snapshots_that_are_taken_anew_during_the_export_are_not_mixed(
+    site: Site, hosts: TestHosts, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A stalled attempt takes them after the first disk was read. The backup has both disks of the later instant."""
+    await site.do(volumes.CreateVolume("data", "demo", 8 * MIB, zone="z3"))
+    await site.server("web", image="idle", zone="z3", volumes=["data"])
+    whole = _Export._whole
+
+    async def then_late_call(export: _Export, *given: Any) -> Any:
+        monkeypatch.setattr(_Export, "_whole", whole)
+        written, (backup,) = await whole(export, *given), site.records(BackupRecord)
+        for position in (0, 1):
+            write(site, hosts, "web", position, 3, 1)
+        wanted = [(disk.disk_id, snapshot_id(backup.id, index), "late") for index, disk in enumerate(backup.disks)]
+        await pool_of(site).backups.snapshot_together(wanted)
+        return written
+
+    monkeypatch.setattr(_Export, "_whole", then_late_call)
+    await site.backup("night", server="web")
+    await site.do(backups.RestoreNewServer("night", "demo", "twin", zone="z3", stopped=True))
+    assert (await holds(site, "twin"), await holds(site, "twin-data")) == ({3: 1}, {3: 1})
 
 
 async def test_a_backup_from_xcp_ng_is_restored_with_its_firmware(site: Site) -> None:
