@@ -95,6 +95,10 @@ def _storage(reports: Sequence[Report]) -> Iterator[Finding]:
             yield Finding("storage", facts.name, Status.WARNING, seen, remedy)
         else:
             yield Finding("storage", facts.name, Status.OK, seen)
+    broken = {(sr.facts.name, path) for report in reports for sr in report.srs for path in sr.broken_layers}
+    for name, path in sorted(broken):
+        remedy = "No space comes back until you restore that file, or delete its disk and that disk's snapshots."
+        yield Finding("storage", name, Status.FAILURE, f"{path} is damaged or missing", remedy)
     for report in reports:
         for sr in report.srs:
             if sr.problem:

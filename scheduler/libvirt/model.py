@@ -198,6 +198,8 @@ class SrReport:
     problem: str = ""
     """Why this host cannot use it. Then the report says nothing about its disks."""
     caches_images: bool = False
+    broken_layers: tuple[str, ...] = ()
+    """Damaged or missing files, because of which no layer is deleted or merged."""
 
 
 @dataclass(frozen=True, slots=True)

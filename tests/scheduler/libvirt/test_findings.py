@@ -46,3 +46,10 @@ def test_differences_between_hosts_are_named():
         ("storage", "nfs on two"): Status.FAILURE,
         ("networks", "br0"): Status.WARNING,
     }
+
+
+def test_a_broken_layer_is_named_once():
+    """Also if several hosts have met it."""
+    report = replace(REPORT, srs=(replace(NFS, broken_layers=("/mnt/layers/a",)),))
+    (found,) = (each for each in findings.of_pool([report, report]) if each.status is Status.FAILURE)
+    assert (found.subject, "/mnt/layers/a is damaged" in repr(found)) == ("nfs", True)

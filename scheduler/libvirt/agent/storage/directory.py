@@ -129,7 +129,7 @@ class Directory:
         facts = self._facts(size_bytes, used_bytes, sum(disk.size_bytes for disk in disks if not disk.snapshot_of))
         hidden = {f"layers/{name}" for name in self.folder.hidden()}
         foreign = tuple(self._other(name, found, name in hidden) for name, found in sorted(others))
-        return SrReport(facts, disks, foreign, caches_images=True)
+        return SrReport(facts, disks, foreign, caches_images=True, broken_layers=self.folder.broken_layers())
 
     def file_uuid(self, name: str) -> str:
         """Of a file without a record, by its name in the directory or its absolute path."""

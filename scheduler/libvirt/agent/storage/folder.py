@@ -30,6 +30,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
+import structlog
+
 from scheduler.drivers.hypervisor import Gone, NextSr, Refused, TryAgain
 from scheduler.libvirt.agent.access import shared_group
 from scheduler.libvirt.agent.files import (
@@ -63,6 +65,8 @@ LOCK_S_MAX: Final = 20.0
 _RECORD: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{0,127}\.json")
 _JOURNAL_BYTES: Final = 64 << 10
 """Allocated in advance, so that a disk can be deleted from a full file system."""
+
+log = structlog.get_logger("scheduler.agent")
 
 
 class Locked(TryAgain):
@@ -133,6 +137,7 @@ class Folder:
         self._sr = sr
         self._journal = -1
         self._is_swept = False
+        self._broken: set[str] = set()
         self._parsed: dict[str, tuple[bytes, Entry]] = {}
 
     @contextmanager
@@ -230,7 +235,17 @@ class Folder:
 
     def _is_in_doubt(self, layers: Layers, tops: set[str]) -> bool:
         """Whether a record reads through a damaged or missing layer. Any hidden layer could lie below that one."""
-        return any(not is_image(name) and not (self.layers / name).is_symlink() for name in broken(layers, tops))
+        found = {name for name in broken(layers, tops) if not is_image(name) and not (self.layers / name).is_symlink()}
+        for name in sorted(found - self._broken):
+            log.warning("a layer is damaged or missing, so none is deleted or merged", file=str(self.layers / name))
+        self._broken = found
+        return bool(found)
+
+    def broken_layers(self) -> tuple[str, ...]:
+        """Paths of those that have stopped a deletion or a merge here, and still would. Only then are headers read."""
+        if self._broken:
+            self._is_in_doubt(self.all_layers(), {entry.top for entry in self.entries().values()})
+        return tuple(str(self.layers / name) for name in sorted(self._broken))
 
     # -------------------------------------------------------------------------------------------------------- changing
 

@@ -11,6 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 import trio
+from structlog.testing import capture_logs
 
 from scheduler.drivers.capabilities import BACKUP_DISK
 from scheduler.drivers.hypervisor import NextSr, Refused, TryAgain
@@ -143,10 +144,14 @@ async def test_the_layers_below_an_unreadable_one_are_kept(path: Path, tmp_path:
     top.rename(tmp_path / "whole")
     if fault == "damaged":
         top.write_bytes(bytes(4 * KIB))
-    for each in ("fork", "branch"):
-        await storage.delete(each)
-        await merging.merge_all(host, storage)
+    with capture_logs() as logged:
+        for each in ("fork", "branch"):
+            await storage.delete(each)
+            await merging.merge_all(host, storage)
+    assert [each["file"] for each in logged if "file" in each] == [str(top)]
+    assert (await storage.report()).broken_layers == (str(top),)
     (tmp_path / "whole").replace(top)
+    assert (await storage.report()).broken_layers == ()
     assert await first_kibs(storage, "d", tmp_path) == [1, 1, 0, 0]
     await storage.delete("d")
     assert not os.listdir(path / "layers")
