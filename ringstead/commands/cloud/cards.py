@@ -47,6 +47,12 @@ def new_card(card: Mapping[str, Any]) -> NewCard:
     return NewCard(card["network"], tuple(card.get("addresses", ())))
 
 
+def addresses_text(server: dict[str, Any]) -> str:
+    """The cell of `server list`. IPv6 link-local addresses are left out, since every card has one."""
+    addresses = [each for each in server.get("addresses", ()) if not each.startswith("fe80:")]
+    return ",".join(ssh_forwards(server.get("cards", ())) or addresses)
+
+
 def status_pairs(server: dict[str, Any]) -> Sequence[tuple[str, object]]:
     """The lines of `server show` about cards, disks and the guest."""
     if "cards" not in server:  # a controller of an earlier version

@@ -394,7 +394,9 @@ def host_list(zone: str | None, data: Path, config: Path | None, as_json: bool) 
     )
     for each in hosts:
         if each.get("problem") and each["state"] != "pool down" and not as_json:
-            click.echo(f"ringstead: host {each['name']}: {each['problem']}", err=True)
+            subject = f"host {each['name']}"
+            prefix = "" if each["problem"].startswith(f"{subject} ") else f"{subject}: "
+            click.echo(f"ringstead: {prefix}{each['problem']}", err=True)
     for each in () if as_json or zone else controller.send(ListPools())["pools"]:
         if each["problem"] and not each["hosts"]:
             click.echo(f"ringstead: the hosts of pool {each['name']} are not listed: {each['problem']}", err=True)

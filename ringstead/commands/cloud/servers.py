@@ -11,10 +11,10 @@ import click
 
 from ringstead.commands.cloud.adoption import adopt, disown
 from ringstead.commands.cloud.cards import (
+    addresses_text,
     network_option,
     nic,
     security_group_option,
-    ssh_forwards,
     status_pairs,
     with_cards,
 )
@@ -162,7 +162,7 @@ def list_(data: Path, config: Path | None, as_json: bool, **where: Any) -> None:
             "VCPUS": "vcpus",
             "MEMORY": lambda each: f"{each['memory_mib']}M",
             "DISK": lambda each: short_size_text(each["disk_bytes"]),
-            "ADDRESSES": lambda each: ",".join(ssh_forwards(each.get("cards", ())) or each.get("addresses", ())),
+            "ADDRESSES": addresses_text,
         },
         right=["VCPUS", "MEMORY", "DISK"],
         as_json=as_json,

@@ -88,7 +88,8 @@ async def _end(job: Job, requests: Mapping[str, ServerRequest], kept: DrainProgr
     kept = replace(kept, stranded={**kept.stranded, **offers})
     reasons = [offers.get(server, f"{server}: {why}") for server, why in kept.stranded.items() if server in requests]
     if reasons:
-        return Outcome(Event.IMPOSSIBLE, f"{len(reasons)} servers cannot move; {'; '.join(reasons)}"[:1000], kept)
+        count = "1 server" if len(reasons) == 1 else f"{len(reasons)} servers"
+        return Outcome(Event.IMPOSSIBLE, f"{count} cannot move; {'; '.join(reasons)}"[:1000], kept)
     return Outcome(Event.ARRIVED, data=kept)
 
 
