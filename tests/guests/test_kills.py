@@ -80,10 +80,14 @@ def run_task(ringstead: Operator, line: str, trap: Trap) -> bool:
     """Run a command's task to its end, and bring a killed agent back. Returns whether it has succeeded."""
     cluster = ringstead.cluster
     print(f"=== {trap}")
-    points_file(cluster.data).write_text("")
-    earlier = max(task["id"] for task in ringstead.json("task list --all"))
     trap.set(cluster.data)
-    ringstead.attempt(line)  # its answer is lost if the controller dies first
+    while True:
+        points_file(cluster.data).write_text("")
+        earlier = max(task["id"] for task in ringstead.json("task list --all"))
+        answer = ringstead.attempt(line)  # it is lost if the controller dies first
+        # Placement learns of the last kill and of the agent's return a moment late.
+        if "not-live" not in answer.error or Trap.of(cluster.data) != trap:
+            break
     until(lambda: not Trap.of(cluster.data).point, f"{trap} springs")
     if trap.victim not in ("", CONTROLLER):
         until(lambda: any(each.state == "held" and not each.pid for each in cluster.processes("compute")), cluster.logs)
