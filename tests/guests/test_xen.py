@@ -120,7 +120,7 @@ async def use_a_volume(pool: LibvirtPool, ssh: Login, sr: str) -> None:
     await ssh("test -b /dev/xvdc && echo on a volume | dd of=/dev/xvdc conv=fsync")
     for refused, reason in (
         (lambda: pool.resize_disk("v1", 16 * MIB), "Xen cannot grow"),
-        (lambda: pool.snapshot_disk("v1", "early", "early"), "Xen cannot take a snapshot"),
+        (lambda: pool.snapshot_disk("v1", "early", "early"), "Xen cannot snapshot"),
         (lambda: pool.limits.set("v1", DiskLimits(iops=100)), "Xen cannot limit"),
     ):
         with pytest.raises(HypervisorError, match=reason):
