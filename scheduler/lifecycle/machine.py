@@ -44,7 +44,7 @@ class Event(Enum):
     IMPOSSIBLE = "impossible"
     """Refused, in the wrong state, or gone: trying again changes nothing."""
     ARRIVED = "arrived"
-    """The rollback of a move found the server at its target, or a stage that runs twice has done its first half."""
+    """A rollback found the server at its target, the next stage has nothing to do, or a stage has done its first half."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,7 +142,7 @@ MACHINES: Final[Mapping[str, Machine]] = {
             "claim": Stage("claim_server", {Event.OK: Go("create")}, _CLAIM_FAILS, 8, Event.NO_ROOM),
             "create": Stage(
                 "create_server",
-                {Event.OK: Go("attach"), Event.IMPOSSIBLE: Go("undo", again=False)},
+                {Event.OK: Go("attach"), Event.ARRIVED: Go("start"), Event.IMPOSSIBLE: Go("undo", again=False)},
                 Go("undo", again=True),
             ),
             "attach": Stage("attach_volumes", {Event.OK: Go("start")}, Go("undo", again=False)),

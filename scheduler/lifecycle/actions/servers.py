@@ -165,7 +165,10 @@ async def create_server(job: Job) -> Outcome:
     vm = await hypervisor.create_server(spec, held.host.host_id, job.progress)
     if managed:
         await put_cards(job.tools, server.id, pool_id)
-    return Outcome(changes=[lambda connection: store.change(connection, ServerRecord, server.id, vm_uuid=vm.uuid)])
+    event = (
+        Event.OK if volumes else Event.ARRIVED
+    )  # a stage with nothing to attach would still leave a mark in the pool
+    return Outcome(event, changes=[lambda c: store.change(c, ServerRecord, server.id, vm_uuid=vm.uuid)])
 
 
 async def _new_disk(job: Job, volume: VolumeRecord) -> DiskSpec:
