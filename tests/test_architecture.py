@@ -95,7 +95,7 @@ PROSE = re.compile(r'""".*?"""|#[^\n]*', re.DOTALL)
 """Docstrings and comments. Parsing every file for them would take half a minute."""
 FILE_NAME = re.compile(r"(?<![\w/.*-])[\w/-]+\.py\b")
 MODULE_NAME = re.compile(rf"(?<![\w./@-])(?:{'|'.join(MAY_IMPORT)}|tests|bench)(?:\.[A-Za-z_]\w*)+")
-NO_MODULES = re.compile(r".*\.(?:toml|md|svg|memory|py)")
+NO_MODULES = re.compile(r".*\.(?:toml|md|svg|memory|py|catalog)")
 """Other files whose names look like those of modules, such as ring.toml."""
 BY_KEY = re.compile(
     r"\b(?:data|options)(?:\[[\"'A-Z]|\.get\()|\bin [\w.]+\.(?:data|options)(?![\w.(])|\bdata=\{|\.submit\([^()]*\w="

@@ -84,7 +84,7 @@ def broken_links(page: Path) -> Iterator[str]:
 
 def command_lines(text: str) -> Iterator[str]:
     """The `ringstead …` lines of a page: in code blocks, fenced or indented, and between backticks."""
-    for line in text.splitlines():
+    for line in text.replace(" \\\n", " ").splitlines():
         if line.startswith("    ") or COMMAND_LINE.match(line):
             for part in re.split(r"&&|; (?:do )?", line.strip()):
                 if COMMAND_LINE.match(part):

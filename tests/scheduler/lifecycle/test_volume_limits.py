@@ -76,7 +76,7 @@ async def test_a_pool_that_cannot_limit_gets_no_such_volume(
     await cloud.create("web", volumes=["data"])
     migration = await cloud.ask(servers.MigrateServer("web", "demo", "h2"))
     assert (await cloud.controller.await_task(migration.task_id, 600)).state is TaskState.DONE
-    with pytest.raises(ServiceError, match="no host can take"):
+    with pytest.raises(ServiceError, match="another kind of pool"):
         await cloud.do(servers.MigrateServer("web", "demo", "p1h1"))
     await cloud.do(volumes.DetachVolume("data", "demo"))
     with pytest.raises(ServiceError, match="cannot enforce the limits of type slow"):

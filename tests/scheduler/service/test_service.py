@@ -8,6 +8,7 @@ import pkgutil
 import typing
 import uuid
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -250,7 +251,8 @@ def test_a_server_behind_a_silent_host() -> None:
         async def silence() -> str:
             await trio.sleep(10)
             [server] = await cloud.ask(ADMIN, servers.ListServers())
-            assert server == (await cloud.ask(ADMIN, servers.ShowServer("web", "demo")))[0]
+            shown, _ = await cloud.ask(ADMIN, servers.ShowServer("web", "demo"))
+            assert server == replace(shown, instance_id="")
             return server.silence
 
         await cloud.ask(ADMIN, servers.CreateServer(NewServer("web", "demo", "small", "debian")))
