@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from sqlalchemy import Connection, Table, select
 
@@ -50,7 +50,7 @@ class ServerDetails:
     """Cards, disks and guest; `ListServers` and `ShowServer` have it."""
     recovery: Recovery | None = None
     """If its host is dead and has a disk of it. The same two requests have it."""
-    instance_id: str = ""
+    instance_id: str = field(default="", compare=False)
     """See `running_instance_id`. Only `ShowServer` has it."""
 
 

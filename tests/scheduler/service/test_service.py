@@ -8,7 +8,6 @@ import pkgutil
 import typing
 import uuid
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -251,8 +250,7 @@ def test_a_server_behind_a_silent_host() -> None:
         async def silence() -> str:
             await trio.sleep(10)
             [server] = await cloud.ask(ADMIN, servers.ListServers())
-            shown, _ = await cloud.ask(ADMIN, servers.ShowServer("web", "demo"))
-            assert server == replace(shown, instance_id="")
+            assert server == (await cloud.ask(ADMIN, servers.ShowServer("web", "demo")))[0]
             return server.silence
 
         await cloud.ask(ADMIN, servers.CreateServer(NewServer("web", "demo", "small", "debian")))
