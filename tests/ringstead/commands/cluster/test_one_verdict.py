@@ -89,7 +89,9 @@ def test_one_verdict_everywhere_while_machines_die(make_cluster: Callable[..., T
     assert [
         name
         for name in explained
-        if f"\n# TYPE {name}" not in shown and name not in WITH_A_CERTIFICATE | WITH_A_CONTROLLER
+        if f"\n# TYPE {name}" not in shown
+        and name not in WITH_A_CERTIFICATE | WITH_A_CONTROLLER
+        and not name.startswith(("ringstead_server_", "ringstead_storage_"))  # these need a controller, too
     ] == []
     lost = cluster.ringstead("zone", "lose", "z1").stdout
     assert "2 of 3 copies: do not stop z2 or z3" in lost
