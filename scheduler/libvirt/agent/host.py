@@ -62,7 +62,7 @@ class Host:
         self._identity_file = settings.folder / "host.json"
         self.identity = read_record(self._identity_file, Identity) or Identity(str(uuid.uuid4()))
         if self.identity.boot != (boot := boot_id() + (settings.boot_file.read_text() if settings.boot_file else "")):
-            self.set_identity(boot=boot, booted_s=max(time.time(), self.identity.booted_s + 3600))
+            self.set_identity(boot=boot, booted_s=max(time.time(), self.identity.booted_s + 1))
         self.uuid = self.identity.uuid
         self.libvirt = Libvirt(settings.libvirt_uri or default_uri(), settings.name, self.changed)
         self.storages: dict[str, Storage] = {}
