@@ -32,7 +32,7 @@ from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.power import xml_of
 from scheduler.libvirt.agent.storage import links
 from scheduler.libvirt.agent.storage.directory import Directory
-from scheduler.libvirt.agent.vms import checked_id
+from scheduler.libvirt.agent.vms import FOLDER_MODE, checked_id
 from scheduler.libvirt.calls.adoption import AdoptDisk, AdoptVm, DisownDisk, DisownVm
 from scheduler.libvirt.model import Disk, Slot, Vm
 from scheduler.records.types import Firmware
@@ -257,7 +257,7 @@ async def _record(host: Host, call: AdoptVm, domain: Domain) -> None:
     )
     if nvram:
         files = host.vms.files(vm.server_id)
-        await trio.Path(files.folder).mkdir(exist_ok=True)
+        await trio.Path(files.folder).mkdir(FOLDER_MODE, exist_ok=True)
         await trio.to_thread.run_sync(write_file, files.nvram, nvram, 0o660)
     await host.vms.save(vm)
 
