@@ -7,7 +7,7 @@ Agents store the records and send them to the controller, so a new field needs a
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -18,7 +18,11 @@ from scheduler.records.types import Firmware
 
 SLOTS_MAX: Final = 16
 """Disks in one VM. Disks and NICs each take one of the 32 places on the PCI bus."""
+DISKS_MAX: Final = SLOTS_MAX - 2
+"""A server's own disks and volumes. A config drive and a rescue disk take one slot each."""
 NICS_MAX: Final = 8
+OVERHEAD_MIB: Final = {"kvm": 64, "xen": 16, "emulation": 128}
+"""What a VM takes beyond its own memory. Under emulation, QEMU took 104 MiB for a guest of 128 MiB."""
 USER_NETWORK: Final = "user-mode-network"
 """Stands for QEMU's own network among a host's bridges."""
 
@@ -129,7 +133,6 @@ class Vm:
     unfinished: bool = False
     """It is being built, or being destroyed."""
     firmware: Firmware = Firmware.BIOS
-    platform: Mapping[str, str] = field(default_factory=dict, hash=False)
     slots: tuple[Slot, ...] = ()
     cd: Slot | None = None
     cd_first: bool = False
@@ -183,8 +186,6 @@ class VmReport:
     overhead_bytes: int = 0
     nvram: bytes = field(default=b"", repr=False)
     """Its UEFI variables, compressed: another host needs them if this one dies."""
-    addresses: tuple[tuple[str, str], ...] = field(default=(), compare=False)
-    """MAC and IP address."""
     guest: Guest = field(default=Guest(), compare=False)
 
 

@@ -26,7 +26,18 @@ from scheduler.drivers.hypervisor import (
 )
 from scheduler.drivers.traits import Traits
 from scheduler.libvirt.definitions import newest, removed_srs
-from scheduler.libvirt.model import SLOTS_MAX, Disk, Report, Slot, SrReport, Vm, VmReport, device_name, disk_prefix
+from scheduler.libvirt.model import (
+    DISKS_MAX,
+    OVERHEAD_MIB,
+    Disk,
+    Report,
+    Slot,
+    SrReport,
+    Vm,
+    VmReport,
+    device_name,
+    disk_prefix,
+)
 
 _NAMESPACE = uuid.UUID("6f1f3c52-7a55-4f0e-9d43-52696e677374")
 POOL_UUID = str(uuid.uuid5(_NAMESPACE, "pool"))
@@ -113,6 +124,10 @@ class View:
         """Whether this record is the VM, and not one that a move has left or prepared."""
         return placed.vm.uuid in self._current and self._current[placed.vm.uuid].host == placed.host
 
+    def bridges(self) -> dict[str, str]:
+        """The names of all hosts' bridges, by the uuid of their network."""
+        return {network_uuid(name): name for each in self.hosts.values() for name in each.report.bridges}
+
     def inventory(self, name: str) -> PoolInventory:
         """As `Hypervisor.inventory`."""
         reports = [each.report for each in self.hosts.values()]
@@ -120,10 +135,9 @@ class View:
             replace(each.report.host, live=not each.problem, problem=each.problem, fenced=each.dead)
             for each in self.hosts.values()
         )
-        bridges = sorted({bridge for report in reports for bridge in report.bridges})
         networks = (
             NetworkFacts(network_uuid(b), b, b, frozenset(each.host.uuid for each in reports if b in each.bridges))
-            for b in bridges
+            for b in sorted(self.bridges().values())
         )
         disks = [*map(self.disk_facts, self.copies), *(disk for sr in self.srs.values() for disk in sr.foreign)]
         vms = [
@@ -150,9 +164,9 @@ class View:
         return Traits(
             kind="Xen" if is_xen else "QEMU",
             disk_prefix=disk_prefix("xen" if is_xen else ""),
-            overhead_mib=16 if is_xen else 128 if "emulation" in kinds else 64,
+            overhead_mib=max(OVERHEAD_MIB.get(kind, OVERHEAD_MIB["kvm"]) for kind in kinds or {"kvm"}),
             grows_attached_disks="xen" not in kinds,
-            disks_max=SLOTS_MAX - 2,  # a config drive and a rescue disk take one each
+            disks_max=DISKS_MAX,
             makes_vlans=False,
             moves_cds=True,
         )
@@ -204,7 +218,7 @@ class View:
             disks=tuple(disks),
             networks=tuple(network_uuid(nic.bridge) for nic in vm.nics),
             cards=tuple((nic.mac, network_uuid(nic.bridge)) for nic in vm.nics),
-            addresses=tuple((bridges[mac], mac, ip) for mac, ip in report.addresses if mac in bridges),
+            addresses=tuple((bridges[mac], mac, ip) for mac, ip in report.guest.addresses if mac in bridges),
             memory_overhead_bytes=report.overhead_bytes,
             home=placed.host,
             firmware=vm.firmware,

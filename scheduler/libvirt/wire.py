@@ -22,7 +22,6 @@ from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterat
 from contextlib import aclosing, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 from enum import IntEnum
-from pathlib import Path
 from typing import Any, ClassVar, Final, Generic, TypeVar, cast, get_args
 
 import msgpack
@@ -31,6 +30,7 @@ from cattrs.preconf.msgpack import make_converter
 
 from scheduler.drivers import hypervisor
 from scheduler.drivers.hypervisor import HypervisorError, Progress, Refused, Unreachable
+from storage_node.wire.sockets import unix_name
 
 A = TypeVar("A")
 
@@ -163,16 +163,6 @@ def split_address(address: str) -> tuple[str, int]:
 
 
 @contextmanager
-def short_path(path: Path) -> Iterator[str]:
-    """A spelling of a Unix socket's path that fits its address of 108 bytes. Raises OSError."""
-    folder = os.open(path.parent, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        yield str(path) if len(os.fsencode(path)) < 108 else f"/proc/self/fd/{folder}/{path.name}"
-    finally:
-        os.close(folder)
-
-
-@contextmanager
 def first_error() -> Iterator[None]:
     """Around a nursery: raise the error of its first failed task as it is."""
     try:
@@ -237,7 +227,7 @@ class Agent:
         with self._silence(), trio.fail_after(CONNECT_S):
             stream: trio.abc.Stream
             if self.address.startswith(UNIX):
-                with short_path(Path(self.address.removeprefix(UNIX))) as path:
+                with unix_name(self.address.removeprefix(UNIX)) as path:
                     stream = await trio.open_unix_socket(path)
             else:
                 host, port = split_address(self.address)

@@ -54,7 +54,7 @@ def parse_address(text: str) -> Address:
 
 
 @contextmanager
-def _unix_name(path: str) -> Iterator[str]:
+def unix_name(path: str) -> Iterator[str]:
     """A name for `path` that fits sockaddr_un's 107 bytes: long ones by way of the directory's descriptor."""
     if len(os.fsencode(path)) <= _UNIX_PATH_BYTES_MAX:
         yield path
@@ -87,7 +87,7 @@ def listen(text: str) -> socket.socket:
         return listener
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        with _unix_name(address.path) as name:
+        with unix_name(address.path) as name:
             _remove_stale(name)
             listener.bind(name)
             os.chmod(name, 0o600)
@@ -122,7 +122,7 @@ async def connect(text: str) -> socket.socket:
     try:
         sock.setblocking(False)
         if address.is_unix:
-            with _unix_name(address.path) as name:
+            with unix_name(address.path) as name:
                 code = sock.connect_ex(name)
         else:
             code = sock.connect_ex((address.host, address.port))

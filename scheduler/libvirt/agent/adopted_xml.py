@@ -19,7 +19,7 @@ from xml.etree.ElementTree import Element, fromstring
 
 from scheduler.drivers.hypervisor import Refused
 from scheduler.libvirt.agent.domain_xml import NAME_PREFIX, Medium, Platform, add, domain_xml, find_nic, text_of
-from scheduler.libvirt.model import NICS_MAX, SLOTS_MAX, Nic, Vm, device_name
+from scheduler.libvirt.model import DISKS_MAX, NICS_MAX, SLOTS_MAX, Nic, Vm, device_name
 from scheduler.records.types import Firmware
 
 _DISK_ID: Final = "ringstead-disk"
@@ -74,8 +74,8 @@ def check(domain: Element) -> None:
         raise Refused(f"domain {name!r} cannot be adopted: only x86-64 guests of QEMU or KVM can")
     reasons = [reason for path, reason in _OBSTACLES.items() if domain.find(path) is not None]
     reasons += ["passes arguments to QEMU" for child in domain if child.tag.startswith("{")]
-    if len(disks_of(domain)) > SLOTS_MAX - 2 or len(domain.findall("devices/interface")) > NICS_MAX:
-        reasons.append(f"has more than {SLOTS_MAX - 2} disks or {NICS_MAX} NICs")
+    if len(disks_of(domain)) > DISKS_MAX or len(domain.findall("devices/interface")) > NICS_MAX:
+        reasons.append(f"has more than {DISKS_MAX} disks or {NICS_MAX} NICs")
     if reasons:
         raise Refused(f"domain {name!r} cannot be adopted: it {reasons[0]}; remove that with `virsh edit` first")
 

@@ -43,13 +43,8 @@ def free_position(vm: Vm) -> int:
 
 def with_slot(vm: Vm, slot: Slot) -> Vm:
     """With that disk in that place, and nowhere else."""
-    slots = (*without_disk(vm, slot.disk_id).slots, slot)
+    slots = (*vm.without({slot.disk_id}).slots, slot)
     return replace(vm, slots=tuple(sorted(slots, key=lambda each: each.position)))
-
-
-def without_disk(vm: Vm, disk_id: str) -> Vm:
-    """Whether it was a disk or the CD."""
-    return vm.without({disk_id})
 
 
 async def _plugged(host: Host, domain: Domain, slot: Slot) -> Element | None:
@@ -85,7 +80,7 @@ async def attach(host: Host, call: Attach, channel: Channel) -> None:
         except Unreachable:
             raise
         except HypervisorError:
-            await host.vms.save(without_disk(vm, call.disk_id))
+            await host.vms.save(vm.without({call.disk_id}))
             await holding.release(host, vm.server_id, call.sr, call.disk_id)
             raise
 
@@ -102,7 +97,7 @@ async def detach(host: Host, call: Detach, channel: Channel) -> None:
             plugged = partial(_plugged, host, domain, slot)
             if domain is not None and (reason := await unplug(host, domain, plugged, call.wait_s)):
                 raise TryAgain(f"server {vm.name} has not released the disk ({reason}); unmount it, or stop the server")
-            await host.vms.save(without_disk(vm, call.disk_id))
+            await host.vms.save(vm.without({call.disk_id}))
         await holding.release(host, vm.server_id, call.sr, call.disk_id)
 
 

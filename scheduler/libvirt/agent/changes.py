@@ -11,7 +11,7 @@ import trio
 
 from scheduler.drivers.hypervisor import NextHost, Refused, WrongState
 from scheduler.libvirt.agent import holding, xen_xml
-from scheduler.libvirt.agent.attaching import free_position, with_slot, without_disk
+from scheduler.libvirt.agent.attaching import free_position, with_slot
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.domain_xml import cd_element, machine_type, text_of
 from scheduler.libvirt.agent.host import Host
@@ -94,7 +94,7 @@ async def remove_own_disk(host: Host, call: RemoveOwnDisk, channel: Channel) -> 
                 )
             else:
                 await host.require_halted(vm)
-            await host.vms.save(without_disk(vm, call.disk_id))
+            await host.vms.save(vm.without({call.disk_id}))
         await host.storage(call.sr).delete(call.disk_id)
 
 
@@ -119,7 +119,7 @@ async def boot_from(host: Host, call: BootFrom, channel: Channel) -> None:
     """See `BootFrom`."""
     async with host.locked_vm(call.server_id) as vm:
         await host.require_halted(vm)
-        others = without_disk(vm, call.disk_id)
+        others = vm.without({call.disk_id})
         for slot in others.slots:
             if slot.position == 0:
                 others = with_slot(others, replace(slot, position=free_position(others)))

@@ -4,14 +4,12 @@ from __future__ import annotations
 
 import os
 import pwd
-import re
 import shutil
 import stat
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
-from xml.etree.ElementTree import fromstring
 
 import trio
 
@@ -24,13 +22,6 @@ from scheduler.libvirt.calls.checks import Inspect, Inspection
 from scheduler.records.types import Firmware
 
 PROGRAMS: Final = ("qemu-img", "qemu-nbd")
-
-
-def qemu_user(capabilities: str) -> tuple[int, int] | None:
-    """The uid and gid that libvirt gives QEMU."""
-    label = fromstring(capabilities).findtext("host/secmodel[model='dac']/baselabel", "")
-    found = re.fullmatch(r"\+(\d+):\+(\d+)", label)
-    return None if found is None else (int(found[1]), int(found[2]))
 
 
 def closed_folders(folder: Path, uid: int, gids: Collection[int]) -> list[str]:
@@ -69,7 +60,7 @@ async def inspect(host: Host, call: Inspect, channel: Channel) -> Inspection:
         with suppress(NextHost):
             await require_firmware(host, each)
             firmware.append(each.value)
-    user = qemu_user(await host.libvirt.call(host.libvirt.connection.getCapabilities))
+    user = (await host.machine()).qemu_ids
     if user is None and os.geteuid() != 0:  # in a user's session
         user = os.geteuid(), os.getegid()
     return await trio.to_thread.run_sync(_inspect_machine, host, user, tuple(firmware))

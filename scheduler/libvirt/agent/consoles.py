@@ -27,7 +27,8 @@ from scheduler.libvirt.agent.connection import Domain
 from scheduler.libvirt.agent.files import write_file
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.calls.consoles import OpenScreen, OpenSerial, ReadLog
-from scheduler.libvirt.wire import relay, short_path
+from scheduler.libvirt.wire import relay
+from storage_node.wire.sockets import unix_name
 
 LOG_FILE_BYTES_MAX: Final = 4 << 20
 """Twice the size at which virtlogd rolls over by default."""
@@ -50,7 +51,7 @@ async def open_screen(host: Host, call: OpenScreen, channel: Channel) -> None:
     if (machine := await host.machine()).is_xen:
         if not machine.has_hvm:
             raise Refused("a paravirtualized guest on Xen has no screen; use the serial console")
-        with short_path(host.vms.files(call.server_id).screen) as path:
+        with unix_name(str(host.vms.files(call.server_id).screen)) as path:
             screen = await trio.open_unix_socket(path)
         async with screen:
             await relay(await channel.tunnel(), screen)

@@ -21,14 +21,14 @@ from scheduler.drivers.hypervisor import Gone, HypervisorError, NextSr, Refused,
 from scheduler.libvirt.agent.access import shared_group
 from scheduler.libvirt.agent.connection import Domain, Libvirt
 from scheduler.libvirt.agent.files import read_record, write_record
-from scheduler.libvirt.agent.machine import MIB, OVERHEAD_MIB, Machine, boot_id, default_uri, read_machine
+from scheduler.libvirt.agent.machine import MIB, Machine, boot_id, default_uri, read_machine
 from scheduler.libvirt.agent.settings import AgentSettings
 from scheduler.libvirt.agent.storage.base import Running, Storage
 from scheduler.libvirt.agent.storage.watch import Watch
 from scheduler.libvirt.agent.vms import Vms
 from scheduler.libvirt.definitions import Definition
 from scheduler.libvirt.locks import Locks
-from scheduler.libvirt.model import Disk, Guest, Slot, Vm, device_name, disk_prefix
+from scheduler.libvirt.model import OVERHEAD_MIB, Disk, Guest, Slot, Vm, device_name, disk_prefix
 from scheduler.libvirt.wire import Access
 
 GIVE_WAY_S: Final = 3.0

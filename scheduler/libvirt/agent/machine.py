@@ -12,8 +12,6 @@ from xml.etree import ElementTree
 from scheduler.drivers.hypervisor import Refused
 
 MIB: Final = 1 << 20
-OVERHEAD_MIB: Final = {"kvm": 64, "xen": 16, "emulation": 128}
-"""What a VM takes beyond its own memory. Under emulation, QEMU took 104 MiB for a guest of 128 MiB."""
 DOMAIN_TYPES: Final = {"kvm": "kvm", "xen": "xen", "emulation": "qemu"}
 """By hypervisor, the best first."""
 

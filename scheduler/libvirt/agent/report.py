@@ -122,7 +122,7 @@ def _vm_report(host: Host, vm: Vm, domains: Mapping[str, DomainFacts], overhead_
         power = PowerState.SUSPENDED if files.memory.exists() else PowerState.HALTED
     guest = host.guests.get(vm.server_id, Guest()) if vm.uuid in domains else Guest()
     nvram = b"" if vm.firmware is Firmware.BIOS else files.read_nvram()
-    return VmReport(vm, power, overhead_bytes, nvram, guest.addresses, guest)
+    return VmReport(vm, power, overhead_bytes, nvram, guest)
 
 
 def _foreign(host: Host, uuid: str, domain: DomainFacts, overhead_bytes: int) -> VmFacts:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import trio
 
-from scheduler.libvirt.wire import short_path
+from storage_node.wire.sockets import unix_name
 
 
 async def listen_at(path: Path) -> trio.SocketListener:
@@ -15,7 +15,7 @@ async def listen_at(path: Path) -> trio.SocketListener:
     await trio.Path(path).unlink(missing_ok=True)
     listening = trio.socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        with short_path(path) as address:
+        with unix_name(str(path)) as address:
             await listening.bind(address)
         listening.listen()
     except BaseException:

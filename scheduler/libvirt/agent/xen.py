@@ -61,8 +61,7 @@ def save(domain: Domain, memory: Path) -> None:
 
 
 def _publish(partial: Path, memory: Path) -> None:
-    with partial.open("rb") as file:
-        os.fsync(file.fileno())
+    sync(partial)
     partial.replace(memory)
     sync(memory.parent)
 

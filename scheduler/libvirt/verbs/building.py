@@ -23,7 +23,7 @@ from scheduler.libvirt.calls.servers import BeginVm, DestroyVm, FinishVm
 from scheduler.libvirt.hosts import Hosts
 from scheduler.libvirt.model import NICS_MAX, SLOTS_MAX, Nic, Slot, Vm
 from scheduler.libvirt.verbs.volumes import Volumes
-from scheduler.libvirt.view import View, network_uuid
+from scheduler.libvirt.view import View
 from scheduler.records.types import Firmware
 
 UNDO_S_MAX: Final = 30.0
@@ -31,11 +31,9 @@ UNDO_S_MAX: Final = 30.0
 
 def bridge_of(view: View, network: str) -> str:
     """The name of the bridge that has this uuid. Raises Refused."""
-    for seen in view.hosts.values():
-        for bridge in seen.report.bridges:
-            if network_uuid(bridge) == network:
-                return bridge
-    raise Refused(f"no host has the network {network}")
+    if (bridge := view.bridges().get(network)) is None:
+        raise Refused(f"no host has the network {network}")
+    return bridge
 
 
 def new_vm(view: View, spec: ServerSpec, root_sr: str) -> Vm:

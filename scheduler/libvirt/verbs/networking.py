@@ -14,7 +14,7 @@ from scheduler.libvirt.calls.nics import SetNics
 from scheduler.libvirt.hosts import Hosts
 from scheduler.libvirt.model import device_name, disk_prefix
 from scheduler.libvirt.verbs.servers import RELEASE_S
-from scheduler.libvirt.view import Placed, View, network_uuid
+from scheduler.libvirt.view import Placed, View
 from scheduler.records.networks import Protection
 
 NO_VLANS: Final = "libvirt hosts do not create VLANs; make a bridge on each host, and name it with --pool-network"
@@ -31,7 +31,7 @@ def guest_facts(view: View, placed: Placed) -> GuestFacts:
             nic.mac,
             nic.bridge,
             is_up,
-            tuple(address for mac, address in report.addresses if mac == nic.mac),
+            tuple(address for mac, address in report.guest.addresses if mac == nic.mac),
             dict(report.guest.ssh_ports).get(nic.mac, 0),
         )
         for nic in vm.nics
@@ -83,7 +83,7 @@ class BridgeNetworking(Networking):
         placed = await self._hosts.vm(server_id)
         if not (cards or remove or any(nic.managed for nic in placed.vm.nics)):
             return
-        bridges = {network_uuid(name): name for seen in self._hosts.view.hosts.values() for name in seen.report.bridges}
+        bridges = self._hosts.view.bridges()
         for network, _ in cards:
             if network not in bridges:
                 raise Gone(f"the pool has no network {network}")
