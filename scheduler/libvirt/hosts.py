@@ -345,7 +345,8 @@ class Hosts:
             links = [link for link in self.links.values() if link.answers or link.following is None]
             links = links or list(self.links.values())
         else:
-            links = [link for link in self.links.values() if link.report and link.report.host.uuid in set(hosts)]
+            wanted = set(hosts)
+            links = [link for link in self.links.values() if link.report and link.report.host.uuid in wanted]
         async with trio.open_nursery() as nursery:
             for link in links:
                 nursery.start_soon(self._read, link)

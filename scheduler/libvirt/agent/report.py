@@ -121,7 +121,7 @@ def _vm_report(host: Host, vm: Vm, domains: Mapping[str, DomainFacts], overhead_
     else:
         power = PowerState.SUSPENDED if files.memory.exists() else PowerState.HALTED
     guest = host.guests.get(vm.server_id, Guest()) if vm.uuid in domains else Guest()
-    nvram = b"" if vm.firmware is Firmware.BIOS else files.read_nvram()
+    nvram = b"" if vm.firmware is Firmware.BIOS else host.vms.read_nvram(vm.server_id)
     return VmReport(vm, power, overhead_bytes, nvram, guest)
 
 

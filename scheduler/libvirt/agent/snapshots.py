@@ -113,7 +113,7 @@ async def snapshot_vm(host: Host, call: SnapshotVm, channel: Channel) -> None:
                 kept_id = str(uuid.uuid5(uuid.NAMESPACE_OID, f"{call.snapshot_id}/{disk.disk_id}"))
                 pairs.append((disk, snapshot_record(disk, kept_id, disk.name, vm.server_id)))
                 listed.append((slot, kept_id))
-        nvram = await trio.to_thread.run_sync(host.vms.files(vm.server_id).read_nvram)
+        nvram = await trio.to_thread.run_sync(host.vms.read_nvram, vm.server_id)
         made = VmSnapshot(call.snapshot_id, str(uuid.uuid4()), call.name, tuple(listed), True, vm.firmware, nvram)
         vm = await host.vms.save(_with(vm, call.snapshot_id, made))
         try:

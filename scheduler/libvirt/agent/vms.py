@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 import trio
+import xxhash
 
 from scheduler.drivers.hypervisor import Gone, Refused
 from scheduler.libvirt.agent.files import read_record, sync, write_file, write_record
@@ -70,15 +71,8 @@ class VmFiles:
         """The socket of its VNC server, on Xen."""
         return self.folder / "screen"
 
-    def read_nvram(self) -> bytes:
-        """Compressed; empty if it has none yet. Blocks."""
-        try:
-            return zlib.compress(self.nvram.read_bytes(), 1)
-        except FileNotFoundError:
-            return b""
-
     def write_nvram(self, compressed: bytes) -> None:
-        """The reverse of `read_nvram`. Blocks."""
+        """The reverse of `Vms.read_nvram`. Blocks."""
         if compressed:
             write_file(self.nvram, zlib.decompress(compressed), 0o660)
         else:
@@ -96,6 +90,8 @@ class Vms:
             shutil.rmtree(removed)
         found = (read_record(VmFiles(each).record, Vm) for each in sorted(folder.iterdir()) if each.is_dir())
         self._records = {vm.server_id: vm for vm in found if vm is not None}
+        self._nvram: dict[str, tuple[bytes, bytes]] = {}
+        """By server id: the digest of its UEFI variables as last read, and those compressed."""
 
     def __iter__(self) -> Iterator[Vm]:
         return iter(list(self._records.values()))
@@ -113,6 +109,17 @@ class Vms:
     def files(self, server_id: str) -> VmFiles:
         """Where that server's files are, or would be."""
         return VmFiles(self._folder / checked_id(server_id))
+
+    def read_nvram(self, server_id: str) -> bytes:
+        """Its UEFI variables, compressed; empty if it has none yet. Each report has them, and they seldom change. Blocks."""
+        try:
+            content = self.files(server_id).nvram.read_bytes()
+        except FileNotFoundError:
+            return b""
+        digest, known = xxhash.xxh3_128_digest(content), self._nvram.get(server_id)
+        if known is None or known[0] != digest:
+            known = self._nvram[server_id] = digest, zlib.compress(content, 1)
+        return known[1]
 
     async def save(self, vm: Vm) -> Vm:
         """Write the record durably."""
@@ -142,3 +149,4 @@ class Vms:
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(delete, self.files(server_id).folder)
             self._records.pop(server_id, None)
+            self._nvram.pop(server_id, None)

@@ -101,7 +101,7 @@ async def _send(host: Host, vm: Vm, move: Move, domain: Domain | None, xml: str,
     files, target = host.vms.files(vm.server_id), Agent(*move.target_agent, host.access)
     share = 1.0 if domain is None else PREPARE_SHARE if move.copied else 0.0
     prepared = await target.call(
-        PrepareTarget(as_arrived(vm, move), xml, await trio.to_thread.run_sync(files.read_nvram)),
+        PrepareTarget(as_arrived(vm, move), xml, await trio.to_thread.run_sync(host.vms.read_nvram, vm.server_id)),
         lambda done: channel.progress(done * share),
         _pieces_of(files.memory) if move.power is PowerState.SUSPENDED else None,
     )
