@@ -33,7 +33,7 @@ async def track_changes(host: Host, call: TrackChanges, channel: Channel) -> str
     """See `TrackChanges`."""
     storage = host.storage(call.sr)
     if not isinstance(storage, Directory):
-        return f"storage {storage.name} holds raw disks, which keep no dirty bitmaps"
+        return f"storage {storage.name} keeps no dirty bitmaps"
     if (await host.machine()).hypervisor == "xen":
         return f"host {host.name} runs Xen, whose libvirt driver has no dirty bitmaps"
     async with host.locked_disk(call.sr, call.disk_id) as disk:
@@ -99,7 +99,7 @@ async def changed_blocks(host: Host, call: ChangedBlocks, channel: Channel) -> l
     """See `ChangedBlocks`."""
     storage = host.storage(call.sr)
     if not isinstance(storage, Directory):
-        raise Refused(f"storage {storage.name} holds raw disks, which keep no dirty bitmaps")
+        raise Refused(f"storage {storage.name} keeps no dirty bitmaps")
     async with host.locked_with_original(call.sr, call.newer) as snapshot:
         if snapshot.snapshot_of and (disk := await storage.find(snapshot.snapshot_of)) is not None:
             await storage.settle(disk.disk_id, await host.writing(disk))
