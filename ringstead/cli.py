@@ -25,12 +25,12 @@ from ringstead.commands.options import ImportedChoice, config_option, data_optio
 from ringstead.errors import RingsteadError
 
 _ELSEWHERE: Mapping[str, tuple[str, str]] = {
-    "az": ("ringstead.commands.cloud.pools", "Availability zones."),
+    "az": ("ringstead.commands.cloud.hosts", "Availability zones."),
     "backup": ("ringstead.commands.cloud.backups", "Backups of servers, volumes and the cluster's control data."),
     "restore": ("ringstead.commands.control_backup", "Restore settings, keys, users and the scheduler's records."),
     "controller": ("ringstead.commands.cloud.failover", "The active controller and its standbys."),
     "flavor": ("ringstead.commands.cloud.volumes", "Sizes that servers come in."),
-    "host": ("ringstead.commands.cloud.pools", "Hosts of the pools."),
+    "host": ("ringstead.commands.cloud.hosts", "Hosts of the pools."),
     "image": ("ringstead.commands.cloud.volumes", "What servers start from."),
     "template": ("ringstead.commands.cloud.templates", "Templates of the pools, and who may use them."),
     "keypair": ("ringstead.commands.cloud.first_boot", "SSH keys for logging in to servers."),
@@ -40,10 +40,10 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "router": ("ringstead.commands.cloud.routers", "Routers between subnets and an external network."),
     "floating-ip": ("ringstead.commands.cloud.routers", "External addresses that routers forward to servers."),
     "pool": ("ringstead.commands.cloud.pools", "Pools of hosts."),
-    "quota": ("ringstead.commands.cloud.pools", "What a project may hold."),
+    "quota": ("ringstead.commands.cloud.quotas", "What a project may hold."),
     "reconcile": ("ringstead.commands.cloud.pools", "Hold what is recorded against what the pools run."),
     "server": ("ringstead.commands.cloud.servers", "Virtual machines."),
-    "task": ("ringstead.commands.cloud.pools", "Work on servers and volumes."),
+    "task": ("ringstead.commands.cloud.tasks", "Work on servers and volumes."),
     "usage": ("ringstead.commands.cloud.usage", "Server hours, storage, requests and traffic by project."),
     "volume": ("ringstead.commands.cloud.volumes", "Disks that outlive servers."),
     "zone": ("ringstead.commands.cloud.zones", "What a zone holds, and what would be lost with it."),

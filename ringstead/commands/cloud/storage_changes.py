@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 
 from ringstead.commands.cloud.client import Controller, cloud_command, say
-from ringstead.commands.cloud.passwords import read_password
+from ringstead.commands.cloud.logins import read_password
 from ringstead.errors import UsageError
 
 if TYPE_CHECKING:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from ringstead.commands.cloud.client import Controller, cloud_command, say, table, wait_option
-from ringstead.commands.cloud.pools import report_drain
+from ringstead.commands.cloud.hosts import report_drain
 from ringstead.commands.now import Now, cluster_now
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.sizes import short_size_text

@@ -23,7 +23,7 @@ from ringstead.commands.cloud.client import (
     show_list,
     state_text,
 )
-from ringstead.commands.cloud.pools import quota
+from ringstead.commands.cloud.quotas import quota
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.processes.control import serve_control
 from ringstead.services.controller.control_api import OPERATOR, control_operations

@@ -1,4 +1,4 @@
-"""How commands get the password of a pool, a BMC or a storage."""
+"""How commands get the login of a pool, a BMC or a storage: its password, and which certificates to trust."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ import click
 from ringstead.errors import RingsteadError, UsageError
 
 PASSWORD_BYTES_MAX: Final = 4096
+FILE: Final = click.Path(path_type=Path, exists=True, dir_okay=False)
 
 
 def read_password(what: str, file: Path | None, variable: str, option: str) -> str:
@@ -35,3 +36,17 @@ def read_password(what: str, file: Path | None, variable: str, option: str) -> s
         raise UsageError(f"the {what}: give {option} or ${variable}")
     entered: str = click.prompt(what[0].upper() + what[1:], hide_input=True, err=True)
     return entered
+
+
+def verify_setting(pins: tuple[str, ...], ca_file: Path | None, insecure: bool, system_ca: bool = False) -> str | None:
+    """The certificate options as the service takes them; None if none is given. Raises UsageError for several."""
+    given = sum((bool(pins), ca_file is not None, insecure))
+    if given > 1:
+        raise UsageError("--fingerprint, --ca-file and --insecure: one of them")
+    if given and system_ca:
+        raise UsageError("--fingerprint, --ca-file, --system-ca and --insecure: one of them")
+    if pins:
+        return f"pin:{','.join(pins)}"
+    if ca_file is not None:
+        return f"ca:{ca_file.absolute()}"
+    return "off" if insecure else "system" if system_ca else None

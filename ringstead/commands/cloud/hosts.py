@@ -1,0 +1,311 @@
+"""`ringstead host` and `az`: the hosts of the pools, their fencing, and the zones that they are in."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from ringstead.commands.cloud.backups import Duration
+from ringstead.commands.cloud.client import (
+    Controller,
+    cloud_command,
+    given,
+    say,
+    short,
+    show_list,
+    show_pairs,
+    table,
+    wait_option,
+)
+from ringstead.commands.cloud.logins import FILE, read_password, verify_setting
+from ringstead.commands.cloud.stats import host_stats
+from ringstead.commands.output import count_text
+from ringstead.errors import RingsteadError, UsageError
+from ringstead.settings.sizes import short_size_text
+
+if TYPE_CHECKING:
+    from scheduler.records.bmcs import BmcRecord
+    from scheduler.service.fencing import SetHostBmc
+
+BMC_PASSWORD_VARIABLE: Final = "RINGSTEAD_BMC_PASSWORD"
+
+
+@click.group()
+def host() -> None:
+    """Hosts of the pools."""
+
+
+host.add_command(host_stats)
+
+
+@host.command(name="set")
+@click.argument("name")
+@click.option("--vcpu-ratio", type=float, help="vCPUs given out per processor; 0: as controller.toml has it.")
+@click.option("--bmc", metavar="URL", help="Its BMC: redfish://HOST[/redfish/v1/Systems/ID] or ipmi://HOST.")
+@click.option("--bmc-user", metavar="NAME", help="A user of the BMC who may cut the power.")
+@click.option("--bmc-password", is_flag=True, help=f"Ask for a new password, or take ${BMC_PASSWORD_VARIABLE}.")
+@click.option(
+    "--bmc-password-file", type=FILE, help=f"File with its password.  [${BMC_PASSWORD_VARIABLE}, or asked for]"
+)
+@click.option("--fingerprint", metavar="SHA256", help="Redfish: trust this certificate, as openssl prints it.")
+@click.option("--ca-file", type=FILE, help="Redfish: trust these authorities, instead of the system's.")
+@click.option("--insecure", is_flag=True, help="Redfish: do not verify. Anybody on the way can read the password.")
+@click.option("--system-ca", is_flag=True, help="Redfish: trust the system's authorities again.")
+@click.option("--no-bmc", is_flag=True, help="Forget its BMC.")
+@click.option("--fence-after", type=Duration(), help="Fence it after this silence, such as 5m, or never.  [never]")
+@cloud_command
+def host_set(name: str, vcpu_ratio: float | None, data: Path, config: Path | None, as_json: bool, **bmc: Any) -> None:
+    """Say how many vCPUs a host gives out, and how it is fenced. A BMC's login is tested before it is stored."""
+    from scheduler.service.hosts import SetHost
+
+    request = _bmc_request(name, **bmc)
+    if request is None and vcpu_ratio is None:
+        raise UsageError("nothing to set: give --vcpu-ratio, --bmc or --fence-after; see --help")
+    controller, answer, text = Controller(data, config), dict[str, Any](), f"host {name} is set"
+    if request is not None:
+        found = controller.call(request)
+        answer = {"bmc": found.bmc and asdict(found.bmc)}
+        text += f"; it is fenced {_fencing_text(found.bmc)}"
+    if vcpu_ratio is not None:
+        answer |= controller.send(SetHost(name, vcpu_ratio))
+    say(answer, text, as_json=as_json)
+
+
+def _bmc_request(
+    name: str,
+    bmc: str | None,
+    bmc_user: str | None,
+    bmc_password: bool,
+    bmc_password_file: Path | None,
+    fingerprint: str | None,
+    ca_file: Path | None,
+    insecure: bool,
+    system_ca: bool,
+    no_bmc: bool,
+    fence_after: int | None,
+) -> SetHostBmc | None:
+    from scheduler.bmc.login import BmcAddress
+    from scheduler.service.fencing import SetHostBmc
+
+    verify = verify_setting((fingerprint,) if fingerprint else (), ca_file, insecure, system_ca)
+    new_login = bmc_password or (bmc, bmc_user, bmc_password_file, verify) != (None,) * 4
+    if no_bmc:
+        if new_login or fence_after:
+            raise UsageError("--no-bmc goes with no other option of the BMC")
+        return SetHostBmc(name, url="")
+    if not new_login and fence_after is None:
+        return None
+    if bmc is not None:
+        BmcAddress.parse(bmc)
+    what = f"password of the BMC of {name}"
+    password = (
+        read_password(what, bmc_password_file, BMC_PASSWORD_VARIABLE, "--bmc-password-file") if new_login else None
+    )
+    return SetHostBmc(name, bmc, bmc_user, password, verify, fence_after)
+
+
+def _fencing_text(bmc: BmcRecord | None) -> str:
+    if bmc is None:
+        return "on your word only"
+    return f"through {bmc.url}, " + (
+        f"after {bmc.fence_after_s:.0f} s of silence" if bmc.fence_after_s else "on request"
+    )
+
+
+@host.command(name="show")
+@click.argument("name")
+@cloud_command
+def host_show(name: str, data: Path, config: Path | None, as_json: bool) -> None:
+    """Show a host, how it is fenced, and what can be done for servers with a disk on it if it is dead."""
+    from scheduler.service.fencing import ShowHostFencing
+    from scheduler.service.hosts import ListHosts
+
+    controller = Controller(data, config)
+    fencing = controller.call(ShowHostFencing(name))
+    found = next((each for each in controller.send(ListHosts())["hosts"] if each["id"] == fencing.host_id), None)
+    if found is None:
+        raise RingsteadError(f"host {fencing.host} is in no pool that answers; see `ringstead pool list`")
+    if as_json:
+        click.echo(json.dumps({**found, **{key: asdict(fencing)[key] for key in ("bmc", "obstacle", "stranded")}}))
+        return
+    advice = f"if it is dead, `ringstead host fence {found['name']}` restarts its servers"
+    show_pairs(
+        [
+            *((key, found[key]) for key in ("id", "name", "zone", "pool", "state", "problem", "servers")),
+            ("memory", f"{found['memory_mib']}/{found['memory_limit_mib']}M"),
+            ("vCPUs", f"{found['vcpus']}/{found['vcpu_limit']}"),
+            ("tags", ", ".join(found["tags"])),
+            ("fencing", _fencing_text(fencing.bmc)),
+            ("not fenced", fencing.obstacle),
+            ("next", advice if found["state"] == "silent" else ""),
+            *(("stranded", f"server {each.name}: {each.recovery.text}") for each in fencing.stranded),
+        ]
+    )
+
+
+@host.command()
+@click.argument("name")
+@click.option("--is-off", is_flag=True, help="You have made sure that it is off; its BMC is not asked.")
+@wait_option
+@cloud_command
+def fence(name: str, is_off: bool, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
+    """Cut the power of a host that does not answer, and restart its servers elsewhere if their disks are shared.
+
+    Never give --is-off for a host that may still run: two hosts would write to one disk.
+    """
+    from scheduler.service.fencing import FenceHost
+
+    controller = Controller(data, config)
+    if not is_off and not as_json:
+        click.echo(f"fencing host {name} ...", err=True)
+    answer = controller.send(FenceHost(name, is_off))
+    if not as_json:
+        click.echo(f"host {name} is fenced; after its repair, `ringstead host enable {name}`")
+    report_drain(controller, answer, f"host {name}", wait=wait, as_json=as_json)
+
+
+@host.command(name="list")
+@click.option("--zone", metavar="ZONE", help="Only those in this zone, z2 or r1z2.")
+@cloud_command
+def host_list(zone: str | None, data: Path, config: Path | None, as_json: bool) -> None:
+    """List hosts with what is claimed of them."""
+    from scheduler.service.hosts import ListHosts
+    from scheduler.service.pools import ListPools
+
+    controller = Controller(data, config)
+    hosts = controller.send(ListHosts(**given(zone=zone)))["hosts"]
+    show_list(
+        hosts,
+        {
+            "ID": lambda each: short(each["id"]),
+            "NAME": "name",
+            "ZONE": "zone",
+            "POOL": "pool",
+            "TYPE": lambda each: each.get("hypervisor", ""),
+            "STATE": "state",
+            "SERVERS": "servers",
+            "MEMORY": lambda each: f"{each['memory_mib']}/{each['memory_limit_mib']}M",
+            "VCPUS": lambda each: f"{each['vcpus']}/{each['vcpu_limit']}",
+        },
+        right=["SERVERS", "MEMORY", "VCPUS"],
+        as_json=as_json,
+    )
+    for each in hosts:
+        if each.get("problem") and each["state"] != "pool down" and not as_json:
+            subject = f"host {each['name']}"
+            prefix = "" if each["problem"].startswith(f"{subject} ") else f"{subject}: "
+            click.echo(f"ringstead: {prefix}{each['problem']}", err=True)
+    for each in () if as_json or zone else controller.send(ListPools())["pools"]:
+        if each["problem"] and not each["hosts"]:
+            click.echo(f"ringstead: the hosts of pool {each['name']} are not listed: {each['problem']}", err=True)
+
+
+def _host_switch(verb: str, help_text: str, done: str) -> None:
+    def run(name: str, data: Path, config: Path | None, as_json: bool) -> None:
+        from scheduler.service.hosts import DisableHost, EnableHost
+
+        answer = Controller(data, config).send(EnableHost(name) if verb == "enable" else DisableHost(name))
+        if answer["warning"]:
+            click.echo(f"ringstead: {answer['warning']}", err=True)
+        say(answer, f"host {answer['host']['name']} {done}", as_json=as_json)
+
+    run.__doc__ = help_text
+    command: Any = cloud_command(run)
+    host.command(name=verb)(click.argument("name")(command))
+
+
+_host_switch("disable", "Let no new server come to a host.", "takes no new servers")
+_host_switch("enable", "Let a host take servers (again).", "takes servers")
+
+
+@host.command()
+@click.argument("name")
+@wait_option
+@cloud_command
+def evacuate(name: str, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
+    """Empty a host. Servers of a live one move while they run; those of a dead one are started elsewhere."""
+    from scheduler.service.hosts import EvacuateHost
+
+    controller = Controller(data, config)
+    report_drain(controller, controller.send(EvacuateHost(name)), f"host {name}", wait=wait, as_json=as_json)
+
+
+@host.command()
+@click.option("--zone", metavar="ZONE", help="The hosts of this zone among themselves.  [all hosts]")
+@click.option("--dry-run", is_flag=True, help="Show the plan; move nothing.")
+@wait_option
+@cloud_command
+def rebalance(zone: str | None, dry_run: bool, data: Path, config: Path | None, as_json: bool, wait: bool) -> None:
+    """Level the load of hosts in few moves, until none is more than a tenth above the mean.
+
+    Servers that asked for a zone stay in it; those with snapshots or in an affinity group stay where they are.
+    """
+    from scheduler.service.hosts import Rebalance
+
+    controller = Controller(data, config)
+    answer = controller.send(Rebalance(**given(zone=zone), dry_run=dry_run))
+    task = answer["task"]
+    if not as_json:
+        _show_plan(answer)
+    if wait and task is not None:
+        answer = {**answer, "task": controller.follow(int(task), quiet=as_json)}
+    if as_json:
+        click.echo(json.dumps(answer))
+    elif task is not None and wait:
+        click.echo(f"load is level: {count_text(answer['task']['moved'], 'server')} moved")
+    elif task is not None:
+        click.echo(f"task {task} carries it out; `ringstead task wait {task}` waits")
+
+
+def _show_plan(plan: dict[str, Any]) -> None:
+    if not plan["moves"]:
+        click.echo("there is nothing to move: no host is far above the mean, or no move would help")
+        return
+    rows = [
+        [each["server"], each["from"], each["to"], short_size_text(each["copied_bytes"]), each["wave"]]
+        for each in plan["moves"]
+    ]
+    table(["SERVER", "FROM", "TO", "COPIED", "WAVE"], rows, right=["COPIED", "WAVE"])
+    highest = [max(plan[when].values(), default=0.0) for when in ("before", "after")]
+    click.echo(f"the fullest host goes from {highest[0]:.0%} to {highest[1]:.0%}")
+
+
+def report_drain(controller: Controller, answer: dict[str, Any], what: str, *, wait: bool, as_json: bool) -> None:
+    """Print what becomes of emptying hosts."""
+    if not wait:
+        text = f"{what} is being emptied: task {answer['task']}; `ringstead task wait {answer['task']}` waits"
+        say(answer, text, as_json=as_json)
+        return
+    state = controller.follow(int(answer["task"]), quiet=as_json)
+    text = f"{what} is empty: {count_text(state['moved'], 'server')} moved"
+    click.echo(json.dumps({**answer, "task": state}) if as_json else text)
+
+
+@click.group()
+def az() -> None:
+    """Availability zones."""
+
+
+@az.command(name="list")
+@cloud_command
+def az_list(data: Path, config: Path | None, as_json: bool) -> None:
+    """List availability zones with their room."""
+    from scheduler.service.hosts import ListZones
+
+    show_list(
+        Controller(data, config).send(ListZones())["zones"],
+        {
+            "ZONE": "zone",
+            "POOLS": lambda each: ", ".join(each["pools"]),
+            "HOSTS UP": lambda each: f"{each['hosts_up']}/{each['hosts']}",
+            "SERVERS": "servers",
+            "MEMORY": lambda each: f"{each['memory_mib']}/{each['memory_limit_mib']}M",
+            "VCPUS": lambda each: f"{each['vcpus']}/{each['vcpu_limit']}",
+        },
+        right=["HOSTS UP", "SERVERS", "MEMORY", "VCPUS"],
+        as_json=as_json,
+    )
