@@ -1,0 +1,78 @@
+"""What the settings of all services share: how one is declared, the common ones, and the writers' numbers."""
+
+# ruff: noqa: RUF009 (`setting` makes dataclass fields, which is what the rule wants)
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import ClassVar, TypeVar
+
+T = TypeVar("T")
+
+_PUBLIC_URL = re.compile(r"https?://(?:[A-Za-z0-9._~-]+|\[[0-9A-Fa-f:.]+\])(?::[0-9]{1,5})?/?")
+
+LOG_LEVELS = ("debug", "info", "warning", "error")
+PROXY_WRITER_FIRST = 1
+PROXY_WRITER_LAST = 999
+BACKGROUND_WRITER_FIRST = 1000
+"""Daemons: 1000..3583."""
+API_WRITER = 3400
+CONTROLLER_WRITER = 3500
+COMMAND_WRITER_FIRST = 3584
+COMMAND_WRITER_LAST = 4095
+"""Short-lived command lines draw theirs at random from here; no service may be given one of these."""
+
+
+def setting(
+    default: T,
+    text: str,
+    *,
+    minimum: float | None = None,
+    maximum: float | None = None,
+    choices: tuple[str, ...] = (),
+    check: Callable[[T], object] | None = None,
+) -> T:
+    """A field with its explanation and limits (checked when a file is loaded). `check` raises ValueError."""
+    metadata = {"text": text, "minimum": minimum, "maximum": maximum, "choices": choices, "check": check}
+    return field(default=default, metadata=metadata)
+
+
+def check_public_url(url: str) -> None:
+    """Raises ValueError for what is no scheme and host."""
+    if url and not _PUBLIC_URL.fullmatch(url):
+        raise ValueError(f"{url!r} is no address; write it like https://store.example.com, without a path")
+
+
+@dataclass(frozen=True, kw_only=True)
+class ServiceConfig:
+    """What every service needs to know."""
+
+    service: ClassVar[str] = ""
+
+    name: str = setting("", "The name of this process in logs and `ringstead status`. Empty: the name of the service.")
+    ring_file: Path = setting(
+        Path("cluster.ring"), "The ring. Newer ones are stored beside it, so the folder must be writable."
+    )
+    cluster_key_file: Path = setting(
+        Path("cluster.key"),
+        "The secret that all nodes share and prove to each other; at least 32 bytes, readable by its owner only.",
+    )
+    node: str = setting("127.0.0.1", "This machine's address, as the ring names it.")
+    socket_dir: Path = setting(
+        Path("run"), "Folder of the Unix sockets by which services of one machine reach each other."
+    )
+    log_file: Path | None = setting(None, "Where logs go, as JSON lines. Empty: to standard error.")
+    log_level: str = setting("info", "The lowest level that is logged.", choices=LOG_LEVELS)
+    log_file_bytes_max: int = setting(
+        16 * 1024**2,
+        "A log file that grows beyond this is renamed to FILE.1, which is overwritten. Bytes.",
+        minimum=64 * 1024,
+    )
+
+    @property
+    def title(self) -> str:
+        """The name that this process goes by."""
+        return self.name or self.service

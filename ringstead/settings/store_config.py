@@ -1,0 +1,319 @@
+"""The settings of the object store's services: storage, proxy and daemons."""
+
+# ruff: noqa: RUF009 (`setting` makes dataclass fields, which is what the rule wants)
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from pathlib import Path
+from typing import ClassVar
+
+from proxy.networks import PRIVATE_NETWORKS, THIS_MACHINE, parse_networks
+from ringstead.settings.common_config import (
+    BACKGROUND_WRITER_FIRST,
+    COMMAND_WRITER_FIRST,
+    PROXY_WRITER_FIRST,
+    ServiceConfig,
+    check_public_url,
+    setting,
+)
+
+
+def check_issuers(urls: tuple[str, ...]) -> None:
+    """Raises ValueError for what is no issuer's URL."""
+    for url in urls:
+        if not re.fullmatch(r"https?://[\w.:\[\]-]+(/[^\s?#]*)?", url):
+            raise ValueError(f"{url!r} is no issuer; write it like https://login.example.com/realms/main")
+
+
+def check_collector(url: str) -> None:
+    """Raises ValueError for what is no URL of a collector."""
+    if url and not re.fullmatch(r"https?://[\w.:\[\]-]+(/[^\s?#]*)?", url):
+        raise ValueError("write the collector's address like http://127.0.0.1:4318, without a password or query")
+
+
+@dataclass(frozen=True, kw_only=True)
+class StorageConfig(ServiceConfig):
+    """A process that owns devices and serves them to proxies and replicators."""
+
+    service: ClassVar[str] = "storage"
+
+    devices_dir: Path = setting(Path("devices"), "The folder in which each device has its folder (or mount point).")
+    devices: tuple[str, ...] = setting(
+        (), "Names of the devices to serve, as the ring has them. Empty: all that the ring has for this node."
+    )
+    listen: str = setting("", "IP:PORT to serve the devices at. Empty: the addresses that the ring names for them.")
+    create_devices: bool = setting(
+        True,
+        "Make a device where its folder is empty or missing. False: refuse, so that a disk that is not mounted is not "
+        "taken for an empty one.",
+    )
+    inline_bytes_max: int = setting(
+        512 * 1024,
+        "Objects up to this size live in the log; longer ones get a file each. Bytes.",
+        minimum=0,
+        maximum=4 * 1024**2,
+    )
+    direct_writes: bool = setting(
+        True,
+        "Write large objects past the page cache (O_DIRECT). False: uploads cost more processor time, but "
+        "the first read comes from memory.",
+    )
+    free_bytes_min: int = setting(
+        512 * 1024**2,
+        "With less free space than this on its file system a device takes no more data. Bytes.",
+        minimum=16 * 1024**2,
+    )
+    free_bytes_min_delete: int = setting(
+        256 * 1024**2,
+        "With less free space than this it takes no deletions either: the rest is for compaction. Bytes.",
+        minimum=8 * 1024**2,
+    )
+
+
+def _master_key_file() -> Path | None:
+    """The setting is the same for all that write objects into buckets."""
+    return setting(
+        None,
+        "The master keys of encrypted objects, readable by its owner only. Empty: master.keys beside the cluster key, "
+        "and until that exists a key derived from the cluster key.",
+    )
+
+
+def _lifecycle_day() -> float:
+    """The setting is the same for whoever deletes by lifecycle rules, and whoever tells clients when that will be."""
+    return setting(
+        86400.0,
+        "How long a day of lifecycle rules lasts, from one `midnight` to the next. Shorten it for tests only, and alike for "
+        "all proxies and daemons. Seconds.",
+        minimum=1.0,
+        maximum=86400.0,
+    )
+
+
+@dataclass(frozen=True, kw_only=True)
+class ProxyConfig(ServiceConfig):
+    """One HTTP worker. Several share a port: a file each, that differ in `name` and `writer`."""
+
+    service: ClassVar[str] = "proxy"
+
+    listen: str = setting("127.0.0.1", "The address to serve HTTP at. 0.0.0.0 or :: for all.")
+    port: int = setting(8080, "The port to serve HTTP at.", minimum=1, maximum=65535)
+    writer: int = setting(
+        PROXY_WRITER_FIRST,
+        "This process's number in the cluster. Two processes that write must never share one.",
+        minimum=PROXY_WRITER_FIRST,
+        maximum=COMMAND_WRITER_FIRST - 1,
+    )
+    devices_dir: Path = setting(
+        Path("devices"), "Where this machine's devices are. The proxy reads them directly, and others over the network."
+    )
+    s3_region: str = setting("us-east-1", "The region that S3 signatures must name.")
+    public_url: str = setting(
+        "",
+        "Where clients reach the cluster, such as https://store.example.com. Swift's X-Storage-Url names it. "
+        "Empty: the scheme and host of each client's request.",
+        check=check_public_url,
+    )
+    trusted_proxies: tuple[str, ...] = setting(
+        THIS_MACHINE,
+        "Addresses and networks of reverse proxies. X-Forwarded-Proto, -Host and -For count only from these.",
+        check=parse_networks,
+    )
+    metrics_networks: tuple[str, ...] = setting(
+        PRIVATE_NETWORKS,
+        "Addresses and networks that may read /metrics. Behind a reverse proxy the client's own address counts.",
+        check=parse_networks,
+    )
+    server_metrics_networks: tuple[str, ...] = setting(
+        THIS_MACHINE,
+        "Those of metrics_networks that also get the series of servers, which name all projects. Add your Prometheus.",
+        check=parse_networks,
+    )
+    s3_domains: tuple[str, ...] = setting(
+        ("localhost",),
+        'Domains under which buckets are host names: "s3.example.com" makes BUCKET.s3.example.com work.',
+    )
+    website_domains: tuple[str, ...] = setting(
+        ("s3-website.localhost",),
+        'Domains of websites: with "example.org", BUCKET.example.org shows that bucket, and example.org the bucket '
+        "`example.org`. The APIs need a host name outside of these.",
+    )
+    bucket_log_interval_s: float = setting(
+        60.0, "How often buckets' access logs are stored. Seconds.", minimum=0.1, maximum=3600.0
+    )
+    tls_certificate_file: Path | None = setting(
+        None,
+        "A PEM file with the certificate for HTTPS and those of its issuers. With it, `port` takes HTTPS from everybody, "
+        'and plain HTTP from plain_http_networks. Read again on SIGHUP. "": no HTTPS.',
+    )
+    tls_key_file: Path | None = setting(
+        None,
+        'The PEM file with the certificate\'s private key, without a passphrase. "": it is in tls_certificate_file.',
+    )
+    plain_http_networks: tuple[str, ...] = setting(
+        THIS_MACHINE,
+        "Addresses and networks that may use plain HTTP where there is a certificate; others must use HTTPS. Without a "
+        "certificate all may.",
+        check=parse_networks,
+    )
+    customer_key_http_networks: tuple[str, ...] = setting(
+        THIS_MACHINE,
+        "Addresses and networks that may send their own encryption keys (SSE-C) over plain HTTP; others must use HTTPS.",
+        check=parse_networks,
+    )
+    oidc_issuers: tuple[str, ...] = setting(
+        (),
+        "URLs of the OpenID Connect issuers that projects may register. The proxy fetches signing keys from their hosts "
+        "and no others.",
+        check=check_issuers,
+    )
+    oidc_ca_file: Path | None = setting(
+        None, 'A PEM file with the authorities that sign the certificates of oidc_issuers. "": those of the system.'
+    )
+    connections_max: int = setting(
+        8192,
+        "HTTP connections at a time. Beyond that, the longest idle one is closed for a new one. Fewer if the "
+        "system's hard limit of open files is low.",
+        minimum=1,
+    )
+    idle_timeout_s: float = setting(
+        60.0, "A connection that is silent for this long is closed. Seconds.", minimum=1.0, maximum=3600.0
+    )
+    download_pause_s: float = setting(
+        600.0,
+        "How long a client may stop reading in the middle of a download, as a restore does while its database is "
+        "busy. Seconds.",
+        minimum=1.0,
+        maximum=86400.0,
+    )
+    lifecycle_day_s: float = _lifecycle_day()
+    master_key_file: Path | None = _master_key_file()
+    access_log: bool = setting(False, "Log every request. Rejected ones are always logged.")
+    tracing_endpoint: str = setting(
+        "",
+        "An OpenTelemetry collector that takes OTLP over HTTP, such as http://127.0.0.1:4318. Empty: no tracing.",
+        check=check_collector,
+    )
+    tracing_ratio: float = setting(
+        0.01, "The share of requests that are traced, of those without a `traceparent`.", minimum=0.0, maximum=1.0
+    )
+
+
+@dataclass(frozen=True, kw_only=True)
+class DaemonsConfig(ServiceConfig):
+    """The background work of one node: replicator, auditor, updater and the others, in one process."""
+
+    service: ClassVar[str] = "daemons"
+
+    writer: int = setting(
+        BACKGROUND_WRITER_FIRST,
+        "This process's number in the cluster. Two processes that write must never share one.",
+        minimum=1,
+        maximum=COMMAND_WRITER_FIRST - 1,
+    )
+    devices_dir: Path = setting(Path("devices"), "Where this machine's devices are.")
+    state_file: Path = setting(
+        Path("daemons.json"),
+        "Where pauses and rates of `ringstead daemon` are kept. They override the rates here.",
+    )
+    metrics_listen: str = setting(
+        "",
+        "IP:PORT to show this node's metrics at, for a machine without a proxy. Empty: its proxies show them at /metrics.",
+    )
+    server_metrics_networks: tuple[str, ...] = setting(
+        THIS_MACHINE, "Addresses and networks that get the series of servers at metrics_listen.", check=parse_networks
+    )
+    replicator_interval_s: float = setting(
+        10.0, "How often all replicas are compared. Seconds.", minimum=0.1, maximum=86400.0
+    )
+    replicator_bytes_per_s: float = setting(
+        256.0 * 1024**2, "What replication copies to all devices together. Bytes a second.", minimum=1.0
+    )
+    replicator_device_bytes_per_s: float = setting(
+        128.0 * 1024**2, "What replication copies to one device. Bytes a second.", minimum=1.0
+    )
+    replicator_move_s: float = setting(
+        30.0,
+        "How long the old ring stays in force after every node has the new one, so that all processes follow. Less than 10 "
+        "counts as 10; less than 20 is safe only while all clocks agree. Seconds.",
+        minimum=0.0,
+        maximum=86400.0,
+    )
+    auditor_interval_s: float = setting(7 * 86400.0, "How often everything on a device is read. Seconds.", minimum=1.0)
+    auditor_bytes_per_s: float = setting(
+        32.0 * 1024**2, "What the auditor reads from all devices of this node together. Bytes a second.", minimum=1.0
+    )
+    auditor_entries_per_s: float = setting(
+        2_000.0, "How many objects and rows the auditor looks at in a second, over all devices.", minimum=0.1
+    )
+    updater_interval_s: float = setting(
+        1.0,
+        "How often the containers of each device are compared with their accounts. Seconds.",
+        minimum=0.05,
+        maximum=3600.0,
+    )
+    updater_containers_per_s: float = setting(
+        10_000.0, "How many containers the updater compares in a second, over all devices.", minimum=1.0
+    )
+    updater_updates_per_s: float = setting(
+        1_000.0, "How many account rows the updater writes in a second.", minimum=0.1
+    )
+    reclaimer_interval_s: float = setting(3600.0, "How often old tombstones are looked for. Seconds.", minimum=1.0)
+    reclaimer_age_s: float = setting(
+        14 * 86400.0,
+        "How old a tombstone must be before it is removed, once every device has confirmed it. Keep it above "
+        "`auditor_interval_s`, so that an audit has compared it with the listing. Seconds.",
+        minimum=0.0,
+    )
+    reclaimer_entries_per_s: float = setting(
+        5_000.0, "How many entries and rows the reclaimer looks at in a second.", minimum=0.1
+    )
+    expirer_interval_s: float = setting(
+        5.0,
+        "How often expired objects are looked for. Seconds.",
+        minimum=0.1,
+        maximum=3600.0,
+    )
+    expirer_objects_per_s: float = setting(200.0, "How many expired objects are deleted in a second.", minimum=0.1)
+    lifecycle_interval_s: float = setting(
+        10.0,
+        "How often new lifecycle rules and inventories are looked for. Seconds.",
+        minimum=0.1,
+        maximum=3600.0,
+    )
+    lifecycle_objects_per_s: float = setting(
+        200.0, "How many objects lifecycle rules delete in a second, for each node.", minimum=0.1
+    )
+    lifecycle_rows_per_s: float = setting(
+        20_000.0, "How many names are read in a second from the listings of buckets with lifecycle rules.", minimum=1.0
+    )
+    lifecycle_day_s: float = _lifecycle_day()
+    master_key_file: Path | None = _master_key_file()
+    notifier_interval_s: float = setting(
+        0.5, "How often the queues of notification targets are looked at. Seconds.", minimum=0.05, maximum=60.0
+    )
+    notifier_events_per_s: float = setting(1_000.0, "How many events a node sends in a second.", minimum=0.1)
+    inventory_rows_per_s: float = setting(5_000.0, "How many objects inventory reports list in a second.", minimum=1.0)
+    aborter_age_s: float = setting(
+        7 * 86400.0,
+        "How long a multipart upload may go without a new part before it is aborted. Seconds.",
+        minimum=1.0,
+    )
+    aborter_interval_s: float = setting(
+        10.0,
+        "How often unfinished uploads are counted for the accounts' totals. Seconds.",
+        minimum=0.1,
+        maximum=3600.0,
+    )
+    aborter_uploads_per_s: float = setting(200.0, "How many unfinished uploads are looked at in a second.", minimum=0.1)
+    reaper_delay_s: float = setting(
+        86400.0,
+        "How long after an account's deletion its content is removed. Seconds.",
+        minimum=10.0,
+    )
+    reaper_interval_s: float = setting(30.0, "How often deleted accounts are looked for. Seconds.", minimum=0.1)
+    reaper_objects_per_s: float = setting(
+        100.0, "How many objects of deleted accounts are removed in a second.", minimum=0.1
+    )
