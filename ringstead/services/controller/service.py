@@ -18,6 +18,7 @@ from urllib.parse import urlsplit
 
 import structlog
 import trio
+from sqlalchemy import Engine
 
 from old_imports import renamed_in
 from proxy.store.replicas.cluster import Cluster
@@ -179,6 +180,39 @@ async def _control(
         engine = open_database(config.database or sqlite_url(config.data_dir / "controller.db"), one_connection=True)
     except SchedulerError as error:
         raise RingsteadError(str(error)) from error
+    host_list = HostList(config.hosts_file)
+    controller, cloud = _assemble(config, key, objects, engine, host_list)
+    async with trio.open_nursery() as nursery:
+        if failover is not None:
+            nursery.start_soon(failover.replicate)
+        await nursery.start(controller.run)
+        nursery.start_soon(controller.monitor.run)
+        nursery.start_soon(leave_cloud_figures, cloud, config.socket_dir, config.title)
+        url = await nursery.start(ConsoleProxy(cloud.tools).run, config.console_address, config.console_port)
+        operations = console_operations(cloud, url, config.console_url or url)
+        operations |= failover.operations() if failover else {}
+        await nursery.start(serve_control, control_path(config.socket_dir, config.title), operations)
+        if config.api_file.exists():
+            from ringstead.api.service import serve_api
+
+            await nursery.start(serve_api, load(ApiConfig, config.api_file), objects.cluster, cloud, stop)
+        if config.hosts_file is not None:
+            nursery.start_soon(add_pool, cloud, host_list, FIRST_FLAVORS)
+        if config.simulator:
+            added = trio.Event()
+            nursery.start_soon(_add_simulated, cloud, config.simulator, added)
+            with trio.move_on_after(SIMULATOR_WAIT_S):
+                await added.wait()
+        ready()
+        await stop.wait()
+        nursery.cancel_scope.cancel()
+    engine.dispose()
+
+
+def _assemble(
+    config: ControllerConfig, key: bytes, objects: ObjectStore, engine: Engine, host_list: HostList
+) -> tuple[Controller, CloudService]:
+    """The controller, and the service that takes requests for it. Neither runs yet."""
     cluster = objects.cluster
     images = StoreImages(objects)
     secrets = PoolSecrets(key)
@@ -191,7 +225,6 @@ async def _control(
         settings=placement_settings(config),
     )
     database = Database(engine)
-    host_list = HostList(config.hosts_file)
     hosts = ClusterHosts(
         Access(key, client_context(config.cluster_key_file)), host_list, partial(DatabaseNotes, database)
     )
@@ -222,32 +255,7 @@ async def _control(
     # Leases are held by name, and the controllers of different nodes have the same title.
     name = config.title if config.node == "127.0.0.1" else f"{config.title}@{config.node}"
     controller = Controller(name, tools, chooser, reconnect, settings, enter=enter, secrets=secrets)
-    cloud = CloudService(controller, images, secrets, connect, may)
-    async with trio.open_nursery() as nursery:
-        if failover is not None:
-            nursery.start_soon(failover.replicate)
-        await nursery.start(controller.run)
-        nursery.start_soon(controller.monitor.run)
-        nursery.start_soon(leave_cloud_figures, cloud, config.socket_dir, config.title)
-        url = await nursery.start(ConsoleProxy(tools).run, config.console_address, config.console_port)
-        operations = console_operations(cloud, url, config.console_url or url)
-        operations |= failover.operations() if failover else {}
-        await nursery.start(serve_control, control_path(config.socket_dir, config.title), operations)
-        if config.api_file.exists():
-            from ringstead.api.service import serve_api
-
-            await nursery.start(serve_api, load(ApiConfig, config.api_file), cluster, cloud, stop)
-        if config.hosts_file is not None:
-            nursery.start_soon(add_pool, cloud, host_list, FIRST_FLAVORS)
-        if config.simulator:
-            added = trio.Event()
-            nursery.start_soon(_add_simulated, cloud, config.simulator, added)
-            with trio.move_on_after(SIMULATOR_WAIT_S):
-                await added.wait()
-        ready()
-        await stop.wait()
-        nursery.cancel_scope.cancel()
-    engine.dispose()
+    return controller, CloudService(controller, images, secrets, connect, may)
 
 
 async def _add_simulated(cloud: CloudService, url: str, added: trio.Event) -> None:
