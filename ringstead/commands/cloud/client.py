@@ -169,20 +169,14 @@ class Controller:
     def follow(self, task: int, *, quiet: bool) -> dict[str, Any]:
         """Wait for a task, showing how far it is; its last state. Raises RingsteadError if it failed, or if it cannot go on
         before somebody does something."""
-        shown, started = "", time.monotonic()
-        terminal = sys.stderr.isatty() and not quiet
+        progress = Progress()
         while True:
             state: dict[str, Any] = self.send_fields("WaitForTask", task_id=task, within_s=WAIT_STEP_S)["task"]
-            line = _progress_line(state)
-            if terminal:
-                click.echo(f"\r\x1b[K{line}  {time.monotonic() - started:.0f} s", nl=False, err=True)
-            elif not quiet and line != shown:
-                click.echo(line, err=True)
-            shown = line
+            if not quiet:
+                progress.show(_progress_line(state))
             if state["state"] != "open" or state.get("held") or state.get("refusals", 0) >= REFUSALS_MAX:
                 break
-        if terminal:
-            click.echo("\r\x1b[K", nl=False, err=True)
+        progress.clear()
         if state.get("held"):
             raise RingsteadError(f"task {task}, {state['verb']}, is {state['error']}")
         if state["state"] == "open":
@@ -194,6 +188,27 @@ class Controller:
         for notice in () if quiet else state.get("notices", ()):
             click.echo(f"note: {notice}", err=True)
         return state
+
+
+class Progress:
+    """One line on standard error that is rewritten on a terminal, and printed when it changes elsewhere."""
+
+    def __init__(self) -> None:
+        self.began = time.monotonic()
+        self._shown = ""
+
+    def show(self, line: str) -> None:
+        """On a terminal, the seconds since the beginning follow the line."""
+        if sys.stderr.isatty():
+            click.echo(f"\r\x1b[K{line}  {time.monotonic() - self.began:.0f} s", nl=False, err=True)
+        elif line != self._shown:
+            click.echo(line, err=True)
+        self._shown = line
+
+    def clear(self) -> None:
+        """Erase the line from a terminal."""
+        if self._shown and sys.stderr.isatty():
+            click.echo("\r\x1b[K", nl=False, err=True)
 
 
 def _progress_line(task: dict[str, Any]) -> str:

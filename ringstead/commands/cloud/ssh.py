@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from ringstead.commands.cloud.client import Controller, given, project_option
+from ringstead.commands.cloud.client import Controller, Progress, given, project_option
 from ringstead.commands.options import config_option, data_option
 from ringstead.errors import RingsteadError, UsageError
 
@@ -85,32 +85,13 @@ def _require_running(server: ServerDetails) -> None:
         raise RingsteadError(f"server {name} is {state}; run `ringstead server {verb} {name}`")
 
 
-class _Progress:
-    """One line on standard error that is rewritten on a terminal, and printed when it changes elsewhere."""
-
-    def __init__(self) -> None:
-        self.began = time.monotonic()
-        self._shown = ""
-
-    def show(self, line: str) -> None:
-        if sys.stderr.isatty():
-            click.echo(f"\r\x1b[K{line}  {time.monotonic() - self.began:.0f} s", nl=False, err=True)
-        elif line != self._shown:
-            click.echo(line, err=True)
-        self._shown = line
-
-    def clear(self) -> None:
-        if self._shown and sys.stderr.isatty():
-            click.echo("\r\x1b[K", nl=False, err=True)
-
-
 def _await_guest(
     controller: Controller, server: ServerDetails, switch: Path | None, timeout_s: float
 ) -> tuple[ServerDetails, Way]:
     """Without a timeout, the first address is taken untried. Raises RingsteadError."""
     from scheduler.service.servers import ShowServer
 
-    name, progress = server.record.name, _Progress()
+    name, progress = server.record.name, Progress()
     try:
         while True:
             _require_running(server)
