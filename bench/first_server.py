@@ -33,7 +33,7 @@ import libvirt
 
 from bench.endings import unwind_on_signals
 from bench.measure import say
-from bench.systems.base import READY_TIMEOUT_S, SystemFailed, wait_s
+from bench.systems.base import READY_TIMEOUT_S, SystemFailed, await_lines, wait_s
 from bench.systems.ringstead import Ringstead
 from ringstead.commands.cloud.client import Controller
 from ringstead.one_machine.hosts.folder import COMPUTE_INSIDE, HostsFolder
@@ -263,7 +263,7 @@ def main() -> int:
         tempfile.TemporaryDirectory(prefix="rs-", dir=arguments.folder) as folder,
         Ringstead(Path(folder), "--hypervisor", "libvirt", "--xen", "--api") as system,
     ):
-        system.await_line("Ringstead is up")
+        await_lines(system.folder / "up.log", "Ringstead is up", 1)
         bench = Bench(system)
         bench.prepare()
         met = [compare(bench, arguments.rounds), idle(bench, arguments.idle_seconds)]

@@ -16,7 +16,6 @@ import argparse
 import http.client
 import itertools
 import json
-import re
 import statistics
 import subprocess
 import sys
@@ -35,7 +34,7 @@ from sqlalchemy import Connection
 from bench.endings import unwind_on_signals
 from bench.load import WrongAnswerError
 from bench.measure import say
-from bench.systems.base import READY_TIMEOUT_S, SystemFailed, wait_s
+from bench.systems.base import await_lines, wait_s
 from bench.systems.ringstead import Ringstead
 from ringstead.one_machine.http_service import api_url
 from ringstead.one_machine.layout import DataDirectory
@@ -114,25 +113,16 @@ class Cloud:
         say(f"{what}: {each_s * 1000:.1f} ms of CPU each, {1 / each_s:.0f}/s on one core; {rate:.1f}/s by the clock")
 
 
-def _await_lines(log: Path, pattern: str, count: int) -> list[str]:
-    deadline_s = time.monotonic() + READY_TIMEOUT_S
-    while len(found := re.findall(pattern, log.read_text())) < count:
-        if time.monotonic() > deadline_s:
-            raise SystemFailed(log.read_text())
-        wait_s(0.2)
-    return found[:count]
-
-
 def prepare(system: Ringstead, pools: int) -> Cloud:
     """Replace the small pools of `up` by large ones."""
     options = f"--port 0 --pools {pools} --hosts 4 --cpus 128 --memory-gib 512 --latency 0"
     system.spawn([sys.executable, "-m", "ringstead", "xensim", *options.split()], "xensim", {})
-    system.await_line("Ringstead is up")
+    await_lines(system.folder / "up.log", "Ringstead is up", 1)
     cloud = Cloud(system)
-    _await_lines(system.data / "logs" / "controller.log", "pools are added", 1)
+    await_lines(system.data / "logs" / "controller.log", "pools are added", 1)
     for pool in cloud.ask("pool.list")["pools"]:
         cloud.ask("pool.remove", name=pool["name"])
-    urls = _await_lines(system.folder / "xensim.log", r"http://[\d.:]+", 4 * pools)
+    urls = await_lines(system.folder / "xensim.log", r"http://[\d.:]+", 4 * pools)
     for zone, url in enumerate(urls[::4], 1):
         cloud.ask("pool.add", name=f"large{zone}", url=url, zone=f"z{zone}", user="root", password="root")
     (system.folder / "image.raw").write_bytes(b"an operating system".ljust(1 << 20, b"."))

@@ -12,6 +12,7 @@ processes so that their cost can be read from /proc. What a peer cannot do it sa
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 import socket
@@ -211,6 +212,16 @@ def program(name: str) -> str:
 def wait_s(seconds: float) -> None:
     """Nothing, for so long."""
     threading.Event().wait(seconds)
+
+
+def await_lines(log: Path, pattern: str, count: int) -> list[str]:
+    """The first `count` matches in a log, once it has so many. Raises SystemFailed."""
+    deadline_s = time.monotonic() + READY_TIMEOUT_S
+    while len(found := re.findall(pattern, log.read_text())) < count:
+        if time.monotonic() > deadline_s:
+            raise SystemFailed(log.read_text())
+        wait_s(0.2)
+    return found[:count]
 
 
 def free_port() -> int:

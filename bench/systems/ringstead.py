@@ -53,14 +53,6 @@ class Ringstead(System):
         self.swift = swift_token(credentials["ST_AUTH"], credentials["ST_USER"], credentials["ST_KEY"])
         self.s3 = S3Access(credentials["AWS_ACCESS_KEY_ID"], credentials["AWS_SECRET_ACCESS_KEY"])
 
-    def await_line(self, text: str) -> None:
-        """Until `ringstead up` has printed this. Raises SystemFailed."""
-        log, deadline_s = self.folder / "up.log", time.monotonic() + READY_TIMEOUT_S
-        while text not in log.read_text():
-            if time.monotonic() > deadline_s:
-                raise SystemFailed(log.read_text())
-            wait_s(POLL_S)
-
     def _credentials(self) -> dict[str, str]:
         path = self.data / "credentials.env"
         deadline_s = time.monotonic() + READY_TIMEOUT_S
