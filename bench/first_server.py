@@ -122,7 +122,7 @@ class Bench:
         return self._host / "compute" / Path(source.attrib["file"]).relative_to(COMPUTE_INSIDE)
 
     def timed(self, work: Callable[[], object]) -> Run:
-        """Of something that starts one domain."""
+        """Time `work`, which starts one domain."""
         wait_s(SETTLE_S)
         began_s = time.monotonic()
         work()
@@ -148,7 +148,7 @@ class Bench:
         self.virsh("create", str(self._folder / "domain.xml"))
 
     def delete_servers(self) -> None:
-        """Ringstead's."""
+        """Delete all of Ringstead's servers."""
         self.ringstead(
             "server",
             "delete",
@@ -157,13 +157,13 @@ class Bench:
         )
 
     def delete_domain(self) -> None:
-        """virsh's, with its disks."""
+        """Delete the domain that virsh made, with its disks."""
         self._libvirt.lookupByName(POOL).destroy()
         for name in ("root", "drive"):
             self._libvirt.storagePoolLookupByName(POOL).storageVolLookupByName(name).delete()
 
     def start_s(self) -> float:
-        """Of a `server create` that the controller refuses at once."""
+        """The command's own time: that of a `server create` which the controller refuses at once."""
         began_s = time.monotonic()
         command = [sys.executable, "-m", "ringstead", "server", "create", "none", "--flavor", "none"]
         subprocess.run([*command, "--data", str(self._data)], capture_output=True, check=False)

@@ -55,7 +55,7 @@ class Request:
     allow_folders: bool
     document: Mapping[str, Any]
     on_host: Callable[[HostCheck], None] = lambda found: None
-    """Told what a compute host offers, once it is set up."""
+    """Called with what a compute host offers, once it is set up."""
 
 
 def new_token(node: Node) -> Token:

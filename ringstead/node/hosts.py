@@ -5,7 +5,7 @@ write their controllers' list of hosts.
 
 That record is a second one beside the cluster record, and names nodes only by number. Release 0.2 would fail on a new field
 in the cluster record, and never reads or writes this one. Addresses, and the end of a membership, come from the cluster
-record, so they count whichever release has changed them.
+record, so they are right even after a node of release 0.2 has changed them.
 """
 
 from __future__ import annotations

@@ -59,7 +59,7 @@ class Registry:
         return HostPorts.loads((await self._records.read_degraded(HOSTS)).data)
 
     async def enter_host(self, member: Member, *, is_host: bool) -> HostPorts:
-        """The hosts by a majority, once they say of this node what is so."""
+        """Record whether this node is a host, unless that is recorded already. Returns the hosts, read from a majority."""
         hosts = HostPorts.loads((await self._records.read(HOSTS)).data)
         if hosts.with_node(member, is_host=is_host) == hosts:
             return hosts

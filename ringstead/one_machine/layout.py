@@ -396,7 +396,7 @@ def _new_controller(directory: DataDirectory) -> ControllerConfig:
 
 
 def _write_hosts(directory: DataDirectory, shape: Shape, common: Any) -> None:
-    """The hosts' folders, the settings of their agents that are missing, and the controller's."""
+    """Make the hosts' folders and any missing settings of their agents, and point the controller at the hosts."""
     folder = HostsFolder(directory.path)
     make_folder(folder)
     addresses = {}

@@ -146,7 +146,7 @@ def _with_hints(whole: Fields, wanted: NewServer) -> NewServer:
 
 
 async def _check_buses(call: Call, body: Fields, zone: str) -> None:
-    """The pool chooses the bus, so only the one that all hosts in question have can be asked for."""
+    """The pool chooses the disk bus, so `disk_bus` is accepted only if every host of the wanted zone has that bus."""
     entries = [entry for entry in body.parts("block_device_mapping_v2") if entry.text("disk_bus", "")]
     if not entries:
         return

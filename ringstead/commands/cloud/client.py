@@ -2,7 +2,7 @@
 
 A command builds a request of `scheduler.service` and sends it to the controller's socket. It imports the request's class
 when it runs, because the service's modules take longer to import than all the rest and `--help` doesn't need them.
-`server create` and waiting name the class instead, because that import takes longer than starting a guest.
+`server create` and `--wait` send only the class's name, because that import takes longer than starting a guest.
 
 What takes long comes back as a task; with `--wait` the command stays and shows how far it is: a line that is rewritten on
 a terminal, a line a stage elsewhere. Whoever does not wait gets the task's number.
@@ -43,7 +43,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 CONTROLLER: Final = "controller"
 REQUEST_OPERATION: Final = "request"
 DEFAULT_PROJECT: Final = "default"
-"""Both as the controller has them, whose modules take long to import."""
+"""These two repeat the controller's constants, because its modules take long to import."""
 CONNECT_TIMEOUT_S: Final = 30.0
 """How long a controller that does not answer yet is waited for. After a crash it can take 20 s to get its lease."""
 DEATHS_MAX: Final = 4
@@ -273,7 +273,7 @@ def given(**options: Any) -> dict[str, Any]:
 
 
 def filled(**fields: Any) -> dict[str, Any]:
-    """For `Controller.send_fields`, of a class whose defaults are all empty: those that are not."""
+    """The fields that are not empty, as JSON values for `Controller.send_fields`. The class's defaults must be empty."""
     given = {name: value for name, value in fields.items() if value}
     return {name: base64.b64encode(v).decode() if isinstance(v, bytes) else v for name, v in given.items()}
 

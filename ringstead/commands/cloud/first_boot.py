@@ -59,7 +59,7 @@ def take_first_boot(controller: Controller, project: str, options: dict[str, Any
 
 
 def take_first_boot_fields(controller: Controller, project: str, options: dict[str, Any]) -> dict[str, Any]:
-    """The same, as the fields of a `FirstBoot`."""
+    """As `take_first_boot`, but gives the fields, so that `FirstBoot` need not be imported."""
     ssh_keys, user_data = options.pop("ssh_keys"), options.pop("user_data")
     # A key pair comes before a file of its name. Only the service knows the pairs, and only this process the files.
     pairs = controller.send_fields("ListKeyPairs", project=project)["keypairs"] if ssh_keys else ()

@@ -63,7 +63,7 @@ def ways_to(server: ServerDetails, switch: Path | None) -> Iterator[Way]:
 
 
 def _answers(way: Way) -> bool:
-    """By its greeting: QEMU accepts connections to a forwarded port long before the guest does."""
+    """Whether an SSH server sends its greeting. QEMU accepts connections to a forwarded port long before the guest does."""
     from ringstead.one_machine.hosts.entering import connect_inside
 
     with suppress(OSError):
@@ -78,7 +78,7 @@ def _answers(way: Way) -> bool:
 
 
 def _require_running(server: ServerDetails) -> None:
-    """Or on its way there. Raises RingsteadError."""
+    """Raises RingsteadError unless the server runs, or has a task that may start it."""
     name, state = server.record.name, server.record.state.value
     if server.task is None and state != "active":
         verb = {"stopped": "start", "paused": "resume", "suspended": "resume"}.get(state, "show")
@@ -115,7 +115,7 @@ def _await_guest(
 
 
 def _login_user(controller: Controller, server: ServerDetails) -> str:
-    """As the image that it runs names it; empty if that names none, or is gone."""
+    """The user that the server's image names; empty if the image names none, or is gone."""
     from scheduler.service.images import ShowImage
 
     record = server.record
@@ -152,7 +152,7 @@ def options_of_up(folder: HostsFolder, server: ServerDetails, way: Way) -> list[
 
 
 def _hosts_of_up(data: Path, config: Path | None, server: ServerDetails) -> HostsFolder | None:
-    """If the server is on the hosts of `ringstead up`, or may come to be."""
+    """The folder of the hosts of `ringstead up`, if the server is on one of them or is not placed yet."""
     from ringstead.one_machine.hosts.folder import HostsFolder
     from ringstead.one_machine.layout import LIBVIRT, DataDirectory, load_shape
     from ringstead.services.controller.own_hosts import POOL

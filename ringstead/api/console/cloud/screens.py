@@ -85,7 +85,7 @@ async def by_token(visit: Visit) -> Response:
 
 
 def screen_routes(backend: Backend) -> list[BaseRoute]:
-    """What is no page: noVNC's modules and the WebSocket. The token says which console opens, not the path."""
+    """The routes that are not pages: noVNC's modules and the WebSocket. The token says which console opens, not the path."""
     socket = partial(_serve, backend.cloud, trio.CapacityLimiter(SCREENS_MAX))
     sockets = (WebSocketRoute(f"{ROOT}/{kind}", socket) for kind in ("vnc", "serial"))
     return [Route(ROOT + "/novnc/{name:path}", _novnc_module), *sockets]

@@ -21,7 +21,7 @@ _RATE_SCALE_MIN: Final = 2048
 
 
 def period_of(visit: Visit) -> Period:
-    """The one that the query names."""
+    """The period that the page's query names. Raises Refused."""
     name = visit.exact("period", Period.HOUR.value)
     if name not in _PERIODS:
         raise Refused(f"The period must be {' or '.join(_PERIODS)}.")

@@ -29,14 +29,14 @@ from scheduler.service.stats import ListStorageUsage, StorageUsage
 from scheduler.service.volumes import ListVolumes
 
 FULL_SHARE = 0.9
-"""As the alert RingsteadStorageFull."""
+"""The same threshold as in the alert RingsteadStorageFull."""
 HOSTS_NAMED_MAX = 3
 
 routes = Routes()
 
 
 def usage_columns() -> dict[str, Callable[[StorageUsage], Cell]]:
-    """Of any table of SRs."""
+    """The columns that every table of SRs has."""
     return {
         "Storage": lambda one: Link(one.storage.name, "/storage/show", {"name": one.storage.id}),
         "Kind": _kind,
