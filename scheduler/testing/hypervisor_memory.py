@@ -15,14 +15,13 @@ Invariant: whatever a connection does, the pool's own invariants hold (`schedule
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing, asynccontextmanager, contextmanager
 from dataclasses import replace
 from typing import Final, TypeVar
 
 import trio
 
-from scheduler.backups import vhd
 from scheduler.drivers.hypervisor import (
     Adoption,
     AttachedDisk,
@@ -32,7 +31,6 @@ from scheduler.drivers.hypervisor import (
     HostFacts,
     HypervisorError,
     ImageFormat,
-    ImageSource,
     Migration,
     MigrationTicket,
     NextHost,
@@ -50,6 +48,7 @@ from scheduler.drivers.hypervisor import (
     WrongState,
 )
 from scheduler.drivers.traits import DiskLimits
+from scheduler.testing.images_memory import content_of, image_of
 from scheduler.testing.pool_memory import MemoryPool, check_arrival, move_vm
 
 T = TypeVar("T")
@@ -84,41 +83,6 @@ _FROM: Final = {
 async def no_fault(verb: str, step: str, subject: str) -> None:
     """The step that never fails."""
     await trio.lowlevel.checkpoint()
-
-
-async def _content_of(image: ImageSource) -> bytes:
-    """The disk in an image, up to its last block of data."""
-    async with image.open() as pieces:
-        if image.format == "raw":
-            return b"".join([piece async for piece in pieces])
-        reader = vhd.VhdReader(pieces)
-        await reader.read_table()
-        blocks = {index: data async for index, data in reader.blocks()}
-    return b"".join(blocks.get(index, vhd.ZEROS) for index in range(max(blocks, default=-1) + 1))[: reader.size_bytes]
-
-
-async def _file_of(content: bytes, size_bytes: int, image_format: ImageFormat) -> AsyncGenerator[bytes, None]:
-    """The image of a disk that begins with `content`."""
-    step = vhd.BLOCK_BYTES
-
-    def block(index: int) -> bytes:
-        return (
-            content[index * step : (index + 1) * step].ljust(step, b"\0") if index * step < len(content) else vhd.ZEROS
-        )
-
-    if image_format == "raw":
-        for offset in range(0, size_bytes, step):
-            yield block(offset // step)[: size_bytes - offset]
-        return
-    used = [index for index in range(-(-len(content) // step)) if block(index) != vhd.ZEROS]
-
-    async def blocks() -> vhd.Blocks:
-        for index in used:
-            yield index, block(index)
-
-    async with vhd.VhdImage(size_bytes, used, blocks).open() as pieces:
-        async for piece in pieces:
-            yield piece
 
 
 class MemoryMarks:
@@ -242,11 +206,8 @@ class MemoryHypervisor:
                     disk = self._need_disk(disk_spec.disk_id)
                 else:
                     disk = await self._make_disk(disk_spec, spec.server_id, host, undo)
-                made.append(
-                    AttachedDisk(
-                        disk.uuid, f"{self._pool.traits.disk_prefix}{'abcdefgh'[number]}", False, disk_spec.disk_id
-                    )
-                )
+                device = pool.traits.disk_prefix + "abcdefgh"[number]
+                made.append(AttachedDisk(disk.uuid, device, False, disk_spec.disk_id))
                 pool.disks[disk.uuid] = replace(disk, unfinished=False)
                 pool.vms[vm.uuid] = replace(pool.vms[vm.uuid], disks=tuple(made))
                 progress((number + 1) / (1 + len(spec.disks)))
@@ -462,11 +423,8 @@ class MemoryHypervisor:
         if vm.host and vm.host not in self._pool.srs[disk.sr].hosts:
             raise NextSr(f"host {vm.host} does not reach SR {disk.sr}")
         taken = {attached.device for attached in vm.disks}
-        device = next(
-            name
-            for name in (f"{self._pool.traits.disk_prefix}{letter}" for letter in "abcdefghijklmnop")
-            if name not in taken
-        )
+        names = (self._pool.traits.disk_prefix + letter for letter in "abcdefghijklmnop")
+        device = next(name for name in names if name not in taken)
         made = AttachedDisk(disk.uuid, device, vm.power is PowerState.RUNNING, disk_id)
         self._pool.vms[vm.uuid] = replace(vm, disks=(*vm.disks, made))
         return await self._answer("attach_disk", server_id, made)
@@ -490,7 +448,7 @@ class MemoryHypervisor:
 
         async def pieces() -> AsyncIterator[bytes]:
             await self._step("export_disk", "piece", disk_id)
-            async with aclosing(_file_of(self._pool.contents.get(disk.uuid, b""), size_bytes, image_format)) as file:
+            async with aclosing(image_of(self._pool.contents.get(disk.uuid, b""), size_bytes, image_format)) as file:
                 async for piece in file:
                     yield piece
 
@@ -649,7 +607,7 @@ class MemoryHypervisor:
         pool.disks[disk.uuid] = disk
         undo.append(lambda: pool.disks.pop(disk.uuid, None))
         if spec.image is not None:
-            pool.contents[disk.uuid] = await _content_of(spec.image)
+            pool.contents[disk.uuid] = await content_of(spec.image)
         elif source is not None and source.uuid in pool.contents:
             pool.contents[disk.uuid] = pool.contents[source.uuid]
         return disk
