@@ -69,7 +69,7 @@ class VhdReader:
                 yield offset // BLOCK_BYTES, data.ljust(BLOCK_BYTES, b"\0")
 
     async def extents(self) -> AsyncGenerator[tuple[int, bytes], None]:
-        """The same as offsets in the disk and data, which ends where the disk does."""
+        """Each block's offset in the disk, and its data. The last block ends where the disk does."""
         block_bytes = self._block_bytes
         bitmap_bytes = -(-block_bytes // (8 * _SECTOR * _SECTOR)) * _SECTOR
         for index, offset in self.offsets.items():
@@ -96,7 +96,7 @@ class VhdReader:
 
 def _masked(data: bytes, bitmap: bytes) -> bytes:
     """A sector whose bit is not set is zeros, whatever the file holds."""
-    if not bitmap[: len(data) // _SECTOR // 8].strip(b"\xff"):
+    if not bitmap[: -(-len(data) // (8 * _SECTOR))].strip(b"\xff"):
         return data
     return b"".join(
         data[sector * _SECTOR : (sector + 1) * _SECTOR] if bitmap[sector // 8] & 0x80 >> sector % 8 else bytes(_SECTOR)

@@ -6,6 +6,7 @@ import os
 import random
 import shutil
 import socket
+import struct
 import subprocess
 from collections.abc import AsyncIterator
 from contextlib import aclosing
@@ -34,6 +35,17 @@ async def read(pieces: AsyncIterator[bytes]) -> dict[int, bytes]:
     reader = VhdReader(pieces)
     await reader.read_table()
     return {index: data async for index, data in reader.blocks()}
+
+
+async def test_unused_sectors_of_a_small_block_are_zeros() -> None:
+    """Also where a block has fewer sectors than a byte of its bitmap has bits."""
+    footer = struct.pack(">8s8xQ24xQ4xI448x", b"conectix", 512, 1024, 3)
+    header = struct.pack(">8s8xQ4xII988x", b"cxsparse", 1536, 1, 1024)
+    table, bitmap = struct.pack(">I508x", 4), b"\x80".ljust(512, b"\0")
+    async with Image(footer + header + table + bitmap + b"x" * 1024 + footer).open() as pieces:
+        reader = VhdReader(pieces)
+        await reader.read_table(any_block_size=True)
+        assert [extent async for extent in reader.extents()] == [(0, b"x" * 512 + bytes(512))]
 
 
 async def test_vhd_both_ways(tmp_path: Path) -> None:
