@@ -26,3 +26,8 @@ def write_note(connection: Connection, pool_id: str, key: str, value: bytes | No
     connection.execute(POOL_NOTES.delete().where(POOL_NOTES.c.pool_id == pool_id, POOL_NOTES.c.key == key))
     if value is not None:
         connection.execute(POOL_NOTES.insert().values(pool_id=pool_id, key=key, value=value))
+
+
+def forget_notes(connection: Connection, pool_id: str) -> None:
+    """Remove all notes of a pool."""
+    connection.execute(POOL_NOTES.delete().where(POOL_NOTES.c.pool_id == pool_id))

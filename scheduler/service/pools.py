@@ -27,6 +27,7 @@ from scheduler.lifecycle.requests import parse_zone
 from scheduler.lifecycle.zones import forget_zones, reported_zones, zones_of_pool
 from scheduler.placement.resources import zone_name
 from scheduler.records import store
+from scheduler.records.pool_notes import forget_notes
 from scheduler.records.secrets import PoolSecrets, login_stamp
 from scheduler.records.types import HostRecord, PoolRecord, ServerRecord, SrRecord, VolumeRecord
 from scheduler.service.service import Context, Request
@@ -316,6 +317,7 @@ class RemovePool(Request[PoolDetails]):
                 store.remove(transaction.connection, SrRecord, resource)
             store.remove(transaction.connection, PoolRecord, pool.id)
             forget_zones(transaction.connection, pool.id)
+            forget_notes(transaction.connection, pool.id)
             context.secrets.forget(transaction.connection, pool.id)
             return pool, resources
 

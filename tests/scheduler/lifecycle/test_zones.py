@@ -12,6 +12,7 @@ import trio
 from ring.topology import Device, Topology
 from ringstead.services.controller.topology import with_compute
 from scheduler.lifecycle.operations import check_zone
+from scheduler.lifecycle.pool_notes import DatabaseNotes
 from scheduler.lifecycle.pools import topology_devices
 from scheduler.records.types import HostRecord, SrRecord
 from scheduler.records.zones import ReportedZonesRecord
@@ -147,6 +148,16 @@ async def test_the_pool_commands_need_no_login(autojump_clock: trio.abc.Clock, c
     cloud.world.pools[url] = cloud.pool
     cloud.controller._connect = lambda record: cloud.world._connect(record, "")
     assert (await cloud.ask(pools.AddPool("hosts", url))).zones == ("r1z1", "r1z2", "r1z3")
+
+
+async def test_a_removed_pool_leaves_no_notes(autojump_clock: trio.abc.Clock, cloud: SpanningCloud) -> None:
+    """Its driver's notes go with it, and those of other pools stay."""
+    [pool] = await cloud.ask(pools.ListPools())
+    ours, theirs = (DatabaseNotes(cloud.controller.tools.database, key) for key in (pool.record.id, "other"))
+    for notes in (ours, theirs):
+        await notes.write("key", b"value")
+    await cloud.ask(pools.RemovePool("hosts"))
+    assert (await ours.read(), await theirs.read()) == ({}, {"key": b"value"})
 
 
 async def test_zones_are_known_before_the_first_look(autojump_clock: trio.abc.Clock, cloud: SpanningCloud) -> None:
