@@ -38,7 +38,7 @@ SET_TIMEOUT_S: Final = 10.0
 def limits_by_type(connection: Connection) -> dict[str, DiskLimits]:
     """By type id; types without limits are left out."""
     rows = store.all_of(connection, TypeLimitsRecord)
-    return {row.id: DiskLimits(row.iops, row.bytes_per_s) for row in rows if row.iops or row.bytes_per_s}
+    return {row.id: DiskLimits(row.iops, row.bytes_per_s) for row in rows if row.is_limited}
 
 
 async def apply_limits(tools: Tools, pool_id: str, volume_ids: Iterable[str]) -> None:

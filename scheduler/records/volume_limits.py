@@ -18,6 +18,11 @@ class TypeLimitsRecord:
     bytes_per_s: int = 0
     qos_spec_id: str = ""
 
+    @property
+    def is_limited(self) -> bool:
+        """Whether it sets any limit. A type may follow a spec that sets none."""
+        return bool(self.iops or self.bytes_per_s)
+
 
 @dataclass(frozen=True, slots=True)
 class QosSpecRecord:

@@ -49,11 +49,10 @@ async def change_types(context: Context, write: Callable[[TransactionContext], T
 
 def store_limits(context: Context, connection: Connection, limits: TypeLimitsRecord) -> None:
     """Replace a type's limits. RequestError if one of its volumes, or all of its storage, would not obey them."""
-    is_limited = bool(limits.iops or limits.bytes_per_s)
-    if is_limited:
+    if limits.is_limited:
         _check_enforced(context, connection, store.get(connection, VolumeTypeRecord, limits.id, lock=True))
     store.remove(connection, TypeLimitsRecord, limits.id)
-    if is_limited or limits.qos_spec_id:
+    if limits.is_limited or limits.qos_spec_id:
         store.add(connection, limits)
 
 

@@ -186,7 +186,7 @@ class Refresher:
 def _volume_types(connection: Connection) -> tuple[list[VolumeTypeRecord], frozenset[str]]:
     """All, and the names of those with limits."""
     types = store.all_of(connection, VolumeTypeRecord)
-    limited = {row.id for row in store.all_of(connection, TypeLimitsRecord) if row.iops or row.bytes_per_s}
+    limited = {row.id for row in store.all_of(connection, TypeLimitsRecord) if row.is_limited}
     return types, frozenset(each.name for each in types if each.id in limited)
 
 
