@@ -161,7 +161,7 @@ class Metrics:
                     self._path(self._folder).unlink()
 
     async def page(self, *, legacy: bool = True, servers: bool = False) -> bytes:
-        """The exposition of this worker's counts and of those that the others have left; with `servers`, theirs too."""
+        """The exposition of the counts of this worker and the others. `servers` adds the load of projects' servers."""
         own = self.snapshot()
         others: list[dict[str, Any]] = []
         families: list[Family] = []

@@ -143,7 +143,7 @@ class StorageVerbs(Protocol):
     """None of them deletes data. Each raises HypervisorError or RequestError."""
 
     async def add(self, spec: StorageSpec) -> StorageOutcome:
-        """Refused unless each of its hosts that answers reaches the same storage. One that was removed keeps its disks."""
+        """Refused unless all its hosts that answer reach the same storage. Storage added again keeps its disks."""
         ...
 
     async def change(self, sr: str, change: StorageChange) -> StorageOutcome:

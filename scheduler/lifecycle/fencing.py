@@ -39,7 +39,7 @@ from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import HostRecord, ServerRecord, ServerState, TaskRecord
 
 CLOUD_PROJECT: Final = "default"
-"""Whose the tasks are that concern whole hosts."""
+"""The project that owns tasks on whole hosts."""
 LOOK_S: Final = 5.0
 
 log = structlog.get_logger("scheduler.fencing")
@@ -100,7 +100,7 @@ class Fencer:
         self._tools = tools
         self._secrets = secrets
         self.silences: dict[str, Silence] = {}
-        """By id, for those of these hosts that are silent."""
+        """By host id, for the silent hosts that have a `fence_after_s`."""
 
     async def run(self) -> None:
         """Until cancelled."""
@@ -120,7 +120,7 @@ class Fencer:
     async def _keep(
         self, now: dict[str, Silence], facts: HostFacts, look: Callable[[], Awaitable[Silence | None]]
     ) -> None:
-        """After a failure the host's silence starts again."""
+        """Store the result of `look` in `now`. If it fails, nothing is stored, so the count starts again."""
         try:
             if (silence := await look()) is not None:
                 now[facts.uuid] = silence

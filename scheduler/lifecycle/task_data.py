@@ -264,7 +264,7 @@ class AttachData(TaskData):
 
 @dataclass(frozen=True, kw_only=True, eq=False)
 class ExtendData(TaskData):
-    """`extend`. `server` has the volume."""
+    """`extend`. `server` is the id of the server that the volume is attached to, if any."""
 
     size_bytes: int
     server: str = ""

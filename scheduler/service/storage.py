@@ -81,6 +81,6 @@ async def _find(context: Context, name: str) -> tuple[SrRecord, StorageVerbs]:
 
 
 async def _shown(context: Context, outcome: StorageOutcome) -> StorageOutcome:
-    """Once placement knows of the change."""
+    """Return the outcome once placement knows of the change."""
     await context.controller.refresher.look()
     return outcome

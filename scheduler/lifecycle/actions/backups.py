@@ -151,7 +151,10 @@ async def export_backup(job: Job) -> Outcome:
 
 
 async def _instant_of(job: Job, backup: BackupRecord) -> set[str]:
-    """The uuids of snapshots that are of one instant. A stalled attempt can take them anew at any time. TryAgain."""
+    """The uuids of the backup's snapshots, if the pool takes them at one instant. Raises TryAgain if one is missing.
+
+    A stalled earlier attempt can replace the snapshots at any time, so the export compares their uuids before and after.
+    """
     if instant_verbs(job.tools.pools.hypervisor(job.task.data.pool)) is None:
         return set()
     ids = {snapshot_id(backup.id, index) for index in range(len(backup.disks))}

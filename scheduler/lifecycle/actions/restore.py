@@ -75,7 +75,10 @@ async def fill_disks(job: Job) -> Outcome:
 
 
 async def _check_firmware(hypervisor: Hypervisor, server_id: str, boot: Mapping[str, Any]) -> None:
-    """Before the exchange, which cannot be given up. XCP-ng takes its own UEFI settings as they are."""
+    """Raise if the server cannot take the backup's firmware. This runs first: exchanging disks cannot be undone.
+
+    A UEFI backup from XCP-ng needs no check in an XCP-ng pool, which takes those settings unchanged.
+    """
     firmware = firmware_of(boot)
     present = await backup_verbs(hypervisor).boot_settings(server_id)
     kinds = {kind_of(boot), kind_of(present)}

@@ -165,9 +165,8 @@ async def create_server(job: Job) -> Outcome:
     vm = await hypervisor.create_server(spec, held.host.host_id, job.progress)
     if managed:
         await put_cards(job.tools, server.id, pool_id)
-    event = (
-        Event.OK if volumes else Event.ARRIVED
-    )  # a stage with nothing to attach would still leave a mark in the pool
+    # Without volumes the attach stage is skipped, because even an empty stage writes a task mark to the pool.
+    event = Event.OK if volumes else Event.ARRIVED
     return Outcome(event, changes=[lambda c: store.change(c, ServerRecord, server.id, vm_uuid=vm.uuid)])
 
 

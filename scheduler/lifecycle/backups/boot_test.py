@@ -117,7 +117,7 @@ async def _boot(job: Job, manifest: Manifest, compare: Compare) -> str:
 
 
 async def _book(job: Job, manifest: Manifest) -> Claim:
-    """In a pool of the kind that the backup was made in, if there is one. It counts against no quota. NoValidHost."""
+    """Claim room for the server, outside any quota; in the backup's kind of pool if there is one. NoValidHost."""
     fields, server_id = manifest.server["fields"], _server_id(job)
     hosts = frozenset(
         host.uuid
@@ -137,7 +137,7 @@ async def _book(job: Job, manifest: Manifest) -> Claim:
 
 
 def _spec(job: Job, manifest: Manifest, claim: Claim) -> ServerSpec:
-    """It has its config drive, or cloud-init would search the network for one. User data has run already."""
+    """The server gets a config drive, or cloud-init would search the network. User data has run, and is left out."""
     record, fields, srs = manifest.record, manifest.server["fields"], {each.disk_id: each.sr_id for each in claim.disks}
     name, repository = f"test of {record.name}", repository_of(job.tools, record)
     root, *disks = (
@@ -174,7 +174,7 @@ def _server_id(job: Job) -> str:
 
 
 async def remove(job: Job, *, must: bool = False) -> None:
-    """The task's server with its disks, and its claim. Unless `must`, a pool that fails is left to the planner."""
+    """Remove the task's server, disks and claim. A pool's error is raised with `must`; else the planner retries."""
     server_id, pools = _server_id(job), job.tools.pools
     await job.tools.database.transact(job.fenced)
     held, _ = await job.holds(server_id)
