@@ -84,6 +84,8 @@ OPERATORS = (
     "zone",
 )
 """Kinds that belong to no project."""
+OPEN_LISTS = ("flavor.list", "volume-type.list", "zone.list")
+"""The only requests about those kinds that members may make."""
 KINDS = {
     "server": ServerRecord,
     "volume": VolumeRecord,
@@ -240,7 +242,7 @@ async def test_no_field_of_any_request_reaches_another_project(site: Site) -> No
     before, wrong, tried = tables(site), [], 0
     for request in REQUESTS:
         if (noun := request.action.partition(".")[0]) in OPERATORS:
-            assert request.action.endswith(".list") or not may(BOB, request.action, Resource(noun, "any"))
+            assert request.action in OPEN_LISTS or not may(BOB, request.action, Resource(noun, "any"))
             continue
         for path, kind in references_of(request):
             if request is PreviewServer and path[1] in NOT_PREVIEWED:
@@ -265,7 +267,8 @@ async def test_no_field_of_any_request_reaches_another_project(site: Site) -> No
     assert tables(site) == before
     assert tried > 900
 
-    for request in (each for each in REQUESTS if each.action.endswith(".show") and not issubclass(each, InProject)):
+    shows = [each for each in REQUESTS if each.action.endswith((".show", "-show"))]
+    for request in (each for each in shows if not issubclass(each, InProject)):
         kind = request.action.partition(".")[0]
         for name in foreign[kind] if kind in KINDS else ():  # these may leave the project out
             with pytest.raises(ServiceError, match="there is no"):
