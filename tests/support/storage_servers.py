@@ -9,6 +9,7 @@ import signal
 import subprocess
 import tempfile
 import uuid
+from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -25,7 +26,7 @@ from tests.support.waiting import TIMEOUT_S, until
 needs_tgt = pytest.mark.skipif(not shutil.which("tgtd") or os.geteuid() != 0, reason="needs tgt, and root")
 
 
-class _Servers:
+class _Servers(ABC):
     """Processes and a folder, which end with the context."""
 
     def __init__(self, hosts: TestHosts | None = None) -> None:
@@ -47,9 +48,9 @@ class _Servers:
         self.kill()
         shutil.rmtree(self.folder)
 
+    @abstractmethod
     def start(self) -> None:
         """Returns once it serves."""
-        raise NotImplementedError
 
     def kill(self) -> None:
         """kill -9."""
