@@ -30,6 +30,7 @@ from scheduler.images.prepare import prepare
 from scheduler.libvirt.driver import LibvirtPool
 from tests.guests.xen.host import GUEST_ADDRESS, XenHost, xen_host
 from tests.scheduler.xen.simulated import MIB, Image
+from tests.support.exports import exported
 from tests.support.guest import demo_image
 from tests.support.long_libvirt import long_libvirt
 
@@ -126,8 +127,7 @@ async def use_a_volume(pool: LibvirtPool, ssh: Login, sr: str) -> None:
         with pytest.raises(HypervisorError, match=reason):
             await refused()
     await pool.detach_disk("s1", "v1")
-    async with pool.export_disk("v1", "raw") as pieces:
-        assert b"".join([piece async for piece in pieces]).startswith(b"on a volume\n")
+    assert (await exported(pool, "v1")).startswith(b"on a volume\n")
 
 
 async def use_a_nic_and_the_consoles(pool: LibvirtPool, ssh: Login, host: XenHost) -> None:
@@ -161,8 +161,7 @@ async def suspend_and_reboot(pool: LibvirtPool, ssh: Login) -> None:
     boot = await ssh(f"grep -v {boot} /proc/sys/kernel/random/boot_id")
     await pool.power("s1", PowerAction.RESET)
     assert await ssh(f"grep -qv {boot} /proc/sys/kernel/random/boot_id && rev /late") == "written after"
-    async with pool.export_disk("asleep", "raw") as pieces:
-        assert b"retfa nettirw" not in b"".join([piece async for piece in pieces])
+    assert b"retfa nettirw" not in await exported(pool, "asleep")
 
 
 async def test_a_guest_lives_on_xen(host: XenHost, tmp_path: Path) -> None:

@@ -22,6 +22,7 @@ from scheduler.records.types import Firmware, ServerRecord, VolumeRecord
 from scheduler.service import backups, images, servers, volumes
 from tests.scheduler.libvirt.idle import MIB, domains_of, until, write_through_qemu
 from tests.scheduler.site import Site, running_site
+from tests.support.exports import exported
 from tests.support.guest import IDLE_READY, READY, demo_image, idle_disk
 from tests.support.hosts import BRIDGE, TestHosts, needs_hosts
 from tests.support.long_libvirt import long_libvirt
@@ -76,8 +77,7 @@ async def holds(site: Site, name: str) -> dict[int, int]:
     (record,) = (*site.records(ServerRecord, name=name), *site.records(VolumeRecord, name=name))
     pool = site.tools.pools.hypervisor(record.pool_id)
     await pool.snapshot_disk(getattr(record, "disk_id", record.id), "scratch-look", "look")
-    async with pool.export_disk("scratch-look", "raw") as pieces:
-        data = b"".join([piece async for piece in pieces])
+    data = await exported(pool, "scratch-look")
     await until(lambda: is_clean(site))
     return {mib: value for mib, value in enumerate(data[::MIB]) if mib and value}
 
@@ -211,8 +211,7 @@ async def test_a_guest_is_frozen_for_its_backup_and_boots_in_the_test(
     await site.do(servers.SwitchServer("web", "demo", PowerAction.CUT))
 
     await site.do(backups.RestoreNewVolume("night", "demo", "copy", zone="z3"))
-    async with pool.export_disk(site.records(VolumeRecord)[0].id, "raw") as pieces:
-        data = b"".join([piece async for piece in pieces])
+    data = await exported(pool, site.records(VolumeRecord)[0].id)
     (tmp_path / "root").write_bytes(data[root_offset(data) :])
     read = subprocess.run(["debugfs", "-R", "cat /root/cached", tmp_path / "root"], capture_output=True, check=True)
     assert read.stdout == b"cached"

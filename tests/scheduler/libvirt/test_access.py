@@ -18,6 +18,7 @@ from scheduler.drivers.storage import StorageKind, StorageSpec
 from scheduler.libvirt.wire import UNIX
 from scheduler.records.types import Firmware
 from tests.scheduler.libvirt.idle import MIB, booted, idle_spec, place_of, start_idle
+from tests.support.exports import exported
 from tests.support.guest import IDLE_READY
 from tests.support.hosts import TestHost, TestHosts, needs_hosts
 from tests.support.service_user import STRANGER, add_service_user, as_service_user
@@ -76,8 +77,7 @@ async def test_disks_memory_and_consoles_work_without_root(hosts: TestHosts) -> 
         await pool.create_disk(DiskSpec("v1", "v1", 4 * MIB, sr))
         await pool.attach_disk("s1", "v1")
         await pool.snapshot_disk("s1-root", "frozen", "frozen")
-        async with pool.export_disk("frozen", "raw") as pieces:
-            assert IDLE_READY in b"".join([piece async for piece in pieces])
+        assert IDLE_READY in await exported(pool, "frozen")
         await pool.delete_disk("frozen")
         assert IDLE_READY in await pool.serial_ports.log("s1")
         async with await pool.consoles.connect("s1") as screen:

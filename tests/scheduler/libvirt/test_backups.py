@@ -20,6 +20,7 @@ from scheduler.drivers.storage import StorageKind, StorageSpec
 from scheduler.libvirt.driver import LibvirtPool
 from tests.scheduler.libvirt.idle import MIB, idle_spec, place_of, until, write_through_qemu
 from tests.scheduler.xen.simulated import Image
+from tests.support.exports import exported
 from tests.support.hosts import TestHost, TestHosts, needs_hosts
 from tests.support.long_libvirt import long_libvirt
 from tests.support.storage_servers import Tgt, needs_tgt
@@ -60,8 +61,7 @@ class History:
 
     async def content(self, disk_id: str) -> bytes:
         """Read whole."""
-        async with self.pool.export_disk(disk_id, "raw") as pieces:
-            return b"".join([piece async for piece in pieces])
+        return await exported(self.pool, disk_id)
 
     async def runs(self) -> bool:
         """Whether it has a domain."""

@@ -24,6 +24,7 @@ from scheduler.libvirt.model import Move
 from scheduler.records.types import Firmware
 from tests.scheduler.libvirt.idle import MIB, boots_of, domains_of, idle_spec, place_of, start_idle, until
 from tests.scheduler.xen.simulated import Image
+from tests.support.exports import exported
 from tests.support.hosts import TestHosts, needs_hosts
 from tests.support.long_libvirt import long_libvirt
 
@@ -63,8 +64,7 @@ def write(host, byte, device=0, length="512"):
 
 
 async def byte_of(pool, disk_id):
-    async with pool.export_disk(disk_id, "raw") as pieces:
-        return b"".join([piece async for piece in pieces])[2 * MIB]
+    return (await exported(pool, disk_id))[2 * MIB]
 
 
 def layers_of(host):

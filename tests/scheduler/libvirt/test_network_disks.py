@@ -13,6 +13,7 @@ from scheduler.drivers.hypervisor import DiskSpec, NextSr, PowerAction, PowerSta
 from scheduler.libvirt.agent.storage.watch import ANSWER_S_MAX
 from scheduler.libvirt.driver import LibvirtPool
 from tests.scheduler.libvirt.idle import MIB, place_of, start_idle, until
+from tests.support.exports import exported
 from tests.support.hosts import TestHost, TestHosts, needs_hosts
 from tests.support.long_libvirt import long_libvirt
 from tests.support.storage_servers import Ceph, Tgt, needs_tgt
@@ -55,8 +56,7 @@ class Site:
 
     async def holds(self, disk_id: str) -> dict[int, int]:
         """The value of each MiB that is not zeros."""
-        async with self.pool.export_disk(disk_id, "raw") as pieces:
-            data = b"".join([piece async for piece in pieces])
+        data = await exported(self.pool, disk_id)
         assert data == b"".join(bytes([value]) * MIB for value in data[::MIB])
         return {index: value for index, value in enumerate(data[::MIB]) if value}
 

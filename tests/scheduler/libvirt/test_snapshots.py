@@ -32,6 +32,7 @@ from scheduler.libvirt.driver import LibvirtPool
 from scheduler.libvirt.wire import Agent
 from tests.scheduler.libvirt.idle import MIB, idle_spec, place_of, start_idle, until
 from tests.scheduler.xen.simulated import Image
+from tests.support.exports import exported
 from tests.support.guest import demo_image
 from tests.support.hosts import TestHost, TestHosts, needs_hosts
 from tests.support.long_libvirt import long_libvirt
@@ -65,8 +66,7 @@ class Guest:
 
     async def holds(self, disk_id: str) -> list[int]:
         """The value in each MiB, without the zeros at the end."""
-        async with self.pool.export_disk(disk_id, "raw") as pieces:
-            data = b"".join([piece async for piece in pieces])
+        data = await exported(self.pool, disk_id)
         assert data == b"".join(bytes([value]) * MIB for value in data[::MIB])
         return list(data[::MIB].rstrip(b"\0"))
 
@@ -330,8 +330,7 @@ async def test_linux_is_frozen_for_a_snapshot_and_always_thawed(hosts: TestHosts
     await until(lambda: trio.to_thread.run_sync(lambda: "state='connected'" in host.virsh("dumpxml", DOMAIN)))
     write(b"never synced by the guest")
     await pool.snapshot_disk("s1-root", "a", "a")
-    async with pool.export_disk("a", "raw") as pieces:
-        assert b"never synced by the guest" in b"".join([piece async for piece in pieces])
+    assert b"never synced by the guest" in await exported(pool, "a")
     for step in itertools.count():
         host.kill_agent()
         host.start_agent(("-m", "tests.support.dying_agent", str(plan)))

@@ -21,6 +21,7 @@ from scheduler.libvirt.calls.storage import KeepDefinitions
 from scheduler.libvirt.driver import LibvirtPool
 from scheduler.libvirt.wire import pack
 from tests.scheduler.xen.simulated import Image
+from tests.support.exports import exported
 from tests.support.hosts import TestHosts, needs_hosts
 from tests.support.storage_servers import Tgt, needs_tgt
 
@@ -151,8 +152,7 @@ async def test_a_lun_s_password_reaches_hosts_and_nothing_else(hosts: TestHosts,
         assert "Authentication failure" in (await facts(pool, sr)).problems[0]
         await pool.storages.spread()
         assert len((await facts(pool, sr)).hosts) == 2
-        async with pool.export_disk("v1", "raw") as pieces:
-            assert b"".join([piece async for piece in pieces]) == b"\1" * MIB
+        assert await exported(pool, "v1") == b"\1" * MIB
 
         def files_with_password() -> list[Path]:
             paths = [*hosts.folder.glob("h?/**/*"), *hosts.folder.glob("*.log")]

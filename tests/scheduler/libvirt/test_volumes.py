@@ -15,6 +15,7 @@ from scheduler.disk_ids import cached_image
 from scheduler.drivers.hypervisor import DiskSpec, ImageFormat, NextSr, Refused, TryAgain
 from scheduler.libvirt.driver import LibvirtPool
 from tests.scheduler.xen.simulated import Image
+from tests.support.exports import exported
 from tests.support.hosts import TestHosts, needs_hosts
 
 pytestmark = [pytest.mark.cluster, needs_hosts]
@@ -35,8 +36,7 @@ class Site:
 
     async def read(self, disk_id: str, image_format: ImageFormat = "raw") -> bytes:
         """A disk's export."""
-        async with self.pool.export_disk(disk_id, image_format) as pieces:
-            return b"".join([piece async for piece in pieces])
+        return await exported(self.pool, disk_id, image_format)
 
     def files(self) -> list[Path]:
         """All records, layers and half-made layers."""

@@ -21,6 +21,7 @@ from scheduler.drivers.hypervisor import (
     VmFacts,
 )
 from tests.scheduler.xen.simulated import Image
+from tests.support.exports import exported
 from tests.support.waiting import TIMEOUT_S
 
 MIB = 1 << 20
@@ -146,8 +147,7 @@ class Rig(ABC):
 
     async def read(self, disk_id: str, image_format: ImageFormat = "raw") -> bytes:
         """A disk's export."""
-        async with self.pool.export_disk(disk_id, image_format) as pieces:
-            return b"".join([piece async for piece in pieces])
+        return await exported(self.pool, disk_id, image_format)
 
     async def holds(self, disk_id: str) -> bytes:
         """A disk's content without the zeros at its end."""

@@ -38,6 +38,7 @@ from tests.scheduler.xen.simulated import (
     shared_sr,
     simulation,
 )
+from tests.support.exports import exported
 
 
 async def volume(pool: XenPool, inventory: PoolInventory, disk_id: str = "v1", size: int = 8 * MIB) -> None:
@@ -49,12 +50,6 @@ async def running(pool: XenPool, inventory: PoolInventory, server_id: str = "s1"
     """A running server."""
     await pool.create_server(server_spec(inventory, server_id, host=host), inventory.hosts[host].uuid)
     await pool.power(server_id, PowerAction.START, inventory.hosts[host].uuid)
-
-
-async def exported(pool: XenPool, disk_id: str, image_format: ImageFormat = "raw") -> bytes:
-    """A disk's bytes."""
-    async with pool.export_disk(disk_id, image_format) as pieces:
-        return b"".join([piece async for piece in pieces])
 
 
 @pytest.mark.parametrize("cut", ["before", "during", "after"])
