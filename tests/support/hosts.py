@@ -131,6 +131,12 @@ class TestHost:
         """What virsh prints on this host."""
         return _run([*self.local.virsh(), "--quiet", *map(str, arguments)], True, {}).stdout.strip()
 
+    def qemu_io(self, domain: str, position: int, *commands: str) -> None:
+        """Run `qemu-io` commands on a running domain's disk, through QEMU's monitor. Position 0 is vda."""
+        device = f"/machine/peripheral/virtio-disk{position}/virtio-backend"
+        lines = (f"qemu-monitor-command {domain} --hmp 'qemu-io -d {device} \"{each}\"'" for each in commands)
+        assert self.virsh("; ".join(lines)) == ""
+
     def start_agent(self, program: Sequence[str] = ("-m", "ringstead"), **environment: str) -> None:
         """Returns once it listens. `program` is given to Python, before `serve compute`."""
         assert self._process is None or self._process.poll() is not None

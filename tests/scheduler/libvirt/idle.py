@@ -66,9 +66,5 @@ def domains_of(host: TestHost) -> list[str]:
 
 def write_through_qemu(host: TestHost, server_id: str, position: int, offset: int, length: int, value: int) -> None:
     """Fill a part of a running server's disk durably, as its guest would. Zeros are discarded."""
-    device = f"/machine/peripheral/virtio-disk{position}/virtio-backend"
-    commands = (f"write -q {f'-P {value}' if value else '-z -u'} {offset} {length}", "flush")
-    script = "; ".join(
-        f"qemu-monitor-command ringstead-{server_id} --hmp 'qemu-io -d {device} \"{c}\"'" for c in commands
-    )
-    assert host.virsh(script) == ""
+    fill = f"-P {value}" if value else "-z -u"
+    host.qemu_io(f"ringstead-{server_id}", position, f"write -q {fill} {offset} {length}", "flush")

@@ -88,8 +88,7 @@ async def test_a_real_domains_writes_are_measured_to_the_byte() -> None:
         async with hosts.running_pool() as pool:
             (facts,) = (await pool.inventory()).hosts
             assert await pool.metrics.sample(facts.uuid) is None
-            write = 'qemu-io -d /machine/peripheral/virtio-disk0/virtio-backend "aio_write 0 1M"'
-            host.virsh("qemu-monitor-command", "--hmp", "probe", write)
+            host.qemu_io("probe", 0, "aio_write 0 1M")
             until(lambda: f"wr_bytes {MIB}" in host.virsh("domblkstat", "probe", "vda"), lambda: "nothing was written")
             sample = await pool.metrics.sample(facts.uuid)
             load = sample.vms[UUID]

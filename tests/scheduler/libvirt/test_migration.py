@@ -59,8 +59,7 @@ async def to(pool, host, *disk_ids):
 
 def write(host, byte, device=0, length="512"):
     """At 2 MiB, as the guest would."""
-    command = f'qemu-io -d /machine/peripheral/virtio-disk{device}/virtio-backend "write -P {byte} 2M {length}"'
-    host.virsh("qemu-monitor-command", "--hmp", "ringstead-s1", command)
+    host.qemu_io("ringstead-s1", device, f"write -P {byte} 2M {length}")
 
 
 async def byte_of(pool, disk_id):

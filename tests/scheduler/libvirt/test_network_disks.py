@@ -50,9 +50,7 @@ class Site:
 
     def write(self, mib: int, value: int) -> None:
         """Fill one MiB of the volume through the running QEMU."""
-        device = f"/machine/peripheral/{self.disk().find('alias').get('name')}/virtio-backend"
-        command = f'qemu-io -d {device} "write -P {value} {mib}M 1M"'
-        assert "rror" not in self.host.virsh("qemu-monitor-command", DOMAIN, "--hmp", command)
+        self.host.qemu_io(DOMAIN, 1, f"write -P {value} {mib}M 1M")
 
     async def holds(self, disk_id: str) -> dict[int, int]:
         """The value of each MiB that is not zeros."""

@@ -53,9 +53,7 @@ class Guest:
 
     def write(self, mib: int, value: int, count: int = 1) -> None:
         """Fill MiBs of `d` through the running QEMU."""
-        alias = self._disk().find("alias").get("name")
-        command = f'qemu-io -d /machine/peripheral/{alias}/virtio-backend "write -P {value} {mib}M {count}M"'
-        assert "rror" not in self.host.virsh("qemu-monitor-command", DOMAIN, "--hmp", command)
+        self.host.qemu_io(DOMAIN, 1, f"write -P {value} {mib}M {count}M")
 
     def open_layers(self) -> list[str]:
         """What the domain has open for `d`, from the top down."""

@@ -61,9 +61,7 @@ class LibvirtRig(Rig):
         for vm in await self.vms():
             for disk in vm.disks:
                 if disk.disk_id == disk_id and disk.plugged:
-                    device = f"/machine/peripheral/virtio-disk{ord(disk.device[-1]) - ord('a')}/virtio-backend"
-                    host = self.hosts[vm.host == self.there]
-                    assert not host.virsh("qemu-monitor-command", vm.uuid, "--hmp", f'qemu-io -d {device} "{command}"')
+                    self.hosts[vm.host == self.there].qemu_io(vm.uuid, ord(disk.device[-1]) - ord("a"), command)
                     return
         await trio.run_process(["qemu-io", "-f", "qcow2", "-c", command, self.top_of(disk_id)])
 
