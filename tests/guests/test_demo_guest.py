@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -25,7 +24,6 @@ from tests.support.waiting import TIMEOUT_S, until
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, long_libvirt]
 
 MAC, SECOND_MAC = "52:54:00:00:00:10", "52:54:00:00:00:11"
-SSH = ("ssh", "-Fnone", "-oBatchMode=yes", "-oStrictHostKeyChecking=no", "-oUserKnownHostsFile=/dev/null")
 VOLUME = "/dev/disk/by-id/virtio-v1"
 
 
@@ -54,12 +52,10 @@ async def test_the_demo_guest_is_a_whole_server(
                 await trio.sleep(0.5)
 
     def ssh(script: str) -> str:
-        return hosts.run_in_switch(*SSH, "-i", key, f"root@{hosts.address_of(MAC)}", script).stdout.strip()
+        return hosts.ssh(MAC, key, script).strip()
 
     def ask_agent(command: str) -> object:
-        return json.loads(hosts[0].virsh("qemu-agent-command", "ringstead-s1", json.dumps({"execute": command})))[
-            "return"
-        ]
+        return hosts[0].ask_guest("ringstead-s1", command)
 
     drive = config_drive(Guest("s1", "web.example.org", (public.line,), b"#!/bin/sh\necho ran >>/once\n"))
     root = DiskSpec(
@@ -84,10 +80,10 @@ async def test_the_demo_guest_is_a_whole_server(
     await pool.networking.set_cards("s1", [(network.uuid, Card(SECOND_MAC))])
     ssh(f"until [ -b {VOLUME} ]; do sleep 0.2; done; mkfs.ext4 -q {VOLUME} && mount {VOLUME} /mnt")
     until(
-        lambda: (address := hosts.address_of(SECOND_MAC)) and address in str(ask_agent("guest-network-get-interfaces")),
+        lambda: (address := hosts.address_of(SECOND_MAC)) and address in str(ask_agent("network-get-interfaces")),
         "DHCP on eth1",
     )
-    assert (ask_agent("guest-fsfreeze-freeze"), ask_agent("guest-fsfreeze-thaw")) == (2, 2)
+    assert (ask_agent("fsfreeze-freeze"), ask_agent("fsfreeze-thaw")) == (2, 2)
     ssh("umount /mnt")
     await pool.detach_disk("s1", "v1")
     ssh(f"while [ -L {VOLUME} ]; do sleep 0.2; done")

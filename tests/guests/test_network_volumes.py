@@ -26,7 +26,6 @@ from tests.support.storage_servers import Ceph, Tgt, needs_tgt
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_hosts, needs_tgt, long_libvirt]
 
 MAC = "52:54:00:00:00:10"
-SSH = ("ssh", "-Fnone", "-oBatchMode=yes", "-oStrictHostKeyChecking=no", "-oUserKnownHostsFile=/dev/null")
 VOLUMES = ("on-the-lun", "in-ceph")
 
 
@@ -39,7 +38,7 @@ async def test_a_guest_finds_its_volumes_by_serial_number_and_keeps_its_files(tm
 
         def on_each(script: str) -> list[str]:
             loop = f"set -e; for v in {' '.join(VOLUMES)}; do disk=/dev/disk/by-id/virtio-$v; {script}; done"
-            return hosts.run_in_switch(*SSH, "-i", key, f"root@{hosts.address_of(MAC)}", loop).stdout.split()
+            return hosts.ssh(MAC, key, loop).split()
 
         async def is_ready() -> bool:
             return READY in await pool.serial_ports.log("s1")

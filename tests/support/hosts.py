@@ -17,7 +17,9 @@ reach pytest's `tmp_path`: put its files below `hosts.folder`. Methods block, an
 
 from __future__ import annotations
 
+import base64
 import dataclasses
+import json
 import os
 import select
 import shutil
@@ -136,6 +138,17 @@ class TestHost:
         device = f"/machine/peripheral/virtio-disk{position}/virtio-backend"
         lines = (f"qemu-monitor-command {domain} --hmp 'qemu-io -d {device} \"{each}\"'" for each in commands)
         assert self.virsh("; ".join(lines)) == ""
+
+    def ask_guest(self, domain: str, command: str, **arguments: object) -> Any:
+        """The answer of QEMU's guest agent to `guest-COMMAND`."""
+        request = json.dumps({"execute": f"guest-{command}", "arguments": arguments})
+        return json.loads(self.virsh("qemu-agent-command", domain, "--timeout", "60", request))["return"]
+
+    def write_in_guest(self, domain: str, path: str, content: bytes) -> None:
+        """Write a file through QEMU's guest agent, which does not sync it."""
+        handle = self.ask_guest(domain, "file-open", path=path, mode="w")
+        self.ask_guest(domain, "file-write", handle=handle, **{"buf-b64": base64.b64encode(content).decode()})
+        self.ask_guest(domain, "file-close", handle=handle)
 
     def start_agent(self, program: Sequence[str] = ("-m", "ringstead"), **environment: str) -> None:
         """Returns once it listens. `program` is given to Python, before `serve compute`."""
@@ -262,6 +275,11 @@ class TestHosts:
     ) -> subprocess.CompletedProcess[str]:
         """Run a program, such as ssh, there."""
         return _run(self.switch_command(*arguments), check, options)
+
+    def ssh(self, mac: str, key: Path, script: str) -> str:
+        """What a script prints as root in the guest that has this NIC."""
+        options = ("-Fnone", "-oBatchMode=yes", "-oStrictHostKeyChecking=no", "-oUserKnownHostsFile=/dev/null")
+        return self.run_in_switch("ssh", *options, "-i", key, f"root@{self.address_of(mac)}", script).stdout
 
     def start_in_switch(self, *arguments: str | Path, **environment: str) -> subprocess.Popen[bytes]:
         """Start a server there. It ends with the hosts, or by `kill_inside`."""

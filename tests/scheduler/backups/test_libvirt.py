@@ -199,15 +199,10 @@ async def test_a_guest_is_frozen_for_its_backup_and_boots_in_the_test(
         await pool.inventory(fresh=True)
         return READY in await pool.serial_ports.log(web.id) and bool(pool.networking.guests()[web.id].tools)
 
-    def ask(command: str, arguments: str = "{}") -> str:
-        return host.virsh("qemu-agent-command", web.vm_uuid, f'{{"execute": "{command}", "arguments": {arguments}}}')
-
     await until(is_up)
-    handle = "".join(filter(str.isdigit, ask("guest-file-open", '{"path": "/root/cached", "mode": "w"}')))
-    ask("guest-file-write", f'{{"handle": {handle}, "buf-b64": "Y2FjaGVk"}}')
-    ask("guest-file-close", f'{{"handle": {handle}}}')
+    host.write_in_guest(web.vm_uuid, "/root/cached", b"cached")
     assert (await site.backup("night", server="web")).note == "file systems were frozen"
-    assert "thawed" in ask("guest-fsfreeze-status")
+    assert host.ask_guest(web.vm_uuid, "fsfreeze-status") == "thawed"
     await site.do(servers.SwitchServer("web", "demo", PowerAction.CUT))
 
     await site.do(backups.RestoreNewVolume("night", "demo", "copy", zone="z3"))

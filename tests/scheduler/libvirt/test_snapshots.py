@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import base64
 import itertools
-import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
@@ -316,17 +314,8 @@ async def test_linux_is_frozen_for_a_snapshot_and_always_thawed(hosts: TestHosts
     await pool.create_server(idle_spec("s1", sr, root=root, memory_bytes=128 * MIB, nics=()), uuid)
     await pool.power("s1", PowerAction.START, uuid)
 
-    def ask(command: str, **arguments: object) -> object:
-        text = json.dumps({"execute": f"guest-{command}", "arguments": arguments})
-        return json.loads(host.virsh("qemu-agent-command", DOMAIN, "--timeout", "60", text))["return"]
-
-    def write(text: bytes) -> None:
-        handle = ask("file-open", path="/root/note", mode="w")
-        ask("file-write", handle=handle, **{"buf-b64": base64.b64encode(text).decode()})
-        ask("file-close", handle=handle)
-
     await until(lambda: trio.to_thread.run_sync(lambda: "state='connected'" in host.virsh("dumpxml", DOMAIN)))
-    write(b"never synced by the guest")
+    host.write_in_guest(DOMAIN, "/root/note", b"never synced by the guest")
     await pool.snapshot_disk("s1-root", "a", "a")
     assert b"never synced by the guest" in await exported(pool, "a")
     for step in itertools.count():
@@ -336,12 +325,12 @@ async def test_linux_is_frozen_for_a_snapshot_and_always_thawed(hosts: TestHosts
         plan.write_text(str(step))
         with pytest.raises(HypervisorError):
             await pool.snapshot_disk("s1-root", f"b{step}", "b")
-        if ask("fsfreeze-status") == "frozen":
+        if host.ask_guest(DOMAIN, "fsfreeze-status") == "frozen":
             break
     host.kill_agent()
     host.start_agent()
-    await until(lambda: trio.to_thread.run_sync(lambda: ask("fsfreeze-status") == "thawed"))
-    write(b"again")
+    await until(lambda: trio.to_thread.run_sync(lambda: host.ask_guest(DOMAIN, "fsfreeze-status") == "thawed"))
+    host.write_in_guest(DOMAIN, "/root/note", b"again")
     await pool.inventory(fresh=True)
     await pool.destroy_server("s1")
     for disk_id in ("a", *(f"b{each}" for each in range(step + 1))):
