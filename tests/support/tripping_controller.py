@@ -2,9 +2,9 @@
 
     python -m tests.support.tripping_controller DATA
 
-A stage has these points: before its action, after each call but `_READS` that it has sent to an agent, and after the
-action, when its result is not stored yet. The file `Trap.path` says what to do, and `points_file` gets each point that a
-task of that kind passes. A killed controller is forked again at once.
+A stage has these points: before its action, after each call to an agent has been sent (except those in `_READS`), and
+after the action, before its result is stored. A test chooses the kind of task and the point with `Trap.set`.
+`points_file` lists each point that such a task passes. A killed controller is forked again at once.
 """
 
 from __future__ import annotations
