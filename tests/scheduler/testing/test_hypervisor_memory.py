@@ -11,9 +11,12 @@ from scheduler.drivers.hypervisor import (
     Migration,
     NextHost,
     NextSr,
+    NicSpec,
     PowerAction,
     PowerState,
+    Refused,
     ServerSpec,
+    Superseded,
     TryAgain,
     Unreachable,
     WrongState,
@@ -38,6 +41,27 @@ def pool() -> MemoryPool:
 def spec(name: str = "s", sr: str = "shared", build: int = 1, memory: int = GIB) -> ServerSpec:
     """A server of one disk."""
     return ServerSpec(name, name, build, memory, 1, DiskSpec(f"{name}-disk", "root", GIB, sr), "Other install media")
+
+
+async def test_what_a_dead_builder_left_is_made_anew(pool: MemoryPool) -> None:
+    """An unfinished VM of an earlier build goes with its disk; one of a later build is not touched."""
+    hypervisor = MemoryHypervisor(pool)
+    whole = await hypervisor.create_server(spec(), "h1")
+    pool.vms[whole.uuid] = replace(whole, unfinished=True)
+    pool.disks = {uuid: replace(disk, unfinished=True) for uuid, disk in pool.disks.items()}
+    again = await hypervisor.create_server(spec(build=2), "h2")
+    assert (list(pool.vms), len(pool.disks), again.build) == ([again.uuid], 1, 2)
+    pool.vms[again.uuid] = replace(again, unfinished=True)
+    with pytest.raises(Superseded):
+        await hypervisor.create_server(spec(build=1), "h1")
+
+
+async def test_a_missing_sr_or_network_has_its_own_error(pool: MemoryPool) -> None:
+    """The contract also allows Gone for both."""
+    with pytest.raises(NextSr):
+        await MemoryHypervisor(pool).create_server(spec(sr="nowhere"), "h1")
+    with pytest.raises(Refused):
+        await MemoryHypervisor(pool).create_server(replace(spec(), nics=(NicSpec("none", "02:00:00:00:00:00"),)), "h1")
 
 
 async def test_moves_need_room_and_reach(pool: MemoryPool) -> None:
@@ -66,16 +90,19 @@ async def test_moves_need_room_and_reach(pool: MemoryPool) -> None:
 
 
 async def test_overruns_are_refused_and_counted(pool: MemoryPool) -> None:
-    """Neither an SR's space nor a host's memory is given out twice."""
+    """Neither an SR's space nor a host's memory is given out twice. A suspended server resumes on another host."""
     hypervisor = MemoryHypervisor(pool)
     with pytest.raises(NextSr):
         await hypervisor.create_server(replace(spec(), root=DiskSpec("d", "root", 99 * GIB, "shared")), "h1")
+    assert (pool.vms, pool.disks) == ({}, {})
     await hypervisor.create_server(spec("a", memory=2 * GIB), "h1")
     await hypervisor.create_server(spec("b"), "h1")
     await hypervisor.power("a", PowerAction.START, "h1")
     with pytest.raises(NextHost):
         await hypervisor.power("b", PowerAction.START, "h1")
     assert pool.overruns == 2
+    await hypervisor.power("a", PowerAction.SUSPEND)
+    assert (await hypervisor.power("a", PowerAction.RESUME, "h2")).power is PowerState.RUNNING
 
 
 async def test_a_pool_out_of_reach_does_not_answer(pool: MemoryPool) -> None:

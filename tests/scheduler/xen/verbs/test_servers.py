@@ -197,6 +197,18 @@ async def test_a_guest_that_does_not_obey(sim: Simulation, pool: XenPool) -> Non
         await pool.power("s1", PowerAction.SHUT_DOWN)
 
 
+async def test_a_host_without_memory(pool: XenPool) -> None:
+    """NextHost, and the server is halted still."""
+    inventory = await pool.inventory()
+    host = inventory.hosts[0]
+    await pool.create_server(server_spec(inventory, memory_bytes=host.memory_free_bytes + MIB), host.uuid)
+    with pytest.raises(NextHost):
+        await pool.power("s1", PowerAction.START, host.uuid)
+    found = await pool.find_server("s1")
+    assert found is not None
+    assert found.power is PowerState.HALTED
+
+
 @pytest.mark.parametrize("cut", ["before", "during", "after"])
 @pytest.mark.parametrize("method", ["VM.start_on", "VM.unpause"])
 async def test_a_connection_cut_in_a_start(sim: Simulation, pool: XenPool, method: str, cut: str) -> None:
@@ -220,6 +232,24 @@ async def test_a_start_that_fails_half_way_is_taken_back(sim: Simulation, pool: 
     found = await pool.find_server("s1")
     assert found is not None
     assert found.power is PowerState.HALTED
+
+
+async def test_destroying_takes_its_disks_only(sim: Simulation, pool: XenPool) -> None:
+    """Volumes stay, detached; other people's VMs and disks are as they were; twice is as once."""
+    inventory = await pool.inventory()
+    await started(pool, inventory)
+    await pool.create_disk(DiskSpec("v1", "volume", 8 * MIB, shared_sr(inventory).uuid))
+    await pool.attach_disk("s1", "v1")
+    await pool.snapshot_server("s1", "snap1", "before")
+    others = {vm.ref for vm in sim.rows("VM") if vm not in sim.servers()}
+    await pool.destroy_server("s1")
+    await pool.destroy_server("s1")
+    assert sim.servers() == []
+    [volume] = sim.disks()
+    assert volume["other_config"]["ringstead-disk"] == "v1"
+    assert {vm.ref for vm in sim.rows("VM")} == others
+    await pool.delete_disk("v1")
+    assert sim.disks() == []
 
 
 async def test_what_is_not_ours_is_not_touched(sim: Simulation, pool: XenPool) -> None:
