@@ -26,11 +26,10 @@ _SYSTEM = "27946b59-9e44-4fa7-8e91-f3527a1ef094"
 
 @dataclass(frozen=True)
 class Emulator:
-    """A running one. The last two are for Redfish."""
+    """A running one. Only Redfish has a fingerprint."""
 
     url: str
     fingerprint: str = ""
-    ca_file: Path | None = None
 
 
 def _free_port(kind: socket.SocketKind) -> int:
@@ -60,7 +59,6 @@ def redfish(folder: Path, notify_url: str = "", inside: Sequence[str] = ()) -> I
     authority, port = trustme.CA(), _free_port(socket.SOCK_STREAM)
     certificate = authority.issue_cert("127.0.0.1")
     certificate.private_key_and_cert_chain_pem.write_to_path(folder / "bmc.pem")
-    authority.cert_pem.write_to_path(folder / "ca.pem")
     hashing = f"import bcrypt; print(bcrypt.hashpw({PASSWORD.encode()!r}, bcrypt.gensalt(4)).decode())"
     (folder / "users").write_text(f"{USER}:{subprocess.check_output([BIN / 'python', '-c', hashing], text=True)}")
     machine = {"uuid": _SYSTEM, "name": "host", "power_state": "On", "external_notifier": bool(notify_url), "nics": []}
@@ -82,7 +80,7 @@ def redfish(folder: Path, notify_url: str = "", inside: Sequence[str] = ()) -> I
             timeout_s=300,
         )
         shown = ssl.PEM_cert_to_DER_cert(certificate.cert_chain_pems[0].bytes().decode())
-        yield Emulator(f"redfish://127.0.0.1:{port}", hashlib.sha256(shown).hexdigest(), folder / "ca.pem")
+        yield Emulator(f"redfish://127.0.0.1:{port}", hashlib.sha256(shown).hexdigest())
 
 
 _VIRTUAL_BMC = """

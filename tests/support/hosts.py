@@ -37,7 +37,7 @@ import trio
 
 from ringstead.one_machine.hosts import switch
 from ringstead.one_machine.hosts.host import LocalHost
-from ringstead.one_machine.hosts.namespaces import child_of, kill_inside
+from ringstead.one_machine.hosts.namespaces import kill_inside
 from ringstead.one_machine.hosts.requirements import missing_packages
 from ringstead.processes.life import READY_LINE, READY_VARIABLE
 from ringstead.settings.cluster_key import load_wire_key, make_cluster_key
@@ -83,18 +83,13 @@ class TestHost:
 
     __test__ = False
 
-    def __init__(self, hosts: TestHosts, number: int, qemu_as_root: bool, settings: dict[str, Any]) -> None:
+    def __init__(self, hosts: TestHosts, number: int, settings: dict[str, Any]) -> None:
         self.name = f"host-{number}"
         self.address = switch.host_address(number)
         self.folder = hosts.folder / f"h{number}"
         self.agent_log = hosts.folder / f"{self.name}.log"
         system = hosts.folder / f"system-{number}"
-        self.libvirt_socket = system / "run/libvirt/libvirt-sock"
-        self.libvirt_uri = f"qemu+unix:///system?socket={self.libvirt_socket}"
-        """For programs outside the host."""
-        self.local = LocalHost(
-            self.name, number, system, hosts.folder / f"libvirt-{number}.log", {}, qemu_as_root=qemu_as_root
-        )
+        self.local = LocalHost(self.name, number, system, hosts.folder / f"libvirt-{number}.log", {})
         config = ComputeConfig(
             name=self.name,
             host_name=self.name,
@@ -114,12 +109,6 @@ class TestHost:
         """For calls without a pool."""
         self._hosts = hosts
         self._process: subprocess.Popen[bytes] | None = None
-
-    @property
-    def agent_pid(self) -> int:
-        """As this machine counts."""
-        assert self._process is not None
-        return child_of(self._process.pid)
 
     def command(self, *arguments: str | Path) -> list[str]:
         """The command line that runs a program on this host."""
@@ -200,27 +189,18 @@ class TestHosts:
     __test__ = False
     switch: switch.Switch
 
-    def __init__(
-        self,
-        count: int,
-        *,
-        key_file: Path | None = None,
-        qemu_as_root: bool = False,
-        agents: bool = True,
-        **settings: Any,
-    ) -> None:
-        """`settings` are fields of ComputeConfig, for all hosts. `key_file` is the key of a cluster that is to use them."""
+    def __init__(self, count: int, *, agents: bool = True, **settings: Any) -> None:
+        """`settings` are fields of ComputeConfig, for all hosts."""
         # Not pytest's folder: QEMU's user must reach this one, and the sockets in it need short paths.
         self.folder = Path(tempfile.mkdtemp(prefix="rs-", dir="/tmp"))
         self.folder.chmod(0o755)
         self.shared = self.folder / "shared"
         """An empty folder for shared storage."""
         self.shared.mkdir()
-        self.key_file = key_file or self.folder / "cluster.key"
-        if key_file is None:
-            make_cluster_key(self.key_file)
+        self.key_file = self.folder / "cluster.key"
+        make_cluster_key(self.key_file)
         self.access = Access(load_wire_key(self.key_file))
-        self.hosts = [TestHost(self, number, qemu_as_root, settings) for number in range(1, count + 1)]
+        self.hosts = [TestHost(self, number, settings) for number in range(1, count + 1)]
         self.members = [Member(host.name, host.config.address) for host in self.hosts]
         """What pools take for the cluster's hosts. Tests may change it."""
         self.notes = MemoryNotes()
@@ -252,14 +232,14 @@ class TestHosts:
         """By `HostFacts.name`."""
         return next(host for host in self.hosts if host.name == name)
 
-    def pool(self, notes: Notes | None = None, *, cluster: str = CLUSTER) -> LibvirtPool:
+    def pool(self, notes: Notes | None = None) -> LibvirtPool:
         """A new driver, as after a restart of the controller. Pass `MemoryNotes()` for one that remembers nothing."""
-        return LibvirtPool("hosts", cluster, self.access, lambda: self.members, notes or self.notes)
+        return LibvirtPool("hosts", CLUSTER, self.access, lambda: self.members, notes or self.notes)
 
     @asynccontextmanager
-    async def running_pool(self, notes: Notes | None = None, *, cluster: str = CLUSTER) -> AsyncIterator[LibvirtPool]:
+    async def running_pool(self, notes: Notes | None = None) -> AsyncIterator[LibvirtPool]:
         """The same, following its hosts."""
-        pool = self.pool(notes, cluster=cluster)
+        pool = self.pool(notes)
         with first_error():
             async with trio.open_nursery() as nursery:
                 await nursery.start(pool.run)
