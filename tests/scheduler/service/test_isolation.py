@@ -62,6 +62,7 @@ from scheduler.service.pools import SetPool
 from scheduler.service.previews import PreviewServer
 from scheduler.service.project_images import UpdateImage
 from scheduler.service.service import Caller, InProject, Request, Resource
+from scheduler.service.stats import ListServerStats
 from tests.scheduler.service.fields import build, references_of
 from tests.scheduler.service.test_service import REQUESTS
 from tests.scheduler.site import MIB, Site, running_site
@@ -493,3 +494,10 @@ async def test_a_members_network_is_not_the_pools_network_of_its_name(site: Site
     await site.ask(SetPool("p2", {"dmz (VLAN 100)": site.xe[1]("network.get_uuid", theirs)}))
     await as_bob(site, create)
     assert [vif["network"] for vif in site.rows("VIF")] == [theirs]
+
+
+async def test_a_member_cannot_ask_which_servers_a_host_has(site: Site) -> None:
+    """The answer would tell where the member's servers run."""
+    assert await as_bob(site, ListServerStats("bob")) == ()
+    with pytest.raises(ServiceError, match="list the servers of a host"):
+        await as_bob(site, ListServerStats("bob", host=NOTHING))
