@@ -87,7 +87,10 @@ async def _elsewhere(job: Job, wanted: ServerRecord, why: str) -> Outcome:
     request = move_request_of(wanted, held, lying, group, to_hosts=near, to_zone=None if near else here)
     found = (await job.tools.database.block(lambda: job.tools.chooser.explain(request))).placement
     if found is None or job.data(ResizeData).to_hosts is not None:
-        return Outcome(Event.NO_ROOM, f"{why}, and no other host of its zone can take it", TaskData(lacks=CAPACITY))
+        searched = "zone or pool" if near else "zone"
+        return Outcome(
+            Event.NO_ROOM, f"{why}, and no other host of its {searched} can take it", TaskData(lacks=CAPACITY)
+        )
     return Outcome(
         Event.NEXT, why, MoveData(to_hosts=tuple(each.host_id for each in (found.chosen, *found.alternates)))
     )
