@@ -11,7 +11,7 @@ and needs a socket and scratch files that the confined QEMU may open.
 
 from __future__ import annotations
 
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from typing import Final
 
 import trio
@@ -20,7 +20,7 @@ from scheduler.drivers.capabilities import Consistency
 from scheduler.drivers.hypervisor import HypervisorError, Refused, TryAgain, WrongState
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.host import Host
-from scheduler.libvirt.agent.snapshots import capture, snapshot_record
+from scheduler.libvirt.agent.snapshots import capture, earlier_snapshot, snapshot_record, undo_snapshot
 from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.agent.storage.tracking import unpacked
 from scheduler.libvirt.calls.backups import ChangedBlocks, SnapshotTogether, TrackChanges, WantedSnapshot
@@ -57,8 +57,8 @@ async def snapshot_together(host: Host, call: SnapshotTogether, channel: Channel
                 return await _capture(host, pairs)
         except (HypervisorError, OSError):
             for _, snapshot in pairs:
-                with trio.move_on_after(UNDO_S_MAX, shield=True), suppress(HypervisorError, OSError):
-                    await host.storage(snapshot.sr).delete(snapshot.disk_id)
+                with trio.move_on_after(UNDO_S_MAX, shield=True):
+                    await undo_snapshot(host, snapshot)
             raise
 
 
@@ -70,10 +70,8 @@ async def _pair(host: Host, wanted: WantedSnapshot, locked: Disk) -> tuple[Disk,
     if disk.disk_id != locked.disk_id and (not disk.attached_to or disk.attached_to != locked.attached_to):
         raise TryAgain(f"disk {disk.name} has just left its server")
     host.require_holder(disk)
-    if (found := await storage.find(wanted.snapshot_id)) is not None:
-        if (found.owner, found.snapshot_of) != (disk.owner, disk.disk_id):
-            raise Refused(f"storage {storage.name} has a disk {wanted.snapshot_id} that belongs to something else")
-        await storage.delete(wanted.snapshot_id)
+    if (found := await earlier_snapshot(storage, disk, wanted.snapshot_id)) is not None:
+        await storage.delete(wanted.snapshot_id, found)
     return disk, snapshot_record(disk, wanted.snapshot_id, wanted.name)
 
 

@@ -23,7 +23,7 @@ from scheduler.libvirt.agent.merging import merge_briefly
 from scheduler.libvirt.agent.power import cut
 from scheduler.libvirt.agent.quiescing import quiesced
 from scheduler.libvirt.agent.storage import live
-from scheduler.libvirt.agent.storage.base import prepared
+from scheduler.libvirt.agent.storage.base import Storage, prepared
 from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.agent.vms import checked_id
 from scheduler.libvirt.calls.disks import DeleteVmSnapshot, RevertVm, SnapshotDisk, SnapshotVm
@@ -36,6 +36,21 @@ def snapshot_record(disk: Disk, snapshot_id: str, name: str, server_id: str = ""
     return replace(made, server_id=server_id, snapshot_of=disk.disk_id, epoch=disk.epoch)
 
 
+async def earlier_snapshot(storage: Storage, disk: Disk, snapshot_id: str) -> Disk | None:
+    """The snapshot that an earlier attempt has left. Raises Refused if something else has its id."""
+    found = await storage.find(snapshot_id)
+    if found is not None and (found.owner, found.snapshot_of) != (disk.owner, disk.disk_id):
+        raise Refused(f"storage {storage.name} has a disk {snapshot_id} that belongs to something else")
+    return found
+
+
+async def undo_snapshot(host: Host, snapshot: Disk) -> None:
+    """Try to delete what a failed attempt has left. A repetition through another host has another uuid, and stays."""
+    with suppress(HypervisorError, OSError):
+        if (found := await host.disk(snapshot.sr, snapshot.disk_id)).uuid == snapshot.uuid:
+            await host.storage(snapshot.sr).delete(snapshot.disk_id, found)
+
+
 async def snapshot_disk(host: Host, call: SnapshotDisk, channel: Channel) -> Disk:
     """See `SnapshotDisk`."""
     storage = host.storage(call.sr)
@@ -44,12 +59,10 @@ async def snapshot_disk(host: Host, call: SnapshotDisk, channel: Channel) -> Dis
     async with host.locked_disk(call.sr, call.disk_id) as disk, host.locks[call.snapshot_id]:
         if disk.snapshot_of or disk.unfinished:
             raise WrongState(f"{disk.name} is {'a snapshot itself' if disk.snapshot_of else 'not finished'}")
-        if (found := await storage.find(call.snapshot_id)) is not None:
-            if (found.owner, found.snapshot_of) != (disk.owner, disk.disk_id):
-                raise Refused(f"storage {storage.name} has a disk {call.snapshot_id} that belongs to something else")
+        if (found := await earlier_snapshot(storage, disk, call.snapshot_id)) is not None:
             if not found.unfinished:
                 return found
-            await storage.delete(call.snapshot_id)
+            await storage.delete(call.snapshot_id, found)
         snapshot = snapshot_record(disk, call.snapshot_id, call.name)
         try:
             if isinstance(storage, Directory) and (vm := host.vms.find(disk.attached_to)) is not None:
@@ -57,8 +70,7 @@ async def snapshot_disk(host: Host, call: SnapshotDisk, channel: Channel) -> Dis
             else:  # other storage may copy for minutes, which is too long for a frozen guest
                 await storage.snapshot(disk, snapshot, await host.running(disk))
         except (HypervisorError, OSError):
-            with suppress(HypervisorError, OSError):
-                await storage.delete(call.snapshot_id)
+            await undo_snapshot(host, snapshot)
             raise
         return await host.disk(call.sr, call.snapshot_id)
 

@@ -15,11 +15,12 @@ import trio
 
 from scheduler.drivers.hypervisor import Gone, TryAgain, WrongState
 from scheduler.drivers.storage import StorageKind, StorageSpec
-from scheduler.libvirt.agent import volumes
+from scheduler.libvirt.agent import backups, snapshots, volumes
 from scheduler.libvirt.agent.storage.content import Content
 from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.agent.storage.network import NetworkStorage
-from scheduler.libvirt.calls.disks import MakeDisk
+from scheduler.libvirt.calls.backups import SnapshotTogether, WantedSnapshot
+from scheduler.libvirt.calls.disks import MakeDisk, SnapshotDisk
 from tests.scheduler.libvirt.agent.storage.kinds import MIB, Site, added, content, write
 from tests.support.long_libvirt import long_libvirt
 from tests.support.storage_servers import Ceph, Tgt, needs_tgt
@@ -187,6 +188,28 @@ async def test_a_stalled_creation_leaves_the_disk_that_another_host_has_made(sit
     with pytest.raises(TryAgain):
         await making
     assert await content(there, "d") == [2]
+
+
+@pytest.mark.parametrize("is_backup", [False, True])
+async def test_a_stalled_snapshot_leaves_the_one_that_another_host_has_taken(site: Site, is_backup: bool) -> None:
+    """The repetition through another host was acknowledged meanwhile, so the first call must not clean it up."""
+    host, here, there = site.host("a"), site.open("a"), site.open("b")
+    host.storages[here.uuid] = here
+    disk = await site.make(here, "d", 1)
+    record = getattr(here, last_step := "push" if isinstance(here, Directory) else "_commit")
+
+    async def record_late(*given: Any, **named: Any) -> None:
+        await there.snapshot(disk, site.record("s", 1, snapshot_of="d"), None)
+        await record(*given, **named)
+
+    setattr(here, last_step, record_late)
+    if is_backup:
+        taking = backups.snapshot_together(host, SnapshotTogether((WantedSnapshot(here.uuid, "d", "s", "s"),)), None)
+    else:
+        taking = snapshots.snapshot_disk(host, SnapshotDisk(here.uuid, "d", "s", "s"), None)
+    with pytest.raises(TryAgain):
+        await taking
+    assert await content(there, "s") == [1]
 
 
 async def test_a_disk_that_was_taken_since_the_caller_looked_is_not_replaced(site: Site) -> None:
