@@ -34,7 +34,7 @@ async def track_changes(host: Host, call: TrackChanges, channel: Channel) -> str
     storage = host.storage(call.sr)
     if not isinstance(storage, Directory):
         return f"storage {storage.name} keeps no dirty bitmaps"
-    if (await host.machine()).hypervisor == "xen":
+    if (await host.machine()).is_xen:
         return f"host {host.name} runs Xen, whose libvirt driver has no dirty bitmaps"
     async with host.locked_disk(call.sr, call.disk_id) as disk:
         try:

@@ -222,7 +222,7 @@ async def describe_original(host: Host, call: DescribeOriginal, channel: Channel
     running = None
     if disks and not (disk := disks[-1]).snapshot_of:
         host.require_holder(disk)
-        running = await host.running(disk) if host.is_writable(disk) else None
+        running = await host.writing(disk)
         if isinstance(storage, Directory):
             await storage.settle(disk.disk_id, running)
     if not isinstance(storage, Directory):

@@ -122,8 +122,8 @@ async def _merge_locked(host: Host, storage: Directory, disk_id: str) -> bool:
         return True  # a foreign domain names its layers, and may have them open
     slot = None if vm is None else vm.slot_of(disk_id)
     is_open = vm is not None and slot is not None and await host.domain(vm) is not None
-    has_jobs = is_open and (await host.machine()).hypervisor != "xen"
-    running = await host.running(disk) if has_jobs and disk is not None and host.is_writable(disk) else None
+    has_jobs = is_open and not (await host.machine()).is_xen
+    running = await host.writing(disk) if has_jobs and disk is not None else None
     may_push = True
     while True:
         entry = None if disk is None else await storage.settle(disk_id, running)

@@ -86,7 +86,7 @@ async def capture(host: Host, vm: Vm, pairs: Sequence[tuple[Disk, Disk]]) -> boo
             storage = host.storage(disk.sr)
             if (running := await host.writing(disk)) is None:
                 await storage.snapshot(disk, snapshot, None)
-            elif (await host.machine()).hypervisor == "xen":
+            elif running.is_xen:
                 raise WrongState(f"Xen cannot snapshot a disk of a running server; stop server {vm.name} first")
             elif isinstance(storage, Directory):
                 tops.append((running, await storage.begin_snapshot(disk, snapshot, running)))

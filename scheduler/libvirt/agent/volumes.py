@@ -138,7 +138,7 @@ async def grow_disk(host: Host, call: GrowDisk, channel: Channel) -> Disk:
                 and not host.is_writable(disk)
             ):
                 raise WrongState(f"server {vm.name} has disk {disk.name} read-only; detach the disk before it grows")
-            if running is not None and (await host.machine()).hypervisor == "xen":
+            if running is not None and running.is_xen:
                 raise WrongState(f"Xen cannot grow disk {disk.name} while its server runs; stop the server first")
             await host.storage(call.sr).grow(disk, size_bytes, running)
         disk = await host.disk(call.sr, call.disk_id)
@@ -202,7 +202,7 @@ async def open_disk(host: Host, call: OpenDisk, channel: Channel) -> None:
         disk = await locks.enter_async_context(host.locked_with_original(call.sr, call.disk_id))
         if disk.unfinished:
             raise WrongState(f"disk {disk.name} is not finished")
-        if host.is_writable(disk) and await host.running(disk) is not None:
+        if await host.writing(disk) is not None:
             raise WrongState(f"a running server writes to disk {disk.name}; take a snapshot first")
         await serve_disk(host, disk, channel, locks if disk.snapshot_of else None)
 

@@ -19,7 +19,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Protocol, TypeAlias
 from xml.etree.ElementTree import Element
 
-from scheduler.drivers.hypervisor import Refused, TryAgain
+import libvirt
+
+from scheduler.drivers.hypervisor import TryAgain
 from scheduler.libvirt.model import Disk, SrReport
 
 if TYPE_CHECKING:
@@ -37,11 +39,11 @@ class Running:
     domain: Domain
     device: str
     is_xen: bool = False
+    """libxl has no snapshots, block jobs, dirty bitmaps or resizing."""
 
-    def require_qemu(self, what: str) -> None:
-        """Raises Refused on Xen: libxl has no snapshots, block jobs, dirty bitmaps or resizing."""
-        if self.is_xen:
-            raise Refused(f"Xen cannot {what} while its server runs; stop the server first")
+    async def resize(self, size_bytes: int) -> None:
+        """Have QEMU resize the disk and tell the guest. A smaller size cuts the disk."""
+        await self.libvirt.call(self.domain.blockResize, self.device, size_bytes, libvirt.VIR_DOMAIN_BLOCK_RESIZE_BYTES)
 
 
 @dataclass(frozen=True)

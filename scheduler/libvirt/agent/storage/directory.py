@@ -24,7 +24,6 @@ from pathlib import Path
 from typing import Final, TypeVar
 from xml.etree.ElementTree import Element, SubElement
 
-import libvirt
 import trio
 
 from scheduler.disk_ids import cached_image
@@ -371,9 +370,7 @@ class Directory:
             return
         # An earlier attempt may have asked for more, and QEMU would cut the disk.
         size_bytes = max(size_bytes, (await self.chain(disk.disk_id))[0].size_bytes)
-        await running.libvirt.call(
-            running.domain.blockResize, running.device, size_bytes, libvirt.VIR_DOMAIN_BLOCK_RESIZE_BYTES
-        )
+        await running.resize(size_bytes)
         await self.change(disk.disk_id, lambda found: replace(found, size_bytes=size_bytes))
 
     async def snapshot(self, disk: Disk, snapshot: Disk, running: Running | None) -> None:
@@ -390,7 +387,6 @@ class Directory:
 
     async def begin_snapshot(self, disk: Disk, snapshot: Disk, running: Running) -> Path:
         """Record an unfinished snapshot. The caller switches the domain to the returned layer, and then finishes it."""
-        running.require_qemu("take a snapshot or a backup of a disk")
         entry = await self.settle(disk.disk_id, running)
         return await self.push(entry, snapshot=replace(snapshot, unfinished=True), is_live=True)
 

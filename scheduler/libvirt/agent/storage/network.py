@@ -147,7 +147,7 @@ class NetworkStorage(ABC):
 
     async def element(self, disk: Disk) -> Element:
         """See `Storage.element`."""
-        if (await self._host.machine()).hypervisor == "xen":  # libxl would ignore a slice, and hand out the whole LUN
+        if (await self._host.machine()).is_xen:  # libxl would ignore a slice, and hand out the whole LUN
             raise NextSr(f"host {self._host.name} runs Xen, which cannot use storage {self.name}")
         await self._define_login()
         return self._element((await self._entry(disk)).place)

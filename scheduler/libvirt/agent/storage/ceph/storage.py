@@ -19,7 +19,6 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 from xml.etree.ElementTree import Element
 
-import libvirt
 import trio
 
 from scheduler.drivers.hypervisor import DiskFacts, Refused
@@ -74,15 +73,12 @@ class CephStorage(NetworkStorage):
     async def grow(self, disk: Disk, size_bytes: int, running: Running | None) -> None:
         """See `Storage.grow`."""
         image = (await self._held_entry(disk)).place.image
-        size_bytes = max(
-            size_bytes, await self._call(self.pool.size_of, image)
-        )  # an earlier attempt may have asked more
+        # An earlier attempt may have asked for more.
+        size_bytes = max(size_bytes, await self._call(self.pool.size_of, image))
         if running is None:
             await self._call(self.pool.resize, image, size_bytes)
         else:
-            await running.libvirt.call(
-                running.domain.blockResize, running.device, size_bytes, libvirt.VIR_DOMAIN_BLOCK_RESIZE_BYTES
-            )
+            await running.resize(size_bytes)
         await self.change(disk.disk_id, lambda found: replace(found, size_bytes=size_bytes))
 
     async def snapshot(self, disk: Disk, snapshot: Disk, running: Running | None) -> None:

@@ -23,7 +23,6 @@ from pathlib import Path
 from typing import Final
 from xml.etree.ElementTree import Element, SubElement
 
-import libvirt
 import trio
 
 from scheduler.drivers.hypervisor import NextSr, TryAgain
@@ -104,9 +103,7 @@ class IscsiStorage(NetworkStorage):
         if running is not None:
             if entry.place.length < extent_bytes(size_bytes):
                 await self._move_running(entry, size_bytes, running)
-            await running.libvirt.call(
-                running.domain.blockResize, running.device, size_bytes, libvirt.VIR_DOMAIN_BLOCK_RESIZE_BYTES
-            )
+            await running.resize(size_bytes)
         elif entry.disk.holder == self._host.uuid and await self._extend(entry, extent_bytes(size_bytes)):
             async with self.kept(disk) as image:
                 await qemu.img("resize", "-q", *image.arguments, "--image-opts", image.options, str(size_bytes))
