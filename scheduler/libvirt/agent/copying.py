@@ -152,11 +152,12 @@ async def _receive_layers(
         for disk, chain in zip(original.disks, original.chains, strict=True):
             top = chain[0]
             entries.append(Entry(replace(_copy_record(host, copy, disk), size_bytes=top.size_bytes), _checked(top)))
-            is_empty = copy.mirrored and not disk.snapshot_of
-            if is_empty:
+            to_copy = chain
+            if copy.mirrored and not disk.snapshot_of:
+                to_copy = chain[1:] if shallow else ()
                 new = storage.new_layer(top.size_bytes, top.backing if shallow else "", top.name)
                 added.append(await stack.enter_async_context(new))
-            files |= {_checked(each): each for each in (chain if not is_empty else chain[1:] if shallow else ())}
+            files |= {_checked(each): each for each in to_copy}
         done_bytes, total_bytes = 0, sum(each.file_bytes for each in files.values())
         for name, layer in sorted(files.items()):
             path = await stack.enter_async_context(storage.working_on(name))

@@ -34,7 +34,7 @@ log = structlog.get_logger("scheduler.agent")
 
 @dataclass(frozen=True)
 class Stillness:
-    """What may have been done to the domain with that id. A restarted guest has another."""
+    """What may have been done to the domain with that id. A restarted guest has a new id, so it is left alone."""
 
     domain_id: int
     frozen: bool

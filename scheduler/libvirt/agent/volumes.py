@@ -108,7 +108,7 @@ async def make_filled(storage: Storage, disk: Disk, content: Content | None, pro
         await storage.create(replace(disk, unfinished=True))
         if content is not None:
             async with opened(storage, disk) as image:
-                await storage.change(disk.disk_id, ours)  # it was opened by its id
+                await storage.change(disk.disk_id, ours)  # another host may have made a disk with this id meanwhile
                 await fill(image, content, progress)
         return await storage.change(disk.disk_id, lambda found: replace(ours(found), unfinished=disk.unfinished))
     except (HypervisorError, OSError, trio.Cancelled):

@@ -107,9 +107,9 @@ class Storage(Protocol):
         ...
 
     async def delete(self, disk_id: str, seen: Disk | None = None) -> None:
-        """Delete a disk or a snapshot that no domain has open. Snapshots outlive their disk. Content if it is gone.
+        """Delete a disk or a snapshot that no domain has open. Snapshots outlive their disk.
 
-        For `seen`, see `require_seen`.
+        Does nothing if it is gone. For `seen`, see `require_seen`.
         """
         ...
 
@@ -125,7 +125,7 @@ def require_seen(found: Disk, seen: Disk | None) -> None:
 
 @asynccontextmanager
 async def opened(storage: Storage, disk: Disk) -> AsyncIterator[QemuImage]:
-    """`Storage.image` for as long as a program uses it. Where a deleted disk's bytes go to other disks, they are kept."""
+    """`Storage.image` for as long as a program uses it. Until then, a deleted disk's space goes to no other disk."""
     if (kept := getattr(storage, "kept", None)) is None:
         yield await storage.image(disk)
         return

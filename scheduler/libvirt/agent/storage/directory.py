@@ -362,7 +362,7 @@ class Directory:
         return now
 
     async def grow(self, disk: Disk, size_bytes: int, running: Running | None) -> None:
-        """See `Storage.grow`. Without a domain a larger overlay does it, since that takes effect with the record."""
+        """See `Storage.grow`. Without a domain the disk gets a larger overlay, so size and record change together."""
         await self.transact(lambda: self.require_room(size_bytes))
         entry = await self.settle(disk.disk_id, running)
         if running is None:
@@ -487,7 +487,8 @@ class Directory:
                 with suppress(TryAgain):  # a backup reads the layer
                     await bitmaps.remove(self.folder.layers / layer.name)
         if entry.tracking is not None and not has_bitmap:
-            await bitmaps.state(self.folder.layers / entry.top)  # a running domain stores its bitmap only at the end
+            # Raises TryAgain if a domain has the top open: its bitmap is then in memory, and not lost.
+            await bitmaps.state(self.folder.layers / entry.top)
             tracking = entry.tracking.without_bitmap()
             entry = await self._set_tracking(entry, tracking)
             with suppress(Refused):  # the server matters more than its next backup's speed

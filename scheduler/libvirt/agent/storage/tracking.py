@@ -21,7 +21,7 @@ from typing import Final
 from scheduler.drivers.capabilities import BACKUP_DISK
 
 MARKS_MAX: Final = 8
-"""Of backups. Failed ones and those of a volume's server count too, so this is more than one."""
+"""How many backups' marks a disk keeps. Failed backups and those of a volume's server leave marks too."""
 NO_BITMAP: Final = "its dirty bitmap was lost, as in a crash of QEMU or of its host"
 
 
@@ -69,7 +69,7 @@ class Tracking:
         return Tracking(tuple(marks), has_bitmap=True)
 
     def with_mark(self, snapshot_id: str) -> Tracking:
-        """After a snapshot. Of those that are no backup's only the newest is kept, so they push out no backup's.
+        """Add a snapshot's mark. Of users' snapshots only the newest has one, so they push out no backup's mark.
 
         A snapshot that is taken anew keeps its first mark: a stalled call can take it again after its backup was stored.
         """

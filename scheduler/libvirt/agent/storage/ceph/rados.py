@@ -223,7 +223,7 @@ class Pool:
             _checked(result, f"resize the image {image}")
 
     def remove(self, image: str) -> None:
-        """Content if it is gone. Fails with ENOTEMPTY while it has snapshots, and with EBUSY while it is open."""
+        """A missing image is no error. Fails with ENOTEMPTY while it has snapshots, and EBUSY while it is open."""
         with self._context() as context:
             _checked(_libraries()[1].rbd_remove(context, image.encode()), f"remove the image {image}", errno.ENOENT)
 
