@@ -34,7 +34,8 @@ from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.settings import AgentSettings
 from scheduler.libvirt.agent.sockets import listen_at
 from scheduler.libvirt.agent.storage.directory import Directory
-from scheduler.libvirt.agent.storage.folder import label
+from scheduler.libvirt.agent.storage.folder import Folder, label
+from scheduler.libvirt.agent.storage.layers import chain
 from scheduler.libvirt.calls.disks import DeleteDisk, GrowDisk, MakeDisk, SnapshotDisk, Source, Upload
 from scheduler.libvirt.model import Disk
 from scheduler.libvirt.wire import Access, Agent
@@ -69,6 +70,18 @@ class Kept:
 
 def as_bytes(cells: tuple[int, ...]) -> bytes:
     return b"".join(bytes([value]) * CELL_BYTES for value in cells)
+
+
+def unmerged_disks(folder: Folder) -> list[Disk | None]:
+    """For each layer that can be merged, the disk that it or its snapshot belongs to; None if there is none."""
+    entries, layers = folder.entries(), folder.all_layers()
+    disks = {
+        name: entries[entry.family].disk
+        for entry in entries.values()
+        if entry.family in entries
+        for name in chain(layers, entry.top)
+    }
+    return [disks.get(name) for name in folder.mergeable(layers)]
 
 
 @contextmanager
@@ -280,16 +293,18 @@ class Histories(RuleBasedStateMachine):
 
     @rule(pick=picks, crash=crashes)
     def merge(self, pick: int, crash: int | None) -> None:
-        """Afterwards nothing is left to merge, except under a disk that a crash has left unfinished."""
+        """Afterwards nothing is left to merge, except in the layers of a disk whose deletion a crash has interrupted."""
 
         async def work() -> None:
             for sr in ("shared", "local"):
                 host = self.hosts[self.index(sr, pick)]
                 storage = host.storages[sr]
                 is_done = await merging.merge_all(host, storage)
-                if not any(disk.unfinished for disk in (await storage.report()).disks):
-                    layers = await storage.transact(storage.folder.all_layers)
-                    assert (is_done, await storage.transact(partial(storage.folder.mergeable, layers))) == (True, {})
+                unmerged = await storage.transact(partial(unmerged_disks, storage.folder))
+                assert (is_done, [disk for disk in unmerged if disk is None or not disk.unfinished]) == (
+                    not unmerged,
+                    [],
+                )
 
         self.step(work, crash)
 
@@ -329,6 +344,26 @@ class Histories(RuleBasedStateMachine):
                 assert all((path / name).read_text() == name for name in FOREIGN)
         finally:
             shutil.rmtree(self.root)
+
+
+def test_the_layers_of_a_half_deleted_disk_wait_for_its_deletion() -> None:
+    """On shared storage a deletion first marks the disk as unfinished. Short random histories rarely crash right then."""
+    history = Histories()
+    try:
+        history.begin("shared", "zeros")
+        history.delete(pick=2, crash=3)
+        history.delete(pick=0, crash=None)
+        history.merge(0, None)
+        storage = history.storage("shared")
+        (disk,) = trio.run(storage.transact, partial(unmerged_disks, storage.folder))
+        assert (disk.disk_id, disk.unfinished) == ("d1", True)
+        history.delete(pick=1, crash=None)
+        history.merge(0, None)
+        assert [each.disk_id for each in history.records()] == ["d3"]
+        assert len(trio.run(storage.chain, "d3")) == 1
+        history.disks_hold_what_the_model_says()
+    finally:
+        history.teardown()
 
 
 TestHistories = Histories.TestCase
