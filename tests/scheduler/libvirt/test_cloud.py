@@ -15,6 +15,7 @@ from trio_websocket import open_websocket_url
 
 from scheduler.claims.sql import SqlClaims
 from scheduler.database import Database
+from scheduler.disk_ids import cached_image
 from scheduler.drivers.checks import Status
 from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.controller import Controller, ControllerSettings
@@ -83,6 +84,9 @@ async def libvirt_cloud(hosts, folder, may):
             with trio.CancelScope(shield=True):
                 for server_id in (await hosts.pool().hosts.refresh()).vms:
                     await hosts.pool().destroy_server(server_id)
+                for disk in (await hosts.pool().inventory(fresh=True)).disks:
+                    if cached_image(disk.disk_id):  # or the next test's controller removes it at a time of its own
+                        await hosts.pool().remove_disk(disk.uuid)
         nursery.cancel_scope.cancel()
     engine.dispose()
 
