@@ -53,8 +53,10 @@ async def test_a_storage_that_times_out_by_itself_delays_one_report(autojump_clo
     """It is tried again in the background."""
     watch, away = Watch(lambda: None), Slow("away", 8, "no answer")
     assert [await timed(watch, away) for _ in range(2)] == [(8, [True]), (0, [True])]
-    away.delay_s, away.problem = 0, ""
     await trio.sleep(1)
+    assert away.began == [0, 8]
+    away.delay_s, away.problem = 0, ""
+    await trio.sleep(8)
     assert await timed(watch, away) == (0, [False])
 
 
