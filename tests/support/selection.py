@@ -7,6 +7,9 @@ one of its fixtures asks for `real_processes`. A list of slow files was rejected
 Order. Files with slow tests come first, so that no process is left alone with a long file at the end. `--order random`
 shuffles the files and the tests of each file, and `--order SEED` repeats that. The tests of a file stay together, because
 they share fixtures that take seconds to start.
+
+Tasks. trio runs the tasks that are ready in a random order. Each test seeds that order with its name and `--order`, so a
+test that depends on it has the same result in every run, and `--order random` finds it.
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 
 LONGEST_FIRST = ("tests/nodes/", "tests/packages/", "tests/ringstead/commands/cloud/", "tests/faults/")
 """Folders whose files take minutes."""
@@ -80,6 +84,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         for group in groups:  # a file has the same order when it is run alone
             random.Random(f"{seed} {group[0].path.name}").shuffle(group)
     items[:] = [item for group in groups for item in group]
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    trio._core._run._r.seed(f"{_order_of(item.config)} {item.nodeid}")  # trio has no public way to seed it
 
 
 def is_costly(item: pytest.Item) -> bool:

@@ -34,6 +34,21 @@ def test_listed_for_another_reason(): pytest.skip("no program")
 @pytest.mark.skip("takes hours")
 def test_unlisted(): ...
 """
+TASKS = """
+import trio
+
+async def note(number, ran): ran.append(number)
+
+async def race(ran):
+    for _ in range(30):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(note, "1", ran)
+            nursery.start_soon(note, "2", ran)
+
+def test_race():
+    trio.run(race, ran := [])
+    print("RAN", "".join(ran))
+"""
 
 
 def run_pytest(folder: Path, *options: str) -> str:
@@ -65,6 +80,13 @@ def test_the_printed_seed_repeats_a_random_order(tmp_path: Path) -> None:
     assert sorted(shuffled) == written != shuffled
     seed = re.search(r"ORDER=(\d+)", output)[1]
     assert names("PASSED", run_pytest(tmp_path, f"--order={seed}")) == shuffled
+
+
+def test_the_order_of_trios_tasks_follows_the_seed(tmp_path: Path) -> None:
+    """Two plain runs agree, and `--order` gives another order."""
+    (tmp_path / "test_a.py").write_text(TASKS)
+    first, second, seeded = (names("RAN", run_pytest(tmp_path, *options)) for options in ((), (), ("--order=1",)))
+    assert first == second != seeded
 
 
 def test_only_listed_skips_are_accepted(tmp_path: Path) -> None:
