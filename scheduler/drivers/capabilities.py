@@ -149,6 +149,22 @@ class LimitVerbs(Protocol):
         ...
 
 
+class RevertVerbs(Protocol):
+    """Reverts that a controller cannot repeat after it has lost its task, however long it stalls."""
+
+    async def revert(self, server_id: str, snapshot_id: str, require_lease: Callable[[], Awaitable[None]]) -> None:
+        """Like `Hypervisor.revert_server`. `require_lease` raises if the caller has lost its task.
+
+        Raises TryAgain if another revert of the server began after `require_lease` was called.
+        """
+        ...
+
+
+def revert_verbs(hypervisor: Hypervisor) -> RevertVerbs | None:
+    """None for a driver without them."""
+    return cast("RevertVerbs | None", getattr(hypervisor, "reverts", None))
+
+
 def limit_verbs(hypervisor: Hypervisor) -> LimitVerbs | None:
     """None for a driver without them."""
     return cast("LimitVerbs | None", getattr(hypervisor, "limits", None))

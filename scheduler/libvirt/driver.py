@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import trio
 
-from scheduler.drivers.capabilities import ConsoleVerbs, SerialVerbs
+from scheduler.drivers.capabilities import ConsoleVerbs, RevertVerbs, SerialVerbs
 from scheduler.drivers.changes import ChangeVerbs
 from scheduler.drivers.checks import CheckVerbs
 from scheduler.drivers.hypervisor import (
@@ -58,6 +58,7 @@ class LibvirtPool:
         self.hosts = Hosts(cluster, access, members, notes)
         self.volumes = Volumes(self.hosts)
         self.snapshots = Snapshots(self.hosts, self.volumes)
+        self.reverts: RevertVerbs = self.snapshots
         self.storages = Storages(self.hosts)
         self._migrations = Migrations(self.hosts)
         self.servers = Servers(self.hosts, self._migrations)
@@ -152,8 +153,8 @@ class LibvirtPool:
         await self.snapshots.of_server(server_id, snapshot_id, name)
 
     async def revert_server(self, server_id: str, snapshot_id: str) -> None:
-        """See `Hypervisor.revert_server`."""
-        await self.snapshots.revert(server_id, snapshot_id)
+        """See `Hypervisor.revert_server`. Its caller has no lease to check."""
+        await self.snapshots.revert(server_id, snapshot_id, trio.lowlevel.checkpoint)
 
     async def delete_server_snapshot(self, snapshot_id: str) -> None:
         """See `Hypervisor.delete_server_snapshot`."""

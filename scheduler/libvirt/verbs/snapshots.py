@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
+
 from scheduler.drivers.hypervisor import DiskFacts, Unreachable
 from scheduler.libvirt.calls.disks import DeleteVmSnapshot, RevertVm, SnapshotDisk, SnapshotVm
 from scheduler.libvirt.hosts import Hosts
@@ -30,11 +32,11 @@ class Snapshots:
         if placed is None or all(each.snapshot_id != snapshot_id for each in placed.vm.snapshots):
             raise Unreachable(f"the host of server {server_id} fell silent before it reported snapshot {name}")
 
-    async def revert(self, server_id: str, snapshot_id: str) -> None:
-        """See `Hypervisor.revert_server`. It names what was known before any wait, since the caller can stall in one."""
-        known = self._hosts.view.vms.get(server_id)
+    async def revert(self, server_id: str, snapshot_id: str, require_lease: Callable[[], Awaitable[None]]) -> None:
+        """See `RevertVerbs.revert`. The count is read before the lease check, so any later revert outdates it."""
         placed = await self._hosts.vm(server_id)
-        await self._hosts.call(placed.host, RevertVm(server_id, snapshot_id, (known or placed).vm.reverts))
+        await require_lease()
+        await self._hosts.call(placed.host, RevertVm(server_id, snapshot_id, placed.vm.reverts))
 
     async def delete(self, snapshot_id: str) -> None:
         """See `Hypervisor.delete_server_snapshot`."""

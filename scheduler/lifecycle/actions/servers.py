@@ -13,6 +13,7 @@ from typing import Any, Final, cast
 import trio
 from sqlalchemy import Connection
 
+from scheduler.drivers.capabilities import revert_verbs
 from scheduler.drivers.changes import can_change, change_verbs
 from scheduler.drivers.hypervisor import (
     DiskFacts,
@@ -434,7 +435,10 @@ async def revert_server(job: Job) -> Outcome:
     if not data.reverted and data.cards is None:
         return Outcome(Event.ARRIVED, data=replace(data, cards=await _macs_of(job, server)))
     if not data.reverted:
-        await hypervisor.revert_server(server.id, data.snapshot)
+        if (verbs := revert_verbs(hypervisor)) is None:
+            await hypervisor.revert_server(server.id, data.snapshot)
+        else:
+            await verbs.revert(server.id, data.snapshot, lambda: job.tools.database.transact(job.fenced))
         returned = tuple(sorted({*await _macs_of(job, server)} - {*(data.cards or ())}))
         return Outcome(Event.ARRIVED, data=replace(data, reverted=True, returned=returned))
     await _put_cards_after_revert(job, server, data)

@@ -42,6 +42,7 @@ NOT_ON_POOLS = {
     "Notes": "the caller implements it",
     "InstantVerbs": "the simulator's pools lack it",
     "LimitVerbs": "the simulator's pools lack it",
+    "RevertVerbs": "the simulator's pools lack it",
     "StorageVerbs": "it would affect other servers",
     "FencingVerbs": "it is about hosts that are silent",
     "MetricVerbs": "it only reads, and the controller does that all the time",

@@ -17,6 +17,8 @@ from scheduler.claims.sql import SqlClaims
 from scheduler.database import Database
 from scheduler.disk_ids import cached_image
 from scheduler.drivers.checks import Status
+from scheduler.libvirt.verbs.snapshots import Snapshots
+from scheduler.lifecycle import tasks
 from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
 from scheduler.lifecycle.controller import Controller, ControllerSettings
 from scheduler.lifecycle.executor import ExecutorSettings
@@ -152,6 +154,35 @@ async def test_a_running_server_is_disowned_and_adopted(api, hosts):
     await cloud.do(servers.DeleteServer("again", "demo"))
     assert domains_of(host) == []
     assert all(path.name.startswith("image-") for path in host.folder.glob("disks/layers/*"))
+
+
+async def test_a_controller_that_stalls_before_a_revert_does_not_repeat_it(api, hosts, monkeypatch):
+    """Meanwhile the task is taken over and ends. The stalled one sees all of that, and the guest keeps running."""
+    cloud = api.cloud
+    vm_uuid = (await cloud.server(await create(api, await api.user(), "web"))).record.vm_uuid
+    (host,) = (each for each in hosts.hosts if domains_of(each))
+    await cloud.do(servers.SnapshotServer("web", "demo", "kept"))
+    stalled, resumed, revert = trio.Event(), trio.Event(), Snapshots.revert
+
+    async def stall(*arguments):
+        monkeypatch.setattr(Snapshots, "revert", revert)
+        stalled.set()
+        await resumed.wait()
+        await revert(*arguments)
+
+    async def has_given_up():
+        return cloud.controller.executor.statistics().lost == 1
+
+    monkeypatch.setattr(Snapshots, "revert", stall)
+    await cloud.ask(servers.RevertServer("web", "demo", "kept"))
+    await stalled.wait()
+    await cloud.service.tools.database.transact(lambda connection: tasks.give_back_all(connection, "one"))
+    await cloud.idle()
+    running = host.virsh("domid", vm_uuid)
+    resumed.set()
+    await until(has_given_up)
+    assert running.isdecimal()
+    assert host.virsh("list", "--id") == running
 
 
 async def test_a_check_names_what_these_hosts_lack(api):
