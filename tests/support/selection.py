@@ -9,7 +9,8 @@ shuffles the files and the tests of each file, and `--order SEED` repeats that. 
 they share fixtures that take seconds to start.
 
 Tasks. trio runs the tasks that are ready in a random order. Each test seeds that order with its name and `--order`, so a
-test that depends on it has the same result in every run, and `--order random` finds it.
+test that depends on it has the same result in every run, and `--order random` finds it. Real I/O, threads and equal
+deadlines can still change the order.
 """
 
 from __future__ import annotations

@@ -33,10 +33,14 @@ class Snapshots:
             raise Unreachable(f"the host of server {server_id} fell silent before it reported snapshot {name}")
 
     async def revert(self, server_id: str, snapshot_id: str, require_lease: Callable[[], Awaitable[None]]) -> None:
-        """See `RevertVerbs.revert`. The count is read before the lease check, so any later revert outdates it."""
+        """See `RevertVerbs.revert`. The count is read before the lease check, so any later revert outdates it.
+
+        It is the count known before any wait: a replaced controller with a database of its own passes the lease check.
+        """
+        known = self._hosts.view.vms.get(server_id)
         placed = await self._hosts.vm(server_id)
         await require_lease()
-        await self._hosts.call(placed.host, RevertVm(server_id, snapshot_id, placed.vm.reverts))
+        await self._hosts.call(placed.host, RevertVm(server_id, snapshot_id, (known or placed).vm.reverts))
 
     async def delete(self, snapshot_id: str) -> None:
         """See `Hypervisor.delete_server_snapshot`."""

@@ -143,21 +143,26 @@ async def test_a_server_goes_back_and_forth_between_snapshots(guest: Guest) -> N
     assert len(await guest.storage.chain("d")) == 1
 
 
-async def test_a_late_revert_undoes_no_write(guest: Guest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """While its caller stalls, a repetition finishes the revert and the guest writes."""
-    pool, call = guest.pool, guest.pool.hosts.call
+@pytest.mark.parametrize("stalls_in", ["the look-up", "the lease check"])
+async def test_a_late_revert_undoes_no_write(guest: Guest, monkeypatch: pytest.MonkeyPatch, stalls_in: str) -> None:
+    """While its caller stalls, a repetition finishes the revert and the guest writes. The lease check passes."""
+    pool, look_up = guest.pool, guest.pool.hosts.vm
     await pool.snapshot_server("s1", "one", "one")
 
-    async def overtaken(*arguments):
-        monkeypatch.undo()
-        await pool.revert_server("s1", "one")
-        await pool.power("s1", PowerAction.START)
-        guest.write(0, 1)
-        return await call(*arguments)
+    async def stall(place):
+        if place == stalls_in:
+            monkeypatch.setattr(pool.hosts, "vm", look_up)
+            await pool.revert_server("s1", "one")
+            await pool.power("s1", PowerAction.START)
+            guest.write(0, 1)
 
-    monkeypatch.setattr(pool.hosts, "call", overtaken)
+    async def slow_look_up(server_id):
+        await stall("the look-up")
+        return await look_up(server_id)
+
+    monkeypatch.setattr(pool.hosts, "vm", slow_look_up)
     with pytest.raises(TryAgain, match="has been reverted since"):
-        await pool.revert_server("s1", "one")
+        await pool.reverts.revert("s1", "one", lambda: stall("the lease check"))
     assert await guest.at_rest() == [1]
 
 
