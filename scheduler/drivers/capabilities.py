@@ -150,7 +150,7 @@ class LimitVerbs(Protocol):
 
 
 class RevertVerbs(Protocol):
-    """Reverts that a controller cannot repeat after it has lost its task, however long it stalls."""
+    """A revert with a lease check, so that a stalled controller does not repeat what the task's next holder has done."""
 
     async def revert(self, server_id: str, snapshot_id: str, require_lease: Callable[[], Awaitable[None]]) -> None:
         """Like `Hypervisor.revert_server`. `require_lease` raises if the caller has lost its task.

@@ -33,9 +33,10 @@ class Snapshots:
             raise Unreachable(f"the host of server {server_id} fell silent before it reported snapshot {name}")
 
     async def revert(self, server_id: str, snapshot_id: str, require_lease: Callable[[], Awaitable[None]]) -> None:
-        """See `RevertVerbs.revert`. The count is read before the lease check, so any later revert outdates it.
+        """See `RevertVerbs.revert`. The host counts a server's reverts, and refuses a call with an old count.
 
-        It is the count known before any wait: a replaced controller with a database of its own passes the lease check.
+        Read the count before the lease check: a revert by the task's next holder then makes it old. Prefer the cached
+        count to a fresh one: a controller that a standby has replaced still passes the lease check in its own SQLite file.
         """
         known = self._hosts.view.vms.get(server_id)
         placed = await self._hosts.vm(server_id)

@@ -157,7 +157,7 @@ async def test_a_running_server_is_disowned_and_adopted(api, hosts):
 
 
 async def test_a_controller_that_stalls_before_a_revert_does_not_repeat_it(api, hosts, monkeypatch):
-    """Meanwhile the task is taken over and ends. The stalled one sees all of that, and the guest keeps running."""
+    """The task is taken over and finished during the stall. The guest keeps running when the stall ends."""
     cloud = api.cloud
     vm_uuid = (await cloud.server(await create(api, await api.user(), "web"))).record.vm_uuid
     (host,) = (each for each in hosts.hosts if domains_of(each))
