@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Any, Final
 
-from sqlalchemy import JSON, Boolean, Column, Integer, String, Table, UniqueConstraint, false
+from sqlalchemy import JSON, Boolean, Column, Integer, String, Table, UniqueConstraint, false, true
 
 from scheduler.metadata import METADATA
 
@@ -47,6 +47,8 @@ class NetworkRecord:
     shared         other projects may put servers on it
     external       routers and floating addresses of any project may use it
     vlan, device   the tag and the hosts' interface, if Ringstead created it in the pools; else 0 and empty
+    vni            the VXLAN network identifier of an overlay; else 0
+    mtu            0 where Ringstead does not set it
     """
 
     id: str
@@ -62,6 +64,9 @@ class NetworkRecord:
     display_name: str | None = None
     description: str = ""
     tags: tuple[str, ...] = ()
+    vni: int = 0
+    mtu: int = 0
+    qos_policy_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +87,8 @@ class SubnetRecord:
     display_name: str | None = None
     description: str = ""
     tags: tuple[str, ...] = ()
+    routes: tuple[tuple[str, str], ...] = ()
+    """Destination and next hop of each route that its guests get."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +109,11 @@ class PortRecord:
     name: str = ""
     description: str = ""
     tags: tuple[str, ...] = ()
+    port_security: bool = True
+    """Without it, the port has none of its network's protection."""
+    address_pairs: tuple[tuple[str, str], ...] = ()
+    """MAC and CIDR of the further addresses that it may send from."""
+    qos_policy_id: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,6 +150,12 @@ class RuleRecord:
     remote_cidr: str
     remote_group_id: str = ""
     description: str = ""
+    ip_version: int = 4
+    icmp_type: int = -1
+    icmp_code: int = -1
+    """-1 is any."""
+    any_network: bool = False
+    """Whether the remote group's ports on other networks count. They do not in the rules of release 0.2."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,6 +169,11 @@ class RouterRecord:
     display_name: str | None = None
     description: str = ""
     tags: tuple[str, ...] = ()
+    on_hosts: bool = False
+    """It has no server: libvirt hosts run it in a network namespace. Its ports have its id as their `server_id`."""
+    snat: bool = True
+    routes: tuple[tuple[str, str], ...] = ()
+    """Destination and next hop of each static route."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -209,6 +232,9 @@ TABLES: Final[Mapping[type[Any], Table]] = {
         Column("external", Boolean, nullable=False),
         Column("vlan", Integer, nullable=False),
         Column("device", String(16), nullable=False),
+        Column("vni", Integer, nullable=False, server_default="0"),
+        Column("mtu", Integer, nullable=False, server_default="0"),
+        Column("qos_policy_id", _ID, nullable=False, server_default=""),
         Column("display_name", _NAME),
         UniqueConstraint("project", "name"),
     ),
@@ -220,6 +246,7 @@ TABLES: Final[Mapping[type[Any], Table]] = {
         Column("range_start", _ADDRESS, nullable=False),
         Column("range_end", _ADDRESS, nullable=False),
         Column("dns", JSON, nullable=False),
+        Column("routes", JSON, nullable=False, server_default="[]"),
         Column("dhcp_asked", Boolean, nullable=False, server_default=false()),
         Column("display_name", _NAME),
         UniqueConstraint("project", "name"),
@@ -236,6 +263,9 @@ TABLES: Final[Mapping[type[Any], Table]] = {
         Column("group_ids", JSON, nullable=False),
         Column("standalone", Boolean, nullable=False, server_default=false()),
         Column("name", _NAME, nullable=False, server_default=""),
+        Column("port_security", Boolean, nullable=False, server_default=true()),
+        Column("address_pairs", JSON, nullable=False, server_default="[]"),
+        Column("qos_policy_id", _ID, nullable=False, server_default=""),
         *_notes(),
     ),
     AddressRecord: Table(
@@ -258,11 +288,18 @@ TABLES: Final[Mapping[type[Any], Table]] = {
         Column("port_max", Integer, nullable=False),
         Column("remote_cidr", _ADDRESS, nullable=False),
         Column("remote_group_id", _ID, nullable=False),
+        Column("ip_version", Integer, nullable=False, server_default="4"),
+        Column("icmp_type", Integer, nullable=False, server_default="-1"),
+        Column("icmp_code", Integer, nullable=False, server_default="-1"),
+        Column("any_network", Boolean, nullable=False, server_default=false()),
         Column("description", _NAME, nullable=False, server_default=""),
     ),
     RouterRecord: _named(
         "routers",
         Column("network_id", _ID, nullable=False),
+        Column("on_hosts", Boolean, nullable=False, server_default=false()),
+        Column("snat", Boolean, nullable=False, server_default=true()),
+        Column("routes", JSON, nullable=False, server_default="[]"),
         Column("display_name", _NAME),
         UniqueConstraint("project", "name"),
     ),

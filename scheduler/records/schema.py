@@ -2,8 +2,8 @@
 
 The migrations are part of the package (`scheduler/migrations`) and run when a controller starts, in one transaction, one
 controller at a time: SQLite's write lock keeps others out, on PostgreSQL an advisory lock does. A database written by a
-later version of Ringstead is refused rather than guessed at. So a table that the previous release can do without is
-added without a new revision: a controller of that release can then still take over during an upgrade.
+later version of Ringstead is refused rather than guessed at. So a table or column that the previous release can do
+without is added without a new revision: a controller of that release can then still take over during an upgrade.
 """
 
 from __future__ import annotations
@@ -13,17 +13,15 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
-from sqlalchemy import Connection, Engine, text
+from sqlalchemy import Connection, Engine, inspect, text
 from sqlalchemy.exc import DBAPIError
+from sqlalchemy.schema import CreateColumn
 
 from scheduler.database import open_engine
 from scheduler.errors import SchedulerError
 from scheduler.postgresql import allow_long_work
-from scheduler.records.bmcs import HOST_BMCS
+from scheduler.records import store
 from scheduler.records.pool_notes import POOL_NOTES
-from scheduler.records.pool_templates import POOL_TEMPLATES
-from scheduler.records.volume_limits import QOS_SPECS, TYPE_LIMITS
-from scheduler.records.zones import REPORTED_ZONES
 
 _MIGRATIONS = str(Path(__file__).resolve().parent.parent / "migrations")
 ADVISORY_LOCK = 0x52494E47
@@ -95,9 +93,16 @@ def migrate(connection: Connection) -> None:
     config.set_main_option("script_location", _MIGRATIONS)
     config.attributes["connection"] = connection
     command.upgrade(config, "head")
-    HOST_BMCS.create(connection, checkfirst=True)
-    TYPE_LIMITS.create(connection, checkfirst=True)
-    QOS_SPECS.create(connection, checkfirst=True)
-    POOL_TEMPLATES.create(connection, checkfirst=True)
-    POOL_NOTES.create(connection, checkfirst=True)
-    REPORTED_ZONES.create(connection, checkfirst=True)
+    _add_what_is_missing(connection)
+
+
+def _add_what_is_missing(connection: Connection) -> None:
+    """The tables and columns that have no revision. Such a column has a default, for the rows of the previous release."""
+    present = inspect(connection).get_multi_columns()
+    for table in (*store.TABLES.values(), POOL_NOTES):
+        if (columns := present.get((None, table.name))) is None:
+            table.create(connection)
+            continue
+        for name in sorted({*table.c.keys()} - {column["name"] for column in columns}):
+            column = CreateColumn(table.c[name]).compile(connection)
+            connection.exec_driver_sql(f"ALTER TABLE {table.name} ADD COLUMN {column}")

@@ -281,8 +281,13 @@ def _converters(kind: Any) -> tuple[tuple[str, Any], ...]:
         if isinstance(hint, type) and issubclass(hint, Enum):
             found.append((field.name, hint))
         elif typing.get_origin(hint) is tuple:
-            found.append((field.name, tuple))
+            is_nested = typing.get_origin(typing.get_args(hint)[0]) is tuple
+            found.append((field.name, _tuple_of_tuples if is_nested else tuple))
     return tuple(found)
+
+
+def _tuple_of_tuples(rows: list[list[Any]]) -> tuple[tuple[Any, ...], ...]:
+    return tuple(map(tuple, rows))
 
 
 def _columns(record: Any) -> dict[str, Any]:

@@ -1,0 +1,94 @@
+"""Calls to a host's network agent. The compute agent passes on those of the controller."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from scheduler.drivers.network_plan import Change
+from scheduler.libvirt.wire import Call
+
+SWITCHED: Final = "project-networks"
+"""Among a host's bridges, it stands for all networks of the plan. No real bridge has so long a name."""
+
+
+@dataclass(frozen=True, slots=True)
+class Identity:
+    """Who a host is: its uuid, and the key with which the cluster's hosts sign their lease messages."""
+
+    host_id: str = ""
+    lease_key: bytes = field(default=b"", repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class BalancerStatus:
+    """`members` says by id whether each checked member is up. `listeners` has counters by Octavia's names."""
+
+    members: Mapping[str, bool] = field(default_factory=dict)
+    listeners: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkStatus:
+    """What a host has made of its plan."""
+
+    serial: int = 0
+    """Of its plan."""
+    accepted: bool = True
+    """False if `ApplyPlan` was not for the plan that the host has."""
+    problems: Mapping[str, str] = field(default_factory=dict)
+    """By the id of a network, router or load balancer, or under "" for the whole host."""
+    active: tuple[str, ...] = ()
+    """The routers and load balancers that run here."""
+    balancers: Mapping[str, BalancerStatus] = field(default_factory=dict)
+    underlay_mtu: int = 0
+    """Of the device that has the host's tunnel address."""
+    devices: Mapping[str, int] = field(default_factory=dict)
+    """The MTU of each bridge and interface that a provider network could use."""
+    makes_vlans: bool = False
+    """Whether its kernel has VLAN devices."""
+
+
+@dataclass(frozen=True)
+class ApplyPlan(Call[NetworkStatus]):
+    """Change the host's plan if its serial is `base`, and answer when the host has acted on the plan.
+
+    The caller must have learnt `base` before it read the records. A caller that stalls then can't undo another's change.
+    With `whole`, the change is from the empty plan. Without a change, the call only reads the status. The compute agent
+    fills in `identity`.
+    """
+
+    changes = False
+
+    change: Change | None = None
+    base: int = 0
+    serial: int = 0
+    """Of the changed plan. It is greater than `base`."""
+    whole: bool = False
+    identity: Identity = Identity()
+
+
+@dataclass(frozen=True)
+class PlugPorts(Call[None]):
+    """Make the taps of a server's NICs with these MACs, and remove its other taps. Their rules are in force on return.
+
+    Raises TryAgain if the plan lacks one of the ports, or if no controller has confirmed the plan since the host booted.
+    """
+
+    changes = False
+
+    server_id: str
+    macs: tuple[str, ...]
+
+
+@dataclass(frozen=True)
+class ListPlugged(Call[Mapping[str, tuple[str, ...]]]):
+    """The MACs that `PlugPorts` has left, by server id."""
+
+    changes = False
+
+
+def tap_name(mac: str) -> str:
+    """The device that QEMU opens for a NIC. It has this name on every host."""
+    return "rst" + mac.replace(":", "")

@@ -1,0 +1,36 @@
+"""What the agent asks of each thing that it configures in a namespace."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Protocol, TypeVar
+
+import trio
+
+from scheduler.libvirt.network.namespaces import Namespace
+
+W_contra = TypeVar("W_contra", contravariant=True)
+
+
+@dataclass(frozen=True, slots=True)
+class Place:
+    """A namespace. `folder` is for its files, and is gone after a boot. Tasks in `nursery` end with the namespace."""
+
+    namespace: Namespace
+    folder: Path
+    nursery: trio.Nursery
+
+
+class Part(Protocol[W_contra]):
+    """One subject in one namespace, such as its firewall. It is made from a Place, once in each run of the agent.
+
+    When the namespace is removed, the agent kills the processes in it and deletes its folder.
+    """
+
+    async def apply(self, wanted: W_contra) -> None:
+        """Bring it about, from any state that a killed agent has left. Raises HypervisorError and OSError.
+
+        It is called after each change and after a failure, and twice a minute otherwise. A call with nothing to do is cheap.
+        """
+        ...
