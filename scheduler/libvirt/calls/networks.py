@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from scheduler.drivers.fabric import BalancerStatus as BalancerStatus
 from scheduler.drivers.network_plan import Change
 from scheduler.libvirt.wire import Call
 
@@ -19,14 +20,6 @@ class Identity:
 
     host_id: str = ""
     lease_key: bytes = field(default=b"", repr=False)
-
-
-@dataclass(frozen=True, slots=True)
-class BalancerStatus:
-    """`members` says by id whether each checked member is up. `listeners` has counters by Octavia's names."""
-
-    members: Mapping[str, bool] = field(default_factory=dict)
-    listeners: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +41,8 @@ class NetworkStatus:
     """The MTU of each bridge and interface that a provider network could use."""
     makes_vlans: bool = False
     """Whether its kernel has VLAN devices."""
+    digest: int = 0
+    """That of the last accepted change."""
 
 
 @dataclass(frozen=True)
@@ -67,6 +62,8 @@ class ApplyPlan(Call[NetworkStatus]):
     """Of the changed plan. It is greater than `base`."""
     whole: bool = False
     identity: Identity = Identity()
+    digest: int = 0
+    """Of the changed plan. The host only stores and reports it, so that a controller recognises a plan that another sent."""
 
 
 @dataclass(frozen=True)

@@ -1,0 +1,91 @@
+"""What a pool offers whose hosts carry out a `Plan`: overlays, firewalls, DHCP, routers and load balancers. Optional."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from scheduler.drivers.hypervisor import Hypervisor, NetworkFacts
+from scheduler.drivers.network_plan import Group, Peer, Plan
+
+
+@dataclass(frozen=True, slots=True)
+class BalancerStatus:
+    """`members` says by id whether each checked member is up. `listeners` has counters by Octavia's names."""
+
+    members: Mapping[str, bool] = field(default_factory=dict)
+    listeners: Mapping[str, Mapping[str, int]] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class FabricStatus:
+    """What the hosts that answer said last, joined.
+
+    problems    by the id of a network, group, router or load balancer; those of whole hosts are under ""
+    active      the uuid of the host that runs each router and load balancer, by its id
+    balancers   by id, from the host that runs it
+    """
+
+    problems: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    active: Mapping[str, str] = field(default_factory=dict)
+    balancers: Mapping[str, BalancerStatus] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class BuiltPlan:
+    """A plan, and why records were left out of it, by the id of the part that lacks them."""
+
+    plan: Plan
+    problems: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+
+
+class PlanSource(Protocol):
+    """The records. Each answer includes all that was committed before the call. Raises HypervisorError."""
+
+    async def whole(self, hosts: Sequence[Peer]) -> BuiltPlan:
+        """The plan for these hosts."""
+        ...
+
+    async def group(self, group_id: str) -> Group:
+        """One security group, at a cost that does not grow with the cloud."""
+        ...
+
+
+class Fabric(Protocol):
+    """The hosts of one pool, as carriers of the plan."""
+
+    @property
+    def network(self) -> NetworkFacts:
+        """What `Networking.set_cards` calls all networks of the plan, with the hosts that have them. No inventory lists it."""
+        ...
+
+    async def run(self, source: PlanSource, every_s: float) -> None:
+        """Keep each host's plan equal to the records, and its status current, until cancelled."""
+        ...
+
+    async def apply(self, owner_ids: Collection[str] = (), *, group_id: str = "") -> None:
+        """Return when the hosts have acted on the records as they are now. With `group_id`, only its rules have changed.
+
+        Raises Unreachable if a host has not that runs one of these servers, routers or load balancers. Other hosts are
+        waited for only briefly, and those that are known to be silent not at all. All catch up by themselves.
+        """
+        ...
+
+    def status(self) -> FabricStatus:
+        """Calls nothing."""
+        ...
+
+    async def largest_mtus(self, device: str = "") -> Mapping[str, int]:
+        """By host uuid: the MTU that an overlay can have there, or a network on that device. Unknown hosts are left out."""
+        ...
+
+    async def cannot_carry(self, *, mtu: int, device: str = "", vlan: bool = False) -> Mapping[str, str]:
+        """The hosts that cannot carry an overlay, or a network on that device or on a VLAN of it: uuid -> reason."""
+        ...
+
+
+def fabric_of(hypervisor: Hypervisor) -> Fabric | None:
+    """None for a driver without one."""
+    fabric: Fabric | None = getattr(hypervisor, "fabric", None)
+    return fabric
