@@ -112,7 +112,7 @@ class PortRecord:
     port_security: bool = True
     """Without it, the port has none of its network's protection."""
     address_pairs: tuple[tuple[str, str], ...] = ()
-    """MAC and CIDR of the further addresses that it may send from."""
+    """MAC, and address or CIDR, of the further addresses that it may send from."""
     qos_policy_id: str = ""
 
 
@@ -139,7 +139,10 @@ class SecurityGroupRecord:
 
 @dataclass(frozen=True, slots=True)
 class RuleRecord:
-    """Traffic that a group allows. Ports are 0 for `icmp` and `any`; the remote end is a CIDR or a group, never both."""
+    """Traffic that a group allows. Port 0 is any; the remote end is a CIDR or a group, never both.
+
+    `protocol` is a name or number as `scheduler.networks.rules` normalizes it.
+    """
 
     id: str
     group_id: str
@@ -156,6 +159,9 @@ class RuleRecord:
     """-1 is any."""
     any_network: bool = False
     """Whether the remote group's ports on other networks count. They do not in the rules of release 0.2."""
+    given_protocol: str | None = None
+    given_cidr: str | None = None
+    """As the request had them, for clients that compare what they read with what they sent. None in release 0.2."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -292,6 +298,8 @@ TABLES: Final[Mapping[type[Any], Table]] = {
         Column("icmp_type", Integer, nullable=False, server_default="-1"),
         Column("icmp_code", Integer, nullable=False, server_default="-1"),
         Column("any_network", Boolean, nullable=False, server_default=false()),
+        Column("given_protocol", String(16)),
+        Column("given_cidr", _ADDRESS),
         Column("description", _NAME, nullable=False, server_default=""),
     ),
     RouterRecord: _named(

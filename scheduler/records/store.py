@@ -36,7 +36,7 @@ from sqlalchemy import (
 )
 
 from scheduler.errors import SchedulerError
-from scheduler.records import first_boot, networks, tables
+from scheduler.records import first_boot, networks, qos, tables
 from scheduler.records.aggregates import AGGREGATES, AggregateRecord
 from scheduler.records.backups import BACKUPS, SCHEDULES, BackupRecord, ScheduleRecord
 from scheduler.records.bmcs import HOST_BMCS, BmcRecord
@@ -85,6 +85,7 @@ TABLES: Final[Mapping[type[Any], Table]] = {
     first_boot.KeyPairRecord: first_boot.KEY_PAIRS,
     first_boot.FirstBootRecord: first_boot.FIRST_BOOTS,
     **networks.TABLES,
+    **qos.TABLES,
 }
 NOUNS: Final[Mapping[type[Any], str]] = {
     AggregateRecord: "host aggregate",
@@ -110,6 +111,7 @@ NOUNS: Final[Mapping[type[Any], str]] = {
     first_boot.KeyPairRecord: "key pair",
     first_boot.FirstBootRecord: "first boot",
     **networks.NOUNS,
+    **qos.NOUNS,
 }
 PREFIX_CHARACTERS_MIN: Final = 8
 
