@@ -265,10 +265,21 @@ class Translation:
     protocol: Literal["", "tcp", "udp"] = ""
     floating_port: int = 0
     fixed_port: int = 0
+    port_count: int = 1
+    """The size of the range that starts at `floating_port`."""
+    to_one_port: bool = False
+    """The whole range leads to `fixed_port`, and not to the range that starts there."""
 
     def __post_init__(self) -> None:
         check_addresses(self.floating, self.fixed)
-        check_range("port", 0, 65535, self.floating_port, self.fixed_port)
+        check_range("count", 1, 65535, self.port_count)
+        check_range("port", 0, 65536 - self.port_count, self.floating_port)
+        check_range("port", 0, 65535 if self.to_one_port else 65536 - self.port_count, self.fixed_port)
+
+    def ports(self) -> list[tuple[int, int]]:
+        """Each forwarded port of the floating address, with the port that it leads to."""
+        offsets = range(self.port_count if self.protocol else 0)
+        return [(self.floating_port + each, self.fixed_port + (0 if self.to_one_port else each)) for each in offsets]
 
 
 @dataclass(frozen=True, slots=True)

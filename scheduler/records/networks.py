@@ -184,7 +184,10 @@ class RouterRecord:
 
 @dataclass(frozen=True, slots=True)
 class FloatingIpRecord:
-    """An external address, which is its `name`. While it is attached, a router translates it to a port's address."""
+    """An external address, which is its `name`. While it is attached, a router translates it to a port's address.
+
+    With port forwardings it has a router but no port.
+    """
 
     id: str
     name: str
@@ -194,6 +197,25 @@ class FloatingIpRecord:
     router_id: str = ""
     description: str = ""
     tags: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class PortForwardingRecord:
+    """TCP or UDP ports of a floating address that lead to the IPv4 address of the port `port_id`.
+
+    The internal range is as long as the external one, or a single port.
+    """
+
+    id: str
+    project: str
+    floating_id: str
+    port_id: str
+    protocol: str
+    external_min: int
+    external_max: int
+    internal_min: int
+    internal_max: int
+    description: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -317,6 +339,20 @@ TABLES: Final[Mapping[type[Any], Table]] = {
         Column("port_id", _ID, nullable=False, index=True),
         Column("router_id", _ID, nullable=False),
     ),
+    PortForwardingRecord: Table(
+        "port_forwardings",
+        METADATA,
+        Column("id", _ID, primary_key=True),
+        Column("project", _NAME, nullable=False),
+        Column("floating_id", _ID, nullable=False, index=True),
+        Column("port_id", _ID, nullable=False, index=True),
+        Column("protocol", String(8), nullable=False),
+        Column("external_min", Integer, nullable=False),
+        Column("external_max", Integer, nullable=False),
+        Column("internal_min", Integer, nullable=False),
+        Column("internal_max", Integer, nullable=False),
+        Column("description", _NAME, nullable=False, server_default=""),
+    ),
     NetworkQuotaRecord: Table(
         "network_quotas", METADATA, Column("id", _NAME, primary_key=True), Column("limits", JSON, nullable=False)
     ),
@@ -331,4 +367,5 @@ NOUNS: Final[Mapping[type[Any], str]] = {
     RuleRecord: "rule",
     RouterRecord: "router",
     FloatingIpRecord: "floating address",
+    PortForwardingRecord: "port forwarding",
 }
