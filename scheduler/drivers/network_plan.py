@@ -326,13 +326,18 @@ check_status_codes: Final = text_check("a list or range of status codes", r"\d{3
 check_cookie_names: Final = text_check("a cookie name", r"\w[\w.-]{0,254}")
 HttpMethod: TypeAlias = Literal["GET", "HEAD", "OPTIONS", "POST", "PUT", "PATCH", "DELETE", "TRACE", "CONNECT"]
 ForwardedHeader: TypeAlias = Literal["X-Forwarded-For", "X-Forwarded-Port", "X-Forwarded-Proto"]
+CheckKind: TypeAlias = Literal["TCP", "HTTP", "HTTPS", "TLS-HELLO", "PING", "UDP-CONNECT"]
+PoolProtocol: TypeAlias = Literal["TCP", "UDP", "HTTP", "HTTPS", "PROXY", "PROXYV2"]
+Algorithm: TypeAlias = Literal["ROUND_ROBIN", "LEAST_CONNECTIONS", "SOURCE_IP", "SOURCE_IP_PORT"]
+Persistence: TypeAlias = Literal["", "SOURCE_IP", "HTTP_COOKIE", "APP_COOKIE"]
+ListenerProtocol: TypeAlias = Literal["TCP", "UDP", "HTTP", "HTTPS", "TERMINATED_HTTPS"]
 
 
 @dataclass(frozen=True, slots=True)
 class HealthCheck:
     """A member is up after `rise` good checks in a row, and down after `fall` bad ones."""
 
-    kind: Literal["TCP", "HTTP", "HTTPS", "TLS-HELLO", "PING", "UDP-CONNECT"]
+    kind: CheckKind
     delay_s: int = 5
     timeout_s: int = 5
     rise: int = 1
@@ -356,11 +361,11 @@ class Pool:
     """Members, and how one of them is chosen."""
 
     id: str
-    protocol: Literal["TCP", "UDP", "HTTP", "HTTPS", "PROXY", "PROXYV2"]
-    algorithm: Literal["ROUND_ROBIN", "LEAST_CONNECTIONS", "SOURCE_IP", "SOURCE_IP_PORT"] = "ROUND_ROBIN"
+    protocol: PoolProtocol
+    algorithm: Algorithm = "ROUND_ROBIN"
     members: tuple[Member, ...] = ()
     check: HealthCheck | None = None
-    persistence: Literal["", "SOURCE_IP", "HTTP_COOKIE", "APP_COOKIE"] = ""
+    persistence: Persistence = ""
     cookie: str = ""
 
     def __post_init__(self) -> None:
@@ -373,7 +378,7 @@ class Listener:
     """A port of a load balancer. `certificates` are PEM texts with chain and key; the first is the default."""
 
     id: str
-    protocol: Literal["TCP", "UDP", "HTTP", "HTTPS", "TERMINATED_HTTPS"]
+    protocol: ListenerProtocol
     port: int
     pool_id: str = ""
     allowed_cidrs: tuple[str, ...] = ()
