@@ -113,6 +113,15 @@ class ControllerConfig(ServiceConfig):
         "What hosts enforce on networks that are created with port security through the Network API.",
         choices=("security-groups", "anti-spoofing"),
     )
+    vxlan_port: int = setting(
+        4789, "The UDP port on which libvirt hosts carry overlay networks to each other.", minimum=1, maximum=65535
+    )
+    lease_port: int = setting(
+        4788,
+        "The UDP port on which libvirt hosts agree who runs each router and load balancer.",
+        minimum=1,
+        maximum=65535,
+    )
     project_images_gib: int = setting(
         100, "What the images of one project may take before its uploads are refused. GiB.", minimum=0, maximum=1 << 20
     )

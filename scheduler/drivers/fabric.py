@@ -57,7 +57,7 @@ class Fabric(Protocol):
 
     @property
     def network(self) -> NetworkFacts:
-        """What `Networking.set_cards` calls all networks of the plan, with the hosts that have them. No inventory lists it."""
+        """Stands for all networks of the plan in `Networking.set_cards`. No inventory lists it."""
         ...
 
     async def run(self, source: PlanSource, every_s: float) -> None:
@@ -67,8 +67,8 @@ class Fabric(Protocol):
     async def apply(self, owner_ids: Collection[str] = (), *, group_id: str = "") -> None:
         """Return when the hosts have acted on the records as they are now. With `group_id`, only its rules have changed.
 
-        Raises Unreachable if a host has not that runs one of these servers, routers or load balancers. Other hosts are
-        waited for only briefly, and those that are known to be silent not at all. All catch up by themselves.
+        Raises Unreachable if that fails on a host that runs one of these servers, routers or load balancers. Other hosts
+        are waited for only briefly, and those that are known to be silent not at all. All catch up by themselves.
         """
         ...
 

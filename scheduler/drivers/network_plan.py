@@ -22,6 +22,7 @@ from typing import Any, Final, Literal, TypeAlias
 ANY: Final = -1
 """Any protocol, ICMP type or ICMP code."""
 VNI_MAX: Final = (1 << 24) - 1
+DEVICE_NAME_MAX: Final = 15
 
 
 def text_check(noun: str, pattern: str) -> Callable[..., None]:

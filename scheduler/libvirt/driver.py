@@ -36,6 +36,7 @@ from scheduler.libvirt.verbs.building import Building
 from scheduler.libvirt.verbs.changes import Changes
 from scheduler.libvirt.verbs.checks import Checks
 from scheduler.libvirt.verbs.consoles import Consoles, SerialPorts
+from scheduler.libvirt.verbs.fabric import HostFabric
 from scheduler.libvirt.verbs.metrics import Metrics
 from scheduler.libvirt.verbs.migration import Migrations
 from scheduler.libvirt.verbs.networking import BridgeNetworking
@@ -60,11 +61,12 @@ class LibvirtPool:
         self.snapshots = Snapshots(self.hosts, self.volumes)
         self.reverts: RevertVerbs = self.snapshots
         self.storages = Storages(self.hosts)
-        self._migrations = Migrations(self.hosts)
-        self.servers = Servers(self.hosts, self._migrations)
+        self.fabric = HostFabric(self.hosts)
+        self._migrations = Migrations(self.hosts, self.fabric)
+        self.servers = Servers(self.hosts, self._migrations, self.fabric)
         self.consoles: ConsoleVerbs = Consoles(self.hosts)
         self.serial_ports: SerialVerbs = SerialPorts(self.hosts)
-        self.networking = BridgeNetworking(self.hosts)
+        self.networking = BridgeNetworking(self.hosts, self.fabric)
         self.task_marks = TaskMarks(self.hosts)
         self.checks: CheckVerbs = Checks(
             self.hosts, lambda owner: LibvirtPool(name, owner, access, members, MemoryNotes())

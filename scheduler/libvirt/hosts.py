@@ -272,9 +272,10 @@ class Hosts:
         async with link.noting:
             if (report := link.report) is not None:
                 lasting = (link.dead, report.host.uuid, report.boot, report.vms, [sr.disks for sr in report.srs])
-                if (lasting, report.definitions) != link.noted:
+                settings = (report.definitions, report.bridges, report.host.address)
+                if (lasting, settings) != link.noted:
                     await self.notes.write(_NOTE + link.agent.name, zlib.compress(pack(Note(report, link.dead)), 1))
-                    link.noted = (lasting, report.definitions)
+                    link.noted = (lasting, settings)
 
     async def note_dead(self, link: Link) -> None:
         """Take a silent host for dead, durably. Raises TryAgain."""

@@ -25,6 +25,7 @@ from scheduler.drivers.hypervisor import (
     VmFacts,
 )
 from scheduler.drivers.traits import Traits
+from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.libvirt.definitions import newest, removed_srs
 from scheduler.libvirt.model import (
     DISKS_MAX,
@@ -125,8 +126,9 @@ class View:
         return placed.vm.uuid in self._current and self._current[placed.vm.uuid].host == placed.host
 
     def bridges(self) -> dict[str, str]:
-        """The names of all hosts' bridges, by the uuid of their network."""
-        return {network_uuid(name): name for each in self.hosts.values() for name in each.report.bridges}
+        """The names of all hosts' bridges, by the uuid of their network. SWITCHED is none: only a port leads there."""
+        names = (name for each in self.hosts.values() for name in each.report.bridges)
+        return {network_uuid(name): name for name in names if name != SWITCHED}
 
     def inventory(self, name: str) -> PoolInventory:
         """As `Hypervisor.inventory`."""

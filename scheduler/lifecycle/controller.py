@@ -26,6 +26,7 @@ from sqlalchemy.exc import DBAPIError
 from ring.topology import Device
 from scheduler.drivers.access import KnownHosts, access_verbs
 from scheduler.drivers.hypervisor import Hypervisor, HypervisorError
+from scheduler.drivers.network_plan import Cluster
 from scheduler.errors import SchedulerError
 from scheduler.lifecycle import known_hosts, tasks
 from scheduler.lifecycle.backups.planner import run_planner
@@ -71,6 +72,8 @@ class ControllerSettings:
     vcpu_ratio: float = VCPU_RATIO
     thin_ratio: float = THIN_RATIO
     self_service: SelfService = field(default_factory=SelfService)
+    networks: Cluster = field(default_factory=Cluster)
+    """What holds for all networks on libvirt hosts. Its `hosts` are left empty."""
 
 
 class Controller:
@@ -216,7 +219,7 @@ class Controller:
         self.tools.pools.links[record.id] = PoolLink(record, hypervisor)
         scope = self._scopes[record.id] = trio.CancelScope()
         self._nursery.start_soon(self._follow, scope, record, hypervisor)
-        self._nursery.start_soon(keeper.keep, self.tools, record.id, self._settings.look_s)
+        self._nursery.start_soon(keeper.keep, self.tools, record.id, self._settings.look_s, self._settings.networks)
 
     async def unlink(self, pool_id: str) -> None:
         """Follow it no longer."""

@@ -58,6 +58,11 @@ class Port:
     groups: tuple[SecurityGroupRecord, ...]
     floating: tuple[FloatingIpRecord, ...]
 
+    @property
+    def id(self) -> str:
+        """Its record's."""
+        return self.record.id
+
     def guest_interface(self) -> GuestInterface:
         """What the config drive says about it. A router is not its own gateway."""
         addresses = []
@@ -175,8 +180,8 @@ def read_layout(connection: Connection) -> Layout:
     subnets = {each.id: each for each in store.all_of(connection, SubnetRecord)}
     groups = {each.id: each for each in store.all_of(connection, SecurityGroupRecord)}
     in_use = sorted(store.all_of(connection, AddressRecord), key=lambda each: ":" in each.address)
-    addresses = _grouped(in_use, lambda each: each.owner_id)
-    floating = _grouped(store.all_of(connection, FloatingIpRecord), lambda each: each.port_id)
+    addresses = grouped(in_use, lambda each: each.owner_id)
+    floating = grouped(store.all_of(connection, FloatingIpRecord), lambda each: each.port_id)
     ports = (
         Port(
             record,
@@ -188,13 +193,14 @@ def read_layout(connection: Connection) -> Layout:
         for record in sorted(store.all_of(connection, PortRecord), key=lambda each: each.position)
     )
     return Layout(
-        _grouped(ports, lambda port: port.record.server_id),
-        _grouped(store.all_of(connection, RuleRecord), lambda rule: rule.group_id),
+        grouped(ports, lambda port: port.record.server_id),
+        grouped(store.all_of(connection, RuleRecord), lambda rule: rule.group_id),
         {each.id: each for each in store.all_of(connection, RouterRecord)},
     )
 
 
-def _grouped(things: Iterable[T], key: Callable[[T], str]) -> dict[str, list[T]]:
+def grouped(things: Iterable[T], key: Callable[[T], str]) -> dict[str, list[T]]:
+    """By key, each list in the given order."""
     found: dict[str, list[T]] = {}
     for thing in things:
         found.setdefault(key(thing), []).append(thing)

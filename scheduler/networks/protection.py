@@ -22,10 +22,11 @@ Limits: TypeAlias = Mapping[tuple[str, Direction], Bandwidth]
 
 def plan_group(group_id: str, rules: Iterable[RuleRecord]) -> Group:
     """The order of the rules does not change the value."""
-    return Group(group_id, tuple(_plan_rule(rule) for rule in sorted(rules, key=lambda rule: rule.id)))
+    return Group(group_id, tuple(plan_rule(rule) for rule in sorted(rules, key=lambda rule: rule.id)))
 
 
-def _plan_rule(rule: RuleRecord) -> Rule:
+def plan_rule(rule: RuleRecord) -> Rule:
+    """Raises ValueError, RequestError."""
     return Rule(
         rule.id,
         "ingress" if rule.direction is Direction.INGRESS else "egress",

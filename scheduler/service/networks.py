@@ -187,7 +187,7 @@ def _free_tag(vlans: range, networks: list[NetworkRecord]) -> int:
 async def _check_usable(pools: Pools, network: NetworkRecord) -> None:
     """Refuse a network that no host could put a server on."""
     links = [link for link in pools.links.values() if not link.problem]
-    if not network.vlan and not any(hosts.candidates(link, network.pool_network) for link in links):
+    if not (network.vlan or network.vni) and not any(hosts.candidates(link, network.pool_network) for link in links):
         known = sorted(
             {repr(each.name) for link in links for each in pools.seen(link.record.id).networks if each.hosts}
         )
@@ -198,7 +198,7 @@ async def _check_usable(pools: Pools, network: NetworkRecord) -> None:
     hosts.check_apart_from_hosts(pools, network)
     unfit: dict[str, str] = {}
     for link in links:
-        if network.vlan:
+        if network.vlan and not hosts.is_switched(link, network):
             unfit |= await hosts.networking(link).cannot_enforce(network.protection, device=network.device)
         else:
             unfit |= await hosts.unfit_in_pool(link, network)

@@ -57,7 +57,7 @@ async def _change_rule(context: Context, change: Callable[[TransactionContext], 
         return _rule(transaction.connection, rule), security_groups.servers_in(transaction.connection, rule.group_id)
 
     rule, servers = await context.request(work)
-    await keeper.apply_for(context.controller.tools, servers)
+    await keeper.apply_for(context.controller.tools, servers, group_id=rule.record.group_id)
     return rule
 
 

@@ -45,7 +45,7 @@ from ringstead.settings.config_file import load
 from ringstead.settings.wire_tls import client_context
 from scheduler.claims.sql import SqlClaims
 from scheduler.database import Database
-from scheduler.drivers import table
+from scheduler.drivers import network_plan, table
 from scheduler.drivers.hypervisor import Hypervisor
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.first_boot.keys import public_keys
@@ -128,6 +128,7 @@ def controller_settings(config: ControllerConfig) -> ControllerSettings:
         vcpu_ratio=config.vcpu_ratio,
         thin_ratio=config.thin_ratio,
         self_service=self_service,
+        networks=network_plan.Cluster(vxlan_port=config.vxlan_port, lease_port=config.lease_port),
     )
 
 

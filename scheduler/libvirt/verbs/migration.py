@@ -21,6 +21,7 @@ from scheduler.drivers.hypervisor import (
 from scheduler.libvirt.calls.moves import MoveVm
 from scheduler.libvirt.hosts import Hosts
 from scheduler.libvirt.model import Move, Vm
+from scheduler.libvirt.verbs.fabric import HostFabric
 from scheduler.libvirt.view import POOL_UUID, Placed, View
 
 CANCEL_S_MAX: Final = 30.0
@@ -51,8 +52,9 @@ def disks_to_copy(view: View, vm: Vm, target: str, wanted: Mapping[str, str]) ->
 class Migrations:
     """Of one pool."""
 
-    def __init__(self, hosts: Hosts) -> None:
+    def __init__(self, hosts: Hosts, fabric: HostFabric) -> None:
         self._hosts = hosts
+        self._fabric = fabric
 
     async def prepare_receive(self, host: str) -> MigrationTicket:
         """See `Hypervisor.prepare_receive`. The agents share the cluster key, so the ticket holds nothing."""
@@ -87,6 +89,7 @@ class Migrations:
             if copied:
                 raise NextHost(f"the disks of server {vm.name} move to other storage only together with the server")
             return
+        await self._fabric.confirm_for(vm, target)
         here, there = hosts.agent(placed.host), hosts.agent(target)
         move = Move(
             str(uuid.uuid4()), placed.host, target, (here.name, here.address), (there.name, there.address), copied

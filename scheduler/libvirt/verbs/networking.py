@@ -1,4 +1,4 @@
-"""`Networking` for plain bridges: NICs come and go, and nothing is filtered."""
+"""`Networking` for libvirt hosts: NICs come and go. What they may send and receive is in the plan: see `fabric.py`."""
 
 from __future__ import annotations
 
@@ -10,15 +10,19 @@ import trio
 from scheduler.drivers.capabilities import Unsupported
 from scheduler.drivers.hypervisor import Gone, PowerState
 from scheduler.drivers.networking import Card, CardFacts, GuestDisk, GuestFacts, Networking
+from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.libvirt.calls.nics import SetNics
 from scheduler.libvirt.hosts import Hosts
 from scheduler.libvirt.model import device_name, disk_prefix
+from scheduler.libvirt.verbs.fabric import HostFabric
 from scheduler.libvirt.verbs.servers import RELEASE_S
 from scheduler.libvirt.view import Placed, View
 from scheduler.records.networks import Protection
 
-NO_VLANS: Final = "libvirt hosts do not create VLANs; make a bridge on each host, and name it with --pool-network"
-NO_FILTER: Final = "a plain bridge filters nothing; create the network with --protection none, or without port security"
+NO_VLANS: Final = "libvirt hosts make a VLAN only for a network; `ringstead network create --vlan` makes one"
+NO_FILTER: Final = (
+    "a plain bridge filters nothing; the host's network agent protects the networks of `ringstead network create`"
+)
 
 
 def guest_facts(view: View, placed: Placed) -> GuestFacts:
@@ -55,7 +59,8 @@ def _refuse_protection(cards: Iterable[Card]) -> None:
 class BridgeNetworking(Networking):
     """See `Networking` for each verb. Tests shorten the wait for guests."""
 
-    def __init__(self, hosts: Hosts) -> None:
+    def __init__(self, hosts: Hosts, fabric: HostFabric) -> None:
+        self._fabric = fabric
         self.updating = trio.Lock()
         self.release_s = RELEASE_S
         self._hosts = hosts
@@ -83,11 +88,13 @@ class BridgeNetworking(Networking):
         placed = await self._hosts.vm(server_id)
         if not (cards or remove or any(nic.managed for nic in placed.vm.nics)):
             return
-        bridges = self._hosts.view.bridges()
+        bridges = {**self._hosts.view.bridges(), self._fabric.network.uuid: SWITCHED}
         for network, _ in cards:
             if network not in bridges:
                 raise Gone(f"the pool has no network {network}")
         wanted = tuple((card.mac, bridges[network]) for network, card in cards)
+        if placed.report.power is not PowerState.HALTED and any(bridge == SWITCHED for _, bridge in wanted):
+            await self._fabric.confirm(placed.host)
         await self._hosts.call(placed.host, SetNics(server_id, wanted, remove, self.release_s))
 
     async def update_cards(self, server_cards: Mapping[str, Sequence[Card]]) -> None:

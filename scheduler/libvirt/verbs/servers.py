@@ -8,6 +8,7 @@ from scheduler.drivers.hypervisor import AttachedDisk, Gone, PowerAction, PowerS
 from scheduler.drivers.traits import DiskLimits
 from scheduler.libvirt.calls.servers import Attach, Detach, Power, Rename, SetLimits
 from scheduler.libvirt.hosts import Hosts
+from scheduler.libvirt.verbs.fabric import HostFabric
 from scheduler.libvirt.verbs.migration import Migrations
 
 GUEST_S: Final = 180.0
@@ -20,8 +21,9 @@ _STARTS: Final = {PowerAction.START: PowerState.HALTED, PowerAction.RESUME: Powe
 class Servers:
     """Of one pool. Tests shorten the waits for guests."""
 
-    def __init__(self, hosts: Hosts, migrations: Migrations) -> None:
+    def __init__(self, hosts: Hosts, migrations: Migrations, fabric: HostFabric) -> None:
         self._hosts = hosts
+        self._fabric = fabric
         self._migrations = migrations
         self.guest_s = GUEST_S
         self.release_s = RELEASE_S
@@ -44,6 +46,8 @@ class Servers:
             home = host
         elif host == home and not self._hosts.view.is_live(home) and action in _STARTS:
             await self._hosts.require_live(home)
+        if action in _STARTS:
+            await self._fabric.confirm_for(placed.vm, home)
         await self._hosts.call(home, Power(server_id, action, self.guest_s))
         return self._facts(server_id)
 

@@ -10,8 +10,9 @@ from collections.abc import Iterable
 
 from sqlalchemy import Connection
 
+from scheduler.drivers.fabric import fabric_of
 from scheduler.drivers.hypervisor import HypervisorError
-from scheduler.drivers.networking import networking_of
+from scheduler.drivers.networking import Card, networking_of
 from scheduler.lifecycle.networking import hosts
 from scheduler.lifecycle.networking.subnets import forget_network
 from scheduler.lifecycle.task_data import CardData, VlanData
@@ -44,7 +45,11 @@ async def put_cards(tools: Tools, server_id: str, pool_id: str, remove: str = ""
     tools.pools.seen(pool_id)
     link = tools.pools.links[pool_id]
     if kept or remove or networking_of(link.hypervisor):
-        cards = [(hosts.pool_network(link, port.network).uuid, layout.card(port)) for port in kept]
+        in_plan = fabric_of(link.hypervisor) is not None
+        cards = [
+            (hosts.pool_network(link, port.network).uuid, Card(port.record.mac) if in_plan else layout.card(port))
+            for port in kept
+        ]
         await hosts.networking(link).set_cards(server_id, cards, remove)
 
 

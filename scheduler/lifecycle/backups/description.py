@@ -98,11 +98,12 @@ def describe(connection: Connection, server: ServerRecord, inventory: PoolInvent
     vm = vm_of(server, inventory)
     common = {called: name for name, called in store.named(connection, PoolRecord, server.pool_id).networks.items()}
     names = {each.uuid: common.get(each.uuid) or common.get(each.name, each.name) for each in inventory.networks}
-    cards = {mac: SavedCard(mac, names[network]) for mac, network in vm.cards}
+    cards = {mac: SavedCard(mac, names.get(network, "")) for mac, network in vm.cards}
     own_ports = read_ports(connection, server.id)
     for port in own_ports:
         addresses, groups = [each.address for each in port.fixed], [each.name for each in port.groups]
         cards[port.record.mac] = SavedCard(port.record.mac, port.network.name, True, addresses, groups)
+    cards = {mac: card for mac, card in cards.items() if card.network}  # an overlay is reached only through a port
     first_boot = first_boot_of(connection, server)
     has_drive = any(each.disk_id == config_drive_id(server) for each in vm.disks)
     before_drive = takewhile(lambda each: each.disk_id != config_drive_id(server), vm.disks)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from scheduler.drivers.fabric import Fabric, FabricStatus, fabric_of
-from scheduler.lifecycle.pools import Pools
+from scheduler.drivers.network_plan import DEVICE_NAME_MAX
+from scheduler.lifecycle.pools import PoolLink, Pools
 
 
 def cluster_fabric(pools: Pools) -> Fabric | None:
@@ -14,6 +15,16 @@ def cluster_fabric(pools: Pools) -> Fabric | None:
 def is_libvirt_only(pools: Pools) -> bool:
     """Whether the cluster has libvirt hosts and no other pool. It does not depend on which hosts answer."""
     return bool(pools.links) and all(fabric_of(link.hypervisor) for link in pools.links.values())
+
+
+def bridges_of(link: PoolLink) -> dict[str, str]:
+    """The hosts' bridges, by each name and uuid that a network's `pool_network` can be. QEMU's own network is no bridge."""
+    networks = [
+        each for each in (link.inventory.networks if link.inventory else ()) if len(each.bridge) <= DEVICE_NAME_MAX
+    ]
+    bridges = {key: each.bridge for each in networks for key in (each.name, each.uuid)}
+    called = {name: bridges.get(other, "") for name, other in link.record.networks.items()}
+    return {name: bridge for name, bridge in (bridges | called).items() if bridge}
 
 
 def fabric_status(pools: Pools) -> FabricStatus:

@@ -9,14 +9,17 @@ from collections.abc import Collection, Iterable, Mapping
 
 from sqlalchemy import Connection
 
+from scheduler.drivers.fabric import fabric_of
 from scheduler.drivers.hypervisor import NetworkFacts, Refused
 from scheduler.drivers.networking import Networking, networking_of
 from scheduler.errors import RequestError
+from scheduler.lifecycle.networking.fabric import bridges_of
 from scheduler.lifecycle.operations import NewServer
 from scheduler.lifecycle.pools import PoolLink, Pools
 from scheduler.lifecycle.requests import parse_zone
 from scheduler.networks import ports
 from scheduler.networks.errors import Unenforceable
+from scheduler.networks.plan.networks import ETHERNET_MTU, uplink_of
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord, Protection
 
@@ -36,13 +39,27 @@ def candidates(link: PoolLink, name: str) -> list[NetworkFacts]:
 
 
 def same_network(pools: Pools, name: str, other: str) -> bool:
-    """Whether two names stand for one network in any pool."""
+    """Whether two names stand for one network in any pool. An overlay has no name there."""
+    if not (name and other):
+        return False
     return name == other or any({*candidates(link, name)} & {*candidates(link, other)} for link in pools.links.values())
+
+
+def is_switched(link: PoolLink, network: NetworkRecord) -> bool:
+    """Whether the network agents of this pool carry it. A plain bridge without protection needs none."""
+    if fabric_of(link.hypervisor) is None:
+        return False
+    device, vlan = uplink_of(network, bridges_of(link))
+    return bool(network.vni or vlan or (device and network.protection is not Protection.NONE))
 
 
 def pool_network(link: PoolLink, network: NetworkRecord) -> NetworkFacts:
     """The pool's part of a network. Refused, saying what to do."""
     found, pool = candidates(link, network.pool_network), link.record.name
+    if (fabric := fabric_of(link.hypervisor)) and is_switched(link, network):
+        return fabric.network
+    if network.vni:
+        raise Refused(f"network {network.name} is an overlay, which only libvirt hosts carry, and pool {pool} has none")
     if network.vlan and found and network.pool_network not in link.record.networks:
         # A member chooses the name, so only the mark shows that this is the network that was made for it.
         found = [each for each in found if each.network_id == network.id]
@@ -85,7 +102,14 @@ async def unfit_in_pool(link: PoolLink, network: NetworkRecord) -> dict[str, str
         return {host.uuid: str(error) for host in hosts}
     if link.problem and network.protection is not Protection.NONE:
         return {host.uuid: f"pool {link.record.name} does not answer" for host in hosts}
-    unfit = dict(await backend.cannot_enforce(network.protection, network=here.uuid))
+    if (fabric := fabric_of(link.hypervisor)) and is_switched(link, network):
+        device, vlan = uplink_of(network, bridges_of(link))
+        unfit = dict(await fabric.cannot_carry(mtu=network.mtu or ETHERNET_MTU, device=device, vlan=bool(vlan)))
+        if vlan or not device:
+            return unfit
+        here = next(each for each in candidates(link, network.pool_network) if each.bridge == device)
+    else:
+        unfit = dict(await backend.cannot_enforce(network.protection, network=here.uuid))
     for host in hosts:
         # Without an interface, the servers on this host could not reach those on others.
         if host.uuid not in here.hosts:

@@ -5,12 +5,15 @@ Problem: hosts forget their flows, other tools move and start servers, and a con
 Idea: no list of pending changes. `apply` compares everything with the pool and writes what differs. Each controller does so
 every few seconds, and a request does so before it answers.
 
+libvirt hosts get the whole plan instead: their driver's `Fabric` does the comparing, and this module gives it the records.
+
 It never adds or removes a card: it runs beside the tasks that do, and its records may be a moment old.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
 from typing import Final
 
 import structlog
@@ -18,9 +21,13 @@ import trio
 from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
+from scheduler.drivers.fabric import fabric_of
 from scheduler.drivers.hypervisor import HypervisorError, Unreachable
+from scheduler.drivers.network_plan import Cluster
 from scheduler.drivers.networking import Networking, networking_of
 from scheduler.errors import SchedulerError
+from scheduler.lifecycle.networking.fabric import is_libvirt_only
+from scheduler.lifecycle.networking.plan_source import RecordedPlan
 from scheduler.lifecycle.tools import Tools
 from scheduler.networks import router_config
 from scheduler.networks.layout import Layout, read_layout
@@ -55,36 +62,50 @@ async def _update(backend: Networking, layout: Layout) -> None:
             await backend.set_guest_data(router_id, data)
 
 
-async def apply_for(tools: Tools, server_ids: Iterable[str]) -> None:
-    """Bring the pools of these servers up to date. Unreachable if one is not; it catches up by itself."""
+async def apply_for(tools: Tools, server_ids: Iterable[str] = (), *, group_id: str = "") -> None:
+    """Bring the libvirt hosts up to date, and the pools of these servers. Routers and load balancers count as servers.
+
+    With `group_id`, only that security group's rules have changed. Unreachable if the change is not in effect for one of the
+    servers; its pool catches up by itself.
+    """
+    owners = set(server_ids) - {""}
 
     def pool_ids(connection: Connection) -> set[str]:
-        return {server.pool_id for each in server_ids if (server := store.find(connection, ServerRecord, each))}
+        return {server.pool_id for each in owners if (server := store.find(connection, ServerRecord, each))}
 
-    async def apply_in(name: str, backend: Networking) -> None:
+    async def apply_in(name: str, update: Callable[[], Awaitable[None]]) -> None:
         try:
             with trio.fail_after(ANSWER_S_MAX):
-                await apply(tools, backend)
+                await update()
         except HypervisorError as error:
             problems.append(str(error))
         except trio.TooSlowError:
             problems.append(f"pool {name} needs more than {ANSWER_S_MAX:.0f} s")
 
     problems: list[str] = []
-    concerned = await tools.database.transact(pool_ids)
+    concerned = set() if is_libvirt_only(tools.pools) else await tools.database.transact(pool_ids)
     async with trio.open_nursery() as nursery:
         for pool_id, link in tools.pools.links.items():
-            if pool_id in concerned and link.problem:
+            if fabric := fabric_of(link.hypervisor):
+                nursery.start_soon(apply_in, link.record.name, partial(fabric.apply, owners, group_id=group_id))
+            elif pool_id in concerned and link.problem:
                 problems.append(f"pool {link.record.name} does not answer")
             elif pool_id in concerned and (backend := networking_of(link.hypervisor)):
-                nursery.start_soon(apply_in, link.record.name, backend)
+                nursery.start_soon(apply_in, link.record.name, partial(apply, tools, backend))
     if problems:
         raise Unreachable(f"the change is recorded but not in effect yet, and is retried until it is: {min(problems)}")
 
 
-async def keep(tools: Tools, pool_id: str, every_s: float) -> None:
+async def keep(tools: Tools, pool_id: str, every_s: float, settings: Cluster | None = None) -> None:
     """Apply again and again, for as long as this connection to the pool is in use."""
     link, last = tools.pools.links.get(pool_id), ""
+    if link is not None and (fabric := fabric_of(link.hypervisor)):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(fabric.run, RecordedPlan(tools.database, link, settings or Cluster()), every_s)
+            while tools.pools.links.get(pool_id) is link:  # noqa: ASYNC110
+                await trio.sleep(every_s)
+            nursery.cancel_scope.cancel()
+        return
     backend = None if link is None else networking_of(link.hypervisor)
     while link is not None and backend is not None and tools.pools.links.get(pool_id) is link:
         try:

@@ -118,7 +118,7 @@ async def bridge_network(api):
 async def test_nova_puts_servers_on_a_plain_bridge(api):
     """With and without naming it or the default group. What a bridge cannot do is refused with the reason."""
     nova, pool = await api.user(), api.cloud.service.tools.pools.hypervisor("hosts")
-    for wanted, reason in ((NewNetwork(BRIDGE), "--protection none"), (NewNetwork(vlan=7), "do not create VLANs")):
+    for wanted, reason in ((NewNetwork(BRIDGE), "--protection none"), (NewNetwork(vlan=7), "runs no network agent")):
         with pytest.raises(ServiceError, match=reason):
             await api.cloud.ask(CreateNetwork("lan", "demo", wanted))
     made = [await create(api, nova, "alone")]

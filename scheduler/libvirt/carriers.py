@@ -1,0 +1,52 @@
+"""Which hosts can carry which networks of the plan, by their reports and network statuses. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from scheduler.drivers.network_plan import Peer, version_of
+from scheduler.libvirt.calls.networks import SWITCHED, NetworkStatus
+from scheduler.libvirt.model import Report, Vm
+
+VXLAN_BYTES: Final = {4: 50, 6: 70}
+"""By the IP version between the hosts: the outer IP, UDP and VXLAN headers, and the guest's Ethernet header."""
+
+
+def is_switched(vm: Vm) -> bool:
+    """Whether one of its NICs is on a network of the plan."""
+    return any(nic.bridge == SWITCHED for nic in vm.nics)
+
+
+def peer_of(report: Report) -> Peer | None:
+    """None for a host that takes no part. One whose guests are on the plan's networks does, whatever its agent reports."""
+    if SWITCHED not in report.bridges and not any(is_switched(each.vm) for each in report.vms):
+        return None
+    try:
+        return Peer(report.host.uuid, report.host.address)
+    except ValueError:
+        return None
+
+
+def largest_mtu(peer: Peer, status: NetworkStatus, device: str) -> int:
+    """Of an overlay, or of a network on that device. 0 if the host does not say."""
+    if device:
+        return status.devices.get(device, 0)
+    return max(0, status.underlay_mtu - VXLAN_BYTES[version_of(peer.address)])
+
+
+def why_not_carried(report: Report, status: NetworkStatus | None, mtu: int, device: str, *, vlan: bool) -> str:
+    """What follows the host's name in the reason; empty if it can carry the network."""
+    if SWITCHED not in report.bridges:
+        return "runs no network agent, so it has only plain bridges with --protection none"
+    if (peer := peer_of(report)) is None:
+        return f"has the address {report.host.address!r}, and tunnels need an IP address"
+    if status is None:
+        return "has not said yet which networks it can carry"
+    if vlan and not status.makes_vlans:
+        return "has a kernel without VLAN devices: load the module 8021q, or use --overlay"
+    if not (largest := largest_mtu(peer, status, device)):
+        return f"has no interface {device}" if device else f"has no interface with its address {peer.address}"
+    if largest < mtu:
+        where = f"on {device}" if device else f"inside VXLAN over its MTU of {status.underlay_mtu}"
+        return f"carries at most {largest} bytes {where}, and the network's MTU is {mtu}"
+    return ""

@@ -1,0 +1,26 @@
+"""The plan, put together from the builders of its kinds of parts."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final
+
+from scheduler.drivers.fabric import BuiltPlan
+from scheduler.drivers.network_plan import Plan
+from scheduler.networks.plan.groups import group_parts
+from scheduler.networks.plan.networks import network_parts
+from scheduler.networks.plan.records import PlanRecords, Site
+from scheduler.networks.plan.refusals import Refusals
+
+BUILDERS: Final[Mapping[str, Callable[[PlanRecords, Site, Refusals], Iterable[Any]]]] = {
+    "networks": network_parts,
+    "groups": group_parts,
+}
+"""By the field of `Plan`. Equal records must give equal parts, in the same order."""
+
+
+def build_plan(records: PlanRecords, site: Site) -> BuiltPlan:
+    """No record makes it fail."""
+    refusals = Refusals()
+    parts = {kind: {part.id: part for part in build(records, site, refusals)} for kind, build in BUILDERS.items()}
+    return BuiltPlan(Plan(site.cluster, **parts), refusals.problems)

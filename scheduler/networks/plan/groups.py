@@ -1,0 +1,23 @@
+"""The plan's security groups."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from scheduler.drivers.network_plan import Group
+from scheduler.networks.plan.records import PlanRecords, Site
+from scheduler.networks.plan.refusals import Refusals
+from scheduler.networks.protection import plan_rule
+from scheduler.records.networks import RuleRecord
+
+
+def group_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iterable[Group]:
+    """Those that ports are in."""
+    used = {group.id: group for port in records.layout.all_ports() for group in port.groups}
+    rules = records.layout.rules
+    return refusals.each("", "security group", used.values(), lambda g: group_part(g.id, rules.get(g.id, ()), refusals))
+
+
+def group_part(group_id: str, rules: Iterable[RuleRecord], refusals: Refusals) -> Group:
+    """It depends on nothing but its rules, so a change of rules needs no other record."""
+    return Group(group_id, refusals.each(group_id, "rule", sorted(rules, key=lambda rule: rule.id), plan_rule))

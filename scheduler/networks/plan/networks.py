@@ -1,0 +1,63 @@
+"""The plan's networks, with their subnets and ports."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from scheduler.drivers.network_plan import Network, Port, Route, Subnet
+from scheduler.networks import layout
+from scheduler.networks.plan.records import PlanRecords, Site
+from scheduler.networks.plan.refusals import Refusals
+from scheduler.networks.protection import protected
+from scheduler.records.networks import NetworkRecord, SubnetRecord
+
+ETHERNET_MTU: Final = 1500
+
+
+def uplink_of(network: NetworkRecord, bridges: Mapping[str, str]) -> tuple[str, int]:
+    """The hosts' device and the VLAN on it. No device: it is an overlay, or no libvirt host has its bridge."""
+    if network.vni:
+        return "", 0
+    if network.pool_network in bridges:
+        return bridges[network.pool_network], 0
+    return network.device, network.vlan
+
+
+def network_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iterable[Network]:
+    """Those that libvirt hosts can reach."""
+    ports = layout.grouped(records.layout.all_ports(), lambda port: port.network.id)
+
+    def part(network: NetworkRecord) -> Network:
+        device, vlan = uplink_of(network, site.bridges)
+        subnets = records.subnets.get(network.id, ())
+        return Network(
+            network.id,
+            network.mtu or ETHERNET_MTU,
+            network.vni,
+            device,
+            vlan,
+            subnets=refusals.each(network.id, "subnet", subnets, lambda each: _subnet(records, each)),
+            ports=refusals.each(network.id, "port", ports.get(network.id, ()), lambda each: _port(records, each)),
+        )
+
+    reached = (each for each in records.networks if each.vni or uplink_of(each, site.bridges)[0])
+    return refusals.each("", "network", reached, part)
+
+
+def _subnet(records: PlanRecords, subnet: SubnetRecord) -> Subnet:
+    return Subnet(
+        subnet.cidr,
+        subnet.gateway,
+        dns=subnet.dns,
+        routes=tuple(Route(*each) for each in subnet.routes),
+    )
+
+
+def _port(records: PlanRecords, port: layout.Port) -> Port:
+    record = port.record
+    addresses = tuple(each.address for each in port.fixed)
+    bare = Port(record.id, record.mac, record.server_id, addresses, anti_spoofing=False, filtered=False)
+    if record.server_id in records.layout.routers:
+        return bare
+    return protected(bare, record, port.network, records.limits)

@@ -1,0 +1,45 @@
+"""All that the plan is built from, at one moment."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+
+from sqlalchemy import Connection
+
+from scheduler.drivers.network_plan import Cluster
+from scheduler.networks.layout import Layout, grouped, read_layout
+from scheduler.networks.ports import lock
+from scheduler.networks.protection import Limits, plan_limits
+from scheduler.records import store
+from scheduler.records.networks import NetworkRecord, SubnetRecord
+from scheduler.records.qos import BandwidthLimitRecord
+
+
+@dataclass(frozen=True, slots=True)
+class PlanRecords:
+    """From the database. `subnets` are by network id."""
+
+    layout: Layout
+    networks: Sequence[NetworkRecord]
+    subnets: Mapping[str, Sequence[SubnetRecord]]
+    limits: Limits
+
+
+@dataclass(frozen=True, slots=True)
+class Site:
+    """From the settings and the hosts' reports. `bridges` has the bridge that each `pool_network` stands for."""
+
+    cluster: Cluster
+    bridges: Mapping[str, str]
+
+
+def read_records(connection: Connection) -> PlanRecords:
+    """With one query a table."""
+    lock(connection)
+    return PlanRecords(
+        layout=read_layout(connection),
+        networks=store.all_of(connection, NetworkRecord),
+        subnets=grouped(store.all_of(connection, SubnetRecord), lambda each: each.network_id),
+        limits=plan_limits(store.all_of(connection, BandwidthLimitRecord)),
+    )
