@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import suppress
-from typing import Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, TypeVar
 
 import msgpack
 import structlog
 import trio
 
 from scheduler.drivers.hypervisor import HypervisorError, Refused, TryAgain
-from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.wire import (
     BROKEN,
     CONNECT_S,
     HEARTBEAT_S,
+    Access,
     Call,
     Frames,
     Kind,
@@ -25,6 +25,9 @@ from scheduler.libvirt.wire import (
     pack_error,
     unpack,
 )
+
+if TYPE_CHECKING:  # the network agent runs without libvirt's binding
+    from scheduler.libvirt.agent.host import Host
 
 UPLOAD_SILENCE_S = 300.0
 """A caller that died without closing its connection must not keep a disk locked for ever."""
@@ -95,12 +98,24 @@ class Channel:
                     return
 
 
-Handler: TypeAlias = Callable[[Host, Any, Channel], Awaitable[Any]]
+class Answering(Protocol):
+    """The state of a compute agent or a network agent. See `Host` for the members."""
+
+    name: str
+    access: Access
+
+    def error_of(self, error: OSError) -> HypervisorError: ...
+
+    def changed(self) -> None: ...
+
+
+S = TypeVar("S", bound=Answering)
+Handler: TypeAlias = Callable[[S, Any, Channel], Awaitable[Any]]
 """Carries out a call and returns its answer. Raises HypervisorError."""
-Handlers: TypeAlias = Mapping[type[Call[Any]], Handler]
+Handlers: TypeAlias = Mapping[type[Call[Any]], "Handler[Host]"]
 
 
-async def answer(host: Host, handlers: Handlers, stream: trio.abc.Stream) -> None:
+async def answer(host: S, handlers: Mapping[type[Call[Any]], Handler[S]], stream: trio.abc.Stream) -> None:
     """Serve one connection."""
     frames = Frames(stream)
     try:
@@ -122,7 +137,7 @@ async def answer(host: Host, handlers: Handlers, stream: trio.abc.Stream) -> Non
 
 
 async def _outcome(
-    host: Host, handler: Handler, kind: type[Call[Any]], fields: bytes, channel: Channel
+    host: S, handler: Handler[S], kind: type[Call[Any]], fields: bytes, channel: Channel
 ) -> tuple[Kind, bytes]:
     try:
         with first_error():

@@ -50,8 +50,8 @@ class ApplyPlan(Call[NetworkStatus]):
     """Change the host's plan if its serial is `base`, and answer when the host has acted on the plan.
 
     The caller must have learnt `base` before it read the records. A caller that stalls then can't undo another's change.
-    With `whole`, the change is from the empty plan. Without a change, the call only reads the status. The compute agent
-    fills in `identity`.
+    With `whole`, the change is from the empty plan. A change that leaves the plan as it is also leaves its serial. Any call
+    with the right `base` confirms the plan, also one without a change. The compute agent fills in `identity`.
     """
 
     changes = False

@@ -1,0 +1,30 @@
+"""`python -m scheduler.libvirt.network STATE_FOLDER SOCKET [GROUP]` prints `ready` when it listens."""
+
+from __future__ import annotations
+
+import sys
+from functools import partial
+from pathlib import Path
+
+import structlog
+import trio
+
+from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.libvirt.network.service import serve
+from scheduler.libvirt.wire import first_error
+
+
+async def _run(state_folder: str, socket_path: str, group: str = "") -> None:
+    async with trio.open_nursery() as nursery:
+        await nursery.start(serve, Path(state_folder), Path(socket_path), group)
+        sys.stdout.write("ready\n")
+        sys.stdout.flush()
+
+
+if __name__ == "__main__":
+    structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
+    try:
+        with first_error():
+            trio.run(partial(_run, *sys.argv[1:]))
+    except (HypervisorError, OSError) as error:
+        sys.exit(f"ringstead: {error}")

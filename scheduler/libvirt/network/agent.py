@@ -1,0 +1,140 @@
+"""The network agent's state, and its answers to calls."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+import trio
+
+from scheduler.drivers.hypervisor import HypervisorError, NextHost, Refused, TryAgain
+from scheduler.drivers.network_plan import Change, Plan, check_ids, check_macs, difference
+from scheduler.libvirt.agent.channel import Channel, Handler
+from scheduler.libvirt.calls.networks import ApplyPlan, ListPlugged, NetworkStatus, PlugPorts
+from scheduler.libvirt.network import machine, taps
+from scheduler.libvirt.network.converge import COMPARE_S, Switch
+from scheduler.libvirt.network.store import Head, PlanStore
+from scheduler.libvirt.wire import Access, Call
+
+
+class NetworkAgent:
+    """Created once in the agent's process."""
+
+    def __init__(self, store: PlanStore, head: Head, switch: Switch, runtime_folder: Path) -> None:
+        self.name = socket.gethostname()
+        self.access = Access(b"")
+        """Whoever may open the socket is admitted."""
+        self.head = head
+        self.switch = switch
+        self.confirmed = runtime_folder / "confirmed"
+        """It exists if a controller has confirmed the plan since the host booted."""
+        self.makes_vlans = False
+        self._mtus: tuple[Mapping[str, int], Mapping[str, int]] = ({}, {})
+        self._store = store
+        self._storing = trio.Lock()
+
+    def error_of(self, error: OSError) -> HypervisorError:
+        """A failed system call, for the controller."""
+        return Refused(f"host {self.name}: {f'{error.filename}: ' if error.filename else ''}{error.strerror or error}")
+
+    def changed(self) -> None:
+        """Nobody waits for this agent's changes."""
+
+    async def watch_devices(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Keep what the status says of the host's devices current."""
+        self.makes_vlans, self._mtus = await machine.makes_vlans(), await machine.read_devices()
+        task_status.started()
+        while True:
+            await trio.sleep(COMPARE_S)
+            self._mtus = await machine.read_devices()
+
+    async def take(self, call: ApplyPlan) -> bool:
+        """Store the call's change, if it is for the present plan. Raises OSError."""
+        async with self._storing:
+            if call.base != self.head.serial:
+                return False
+            if call.change is None and not call.base:
+                return True  # there is no plan to confirm
+            old = self.switch.plan
+            change = call.change or Change(Plan(old.cluster))
+            change = difference(old, change.applied_to(Plan() if call.whole else old))
+            serial = call.base if change == Change(Plan(old.cluster)) else max(call.serial, call.base + 1)
+            head = replace(self.head, serial=serial, identity=call.identity, cluster=change.changed.cluster)
+            if head != self.head:
+                await trio.to_thread.run_sync(self._store.write, head, change)
+                self.head, self.switch.host_id, self.switch.plan = head, head.identity.host_id, change.applied_to(old)
+            self.confirmed.touch()
+            return True
+
+    def choose_leased(self) -> None:
+        """The first host runs all routers and load balancers."""
+        plan = self.switch.plan
+        is_first = plan.cluster.hosts[:1] == (self.switch.own,)
+        self.switch.leased = {*plan.routers, *plan.balancers} if is_first else ()
+
+    def status(self, *, accepted: bool = True) -> NetworkStatus:
+        """As it is now."""
+        switch, (by_name, by_address) = self.switch, self._mtus
+        return NetworkStatus(
+            self.head.serial,
+            accepted,
+            dict(switch.problems),
+            tuple(key for key in switch.leased if key in switch.sites),
+            underlay_mtu=by_address.get(switch.own.address, 0) if switch.own else 0,
+            devices=by_name,
+            makes_vlans=self.makes_vlans,
+        )
+
+
+async def apply_plan(agent: NetworkAgent, call: ApplyPlan, channel: Channel) -> NetworkStatus:
+    """See `ApplyPlan`."""
+    if not await agent.take(call):
+        return agent.status(accepted=False)
+    serial = agent.head.serial
+    agent.choose_leased()
+    await agent.switch.converge()
+    return replace(agent.status(), serial=serial)
+
+
+async def plug_ports(agent: NetworkAgent, call: PlugPorts, channel: Channel) -> None:
+    """See `PlugPorts`."""
+    switch, server_id = agent.switch, call.server_id
+    check_ids(server_id)
+    check_macs(*call.macs)
+    async with switch.lock:
+        present = {mac for mac, owner_id in switch.taps.items() if owner_id == server_id}
+        new, gone = set(call.macs) - present, present - set(call.macs)
+        if new and not agent.confirmed.exists():
+            raise TryAgain(f"host {agent.name} has not got its networks from the controller since it booted")
+        for mac in new:
+            if switch.port_of(mac, server_id) is None:
+                raise TryAgain(f"host {agent.name} knows no port with the MAC {mac} for this server")
+            if mac in switch.taps:
+                raise TryAgain(f"another server on host {agent.name} still has the MAC {mac}")
+        await taps.remove_taps(gone)
+        switch.taps = {mac: owner_id for mac, owner_id in switch.taps.items() if mac not in gone}
+        await taps.add_taps(server_id, call.macs)
+        switch.taps |= dict.fromkeys(new, server_id)
+    networks = [found[0].id for mac in call.macs if (found := switch.port_of(mac, server_id))]
+    await switch.converge(networks)
+    for key in ("", *networks) if networks else ():
+        if problem := switch.problems.get(key):
+            raise NextHost(f"host {agent.name} cannot set up the server's network: {problem}")
+
+
+async def list_plugged(agent: NetworkAgent, call: ListPlugged, channel: Channel) -> Mapping[str, tuple[str, ...]]:
+    """See `ListPlugged`."""
+    found: dict[str, tuple[str, ...]] = {}
+    for mac, server_id in sorted(agent.switch.taps.items()):
+        found[server_id] = (*found.get(server_id, ()), mac)
+    return found
+
+
+HANDLERS: Final[Mapping[type[Call[Any]], Handler[NetworkAgent]]] = {
+    ApplyPlan: apply_plan,
+    PlugPorts: plug_ports,
+    ListPlugged: list_plugged,
+}

@@ -1,0 +1,209 @@
+"""Makes this host's namespaces agree with its plan, its taps, and the routers and load balancers that it should run.
+
+Problem: the plan has thousands of ports, a change must take effect at once, and anything can be found half done.
+
+Idea: each pass computes what every namespace should be, and sets up those that differ from their last success. A failure is
+tried again within seconds. Twice a minute each namespace is compared with the kernel anyway, one at a time.
+
+Invariant: a tap is connected only while the plan has a port with its MAC and its server.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import structlog
+import trio
+
+from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.drivers.network_plan import Network, Peer, Plan, Port, Router, group_members
+from scheduler.libvirt.network import devices, machine, sites
+from scheduler.libvirt.network.local import LocalNetwork, local_network
+from scheduler.libvirt.network.namespaces import FOLDER, HOST, Namespace
+from scheduler.libvirt.network.parts import Place
+from scheduler.libvirt.network.sites import Leased, Site
+
+RETRY_S: Final = 3.0
+COMPARE_S: Final = 30.0
+AT_ONCE_MAX: Final = 4
+"""Namespaces that are set up at the same time."""
+
+log = structlog.get_logger("scheduler.network")
+
+
+class Index:
+    """What is looked up in a plan's networks. It is made again only when one of them changes."""
+
+    def __init__(self, networks: Mapping[str, Network]) -> None:
+        self.networks = networks
+        self.ports = {port.mac: (network, port) for network in networks.values() for port in network.ports}
+        self.members = group_members(networks.values())
+
+
+class Switch:
+    """Change `plan`, `taps` or `leased`, and then call `converge`."""
+
+    def __init__(self, folder: Path, nursery: trio.Nursery, host_id: str, plan: Plan, taps: dict[str, str]) -> None:
+        self.host_id = host_id
+        self.plan = plan
+        self.taps = taps
+        """The server of each tap, by MAC."""
+        self.leased: Collection[str] = ()
+        """The ids of the routers and load balancers to set up here."""
+        self.sites: dict[str, Site[Any]] = {}
+        """By the id of their network, router or load balancer."""
+        self.problems: dict[str, str] = {}
+        """As `NetworkStatus.problems`."""
+        self.lock = trio.Lock()
+        """Held while the kernel is changed."""
+        self._folder = folder
+        self._nursery = nursery
+        self._host: Site[Plan] = Site(Place(HOST, folder, nursery), sites.HOST_GUARDS, ())
+        self._index = Index(plan.networks)
+        self._limiter = trio.CapacityLimiter(AT_ONCE_MAX)
+
+    @property
+    def own(self) -> Peer | None:
+        """This host in the plan."""
+        return next((host for host in self.plan.cluster.hosts if host.id == self.host_id), None)
+
+    @property
+    def index(self) -> Index:
+        """Of the present plan."""
+        if self._index.networks is not self.plan.networks:
+            self._index = Index(self.plan.networks)
+        return self._index
+
+    def port_of(self, mac: str, owner_id: str) -> tuple[Network, Port] | None:
+        """The port with that MAC, if it is that owner's."""
+        found = self.index.ports.get(mac)
+        return found if found is not None and found[1].owner_id == owner_id else None
+
+    async def converge(self, again: Collection[str] = ()) -> None:
+        """One pass. The namespaces of the ids in `again` are compared with the kernel in any case."""
+        async with self.lock:
+            if self.host_id:  # a lost plan is no reason to take down what runs
+                with trio.CancelScope(shield=True):
+                    await self._converge(again)
+
+    async def keep(self) -> None:
+        """Repair and retry until cancelled."""
+        while True:
+            for _ in range(int(COMPARE_S / RETRY_S)):
+                await trio.sleep(RETRY_S)
+                await self.converge([""])
+            for key in list(self.sites):
+                await self.converge([key])
+
+    async def _converge(self, again: Collection[str]) -> None:
+        plan, own = self.plan, self.own
+        everything: dict[str, Leased] = {**plan.routers, **plan.balancers}
+        leased = {key: everything[key] for key in self.leased if key in everything}
+        owners = {**self.taps, **{each.mac: key for key, thing in leased.items() for each in thing.interfaces}}
+        networks = self._local_networks(owners)
+        names = {key: sites.namespace_of("network", key) for key in networks}
+        names |= {key: sites.namespace_of(type(thing).__name__.lower(), key) for key, thing in leased.items()}
+        inside = {each.mac: names[key] for key, thing in leased.items() for each in thing.interfaces}
+        # A router's interfaces are made by its networks, so it is set up again when they change.
+        wanted: dict[str, object] = {key: (local, own) for key, local in networks.items()}
+        for key, thing in leased.items():
+            joined = [found[0].mtu for each in thing.interfaces if (found := self.port_of(each.mac, key))]
+            wanted[key] = (thing, joined)
+
+        await self._guard_host(plan, names, "" in again)
+        stale = {k for k, each in wanted.items() if k in again or k not in self.sites or self.sites[k].applied != each}
+        if "" in self.problems:
+            stale &= self.sites.keys()  # rules may still be tightened
+        stale |= {each.network_id for key in stale & leased.keys() for each in leased[key].interfaces} & networks.keys()
+        failed: dict[str, str] = {}
+
+        async def prepare(key: str) -> None:
+            await self._open(key, names[key], leased.get(key))
+            if key in leased:
+                await self.sites[key].apply_guards(leased[key])
+
+        async def set_up_network(key: str) -> None:
+            local = networks[key]
+            if unguarded := {each.mac for k in failed.keys() & leased.keys() for each in leased[k].interfaces}:
+                macs = {port.mac for port in local.ports} - unguarded
+                local = local_network(plan, local.network, macs, self.index.members)
+            await sites.set_up_network(self.sites[key], local, own, inside)
+
+        await self._each(stale, prepare, failed)
+        await self._each(stale & networks.keys(), set_up_network, failed)
+        await self._each(stale & leased.keys(), lambda key: sites.set_up_leased(self.sites[key], leased[key]), failed)
+        for key in stale:
+            self._note(key, failed.get(key, ""))
+            if key in self.sites:
+                self.sites[key].applied = None if key in failed else wanted[key]
+
+    def _local_networks(self, owners: Mapping[str, str]) -> dict[str, LocalNetwork]:
+        macs: dict[str, set[str]] = {}
+        for mac, owner_id in owners.items():
+            if found := self.port_of(mac, owner_id):
+                macs.setdefault(found[0].id, set()).add(mac)
+        plan, members = self.plan, self.index.members
+        return {key: local_network(plan, plan.networks[key], here, members) for key, here in macs.items()}
+
+    async def _guard_host(self, plan: Plan, names: Mapping[str, Namespace], is_due: bool) -> None:
+        """Remove the namespaces that are not wanted, and then apply the host's guards."""
+        failed: dict[str, str] = {}
+        with _noting(failed, ""):
+            for key in (self.sites.keys() | self.problems.keys()) - names.keys() - {""}:
+                self.problems.pop(key, None)
+                if site := self.sites.pop(key, None):
+                    site.place.nursery.cancel_scope.cancel()
+            present = {Namespace(path.name) for path in FOLDER.glob(f"{sites.PREFIX}*")}
+            for namespace in present - set(names.values()):
+                await sites.remove(namespace, self._folder / namespace.name)
+            if is_due or self._host.applied is not plan:
+                self._host.applied = None
+                if names:
+                    await machine.load_bridge_filter()
+                await self._host.apply_guards(plan)
+                self._host.applied = plan
+        self._note("", failed.get("", ""))
+
+    async def _open(self, key: str, namespace: Namespace, leased: Leased | None) -> None:
+        if leased is None:
+            await machine.load_bridge_filter()
+        is_new = not await devices.make_namespace(namespace, devices.NETWORK_SYSCTLS if leased is None else {})
+        if is_new and (old := self.sites.pop(key, None)):
+            old.place.nursery.cancel_scope.cancel()
+        if key not in self.sites:
+            place = await sites.open_place(self._nursery, namespace, self._folder / namespace.name)
+            if leased is None:
+                self.sites[key] = Site(place, sites.NETWORK_GUARDS, sites.NETWORK_PARTS)
+            else:
+                parts = sites.ROUTER_PARTS if isinstance(leased, Router) else sites.BALANCER_PARTS
+                self.sites[key] = Site(place, sites.LEASED_GUARDS, parts)
+
+    async def _each(self, keys: set[str], work: Callable[[str], Awaitable[None]], failed: dict[str, str]) -> None:
+        async def one(key: str) -> None:
+            async with self._limiter:
+                with _noting(failed, key):
+                    await work(key)
+
+        async with trio.open_nursery() as nursery:
+            for key in sorted(keys - failed.keys()):
+                nursery.start_soon(partial(one, key))
+
+    def _note(self, key: str, problem: str) -> None:
+        if problem and problem != self.problems.get(key):
+            log.warning("networking is not as planned", id=key, reason=problem)
+        self.problems = {k: each for k, each in {**self.problems, key: problem}.items() if each}
+
+
+@contextmanager
+def _noting(failed: dict[str, str], key: str) -> Iterator[None]:
+    try:
+        yield
+    except (HypervisorError, OSError) as error:
+        failed[key] = str(error)
+    except Exception as error:  # a defect that one network brings out must not stop the others
+        log.exception("setting up a namespace failed unforeseen", id=key)
+        failed[key] = f"{error!r}; see the network agent's log"

@@ -1,0 +1,129 @@
+"""The namespace of one network, router or load balancer on this host, and the order in which it is set up.
+
+Invariant: a namespace's guards are in force before a device in it is set up.
+"""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final, Generic, TypeAlias, TypeVar
+
+import trio
+
+from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.drivers.network_plan import Balancer, Peer, Plan, Router
+from scheduler.libvirt.network import devices, interfaces, taps
+from scheduler.libvirt.network.local import BRIDGE, UPLINK, LocalNetwork, port_device
+from scheduler.libvirt.network.namespaces import Namespace
+from scheduler.libvirt.network.parts import Part, Place
+
+W = TypeVar("W")
+P = TypeVar("P")
+Leased: TypeAlias = Router | Balancer
+Parts: TypeAlias = Sequence[Callable[[Place], Part[W]]]
+
+HOST_GUARDS: Final[Parts[Plan]] = ()
+"""In the host's namespace. No network is set up while one of them fails."""
+NETWORK_GUARDS: Final[Parts[LocalNetwork]] = ()
+NETWORK_PARTS: Final[Parts[LocalNetwork]] = ()
+LEASED_GUARDS: Final[Parts[Leased]] = ()
+ROUTER_PARTS: Final[Parts[Router]] = ()
+BALANCER_PARTS: Final[Parts[Balancer]] = ()
+
+PREFIX: Final = "ringstead-"
+
+
+def namespace_of(kind: str, key: str) -> Namespace:
+    """`kind` is `network`, `router` or `balancer`."""
+    return Namespace(f"{PREFIX}{kind}-{key}")
+
+
+class Site(Generic[W]):
+    """A namespace with its parts. Methods raise HypervisorError and OSError."""
+
+    def __init__(self, place: Place, guards: Parts[Any], parts: Parts[Any]) -> None:
+        self.place = place
+        self.namespace = place.namespace
+        self.guards = [make(place) for make in guards]
+        self.parts = [make(place) for make in parts]
+        self.applied: W | None = None
+        """None after a failure."""
+
+    def part(self, kind: type[P]) -> P:
+        """Its guard or part of that class."""
+        return next(each for each in (*self.guards, *self.parts) if isinstance(each, kind))
+
+    async def apply_guards(self, wanted: object) -> None:
+        """Stops at the first failure."""
+        for guard in self.guards:
+            await guard.apply(wanted)
+
+    async def apply_parts(self, wanted: object) -> None:
+        """One that fails does not hold up the others."""
+        errors = []
+        for part in self.parts:
+            try:
+                await part.apply(wanted)
+            except (HypervisorError, OSError) as error:
+                errors.append(error)
+        if errors:
+            raise errors[0]
+
+
+async def open_place(nursery: trio.Nursery, namespace: Namespace, folder: Path) -> Place:
+    """Its tasks run in `nursery` until `Place.nursery` is cancelled."""
+
+    async def hold(task_status: trio.TaskStatus[trio.Nursery]) -> None:
+        async with trio.open_nursery() as inner:
+            task_status.started(inner)
+            await trio.sleep_forever()
+
+    await trio.Path(folder).mkdir(parents=True, exist_ok=True)
+    return Place(namespace, folder, await nursery.start(hold))
+
+
+async def remove(namespace: Namespace, folder: Path) -> None:
+    """A namespace with all that is in it."""
+    await devices.remove_namespace(namespace)
+    await trio.to_thread.run_sync(lambda: shutil.rmtree(folder, ignore_errors=True))
+
+
+async def set_up_network(
+    site: Site[Any], local: LocalNetwork, own: Peer | None, inside: Mapping[str, Namespace]
+) -> None:
+    """`inside` has the namespaces of routers and load balancers by their ports' MACs. The other ports are guests'."""
+    namespace, mtu = site.namespace, local.network.mtu
+    links = await devices.links_of(namespace)
+    macs = {port_device(port.mac): port.mac for port in local.ports}
+    done = {name for name in macs if _is_connected(links, name, mtu)}
+    await devices.remove_devices(namespace, [n for n in links if _is_port(links, n) and n not in done])
+    await site.apply_guards(local)
+    await devices.make_bridge(namespace, links, mtu)
+    new = [mac for name, mac in macs.items() if name not in done]
+    await taps.connect(namespace, [mac for mac in new if mac not in inside], mtu)
+    for mac in (mac for mac in new if mac in inside):
+        await interfaces.connect(namespace, inside[mac], mac, mtu)
+    await namespace.batch("ip", *(f"link set dev {port_device(mac)} mtu {mtu} master {BRIDGE} up" for mac in new))
+    try:
+        await devices.make_uplink(namespace, links, local.network, local.cluster, own)
+    finally:
+        await site.apply_parts(local)
+
+
+def _is_port(links: devices.Links, name: str) -> bool:
+    return name != UPLINK and links[name].get("linkinfo", {}).get("info_kind") == "veth"
+
+
+def _is_connected(links: devices.Links, name: str, mtu: int) -> bool:
+    return devices.is_up(links, name) and links[name]["mtu"] == mtu and "LOWER_UP" in links[name]["flags"]
+
+
+async def set_up_leased(site: Site[Any], wanted: Leased) -> None:
+    """After its networks, which make its interfaces."""
+    await interfaces.set_addresses(site.namespace, wanted.interfaces)
+    try:
+        await interfaces.set_routes(site.namespace, wanted.routes)
+    finally:
+        await site.apply_parts(wanted)
