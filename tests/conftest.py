@@ -19,6 +19,8 @@ ClusterFactory = Callable[..., TestCluster]
 
 # AWS's clients look for keys at an address of Amazon's machines when they find none; the processes of tests never do.
 os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
+# Guests of tests are never told the real metadata address, and their DNS queries never reach the real name servers.
+os.environ["RINGSTEAD_ISOLATED"] = "1"
 # Commands that are given no cluster use this machine's node; those of tests never do.
 os.environ["RINGSTEAD_NODE"] = "/nonexistent/node.toml"
 # Container images often set this. Tests start hundreds of processes, and each would compile the whole project.

@@ -166,7 +166,7 @@ class System(ABC):
             stdin=subprocess.DEVNULL,
             stdout=log,
             stderr=subprocess.STDOUT,
-            env={**os.environ, **(environment or {})},
+            env={**os.environ, "RINGSTEAD_ISOLATED": "1", **(environment or {})},
             cwd=self.folder,
         )
         self._processes.append(process)

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass
+from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 from typing import ClassVar
 
@@ -20,11 +21,32 @@ from ringstead.settings.common_config import (
 
 USER_NETWORK = "user-mode-network"
 """Stands for QEMU's own network among a host's bridges. It is too long to be the name of a real one."""
+_DNS_LABEL = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
 
 def _multiplier(default: float, value: str) -> float:
     """The setting of a weigher of placement; `scheduler.placement.settings` says what each is."""
     return setting(default, f"Choice of hosts: weight of {value}.", minimum=-1_000_000.0, maximum=1_000_000.0)
+
+
+def _check_domain(domain: str) -> None:
+    """A host name of 63 characters must fit before it."""
+    if len(domain) > 189 or not all(_DNS_LABEL.fullmatch(label) for label in domain.split(".")):
+        raise ValueError(f"{domain[:60]!r} is not a DNS domain in lower case, such as cloud.example.com")
+
+
+def _check_forwarders(addresses: tuple[str, ...]) -> None:
+    if len(addresses) > 3:
+        raise ValueError("name at most 3 DNS servers")
+    for address in addresses:
+        ip_address(address)
+        if "%" in address:
+            raise ValueError(f"{address!r} has a scope; use an address that all hosts reach")
+
+
+def _check_metadata_address(text: str) -> None:
+    if text and ((address := IPv4Address(text)).is_loopback or not 0 < address.packed[0] < 224):
+        raise ValueError(f"guests cannot send to {address}; use a unicast address")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -130,6 +152,22 @@ class ControllerConfig(ServiceConfig):
         "The public image, or else the pools' template, for routers that name none. Empty: the Network API creates none.",
     )
     router_flavor: str = setting("small", "The flavor of those routers.")
+    dns_domain: str = setting(
+        "ringstead.internal",
+        "The DNS domain of servers' names on libvirt hosts' subnets with DHCP.",
+        check=_check_domain,
+    )
+    dns_forwarders: tuple[str, ...] = setting(
+        (),
+        "Addresses of up to 3 DNS servers that libvirt hosts ask for guests' other names. Empty: those in each host's "
+        "/etc/resolv.conf.",
+        check=_check_forwarders,
+    )
+    metadata_address: str = setting(
+        "169.254.169.254",
+        'The IPv4 address at which guests on those subnets reach the metadata service. "": there is none.',
+        check=_check_metadata_address,
+    )
     topology_file: Path | None = setting(
         None,
         "The ring's topology file, in which this controller enters hosts and SRs. Empty on all controllers but one.",

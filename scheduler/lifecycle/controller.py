@@ -46,8 +46,10 @@ from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.summaries import Summaries
 from scheduler.lifecycle.tools import Tools
 from scheduler.lifecycle.volume_limits import keep_limits
+from scheduler.networks.guest_services import store_settings
 from scheduler.placement.resources import THIN_RATIO, VCPU_RATIO
 from scheduler.records import store
+from scheduler.records.guest_services import GuestServicesRecord
 from scheduler.records.secrets import PoolSecrets, login_stamp
 from scheduler.records.types import PoolRecord, TaskRecord, TaskState
 
@@ -74,6 +76,7 @@ class ControllerSettings:
     self_service: SelfService = field(default_factory=SelfService)
     networks: Cluster = field(default_factory=Cluster)
     """What holds for all networks on libvirt hosts. Its `hosts` are left empty."""
+    guest_services: GuestServicesRecord = field(default_factory=GuestServicesRecord)
 
 
 class Controller:
@@ -122,6 +125,9 @@ class Controller:
         """Work until cancelled; started as soon as requests can be taken."""
         database = self.tools.database
         await self._until_answered(lambda: database.transact(lambda c: tasks.give_back_all(c, self.name)))
+        await self._until_answered(
+            lambda: database.transact(lambda c: store_settings(c, self._settings.guest_services))
+        )
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             audit = StoreAudit(self.tools)

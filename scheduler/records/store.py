@@ -41,6 +41,7 @@ from scheduler.records.aggregates import AGGREGATES, AggregateRecord
 from scheduler.records.backups import BACKUPS, SCHEDULES, BackupRecord, ScheduleRecord
 from scheduler.records.bmcs import HOST_BMCS, BmcRecord
 from scheduler.records.console_tokens import CONSOLE_TOKENS, ConsoleTokenRecord
+from scheduler.records.guest_services import GUEST_SERVICES, GuestServicesRecord
 from scheduler.records.pool_templates import POOL_TEMPLATES, PoolTemplateRecord
 from scheduler.records.types import (
     FlavorRecord,
@@ -66,6 +67,7 @@ TABLES: Final[Mapping[type[Any], Table]] = {
     BmcRecord: HOST_BMCS,
     FlavorRecord: tables.FLAVORS,
     GroupRecord: tables.GROUPS,
+    GuestServicesRecord: GUEST_SERVICES,
     HostRecord: tables.HOSTS,
     ImageRecord: tables.IMAGES,
     PoolRecord: tables.POOLS,
@@ -92,6 +94,7 @@ NOUNS: Final[Mapping[type[Any], str]] = {
     BmcRecord: "BMC",
     FlavorRecord: "flavor",
     GroupRecord: "server group",
+    GuestServicesRecord: "record of guest services",
     HostRecord: "host",
     ImageRecord: "image",
     PoolRecord: "pool",

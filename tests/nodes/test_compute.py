@@ -47,6 +47,7 @@ server.serve_forever()
 def run(host: TestHost, *words: str | Path, code: int | None = 0, source: Path | None = None) -> str:
     """`ringstead WORDS` as root on a host; -> its output, with its complaint where it is to fail."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith("RINGSTEAD_")}
+    environment["RINGSTEAD_ISOLATED"] = "1"
     environment |= {"PYTHONPATH": str(source)} if source else {}
     done = host.run(sys.executable, "-m", "ringstead", *words, check=False, env=environment, timeout=DEADLINE_S)
     said = done.stdout + done.stderr

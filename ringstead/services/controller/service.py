@@ -8,10 +8,12 @@ whether a controller runs or not.
 from __future__ import annotations
 
 import hashlib
+import os
 import time
 import uuid
 from collections.abc import Callable
 from functools import cache, partial
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
@@ -61,6 +63,7 @@ from scheduler.lifecycle.self_service import SelfService
 from scheduler.lifecycle.tasks import database_clock
 from scheduler.lifecycle.tools import Tools
 from scheduler.placement.settings import PlacementSettings
+from scheduler.records.guest_services import GuestServicesRecord
 from scheduler.records.networks import Protection
 from scheduler.records.schema import open_database, sqlite_url
 from scheduler.records.secrets import PoolSecrets
@@ -85,6 +88,9 @@ FIRST_FLAVORS: Final = (
     CreateFlavor("medium", 4096, 2, 20 << 30),
     CreateFlavor("large", 8192, 4, 40 << 30),
 )
+ISOLATED_VARIABLE: Final = "RINGSTEAD_ISOLATED"
+"""Tests set it. Unless the settings name others, guests then get no metadata address, and each host forwards DNS queries to its
+own loopback. The defaults are real services on a machine that is itself in a cloud."""
 
 
 def placement_settings(config: ControllerConfig) -> PlacementSettings:
@@ -129,7 +135,17 @@ def controller_settings(config: ControllerConfig) -> ControllerSettings:
         thin_ratio=config.thin_ratio,
         self_service=self_service,
         networks=network_plan.Cluster(vxlan_port=config.vxlan_port, lease_port=config.lease_port),
+        guest_services=_guest_services(config),
     )
+
+
+def _guest_services(config: ControllerConfig) -> GuestServicesRecord:
+    address, forwarders = config.metadata_address, config.dns_forwarders
+    if os.environ.get(ISOLATED_VARIABLE):
+        address = "" if address == ControllerConfig.metadata_address else address
+        forwarders = forwarders or ("127.0.0.1",)
+    canonical = tuple(str(ip_address(each)) for each in forwarders)
+    return GuestServicesRecord(domain=config.dns_domain, metadata_address=address, dns_forwarders=canonical)
 
 
 async def run_controller(config: ControllerConfig, stop: Stop, ready: Callable[[], None]) -> None:

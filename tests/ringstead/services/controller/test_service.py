@@ -41,9 +41,35 @@ def test_a_multiplier_that_is_none_stops_the_start() -> None:
 
 def test_the_controllers_own_settings_arrive() -> None:
     """Defaults are the scheduler's own; what the file says is what a controller works by."""
-    assert controller_settings(ControllerConfig()) == ControllerSettings()
+    defaults = ControllerSettings()
+    assert replace(controller_settings(ControllerConfig()), guest_services=defaults.guest_services) == defaults
     text = "vcpu_ratio = 1.5\nlook_s = 3.0\nlease_s = 7.0"
     found = controller_settings(parse(ControllerConfig, text, base=Path("/"), source="controller.toml"))
     assert (found.vcpu_ratio, found.look_s, found.executor.lease_s) == (1.5, 3.0, 7.0)
     with pytest.raises(ConfigError, match="vcpu_ratio"):
         parse(ControllerConfig, "vcpu_ratio = 0.0", base=Path("/"), source="controller.toml")
+
+
+def test_the_controllers_of_tests_offer_no_real_metadata_address_and_no_real_name_server() -> None:
+    """Only the defaults are replaced: a test's own addresses arrive."""
+    found = controller_settings(ControllerConfig()).guest_services
+    assert (found.metadata_address, found.dns_forwarders) == ("", ("127.0.0.1",))
+    own = ControllerConfig(metadata_address="10.0.0.254", dns_forwarders=("FD00::53",), dns_domain="lab.test")
+    found = controller_settings(own).guest_services
+    assert (found.metadata_address, found.dns_forwarders, found.domain) == ("10.0.0.254", ("fd00::53",), "lab.test")
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        'dns_domain = "a b"',
+        'dns_domain = ""',
+        'dns_forwarders = ["dns.example.com"]',
+        'metadata_address = "fd00::1"',
+        'metadata_address = "127.0.0.1"',
+    ],
+)
+def test_bad_settings_of_guest_services_are_refused(line: str) -> None:
+    """The error names the setting."""
+    with pytest.raises(ConfigError, match=line.split(maxsplit=1)[0]):
+        parse(ControllerConfig, line, base=Path("/"), source="controller.toml")

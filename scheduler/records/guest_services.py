@@ -1,0 +1,38 @@
+"""The settings of DNS and the metadata service: one row, which a controller writes when it starts.
+
+They are in the database because addresses are allocated by them, and because controllers with different settings would
+otherwise undo each other's plans.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from sqlalchemy import JSON, Column, String, Table
+
+from scheduler.metadata import METADATA
+
+
+@dataclass(frozen=True, slots=True)
+class GuestServicesRecord:
+    """What libvirt hosts offer on subnets with DHCP.
+
+    domain             of the servers' names
+    metadata_address   empty: there is no metadata service
+    dns_forwarders     empty: each host's own name servers
+    """
+
+    id: str = "cluster"
+    domain: str = "ringstead.internal"
+    metadata_address: str = ""
+    dns_forwarders: tuple[str, ...] = ()
+
+
+GUEST_SERVICES = Table(
+    "guest_services",
+    METADATA,
+    Column("id", String(64), primary_key=True),
+    Column("domain", String(255), nullable=False),
+    Column("metadata_address", String(64), nullable=False),
+    Column("dns_forwarders", JSON, nullable=False),
+)
