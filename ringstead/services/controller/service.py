@@ -89,8 +89,8 @@ FIRST_FLAVORS: Final = (
     CreateFlavor("large", 8192, 4, 40 << 30),
 )
 ISOLATED_VARIABLE: Final = "RINGSTEAD_ISOLATED"
-"""Tests set it. Unless the settings name others, guests then get no metadata address, and each host forwards DNS queries to its
-own loopback. The defaults are real services on a machine that is itself in a cloud."""
+"""Tests set it. Unless the settings name others, guests then get no metadata address, and each host forwards DNS queries
+to its own loopback. The defaults are real services on a machine that is itself in a cloud."""
 
 
 def placement_settings(config: ControllerConfig) -> PlacementSettings:
