@@ -86,6 +86,38 @@ class ListPlugged(Call[Mapping[str, tuple[str, ...]]]):
     changes = False
 
 
+@dataclass(frozen=True, slots=True)
+class Connection:
+    """A tracked connection of the port with this MAC. `entry` has options of the program `conntrack`."""
+
+    mac: str
+    entry: str
+    is_outgoing: bool
+
+
+@dataclass(frozen=True)
+class ExportConnections(Call[tuple[Connection, ...]]):
+    """The connections of a server's plugged ports that have security groups."""
+
+    changes = False
+
+    server_id: str
+
+
+@dataclass(frozen=True)
+class ImportConnections(Call[None]):
+    """Let a migrating server's connections go on here. Call it after `PlugPorts`, before the server runs here.
+
+    The host keeps the connections that it knows. A second export and import after the switch-over therefore adds those that
+    were opened in between.
+    """
+
+    changes = False
+
+    server_id: str
+    connections: tuple[Connection, ...]
+
+
 def tap_name(mac: str) -> str:
     """The device that QEMU opens for a NIC. It has this name on every host."""
     return "rst" + mac.replace(":", "")
