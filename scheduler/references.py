@@ -32,6 +32,7 @@ from scheduler.records import store
 from scheduler.records.backups import BACKUPS
 from scheduler.records.networks import NetworkRecord
 from scheduler.records.pool_templates import PoolTemplateRecord
+from scheduler.records.qos import QosPolicyRecord
 from scheduler.records.tables import SERVERS, TASKS
 from scheduler.records.types import ImageRecord, SnapshotRecord, TaskState, Visibility, VolumeRecord
 
@@ -152,6 +153,22 @@ def joinable_network(connection: Connection, name: str, project: str) -> Network
     if network.project != project and not network.shared:
         raise RequestError(f"network {network.name} is not shared: reach it through a router and a floating address")
     return network
+
+
+def find_qos_policy(connection: Connection, name: str, project: str) -> QosPolicyRecord:
+    """The project's own QoS policy of that name or id, or else a shared one. NoSuchRecord, AmbiguousName."""
+    found = [
+        each for each in store.matching(connection, QosPolicyRecord, name) if each.shared or each.project == project
+    ]
+    if not found:
+        raise store.NoSuchRecord(f"there is no QoS policy {name[:60]!r}")
+    ranks = [(each.id != name, each.name != name, each.project != project) for each in found]
+    best = [each for each, rank in zip(found, ranks, strict=True) if rank == min(ranks)]
+    if len(best) > 1:
+        raise store.AmbiguousName(
+            f"several QoS policies are called {name!r}; use the id: {', '.join(p.id for p in best)}"
+        )
+    return best[0]
 
 
 # -------------------------------------------------------------------------------------------------------------- chosen ids

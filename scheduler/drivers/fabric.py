@@ -65,7 +65,8 @@ class Fabric(Protocol):
         ...
 
     async def apply(self, owner_ids: Collection[str] = (), *, group_id: str = "") -> None:
-        """Return when the hosts have acted on the records as they are now. With `group_id`, only its rules have changed.
+        """Return when the hosts have acted on the records as they are now. With `group_id`, only its rules have changed,
+        and its servers count as named.
 
         Raises Unreachable if that fails on a host that runs one of these servers, routers or load balancers. Other hosts
         are waited for only briefly, and those that are known to be silent not at all. All catch up by themselves.

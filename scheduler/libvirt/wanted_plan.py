@@ -41,10 +41,21 @@ class WantedPlan:
         self._moments = itertools.count(1)
         self._groups: dict[str, tuple[int, Group]] = {}
         self._reading = trio.Lock()
+        self._owners: tuple[object, dict[str, set[str]]] = None, {}
 
     def moment(self) -> int:
         """A number that is higher than all before."""
         return next(self._moments)
+
+    def owners_in(self, group_id: str) -> set[str]:
+        """The ids of the servers with a port in a security group. Ports are searched only after a network has changed."""
+        if self._owners[0] is not self.plan.networks:
+            owners: dict[str, set[str]] = {}
+            for port in (port for network in self.plan.networks.values() for port in network.ports if port.owner_id):
+                for each in port.group_ids:
+                    owners.setdefault(each, set()).add(port.owner_id)
+            self._owners = self.plan.networks, owners
+        return self._owners[1].get(group_id, set())
 
     def renumber(self, highest: int) -> None:
         """Give the plan a serial above its last one and above the hosts' `highest`."""

@@ -13,6 +13,9 @@ Each flow for arriving packets has a mirror image for leaving ones, which lets a
 A flow names a MAC or a network, never both and never one switch port. So a guest that changes its MAC matches no flow of
 its card. `network_flows` drop what no card's flow has matched. Nothing can tell a guest from the card whose MAC it takes.
 
+The plugin also knows only IPv4, the protocols tcp, udp and icmp, and one port for each flow. `enforceable_rules` refuses
+the rest, unless a wider rule allows that traffic anyway.
+
 Invariants:
 - All flows rank below xapi's address locks. A flow with a MAC holds on every VLAN, and must not open a locked card there.
 - A packet passes if and only if a rule matches its protocol, remote address and port: the server's port for ingress, the
@@ -24,19 +27,27 @@ Invariants:
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from ipaddress import IPv4Network, collapse_addresses
 from typing import Final, TypeAlias
 
+from scheduler.drivers.network_plan import ANY
 from scheduler.drivers.networking import Flow
 from scheduler.networks.errors import Unenforceable
+from scheduler.networks.rules import port_range, traffic_text
 from scheduler.records.networks import Direction, RuleRecord
 
 ANYWHERE: Final = "0.0.0.0/0"
 FLOWS_MAX: Final = 500
 """For one card, without those for members of remote groups. Each is one call of the plugin before the server starts."""
+PORTS_MAX: Final = FLOWS_MAX // 2 - 1
+"""In one rule: each port needs a flow in both directions, and so does the final drop."""
+GROUP_PORTS_MAX: Final = 64
+GROUP_RULES_MAX: Final = 100
+"""The ports in a rule with a remote group, and the number of such rules in one group. Each member multiplies their flows."""
 LOCK_PRIORITY_MIN: Final = 4_000
 """The last flow of an address lock, which drops all else that the card sends (xenopsd, `setup-vif-rules`)."""
 ALLOW_PRIORITY: Final = 3_900
@@ -66,6 +77,8 @@ class Member:
 @lru_cache(maxsize=4096)
 def compile_flows(card: Member, rules: tuple[RuleRecord, ...], peers: tuple[Member, ...] = ()) -> tuple[Flow, ...]:
     """The flows of a card with these rules. `peers` are other cards on its network. Unenforceable."""
+    if reason := next(filter(None, map(_obstacle, rules)), ""):
+        raise Unenforceable(reason)
     arriving = [Flow(DROP_PRIORITY, False, "from", card.mac, ANYWHERE), *_tier_flows(card, rules)]
     arriving += [flow for rule in rules for flow in _direct_flows(card, rule, peers)]
     return tuple(dict.fromkeys(each for flow in arriving for each in (flow, _mirror(flow))))
@@ -89,11 +102,74 @@ def network_flows(addresses: Collection[str], unfiltered_macs: Collection[str]) 
 
 def check_enforceable(rules: Iterable[RuleRecord]) -> None:
     """Unenforceable unless one card can have all these rules."""
-    count = len(compile_flows(Member("02:00:00:00:00:00", "192.0.2.1"), tuple(rules)))
-    if count > FLOWS_MAX:
-        raise Unenforceable(
-            f"these rules need {count} flows for each card; the limit is {FLOWS_MAX}: use fewer ports or wider CIDRs"
+    if reason := _reduced(tuple(rules))[1]:
+        raise Unenforceable(reason)
+
+
+def enforceable_rules(rules: tuple[RuleRecord, ...]) -> tuple[RuleRecord, ...]:
+    """Rules that `compile_flows` accepts and that allow the same. If there are none, they allow less."""
+    kept, reason = _reduced(rules)
+    return _reduced(tuple(rule for rule in rules if not _obstacle(rule)))[0] if reason else kept
+
+
+@lru_cache(maxsize=4096)
+def _reduced(rules: tuple[RuleRecord, ...]) -> tuple[tuple[RuleRecord, ...], str]:
+    """The rules to compile, or none and the reason.
+
+    Leaving out a redundant rule can end a conflict between tiers, but also cause one. So both ways are tried.
+    """
+    wide = [rule for rule in rules if rule.protocol in ("any", "icmp") and not _obstacle(rule)]
+    redundant = {rule for rule in rules if rule not in wide and any(_includes(each, rule) for each in wide)}
+    for left_out in (set(filter(_obstacle, redundant)), redundant):
+        kept = tuple(rule for rule in rules if rule not in left_out)
+        if not (reason := _conflict(kept)):
+            return kept, ""
+    return (), reason
+
+
+def _includes(wide: RuleRecord, rule: RuleRecord) -> bool:
+    """Whether a rule without ports, which holds in both directions, allows all that the other one does."""
+    if rule.ip_version != 4 or wide.protocol not in ("any", rule.protocol):
+        return False
+    if wide.remote_cidr and rule.remote_cidr:
+        return IPv4Network(rule.remote_cidr).subnet_of(IPv4Network(wide.remote_cidr))
+    return wide.remote_cidr == ANYWHERE or wide.remote_group_id == rule.remote_group_id
+
+
+def _obstacle(rule: RuleRecord) -> str:
+    """Why no flows can express this rule; empty if some can."""
+    if rule.ip_version != 4:
+        return "XCP-ng cannot enforce rules for IPv6"
+    if rule.protocol not in ("tcp", "udp", "icmp", "any"):
+        return (
+            f"XCP-ng matches only tcp, udp and icmp, not {traffic_text(rule)}; allow protocol any from that remote end"
         )
+    if rule.icmp_type != ANY:
+        return "XCP-ng cannot match ICMP types and codes; leave them out"
+    if rule.protocol in ("icmp", "any"):
+        if rule.direction is Direction.INGRESS:
+            return ""
+        return (
+            f"XCP-ng keeps no connection state, so protocol {rule.protocol} cannot be allowed outwards only;"
+            " an ingress rule allows it both ways"
+        )
+    (first, last), most = port_range(rule), GROUP_PORTS_MAX if rule.remote_group_id else PORTS_MAX
+    if last - first >= most:
+        return f"XCP-ng matches single ports: name 1 to {most} of them, not {first}-{last}, or allow protocol any"
+    return ""
+
+
+def _conflict(rules: tuple[RuleRecord, ...]) -> str:
+    """Why one card cannot have these rules together; empty if it can."""
+    if max(Counter(rule.group_id for rule in rules if rule.remote_group_id).values(), default=0) > GROUP_RULES_MAX:
+        return f"XCP-ng takes at most {GROUP_RULES_MAX} rules with a remote group in one security group"
+    try:
+        count = len(compile_flows(Member("02:00:00:00:00:00", "192.0.2.1"), rules))
+    except Unenforceable as error:
+        return str(error)
+    if count > FLOWS_MAX:
+        return f"XCP-ng needs {count} flows for these rules; the limit is {FLOWS_MAX}: use fewer ports or wider CIDRs"
+    return ""
 
 
 def _mirror(flow: Flow) -> Flow:

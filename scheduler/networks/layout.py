@@ -17,8 +17,10 @@ from sqlalchemy import Connection
 from scheduler.drivers.networking import Card
 from scheduler.first_boot.guest import GuestAddress, GuestInterface
 from scheduler.networks.addresses import link_local
-from scheduler.networks.flows import Member, compile_flows
+from scheduler.networks.flows import Member, compile_flows, enforceable_rules
 from scheduler.networks.ports import lock, ports_of
+from scheduler.networks.protection import protection_of
+from scheduler.networks.xcp_limits import lockable_pairs
 from scheduler.records import store
 from scheduler.records.networks import (
     AddressRecord,
@@ -106,24 +108,26 @@ class Layout:
 
     def protection(self, port: Port) -> Protection:
         """What is enforced on a port. A router filters by itself, and sends others' packets to its subnets."""
-        router, protection = self.routers.get(port.record.server_id), port.network.protection
+        router, protection = self.routers.get(port.record.server_id), protection_of(port.record, port.network)
         if router is None or (protection is Protection.ANTI_SPOOFING and port.network.id == router.network_id):
             return protection
         return Protection.NONE
 
     def card(self, port: Port) -> Card:
-        """The card that a port should be."""
+        """The card that a port should be on XCP-ng. What XCP-ng cannot enforce is left out, so it allows less."""
         mac, server_id = port.record.mac, port.record.server_id
         match self.protection(port):
             case Protection.NONE:
                 return Card(mac)
             case Protection.ANTI_SPOOFING:
-                own = [each.address for each in port.fixed]
-                own += [link_local(mac)] if any(":" in each for each in own) else []
+                own = [*dict.fromkeys((*(each.address for each in port.fixed), *lockable_pairs(port.record)))]
+                # Without any address the card would not be locked.
+                own += [link_local(mac)] if not own or any(":" in each for each in own) else []
                 return Card(mac, (*own, *(self.translations(server_id) if server_id in self.routers else ())))
             case Protection.SECURITY_GROUPS:
                 rules = tuple(rule for group in port.groups for rule in self.rules.get(group.id, ()))
                 member = _member(port)
+                rules = enforceable_rules(rules) if member.address else ()
                 return Card(mac, flows=compile_flows(member, rules, self._peers(port, rules)), address=member.address)
 
     def _peers(self, port: Port, rules: Iterable[RuleRecord]) -> tuple[Member, ...]:
@@ -132,11 +136,13 @@ class Layout:
             _member(other)
             for other in (self.all_ports() if named else ())
             if other is not port and other.network.id == port.network.id and named.intersection(other.record.group_ids)
+            if _member(other).address
         )
 
 
 def _member(port: Port) -> Member:
-    return Member(port.record.mac, port.fixed[0].address, port.record.group_ids)
+    address = next((each.address for each in port.fixed if ":" not in each.address), "")
+    return Member(port.record.mac, address, port.record.group_ids)
 
 
 def read_ports(connection: Connection, server_id: str) -> list[Port]:

@@ -22,10 +22,10 @@ from sqlalchemy import Connection, select, text
 
 from scheduler import references
 from scheduler.errors import RequestError
-from scheduler.networks import quotas
+from scheduler.networks import quotas, xcp_limits
 from scheduler.networks.addresses import first_free, host_address, mac_of_port, parse_address, version_of
 from scheduler.networks.errors import AddressTaken, PortInUse, SubnetExhausted, Unenforceable
-from scheduler.networks.flows import check_enforceable
+from scheduler.networks.rules import NewRule, default_rules, new_rule
 from scheduler.records import store
 from scheduler.records.networks import (
     AddressRecord,
@@ -36,7 +36,6 @@ from scheduler.records.networks import (
     PortRecord,
     Protection,
     RouterRecord,
-    RuleRecord,
     SecurityGroupRecord,
     SubnetRecord,
 )
@@ -122,6 +121,7 @@ def add_cards(
             own = checked_groups(connection, server.project, default_groups(network), [network])
         ports.append(add_port(connection, new_id(), server, network, own))
         _require_address(network, allocate(connection, network, ports[-1].id, card.addresses))
+    xcp_limits.check_ports(connection, ports)
     return ports
 
 
@@ -154,10 +154,24 @@ def find_group(connection: Connection, name: str, project: str) -> SecurityGroup
     if name == DEFAULT_GROUP:
         lock(connection)
         if not store.count_of(connection, SecurityGroupRecord, name=name, project=project):
-            group, rule = (str(uuid.uuid5(uuid.NAMESPACE_OID, f"{kind}/{project}")) for kind in ("group", "rule"))
-            store.add(connection, SecurityGroupRecord(group, name, project, "Default security group"))
-            store.add(connection, RuleRecord(rule, group, Direction.INGRESS, "any", 0, 0, "", group))
+            _add_default_group(connection, project)
     return references.owned(connection, SecurityGroupRecord, name, project)
+
+
+def _add_default_group(connection: Connection, project: str) -> None:
+    def id_of(kind: str) -> str:
+        return str(uuid.uuid5(uuid.NAMESPACE_OID, f"{kind}/{project}"))
+
+    group_id, kinds = id_of("group"), xcp_limits.pool_kinds(connection)
+    wanted = [NewRule(protocol="any", remote_group=group_id)]
+    if kinds.is_libvirt_only:
+        wanted = default_rules(group_id)
+    elif kinds.is_mixed:  # XCP-ng applies the ingress rule in both directions, and libvirt hosts do not
+        wanted.append(replace(wanted[0], direction=Direction.EGRESS))
+    store.add(connection, SecurityGroupRecord(group_id, DEFAULT_GROUP, project, "Default security group"))
+    for index, each in enumerate(wanted):
+        rule = new_rule(id_of(f"rule{index or ''}"), group_id, each, each.remote_group)
+        store.add(connection, replace(rule, any_network=kinds.has_libvirt))
 
 
 def checked_groups(
@@ -174,8 +188,11 @@ def checked_groups(
 
 
 def check_groups(connection: Connection, group_ids: Iterable[str]) -> None:
-    """Unenforceable unless one card can have the rules of all these groups."""
-    check_enforceable(rule for each in group_ids for rule in store.all_of(connection, RuleRecord, group_id=each))
+    """Unenforceable if the cluster has only XCP-ng pools, and one card there cannot have the rules of all these groups."""
+    if not xcp_limits.pool_kinds(connection).has_libvirt and (
+        reason := xcp_limits.groups_obstacle(connection, group_ids)
+    ):
+        raise Unenforceable(reason)
 
 
 def add_port(

@@ -57,6 +57,14 @@ class NewRule:
     host_bits: bool = False
 
 
+def default_rules(default_group_id: str = "") -> list[NewRule]:
+    """Neutron's rules of a new group: all egress. The default group's members also reach each other."""
+    rules = [NewRule(Direction.EGRESS, "any", ip_version=version) for version in EVERYWHERE]
+    if default_group_id:
+        rules += [NewRule(protocol="any", remote_group=default_group_id, ip_version=version) for version in EVERYWHERE]
+    return rules
+
+
 def new_rule(rule_id: str, group_id: str, wanted: NewRule, remote_group_id: str = "") -> RuleRecord:
     """The rule in its normal form. RequestError."""
     if wanted.remote_group and wanted.remote_cidr:
@@ -92,6 +100,16 @@ def parse_protocol(text: str) -> int:
     if re.fullmatch("[1-9][0-9]{0,2}", text) and int(text) <= 255:
         return int(text)
     raise RequestError(f"protocol {text[:20]!r} is not known: write any, a name such as tcp, or a number up to 255")
+
+
+def is_icmp(protocol: str) -> bool:
+    """Whether a name or number is that of ICMP or ICMPv6. RequestError."""
+    return parse_protocol(protocol.lower()) in (PROTOCOL_NUMBERS["icmp"], _ICMPV6)
+
+
+def has_ports(protocol: str) -> bool:
+    """Whether a name or number is that of a protocol with ports. RequestError."""
+    return _NAMES.get(parse_protocol(protocol.lower())) in WITH_PORTS
 
 
 def protocol_number(rule: RuleRecord) -> int:

@@ -14,7 +14,7 @@ from __future__ import annotations
 import dataclasses
 import sys
 import typing
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from enum import Enum
 from functools import cache
 from typing import Any, Final, TypeVar
@@ -117,6 +117,8 @@ NOUNS: Final[Mapping[type[Any], str]] = {
     **qos.NOUNS,
 }
 PREFIX_CHARACTERS_MIN: Final = 8
+_IDS_IN_QUERY_MAX: Final = 500
+"""Databases limit the parameters of a statement."""
 
 
 class NoSuchRecord(SchedulerError):
@@ -176,6 +178,14 @@ def all_of(connection: Connection, kind: type[R], **where: Any) -> list[R]:
     rows = connection.execute(_select(TABLES[kind], *where), {name: _plain(value) for name, value in where.items()})
     names = _keywords(*rows.keys())
     return [from_values(kind, dict(zip(names, row, strict=True))) for row in rows.all()]
+
+
+def names_of(connection: Connection, kind: type[R], ids: Collection[str]) -> dict[str, str]:
+    """By id, for those of these ids that exist."""
+    table = TABLES[kind]
+    query = select(table.c.id, table.c.name)
+    rows = connection.execute(query.where(table.c.id.in_(ids)) if len(ids) <= _IDS_IN_QUERY_MAX else query)
+    return {key: name for key, name in rows if key in ids}
 
 
 def count_of(connection: Connection, kind: type[R], **where: Any) -> int:

@@ -12,7 +12,7 @@ from scheduler import references
 from scheduler.drivers.hypervisor import Unreachable
 from scheduler.errors import RequestError
 from scheduler.lifecycle.display_names import names_for
-from scheduler.lifecycle.networking import hosts, subnets
+from scheduler.lifecycle.networking import hosts, keeper, qos, subnets
 from scheduler.lifecycle.networking.notes import Notes, annotate, rename
 from scheduler.lifecycle.networking.status import guests_of, status_of
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
@@ -108,6 +108,7 @@ class CreateNetwork(InProject[NetworkDetails]):
     usual_protection: bool = False
     """That of projects' networks, instead of the one in `wanted`."""
     any_name: bool = False
+    qos_policy: str = ""
 
     async def perform(self, context: Context) -> NetworkDetails:
         context.require_operator("choose the VLAN or the physical network")
@@ -128,6 +129,7 @@ class CreateProjectNetwork(InProject[NetworkDetails]):
     external: bool = False
     notes: Notes = field(default_factory=Notes)
     any_name: bool = False
+    qos_policy: str = ""
 
     async def perform(self, context: Context) -> NetworkDetails:
         if self.shared or self.external:
@@ -164,6 +166,7 @@ async def _create(
         chosen = wanted if vlans is None else replace(wanted, vlan=_free_tag(vlans, others))
         network = replace(subnets.new_network(draft.id, names.get("name", draft.name), project, chosen), **names)
         store.add(connection, network)
+        network = qos.with_first_policy(connection, network, request.qos_policy)
         quotas.check(connection, project, "networks")
         for other in others:
             same_vlan = network.vlan and (other.vlan, other.device) == (network.vlan, network.device)
@@ -285,6 +288,8 @@ class UpdateNetwork(InProject[NetworkRecord]):
     shared: bool | None = None
     external: bool | None = None
     notes: Notes = field(default_factory=Notes)
+    qos_policy: str | None = None
+    """Empty is none."""
 
     async def perform(self, context: Context) -> NetworkRecord:
         def update(transaction: TransactionContext) -> NetworkRecord:
@@ -296,9 +301,16 @@ class UpdateNetwork(InProject[NetworkRecord]):
                 network = subnets.set_access(connection, network, self.shared, self.external)
             network = rename(connection, network, self.new_name)
             subnets.check_network_name(network.name)
+            if self.qos_policy not in (None, network.qos_policy_id):
+                network, servers = qos.set_network_policy(connection, network, self.qos_policy or "")
+                limited.update(servers)
             return annotate(connection, network, self.notes)
 
-        return await context.request(update)
+        limited: set[str] = set()
+        network = await context.request(update)
+        if limited:
+            await keeper.apply_for(context.controller.tools, limited)
+        return network
 
 
 @dataclass(frozen=True)

@@ -12,12 +12,13 @@ from sqlalchemy import Connection
 from scheduler import references
 from scheduler.drivers.networking import GuestFacts
 from scheduler.errors import RequestError
-from scheduler.lifecycle.networking import keeper, security_groups
+from scheduler.lifecycle.networking import keeper, port_security, qos, security_groups
 from scheduler.lifecycle.networking.notes import Notes, annotate, changed, check_text
 from scheduler.lifecycle.networking.status import guests_of
 from scheduler.lifecycle.operations import InUse, TransactionContext
-from scheduler.networks import ports
+from scheduler.networks import ports, xcp_limits
 from scheduler.networks.errors import Unenforceable
+from scheduler.networks.protection import protection_of
 from scheduler.records import store
 from scheduler.records.networks import (
     AddressRecord,
@@ -27,18 +28,24 @@ from scheduler.records.networks import (
     Protection,
     RouterRecord,
 )
+from scheduler.records.types import ServerRecord
 from scheduler.service.service import Context, InProject, Request
 
 
 @dataclass(frozen=True, slots=True)
 class PortDetails:
-    """A port. An IPv4 address comes first; `active` says that its card is plugged in; `router` is its owner, if any."""
+    """A port. An IPv4 address comes first; `active` says that its card is plugged in; `router` is its owner, if any.
+
+    `owner` is the name of its server or router, and `protection` what hosts enforce on a server's port.
+    """
 
     record: PortRecord
     network: NetworkRecord
     addresses: tuple[AddressRecord, ...]
     active: bool
     router: RouterRecord | None
+    owner: str = ""
+    protection: Protection = Protection.NONE
 
 
 def _details(
@@ -46,6 +53,8 @@ def _details(
 ) -> tuple[PortDetails, ...]:
     networks = {each.id: each for each in store.all_of(connection, NetworkRecord)}
     routers = {each.id: each for each in store.all_of(connection, RouterRecord)}
+    servers = store.names_of(connection, ServerRecord, {port.server_id for port in records} - routers.keys())
+    owners = servers | {key: router.name for key, router in routers.items()}
     addresses = defaultdict(list)
     for each in store.all_of(connection, AddressRecord, **({"owner_id": records[0].id} if len(records) == 1 else {})):
         addresses[each.owner_id].append(each)
@@ -56,6 +65,10 @@ def _details(
             tuple(sorted(addresses[port.id], key=lambda each: ":" in each.address)),
             any(card.plugged and card.mac == port.mac for card in guests.get(port.server_id, GuestFacts()).cards),
             routers.get(port.server_id),
+            owners.get(port.server_id, ""),
+            protection_of(port, networks[port.network_id])
+            if port.server_id in servers or not port.server_id
+            else Protection.NONE,
         )
         for port in sorted(records, key=lambda port: (port.server_id, port.position))
     )
@@ -88,8 +101,8 @@ class CreatePort(InProject[PortRecord]):
     """A port without a server. Names of ports may be empty and may repeat.
 
     addresses         none: one of each IP version that the network has
-    security_groups   None: the default group, if the network filters
-    protected         if given, it must be what the network is
+    security_groups   None: the default group, if the port is filtered
+    protected         whether it has its network's protection; None: yes
     """
 
     action: ClassVar[str] = "port.create"
@@ -98,22 +111,22 @@ class CreatePort(InProject[PortRecord]):
     security_groups: tuple[str, ...] | None = None
     protected: bool | None = None
     notes: Notes = field(default_factory=Notes)
+    address_pairs: tuple[port_security.WantedPair, ...] = ()
+    qos_policy: str = ""
 
     async def perform(self, context: Context) -> PortRecord:
         def create(transaction: TransactionContext) -> PortRecord:
             connection = transaction.connection
             ports.lock(connection)
             network = references.joinable_network(connection, self.network, self.project)
-            if self.protected == (network.protection is Protection.NONE):
-                raise Unenforceable(
-                    f"all ports of network {network.name} have the protection {network.protection.value}:"
-                    " use another network"
-                )
-            names = ports.default_groups(network) if self.security_groups is None else self.security_groups
-            groups = ports.checked_groups(connection, self.project, names, [network])
-            port = ports.add_standalone_port(connection, transaction.new_id(), self.project, network, groups)
+            names = self.security_groups
+            if names is None:
+                names = () if self.protected is False else ports.default_groups(network)
+            port = ports.add_standalone_port(connection, transaction.new_id(), self.project, network, ())
             context.check_addresses(connection, network.id, self.project, *(each.address for each in self.addresses))
             ports.assign(connection, network, port.id, self.addresses)
+            wanted = _Settings(names, self.protected, self.address_pairs, self.qos_policy)
+            port = _configure(context, connection, port, network, wanted)
             return annotate(connection, changed(connection, port, name=check_text("name", self.name)), self.notes)
 
         return await context.request(create)
@@ -121,13 +134,16 @@ class CreatePort(InProject[PortRecord]):
 
 @dataclass(frozen=True)
 class UpdatePort(InProject[PortRecord]):
-    """None stays as it is. New security groups are answered once the hosts enforce them."""
+    """None stays as it is. An empty `qos_policy` is none. Answered once the hosts enforce the change."""
 
     action: ClassVar[str] = "port.update"
     new_name: str | None = None
     addresses: tuple[ports.WantedAddress, ...] | None = None
     security_groups: tuple[str, ...] | None = None
     notes: Notes = field(default_factory=Notes)
+    protected: bool | None = None
+    address_pairs: tuple[port_security.WantedPair, ...] | None = None
+    qos_policy: str | None = None
 
     async def perform(self, context: Context) -> PortRecord:
         def update(transaction: TransactionContext) -> tuple[PortRecord, set[str]]:
@@ -140,18 +156,64 @@ class UpdatePort(InProject[PortRecord]):
                 new = (each.address for each in self.addresses if each.address not in held)
                 context.check_addresses(connection, network.id, self.project, *new)
                 _readdress(connection, port, network, self.addresses)
-            if self.security_groups is not None:
-                if self.security_groups and store.count_of(connection, RouterRecord, id=port.server_id):
-                    raise Unenforceable("a router's ports have no security groups: give them to the servers behind it")
-                ids = ports.checked_groups(connection, self.project, self.security_groups, [network])
-                concerned = {port.server_id} | security_groups.referring_servers(connection, {*ids} ^ {*port.group_ids})
-                port = changed(connection, port, group_ids=ids)
+            wanted = _Settings(self.security_groups, self.protected, self.address_pairs, self.qos_policy)
+            if wanted != _Settings():
+                old, port = port, _configure(context, connection, port, network, wanted)
+                left_or_joined = {*old.group_ids} ^ {*port.group_ids}
+                groups = (
+                    left_or_joined if old.address_pairs == port.address_pairs else {*old.group_ids, *port.group_ids}
+                )
+                concerned = {port.server_id} | security_groups.referring_servers(connection, groups)
             port = changed(connection, port, name=self.new_name and check_text("name", self.new_name))
             return annotate(connection, port, self.notes), concerned
 
         port, concerned = await context.request(update)
         await keeper.apply_for(context.controller.tools, concerned)
         return port
+
+
+@dataclass(frozen=True, slots=True)
+class _Settings:
+    """What hosts enforce on a port. None stays as it is."""
+
+    security_groups: tuple[str, ...] | None = None
+    protected: bool | None = None
+    address_pairs: tuple[port_security.WantedPair, ...] | None = None
+    qos_policy: str | None = None
+
+
+def _configure(
+    context: Context, connection: Connection, old: PortRecord, network: NetworkRecord, wanted: _Settings
+) -> PortRecord:
+    if old.server_id and not _is_server(connection, old.server_id):
+        if wanted.security_groups or wanted.protected or wanted.address_pairs or wanted.qos_policy:
+            raise Unenforceable(
+                "the ports of routers and load balancers have no security groups, address pairs or QoS policy:"
+                " give them to the servers behind"
+            )
+        return old
+    names, pairs, policy = wanted.security_groups, wanted.address_pairs, wanted.qos_policy
+    new = changed(
+        connection,
+        old,
+        group_ids=None if names is None else ports.checked_groups(connection, old.project, names, [network]),
+        port_security=port_security.security_of(network, wanted.protected),
+        address_pairs=None if pairs is None else port_security.parse_pairs(old, pairs),
+        qos_policy_id=None
+        if policy in (None, old.qos_policy_id)
+        else qos.policy_for(connection, policy or "", old.project, network),
+    )
+    if network.project != old.project and port_security.loosens(old, new):
+        context.require_operator("allow more addresses or switch port security off on another project's network")
+    port_security.check_consistent(old, new, network)
+    xcp_limits.check_ports(connection, [new])
+    return new
+
+
+def _is_server(connection: Connection, owner_id: str) -> bool:
+    return bool(store.count_of(connection, ServerRecord, id=owner_id)) and not store.count_of(
+        connection, RouterRecord, id=owner_id
+    )
 
 
 def _readdress(

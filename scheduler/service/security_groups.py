@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import ClassVar
 
@@ -13,7 +13,7 @@ from scheduler.errors import RequestError
 from scheduler.lifecycle.networking import keeper, security_groups
 from scheduler.lifecycle.networking.notes import Notes, annotate, changed
 from scheduler.lifecycle.operations import TransactionContext, check_name
-from scheduler.networks import ports
+from scheduler.networks import ports, xcp_limits
 from scheduler.records import store
 from scheduler.records.networks import RuleRecord, SecurityGroupRecord
 from scheduler.records.types import ServerRecord
@@ -30,48 +30,67 @@ class RuleDetails:
 
 @dataclass(frozen=True, slots=True)
 class SecurityGroupDetails:
-    """A group with its rules and the names of its servers."""
+    """A group with its rules and the names of its servers. It is `stateful` if that holds wherever its servers may run."""
 
     record: SecurityGroupRecord
     rules: tuple[RuleDetails, ...] = ()
     servers: tuple[str, ...] = ()
+    stateful: bool = False
 
 
 def _rule(connection: Connection, rule: RuleRecord) -> RuleDetails:
-    remote = store.find(connection, SecurityGroupRecord, rule.remote_group_id)
+    remote = store.find(connection, SecurityGroupRecord, rule.remote_group_id) if rule.remote_group_id else None
     return RuleDetails(rule, "" if remote is None else remote.name)
 
 
 def _details(connection: Connection, group: SecurityGroupRecord, with_servers: bool = True) -> SecurityGroupDetails:
     rules = store.all_of(connection, RuleRecord, group_id=group.id)
-    rules.sort(key=lambda rule: (rule.direction.value, rule.protocol, rule.port_min))
+    rules.sort(key=lambda rule: (rule.direction.value, rule.protocol, rule.port_min, rule.ip_version))
     ids = security_groups.servers_in(connection, group.id) if with_servers else ()
     servers = (store.find(connection, ServerRecord, each) for each in ids)
     names = sorted(server.name for server in servers if server is not None)
-    return SecurityGroupDetails(group, tuple(_rule(connection, each) for each in rules), tuple(names))
+    stateful = xcp_limits.pool_kinds(connection).is_libvirt_only
+    return SecurityGroupDetails(group, tuple(_rule(connection, each) for each in rules), tuple(names), stateful)
 
 
-async def _change_rule(context: Context, change: Callable[[TransactionContext], RuleRecord]) -> RuleDetails:
-    def work(transaction: TransactionContext) -> tuple[RuleDetails, set[str]]:
-        rule = change(transaction)
-        return _rule(transaction.connection, rule), security_groups.servers_in(transaction.connection, rule.group_id)
+async def _change_rules(
+    context: Context, change: Callable[[TransactionContext], Sequence[RuleRecord]]
+) -> list[RuleDetails]:
+    """Change rules of one group, and wait for the hosts."""
 
-    rule, servers = await context.request(work)
-    await keeper.apply_for(context.controller.tools, servers, group_id=rule.record.group_id)
-    return rule
+    def work(transaction: TransactionContext) -> tuple[list[RuleDetails], set[str]]:
+        connection, rules = transaction.connection, change(transaction)
+        # The driver of libvirt hosts finds the group's servers in its plan, without a search of all ports.
+        is_known = not rules or xcp_limits.pool_kinds(connection).is_libvirt_only
+        servers = set() if is_known else security_groups.servers_in(connection, rules[0].group_id)
+        return [_rule(connection, each) for each in rules], servers
+
+    rules, servers = await context.request(work)
+    if rules:
+        await keeper.apply_for(context.controller.tools, servers, group_id=rules[0].record.group_id)
+    return rules
 
 
 @dataclass(frozen=True)
 class CreateSecurityGroup(InProject[SecurityGroupRecord]):
-    """A group that allows nothing yet."""
+    """A group that allows all egress if the cluster has only libvirt hosts, and else nothing.
+
+    If `stateful` is given, it must be what `SecurityGroupDetails` would say.
+    """
 
     action: ClassVar[str] = "security-group.create"
     notes: Notes = field(default_factory=Notes)
+    stateful: bool | None = None
 
     async def perform(self, context: Context) -> SecurityGroupRecord:
-        return await context.request(
-            lambda t: annotate(t.connection, security_groups.create_group(t, self.name, self.project), self.notes)
-        )
+        def create(transaction: TransactionContext) -> SecurityGroupRecord:
+            if self.stateful not in (None, xcp_limits.pool_kinds(transaction.connection).is_libvirt_only):
+                reason = "XCP-ng keeps no connection state" if self.stateful else "libvirt hosts track all connections"
+                raise RequestError(f"{reason}; leave out whether the group is stateful")
+            group = security_groups.create_group(transaction, self.name, self.project)
+            return annotate(transaction.connection, group, self.notes)
+
+        return await context.request(create)
 
 
 @dataclass(frozen=True)
@@ -99,21 +118,30 @@ class UpdateSecurityGroup(InProject[SecurityGroupRecord]):
 
 @dataclass(frozen=True)
 class ListSecurityGroups(Request[tuple[SecurityGroupDetails, ...]]):
-    """All, or those of a project. The project `default_of` gets its default group now, if it has none yet."""
+    """All, or those of a project. The project `default_of` gets its default group now, if it has none yet.
+
+    `id` asks for only that group, and `rule` for only the group that has the rule of this id.
+    """
 
     action: ClassVar[str] = "security-group.list"
     project: str = ""
     default_of: str = ""
     with_servers: bool = True
+    id: str = ""
+    rule: str = ""
 
     async def perform(self, context: Context) -> tuple[SecurityGroupDetails, ...]:
         def read(connection: Connection) -> tuple[SecurityGroupDetails, ...]:
             if self.default_of:
                 context.require("security-group", ports.DEFAULT_GROUP, self.default_of)
                 ports.find_group(connection, ports.DEFAULT_GROUP, self.default_of)
-            groups = [
-                each for each in store.all_of(connection, SecurityGroupRecord) if self.project in ("", each.project)
-            ]
+            where = {key: value for key, value in (("project", self.project), ("id", self.id)) if value}
+            if not all(value.isprintable() for value in (*where.values(), self.rule)):
+                return ()
+            if self.rule:
+                rule = store.find(connection, RuleRecord, self.rule)
+                where["id"] = "" if rule is None else rule.group_id
+            groups = store.all_of(connection, SecurityGroupRecord, **where)
             return tuple(
                 _details(connection, each, self.with_servers) for each in context.visible("security-group", groups)
             )
@@ -156,7 +184,10 @@ class AddRule(InProject[RuleDetails]):
     wanted: security_groups.NewRule
 
     async def perform(self, context: Context) -> RuleDetails:
-        return await _change_rule(context, lambda t: security_groups.add_rule(t, self.name, self.project, self.wanted))
+        [rule] = await _change_rules(
+            context, lambda t: [security_groups.add_rule(t, self.name, self.project, self.wanted)]
+        )
+        return rule
 
 
 @dataclass(frozen=True)
@@ -167,14 +198,10 @@ class AddRules(InProject[tuple[RuleRecord, ...]]):
     wanted: tuple[security_groups.NewRule, ...]
 
     async def perform(self, context: Context) -> tuple[RuleRecord, ...]:
-        def work(transaction: TransactionContext) -> tuple[tuple[RuleRecord, ...], set[str]]:
-            group = references.owned(transaction.connection, SecurityGroupRecord, self.name, self.project)
-            rules = tuple(security_groups.add_rule(transaction, group.id, self.project, each) for each in self.wanted)
-            return rules, security_groups.servers_in(transaction.connection, group.id)
-
-        rules, servers = await context.request(work)
-        await keeper.apply_for(context.controller.tools, servers)
-        return rules
+        added = await _change_rules(
+            context, lambda t: security_groups.add_rules(t, self.name, self.project, self.wanted)
+        )
+        return tuple(each.record for each in added)
 
 
 @dataclass(frozen=True)
@@ -185,9 +212,10 @@ class RemoveRule(InProject[RuleDetails]):
     rule: str
 
     async def perform(self, context: Context) -> RuleDetails:
-        return await _change_rule(
-            context, lambda t: security_groups.remove_rule(t.connection, self.name, self.project, self.rule)
+        [rule] = await _change_rules(
+            context, lambda t: [security_groups.remove_rule(t.connection, self.name, self.project, self.rule)]
         )
+        return rule
 
 
 @dataclass(frozen=True)

@@ -27,6 +27,7 @@ from scheduler.lifecycle.recovery import recovery_of
 from scheduler.lifecycle.requests import request_of
 from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.networks.layout import Layout, read_layout, read_own_layout
+from scheduler.placement import reasons
 from scheduler.placement.placement import Placement, Verdict
 from scheduler.placement.request import Policy, ServerRequest
 from scheduler.placement.resources import Host
@@ -120,12 +121,17 @@ class CreateServer(Request[ServerWork]):
         return answer
 
 
-async def _offering(context: Context, wanted: NewServer) -> frozenset[str]:
-    """The hosts that have the template and networks of a new server; empty for all. RequestError, Unenforceable."""
+async def _offering(context: Context, wanted: NewServer) -> tuple[frozenset[str], dict[str, str]]:
+    """The hosts that have the template and networks of a new server, empty for all; and why others cannot take its cards.
+
+    RequestError, Unenforceable.
+    """
     pools = context.controller.tools.pools
-    networks = await context.controller.read(lambda c: network_hosts.networks_wanted(c, pools, wanted))
-    unfit = await network_hosts.unfit_hosts(pools, networks)
-    return network_hosts.offering(pools, wanted.template, "" if networks else wanted.network, wanted.zone, unfit)
+    networks, obstacle = await context.controller.read(
+        lambda c: (network_hosts.networks_wanted(c, pools, wanted), network_hosts.wanted_obstacle(c, wanted))
+    )
+    unfit = network_hosts.without_xcp(pools, obstacle) | await network_hosts.unfit_hosts(pools, networks)
+    return network_hosts.offering(pools, wanted.template, "" if networks else wanted.network, wanted.zone, unfit), unfit
 
 
 async def _checked(context: Context, wanted: NewServer) -> NewServer:
@@ -182,7 +188,7 @@ async def placement_report(context: Context, wanted: NewServer) -> PlacementRepo
     """It names all hosts: the operation decides what of it the caller may see."""
     wanted = await _checked(context, wanted)
     controller = context.controller
-    offering = await _offering(context, wanted)
+    offering, unfit = await _offering(context, wanted)
 
     def read(transaction: TransactionContext) -> ServerRequest:
         server = operations.new_server(transaction, wanted)
@@ -195,7 +201,11 @@ async def placement_report(context: Context, wanted: NewServer) -> PlacementRepo
     request = await controller.request(read)
     found = await controller.tools.database.block(lambda: controller.chooser.explain(request))
     hosts = {host.host_id: host for host in controller.chooser.hosts()}
-    return PlacementReport(found.placement, tuple(found.verdicts), hosts)
+    verdicts = (
+        replace(each, reason=unfit.get(each.host_id, each.reason)) if each.kind == reasons.ASKED_FOR else each
+        for each in found.verdicts
+    )
+    return PlacementReport(found.placement, tuple(verdicts), hosts)
 
 
 @dataclass(frozen=True)

@@ -93,12 +93,13 @@ async def _list_groups(call: Call) -> Json:
 
 def _rule(rule: RuleDetails) -> Json:
     record = rule.record
+    first, last = (record.icmp_type, record.icmp_code) if record.icmp_type >= 0 else (None, None)
     return {
         "id": record.id,
         "parent_group_id": record.group_id,
         "ip_protocol": None if record.protocol == "any" else record.protocol,
-        "from_port": record.port_min or None,
-        "to_port": record.port_max or None,
+        "from_port": record.port_min or first,
+        "to_port": record.port_max or last,
         "ip_range": {"cidr": record.remote_cidr} if record.remote_cidr else {},
         "group": {"name": rule.remote_group} if record.remote_group_id else {},
     }

@@ -13,7 +13,7 @@ from ringstead.api.ec2.catalog import VPCS
 from ringstead.api.ec2.protocol import DONE, Actions
 from ringstead.api.ec2.resources import LISTING, Kind, as_words, ec2_id, from_words, tag_set, wanted_tags
 from scheduler.lifecycle.networking.notes import Notes
-from scheduler.lifecycle.networking.security_groups import NewRule
+from scheduler.networks.rules import ALL_PORTS, NewRule, has_ports, is_icmp, meaning, new_rule, protocol_number
 from scheduler.records.networks import Direction, RuleRecord
 from scheduler.service.security_groups import (
     AddRules,
@@ -24,7 +24,7 @@ from scheduler.service.security_groups import (
     SecurityGroupDetails,
 )
 
-_PROTOCOLS: Final = {"-1": "any", "all": "any", "1": "icmp", "6": "tcp", "17": "udp"}
+_PROTOCOLS: Final = {"-1": "any", "all": "any", "0": "hopopt"}
 _PERMISSIONS: Final = "GroupId GroupName IpPermissions IpProtocol FromPort ToPort CidrIp"
 
 Groups = list[tuple[SecurityGroupDetails, Json]]
@@ -52,14 +52,25 @@ def _view(group: SecurityGroupDetails) -> Json:
 def _traffic(rule: RuleRecord) -> Json:
     if rule.protocol == "any":
         return {"ipProtocol": "-1"}
-    return {"ipProtocol": rule.protocol, "fromPort": rule.port_min or -1, "toPort": rule.port_max or -1}
+    if rule.protocol == "icmp":
+        name = "icmpv6" if rule.ip_version == 6 else "icmp"
+        return {"ipProtocol": name, "fromPort": rule.icmp_type, "toPort": rule.icmp_code}
+    if rule.protocol in ("tcp", "udp"):
+        return {"ipProtocol": rule.protocol, "fromPort": rule.port_min, "toPort": rule.port_max or ALL_PORTS[1]}
+    ports = {"fromPort": rule.port_min, "toPort": rule.port_max} if rule.port_min else {}
+    return {"ipProtocol": str(protocol_number(rule)), **ports}
+
+
+def _cidr_of(rule: RuleRecord, version: int) -> str | None:
+    return rule.remote_cidr if rule.remote_cidr and rule.ip_version == version else None
 
 
 def _permission(rule: RuleRecord) -> Json:
     note = {"description": rule.description or None}
     return {
         **_traffic(rule),
-        "ipRanges": [{"cidrIp": rule.remote_cidr, **note}] if rule.remote_cidr else [],
+        "ipRanges": [{"cidrIp": rule.remote_cidr, **note}] if _cidr_of(rule, 4) else [],
+        "ipv6Ranges": [{"cidrIpv6": rule.remote_cidr, **note}] if _cidr_of(rule, 6) else [],
         "groups": [{"groupId": ec2_id("sg", rule.remote_group_id), **note}] if rule.remote_group_id else [],
     }
 
@@ -70,7 +81,8 @@ def _rule_view(rule: RuleRecord) -> Json:
         "securityGroupRuleId": ec2_id("sgr", rule.id),
         "groupId": ec2_id("sg", rule.group_id),
         "isEgress": rule.direction is Direction.EGRESS,
-        "cidrIpv4": rule.remote_cidr or None,
+        "cidrIpv4": _cidr_of(rule, 4),
+        "cidrIpv6": _cidr_of(rule, 6),
         "referencedGroupInfo": {"groupId": ec2_id("sg", rule.remote_group_id)} if rule.remote_group_id else None,
         "description": rule.description or None,
     }
@@ -86,6 +98,7 @@ _FILTERS: Final = {
     "group-name": "groupName",
     "ip-permission.cidr": "ipPermissions.ipRanges.cidrIp",
     "ip-permission.from-port": "ipPermissions.fromPort",
+    "ip-permission.ipv6-cidr": "ipPermissions.ipv6Ranges.cidrIpv6",
     "ip-permission.protocol": "ipPermissions.ipProtocol",
     "ip-permission.to-port": "ipPermissions.toPort",
 }
@@ -135,8 +148,11 @@ async def _revoke(call: Call, given: Fields) -> Json:
     by_id = RULES.chosen([(rule, _rule_view(rule)) for rule in rules], given.texts("SecurityGroupRuleId"))
     ids = {rule.id for rule, _ in by_id}
     if not ids or "IpPermissions" in given or "IpProtocol" in given:
-        present = {_as_wanted(rule): rule.id for rule in rules}
-        ids |= {present.get(replace(rule, description=""), "") for rule in _wanted_rules(groups, given)}
+        for wanted in _wanted_rules(groups, given):
+            # EC2's rules for a group have no IP version, and the default group has one for each.
+            forms = [wanted, replace(wanted, ip_version=6)] if wanted.remote_group else [wanted]
+            meant = {meaning(new_rule("", "", each, each.remote_group)) for each in forms}
+            ids |= {rule.id for rule in rules if meaning(rule) in meant} or {""}
     if "" in ids:
         raise ApiError(400, "the security group has no such rule; none was revoked", "InvalidPermission.NotFound")
     for rule_id in sorted(ids):
@@ -149,19 +165,16 @@ def _named(groups: Groups, given: Fields) -> SecurityGroupDetails:
     return GROUPS.chosen(groups, [given.text(name)], key)[0][0]
 
 
-def _as_wanted(rule: RuleRecord) -> NewRule:
-    ports = (rule.port_min, rule.port_max) if rule.port_min else None
-    return NewRule(rule.direction, rule.protocol, ports, rule.remote_cidr, rule.remote_group_id)
-
-
 def _wanted_rules(groups: Groups, given: Fields) -> tuple[NewRule, ...]:
     direction = Direction.EGRESS if given.text("Action").endswith("Egress") else Direction.INGRESS
     rules = []
     if "IpProtocol" in given or "IpPermissions" not in given:
         rules.append(replace(_wanted_traffic(given, direction), remote_cidr=_cidr(given)))
     for entry in given.parts("IpPermissions"):
-        rule = _wanted_traffic(entry.only("IpProtocol", "FromPort", "ToPort", "IpRanges", "Groups"), direction)
+        entry.only("IpProtocol", "FromPort", "ToPort", "IpRanges", "Ipv6Ranges", "Groups")
+        rule = _wanted_traffic(entry, direction)
         remotes = [(each, _cidr(each), "") for each in entry.parts("IpRanges")]
+        remotes += [(each, _cidr(each, "CidrIpv6"), "") for each in entry.parts("Ipv6Ranges")]
         remotes += [(each, "", _named(groups, each).record.id) for each in entry.parts("Groups")]
         if not remotes:
             raise entry.wrong("IpRanges", "or a source group is required")
@@ -170,15 +183,20 @@ def _wanted_rules(groups: Groups, given: Fields) -> tuple[NewRule, ...]:
     return tuple(rules)
 
 
-def _cidr(given: Fields) -> str:
+def _cidr(given: Fields, name: str = "CidrIp") -> str:
     """An empty one would mean anywhere."""
-    if not given.text("CidrIp"):
-        raise given.wrong("CidrIp", "must not be empty")
-    return given.text("CidrIp")
+    if not given.text(name):
+        raise given.wrong(name, "must not be empty")
+    return given.text(name)
 
 
 def _wanted_traffic(given: Fields, direction: Direction) -> NewRule:
+    """EC2 ignores ports unless the protocol is tcp, udp or icmp. They are kept for sctp, which would else be wide open."""
     word = given.text("IpProtocol").lower()
-    protocol = _PROTOCOLS.get(word, word)
-    ports = (given.integer("FromPort", -1, minimum=-1), given.integer("ToPort", -1, minimum=-1))
-    return NewRule(direction, protocol, None if protocol == "any" or ports == (-1, -1) else ports)
+    rule = NewRule(direction, _PROTOCOLS.get(word, word), host_bits=True)
+    first, last = given.integer("FromPort", -1, minimum=-1), given.integer("ToPort", -1, minimum=-1)
+    if is_icmp(rule.protocol):
+        return replace(rule, icmp_type=first, icmp_code=last)
+    if not has_ports(rule.protocol) or (first, last) in ((-1, -1), (0, ALL_PORTS[1])):
+        return rule
+    return replace(rule, ports=(first or 1, last))

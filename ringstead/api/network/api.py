@@ -7,21 +7,23 @@ from typing import Final
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError, neutron_body
 from ringstead.api.core.routes import Api, Routes, Rule
-from ringstead.api.network import floating_ips, networks, ports, quotas, routers, security_groups, subnets
+from ringstead.api.network import floating_ips, networks, ports, qos, quotas, routers, security_groups, subnets
+from scheduler.service.qos_policies import CanLimitBandwidth
 
 EXTENSIONS: Final = {
+    "allowed-address-pairs": "Further addresses that a port may send from",
     "external-net": "External networks",
     "filter-validation": "Unknown filters are refused",
     "ip-substring-filtering": "Ports by part of an address",
     "pagination": "Pagination",
-    "port-security": "Port security, chosen for a whole network",
+    "port-security": "Port security of networks and ports",
     "port-security-groups-filtering": "Ports by security group",
     "project-id": "project_id beside tenant_id",
     "provider": "Flat and VLAN provider networks",
     "quota_details": "Quotas with their use",
     "quotas": "Quotas",
     "router": "Routers and floating IPs",
-    "security-group": "Stateless IPv4 security groups",
+    "security-group": "Security groups",
     "sorting": "Sorting",
     "standard-attr-description": "Descriptions",
     "standard-attr-tag": "Tags",
@@ -37,22 +39,24 @@ async def versions(call: Call) -> Json:
     return {"versions": [{"id": "v2.0", "status": "CURRENT", "links": links}]}
 
 
-def _extension(alias: str) -> Json:
-    return {"alias": alias, "name": alias, "description": EXTENSIONS[alias], "links": []}
+async def _extensions(call: Call) -> dict[str, Json]:
+    offered = EXTENSIONS | (qos.EXTENSIONS if await call.ask(CanLimitBandwidth()) else {})
+    return {alias: {"alias": alias, "name": alias, "description": text, "links": []} for alias, text in offered.items()}
 
 
 @routes.get("/v2.0/extensions", Rule.READER)
 async def list_extensions(call: Call) -> Json:
-    """All."""
-    return {"extensions": [_extension(alias) for alias in EXTENSIONS]}
+    """Those that this cluster's hosts support."""
+    return {"extensions": list((await _extensions(call)).values())}
 
 
 @routes.get("/v2.0/extensions/{extension}", Rule.READER)
 async def show_extension(call: Call) -> Json:
     """By its alias."""
-    if (alias := call.path("extension")) not in EXTENSIONS:
+    offered = await _extensions(call)
+    if (alias := call.path("extension")) not in offered:
         raise ApiError(404, f"the extension {alias!r} is not supported", "ExtensionNotFound")
-    return {"extension": _extension(alias)}
+    return {"extension": offered[alias]}
 
 
 @routes.get("/v2.0/agents", Rule.ADMIN)
@@ -67,10 +71,10 @@ async def list_zones(call: Call) -> Json:
     return {"availability_zones": []}
 
 
-_MODULES: Final = (networks, subnets, ports, security_groups, routers, floating_ips, quotas)
+_MODULES: Final = (networks, subnets, ports, security_groups, routers, floating_ips, qos, quotas)
 API: Final = Api(
     "network",
-    [routes, security_groups.rule_routes, *(each.routes for each in _MODULES)],
+    [routes, security_groups.rule_routes, qos.limit_routes, qos.type_routes, *(each.routes for each in _MODULES)],
     neutron_body,
     quota_status=409,
 )

@@ -30,12 +30,19 @@ class Collection:
     title    as the types of errors have it
     read     the items that the caller sees; given an ID, it may leave out the others
     update   the operation that takes (ID, project, notes=), if items have tags
+    path     if it is not the noun's plural; its last part names the envelope of a list
     """
 
     noun: str
     title: str
     read: Callable[[Call, str], Awaitable[list[Json]]]
     update: Callable[..., Operation[Any]] | None = None
+    path: str = ""
+
+    @property
+    def plural(self) -> str:
+        """The name of a list's envelope."""
+        return self.path.rpartition("/")[2] or f"{self.noun}s"
 
     async def find(self, call: Call, item_id: str | None = None) -> Json:
         """The item with that ID, by default the one in the path. Raises ApiError."""
@@ -52,7 +59,7 @@ class Collection:
     async def body(self, call: Call) -> Fields:
         """The request's one item."""
         body = await call.body()
-        if f"{self.noun}s" in body:
+        if self.plural in body:
             raise ApiError(400, f"bulk requests are not supported; send one {self.noun} at a time")
         if "if-match" in call.request.headers:
             raise ApiError(400, "If-Match is not supported: resources have no revision numbers")
@@ -65,7 +72,7 @@ class Collection:
 
     def routes(self) -> Routes:
         """A table with the common routes; the collection's module adds its own."""
-        routes, one = Routes(f"/v2.0/{self.noun.replace('_', '-')}s"), f"/{{{self.noun}}}"
+        routes, one = Routes(f"/v2.0/{self.path or self.plural.replace('_', '-')}"), f"/{{{self.noun}}}"
         routes.get("", Rule.READER)(self._list)
         routes.get(one, Rule.READER)(self.answer)
         if self.update is not None:
@@ -78,7 +85,7 @@ class Collection:
         return routes
 
     async def _list(self, call: Call) -> Json:
-        return neutron_listing(call, f"{self.noun}s", await self.read(call, ""))
+        return neutron_listing(call, self.plural, await self.read(call, ""))
 
     async def _tags(self, call: Call) -> Json:
         return {"tags": (await self.find(call))["tags"]}

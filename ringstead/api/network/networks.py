@@ -49,6 +49,7 @@ def _network(details: networks.NetworkDetails, admin: bool) -> Json:
         EXTERNAL: record.external,
         "subnets": [each.record.id for each in details.subnets],
         "port_security_enabled": record.protection is not Protection.NONE,
+        "qos_policy_id": record.qos_policy_id or None,
         "availability_zone_hints": [],
         "ringstead:protection": record.protection.value,
         **(provider if admin else {}),
@@ -67,7 +68,7 @@ routes = NETWORKS.routes()
 async def create_network(call: Call) -> Json:
     """Answered when the pools have it."""
     body = await NETWORKS.body(call)
-    known = ("name", "shared", EXTERNAL, "port_security_enabled", TYPE, PHYSICAL, SEGMENT)
+    known = ("name", "shared", EXTERNAL, "port_security_enabled", "qos_policy_id", TYPE, PHYSICAL, SEGMENT)
     body.only(
         *known,
         *OWNER,
@@ -80,14 +81,19 @@ async def create_network(call: Call) -> Json:
     name, project, notes = body.text("name", ""), owner_of(call, body), notes_of(body)
     shared, external = body.flag("shared", False), body.flag(EXTERNAL, False)
     protected, kind = body.flag("port_security_enabled", True), body.choice(TYPE, ("vlan", "flat"), "vlan")
+    policy = body.text("qos_policy_id", "")
     if kind == "vlan" and body.values.get(PHYSICAL) is None and body.values.get(SEGMENT) is None:
         made = await call.ask(
-            networks.CreateProjectNetwork(name, project, None, protected, shared, external, notes, any_name=True)
+            networks.CreateProjectNetwork(
+                name, project, None, protected, shared, external, notes, any_name=True, qos_policy=policy
+            )
         )
     else:
         wanted = replace(_provided(body, kind), protection=Protection.NONE, shared=shared, external=external)
         made = await call.ask(
-            networks.CreateNetwork(name, project, wanted, notes=notes, usual_protection=protected, any_name=True)
+            networks.CreateNetwork(
+                name, project, wanted, notes=notes, usual_protection=protected, any_name=True, qos_policy=policy
+            )
         )
     await finish(call, made.task_id, project)
     return await NETWORKS.answer(call, made.record.id)
@@ -104,9 +110,10 @@ def _provided(body: Fields, kind: str) -> NewNetwork:
 @routes.put("/{network}", Rule.MEMBER)
 async def update_network(call: Call) -> Json:
     """Its protection and its VLAN stay."""
-    item, body = await NETWORKS.change(call, "name", "shared", EXTERNAL)
+    item, body = await NETWORKS.change(call, "name", "shared", EXTERNAL, "qos_policy_id")
     shared, external = given_flag(body, "shared"), given_flag(body, EXTERNAL)
-    await call.ask(networks.UpdateNetwork(*key_of(item), given_text(body, "name"), shared, external, notes_of(body)))
+    name, policy = given_text(body, "name"), given_text(body, "qos_policy_id")
+    await call.ask(networks.UpdateNetwork(*key_of(item), name, shared, external, notes_of(body), qos_policy=policy))
     return await NETWORKS.answer(call)
 
 

@@ -19,14 +19,15 @@ from ringstead.api.network.collection import (
     owner_of,
     scope,
 )
+from scheduler.lifecycle.networking.port_security import WantedPair
 from scheduler.networks.ports import WantedAddress
 from scheduler.records.networks import Protection
 from scheduler.service import ports
 
 INTERFACE: Final = "network:router_interface"
+_SETTINGS: Final = ("security_groups", "port_security_enabled", "allowed_address_pairs", "qos_policy_id")
 _FIXED: Final[Json] = {
     "admin_state_up": True,
-    "allowed_address_pairs": [],
     "extra_dhcp_opts": [],
     "binding:vnic_type": "normal",
     "binding:profile": {},
@@ -46,7 +47,10 @@ def _port(details: ports.PortDetails) -> Json:
         "device_owner": owner,
         "status": "ACTIVE" if details.active else "DOWN",
         "security_groups": list(record.group_ids),
-        "port_security_enabled": details.router is None and details.network.protection is not Protection.NONE,
+        "port_security_enabled": details.protection is not Protection.NONE,
+        "allowed_address_pairs": [{"mac_address": mac, "ip_address": block} for mac, block in record.address_pairs],
+        "qos_policy_id": record.qos_policy_id or None,
+        "qos_network_policy_id": details.network.qos_policy_id or None,
         **_FIXED,
     }
 
@@ -81,11 +85,17 @@ def _groups(body: Fields) -> tuple[str, ...] | None:
     return body.texts("security_groups") if "security_groups" in body else None
 
 
+def _pairs(body: Fields) -> tuple[WantedPair, ...] | None:
+    parts = [each.only("ip_address", "mac_address") for each in body.parts("allowed_address_pairs")]
+    pairs = tuple(WantedPair(each.text("ip_address"), each.text("mac_address", "")) for each in parts)
+    return pairs if "allowed_address_pairs" in body else None
+
+
 @routes.post("", Rule.MEMBER, 201)
 async def create_port(call: Call) -> Json:
     """Compute attaches it to a server."""
     body = await PORTS.body(call)
-    known = ("name", "network_id", "fixed_ips", "security_groups", "port_security_enabled")
+    known = ("name", "network_id", "fixed_ips", *_SETTINGS)
     body.only(*known, *OWNER, *NOTES, **_FIXED, device_id="", device_owner="")
     if body.values.get("fixed_ips") == []:
         raise body.wrong("fixed_ips", "is empty, but a port always gets an address of its network; leave it out")
@@ -97,17 +107,29 @@ async def create_port(call: Call) -> Json:
         security_groups=_groups(body),
         protected=given_flag(body, "port_security_enabled"),
         notes=notes_of(body),
+        address_pairs=_pairs(body) or (),
+        qos_policy=body.text("qos_policy_id", ""),
     )
     return await PORTS.answer(call, (await call.ask(create)).id)
 
 
 @routes.put("/{port}", Rule.MEMBER)
 async def update_port(call: Call) -> Json:
-    """Answered when the hosts enforce its security groups."""
-    item, body = await PORTS.change(call, "name", "fixed_ips", "security_groups")
+    """Answered when the hosts enforce the change."""
+    item, body = await PORTS.change(call, "name", "fixed_ips", *_SETTINGS)
     wanted = wanted_addresses(body, "fixed_ips", 2)
     addresses = None if body.values.get("fixed_ips") is None or has_addresses(item["fixed_ips"], wanted) else wanted
-    await call.ask(ports.UpdatePort(*key_of(item), given_text(body, "name"), addresses, _groups(body), notes_of(body)))
+    update = ports.UpdatePort(
+        *key_of(item),
+        given_text(body, "name"),
+        addresses,
+        _groups(body),
+        notes_of(body),
+        protected=given_flag(body, "port_security_enabled"),
+        address_pairs=_pairs(body),
+        qos_policy=given_text(body, "qos_policy_id"),
+    )
+    await call.ask(update)
     return await PORTS.answer(call)
 
 

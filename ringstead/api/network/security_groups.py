@@ -1,11 +1,8 @@
-"""Security groups and their rules.
-
-The hosts' filter keeps no connection state and knows only IPv4. So groups say `stateful: false`, and a new one lacks
-Neutron's rules for all egress: without state, those would let everything in.
-"""
+"""Security groups and their rules. For ICMP, Neutron puts the type and the code in the fields of the port range."""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
 from ringstead.api.core.call import Call, Json
@@ -17,6 +14,7 @@ from ringstead.api.network.collection import (
     OWNER,
     Collection,
     common_fields,
+    given_flag,
     given_text,
     key_of,
     notes_of,
@@ -24,19 +22,23 @@ from ringstead.api.network.collection import (
     owner_of,
     scope,
 )
-from scheduler.lifecycle.networking.security_groups import NewRule
+from scheduler.drivers.network_plan import ANY
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.ports import DEFAULT_GROUP
+from scheduler.networks.rules import NewRule, is_icmp
 from scheduler.records.networks import Direction, RuleRecord
 from scheduler.records.store import NameTaken
 from scheduler.service import security_groups as groups
 from scheduler.service.errors import ServiceError
 
-_PROTOCOLS: Final = {"": "any", "0": "any", "ip": "any", "1": "icmp", "6": "tcp", "17": "udp"}
-_FIXED: Final[Json] = {"stateful": False, "shared": False}
+_VERSIONS: Final = {"ipv4": 4, "ipv6": 6}
 
 
 def _rule(record: RuleRecord, project: str) -> Json:
+    protocol = record.given_protocol or record.protocol
+    if (record.protocol, record.ip_version) == ("icmp", 6):  # Neutron converts the other spellings
+        protocol = "58" if protocol.isdigit() else "ipv6-icmp"
+    first, last = (record.port_min, record.port_max) if record.port_min else (record.icmp_type, record.icmp_code)
     return {
         "id": record.id,
         **owned_by(project),
@@ -44,11 +46,12 @@ def _rule(record: RuleRecord, project: str) -> Json:
         "tags": [],
         "security_group_id": record.group_id,
         "direction": record.direction.value,
-        "ethertype": "IPv4",
-        "protocol": None if record.protocol == "any" else record.protocol,
-        "port_range_min": record.port_min or None,
-        "port_range_max": record.port_max or None,
-        "remote_ip_prefix": record.remote_cidr or None,
+        "ethertype": f"IPv{record.ip_version}",
+        "protocol": None if protocol == "any" else protocol,
+        "port_range_min": None if first == ANY else first,
+        "port_range_max": None if last == ANY else last,
+        "remote_ip_prefix": (record.remote_cidr if record.given_cidr is None else record.given_cidr) or None,
+        "normalized_cidr": None if record.given_cidr == "" else record.remote_cidr or None,
         "remote_group_id": record.remote_group_id or None,
         "remote_address_group_id": None,
     }
@@ -56,20 +59,26 @@ def _rule(record: RuleRecord, project: str) -> Json:
 
 def _group(details: groups.SecurityGroupDetails) -> Json:
     rules = [_rule(each.record, details.record.project) for each in details.rules]
-    return {**common_fields(details.record), **_FIXED, "security_group_rules": rules}
+    return {
+        **common_fields(details.record),
+        "stateful": details.stateful,
+        "shared": False,
+        "security_group_rules": rules,
+    }
 
 
 async def _read_groups(call: Call, item_id: str) -> list[Json]:
     # Every project has a group of this name, and an administrator who names no project means their own.
     own = call.query.text("name", "") == DEFAULT_GROUP and not any(name in call.query for name in (*OWNER, "id"))
     wanted = groups.ListSecurityGroups(
-        call.project if own else scope(call), default_of="" if item_id else call.project, with_servers=False
+        call.project if own else scope(call), default_of="" if item_id else call.project, with_servers=False, id=item_id
     )
     return [_group(each) for each in await call.ask(wanted)]
 
 
 async def _read_rules(call: Call, item_id: str) -> list[Json]:
-    return [rule for group in await _read_groups(call, item_id) for rule in group["security_group_rules"]]
+    wanted = groups.ListSecurityGroups(scope(call), "" if item_id else call.project, with_servers=False, rule=item_id)
+    return [rule for group in await call.ask(wanted) for rule in _group(group)["security_group_rules"]]
 
 
 GROUPS: Final = Collection("security_group", "SecurityGroup", _read_groups, groups.UpdateSecurityGroup)
@@ -79,10 +88,11 @@ routes, rule_routes = GROUPS.routes(), RULES.routes()
 
 @routes.post("", Rule.MEMBER, 201)
 async def create_group(call: Call) -> Json:
-    """It allows nothing yet."""
-    body = (await GROUPS.body(call)).only("name", *OWNER, *NOTES, **_FIXED)
-    group = await call.ask(groups.CreateSecurityGroup(body.text("name"), owner_of(call, body), notes_of(body)))
-    return {"security_group": _group(groups.SecurityGroupDetails(group))}
+    """With the cluster's default rules."""
+    body = (await GROUPS.body(call)).only("name", "stateful", *OWNER, *NOTES, shared=False)
+    name, stateful = body.text("name"), given_flag(body, "stateful")
+    group = await call.ask(groups.CreateSecurityGroup(name, owner_of(call, body), notes_of(body), stateful))
+    return await GROUPS.answer(call, group.id)
 
 
 @routes.put("/{security_group}", Rule.MEMBER)
@@ -132,20 +142,24 @@ def _new_rule(body: Fields, group_id: str, project: str) -> NewRule:
     body.only(*known, "description", "security_group_id", **owned_by(project))
     if body.text("security_group_id") != group_id:
         raise body.wrong("security_group_id", "must be the same for all rules of a request")
-    if body.text("ethertype", "IPv4").lower() != "ipv4":
-        raise body.wrong("ethertype", "must be IPv4: XCP-ng cannot enforce rules for IPv6")
-    protocol = str(body.values.get("protocol") or "").lower()
-    first, last = body.integer("port_range_min", -1), body.integer("port_range_max", -1)
-    if _PROTOCOLS.get(protocol, protocol) == "icmp" and max(first, last) >= 0:
-        raise ApiError(400, "XCP-ng cannot match ICMP types and codes; leave them out")
-    return NewRule(
+    if (version := _VERSIONS.get(body.text("ethertype", "IPv4").lower())) is None:
+        raise body.wrong("ethertype", "must be IPv4 or IPv6")
+    protocol = "any" if body.values.get("protocol") in (None, "") else str(body.values["protocol"])
+    rule = NewRule(
         Direction(body.choice("direction", ("ingress", "egress"))),
-        _PROTOCOLS.get(protocol, protocol),
-        None if max(first, last) < 0 else (body.integer("port_range_min"), body.integer("port_range_max")),
+        protocol,
         remote_cidr=body.text("remote_ip_prefix", ""),
         remote_group=body.text("remote_group_id", ""),
         description=body.text("description", ""),
+        ip_version=version,
+        host_bits=True,
     )
+    first, last = body.integer("port_range_min", ANY), body.integer("port_range_max", ANY)
+    if is_icmp(protocol):
+        return replace(rule, icmp_type=first, icmp_code=last)
+    if first == last == ANY:
+        return rule
+    return replace(rule, ports=(body.integer("port_range_min"), body.integer("port_range_max")))
 
 
 @rule_routes.delete("/{security_group_rule}", Rule.MEMBER, 204)

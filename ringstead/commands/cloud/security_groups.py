@@ -39,18 +39,19 @@ def _not_empty(context: click.Context, parameter: click.Parameter, value: str | 
 
 
 def _rule_text(rule: dict[str, Any]) -> str:
+    from scheduler.networks.rules import traffic_text
+    from scheduler.records.networks import RuleRecord
+
+    record = RuleRecord(**{key: value for key, value in rule.items() if key in RuleRecord.__dataclass_fields__})
     remote = rule["remote_cidr"] or f"group {rule['remote_group']}"
-    if not rule["port_min"]:
-        return f"{rule['protocol']} from and to {remote}"
-    ports = rule["port_min"] if rule["port_min"] == rule["port_max"] else f"{rule['port_min']}-{rule['port_max']}"
-    return (
-        f"{rule['direction']} {rule['protocol']} {ports} {'from' if rule['direction'] == 'ingress' else 'to'} {remote}"
-    )
+    if not (record.port_min or record.any_network):  # it dates from when the cluster had only XCP-ng pools
+        return f"{traffic_text(record)} from and to {remote}"
+    return f"{rule['direction']} {traffic_text(record)} {'from' if rule['direction'] == 'ingress' else 'to'} {remote}"
 
 
 @click.group(name="security-group")
 def security_group() -> None:
-    """Packet filters that XCP-ng hosts enforce."""
+    """Packet filters that hosts enforce."""
 
 
 @security_group.command()
@@ -59,10 +60,13 @@ def security_group() -> None:
 @cloud_command
 def create(data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
     """Create a security group."""
-    from scheduler.service.security_groups import CreateSecurityGroup
+    from scheduler.service.security_groups import CreateSecurityGroup, ShowSecurityGroup
 
-    answer = Controller(data, config).send(CreateSecurityGroup(**wanted))
-    say(answer, f"security group {wanted['name']} is created; it allows nothing yet", as_json=as_json)
+    controller = Controller(data, config)
+    answer = controller.send(CreateSecurityGroup(**wanted))
+    has_rules = controller.send(ShowSecurityGroup(**wanted))["security_group"]["rules"]
+    allows = "all outgoing connections" if has_rules else "nothing yet"
+    say(answer, f"security group {wanted['name']} is created; it allows {allows}", as_json=as_json)
 
 
 @security_group.command(name="list")
@@ -106,30 +110,36 @@ def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
 
 @security_group.command()
 @click.argument("name")
-@click.argument("protocol", type=click.Choice(["tcp", "udp", "icmp", "any"], case_sensitive=False))
+@click.argument("protocol", type=str.lower)
 @click.argument("ports", required=False, callback=_ports)
 @click.option(
     "--remote", "remote_cidr", callback=_not_empty, metavar="CIDR", help="Only these remote addresses.  [all]"
 )
-@click.option(
-    "--remote-group", callback=_not_empty, metavar="NAME", help="Only this group's servers on the same network."
-)
+@click.option("--remote-group", callback=_not_empty, metavar="NAME", help="Only this group's servers.")
+@click.option("--ipv6", "ip_version", flag_value=6, default=None, type=int, help="For IPv6.  [as --remote, else IPv4]")
+@click.option("--icmp-type", type=click.IntRange(0, 255), metavar="NUMBER", help="Only this ICMP type.  [all]")
+@click.option("--icmp-code", type=click.IntRange(0, 255), metavar="NUMBER", help="Only this code of the type.  [all]")
 @click.option("--egress", is_flag=True, help="For connections that the server opens; PORTS are the remote end's.")
 @owner_option
 @cloud_command
 def allow(name: str, project: str, egress: bool, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
-    """Add a rule. PORTS is 22 or 8000-8010; icmp and any have none and apply in both directions."""
-    from scheduler.lifecycle.networking.security_groups import NewRule
+    """Add a rule. PROTOCOL is any, a name such as tcp, or a number. PORTS is 22 or 8000-8010; without it, all."""
+    from scheduler.networks.rules import NewRule
     from scheduler.records.networks import Direction
-    from scheduler.service.security_groups import AddRule
+    from scheduler.service.security_groups import AddRule, ShowSecurityGroup
 
     rule = NewRule(Direction.EGRESS if egress else Direction.INGRESS, **given(**wanted))
-    answer = Controller(data, config).send(AddRule(name, project, rule))
+    controller = Controller(data, config)
+    answer = controller.send(AddRule(name, project, rule))
     say(answer, f"rule {short(answer['rule']['id'])}: {_rule_text(answer['rule'])}", as_json=as_json)
-    if egress:
+    if (
+        egress
+        and rule.ports
+        and not controller.send(ShowSecurityGroup(name, project))["security_group"].get("stateful")
+    ):
         click.echo(
-            "note: the filter is stateless, so those addresses can reach every port of the server by sending from this port;"
-            " keep --remote narrow",
+            "note: XCP-ng's filter is stateless, so there those addresses can reach every port of the server by sending"
+            " from this port; keep --remote narrow",
             err=True,
         )
 

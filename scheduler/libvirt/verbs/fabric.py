@@ -98,6 +98,8 @@ class HostFabric(Fabric):
     async def apply(self, owner_ids: Collection[str] = (), *, group_id: str = "") -> None:
         if not self._follow_members():
             return
+        if group_id:
+            owner_ids = {*owner_ids, *self._wanted.owners_in(group_id)}
         view, active = self._hosts.view, self.status().active
         guests = (view.vms[each] for each in owner_ids if each in view.vms)
         needed = {each.host for each in guests if each.report.power is not PowerState.HALTED and is_switched(each.vm)}

@@ -28,7 +28,7 @@ from scheduler.lifecycle.observed.changes import STATES
 from scheduler.lifecycle.observed.repair import claim_where_it_is
 from scheduler.lifecycle.task_data import AdoptVmData
 from scheduler.lifecycle.tools import Change, Job, Outcome
-from scheduler.networks import ports
+from scheduler.networks import ports, xcp_limits
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.networks import NetworkRecord, PortRecord, Protection, SubnetRecord
@@ -118,6 +118,7 @@ def _add_port(
     port = ports.add_port(connection, job.tools.new_id(), server, network, groups)
     store.change(connection, PortRecord, port.id, mac=mac)
     ports.allocate(connection, network, port.id, addresses, [ip_address(each).version for each in addresses])
+    xcp_limits.check_ports(connection, [port])
     return {*addresses, *groups}
 
 

@@ -11,14 +11,15 @@ from collections.abc import Iterable
 from sqlalchemy import Connection
 
 from scheduler.drivers.fabric import fabric_of
-from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.drivers.hypervisor import HypervisorError, NextHost
 from scheduler.drivers.networking import Card, networking_of
 from scheduler.lifecycle.networking import hosts
 from scheduler.lifecycle.networking.subnets import forget_network
 from scheduler.lifecycle.task_data import CardData, VlanData
 from scheduler.lifecycle.tools import Job, Outcome, Tools
-from scheduler.networks import ports
-from scheduler.networks.layout import read_layout_for
+from scheduler.networks import ports, xcp_limits
+from scheduler.networks.errors import Unenforceable
+from scheduler.networks.layout import Port, read_layout_for, read_ports
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord, NetworkState
 from scheduler.records.types import ServerRecord, TaskData
@@ -27,15 +28,31 @@ from scheduler.records.types import ServerRecord, TaskData
 async def unfit_for(tools: Tools, server_ids: Iterable[str]) -> dict[str, dict[str, str]]:
     """For each server, the hosts that cannot take its cards, with the reasons."""
 
-    def networks_of(connection: Connection) -> dict[str, list[NetworkRecord]]:
+    def needs_of(connection: Connection) -> dict[str, tuple[list[NetworkRecord], str]]:
         ports.lock(connection)
+        is_mixed = xcp_limits.pool_kinds(connection).is_mixed
         return {
-            each: [store.get(connection, NetworkRecord, port.network_id) for port in ports.ports_of(connection, each)]
+            each: (
+                [store.get(connection, NetworkRecord, port.network_id) for port in ports.ports_of(connection, each)],
+                xcp_limits.server_obstacle(connection, each) if is_mixed else "",
+            )
             for each in server_ids
         }
 
-    found = await tools.database.transact(networks_of)
-    return {each: await hosts.unfit_hosts(tools.pools, networks) for each, networks in found.items()}
+    return {
+        each: hosts.without_xcp(tools.pools, obstacle) | await hosts.unfit_hosts(tools.pools, networks)
+        for each, (networks, obstacle) in (await tools.database.transact(needs_of)).items()
+    }
+
+
+def read_ports_to_build(connection: Connection, server_id: str) -> list[Port]:
+    """The ports of a server whose pool is recorded. NextHost if they have outgrown XCP-ng since its host was chosen."""
+    found = read_ports(connection, server_id)
+    try:
+        xcp_limits.check_ports(connection, [port.record for port in found])
+    except Unenforceable as error:
+        raise NextHost(str(error)) from error
+    return found
 
 
 async def put_cards(tools: Tools, server_id: str, pool_id: str, remove: str = "") -> None:

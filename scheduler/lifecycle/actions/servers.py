@@ -35,7 +35,7 @@ from scheduler.errors import NoValidHost, RequestError
 from scheduler.first_boot.guest import GuestInterface
 from scheduler.first_boot.servers import drive_spec, forget_first_boot, guest_of
 from scheduler.lifecycle import from_image, server_volumes, tasks
-from scheduler.lifecycle.actions.networks import put_cards, unfit_for
+from scheduler.lifecycle.actions.networks import put_cards, read_ports_to_build, unfit_for
 from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.networking.hosts import offering as hosts_offering
@@ -56,7 +56,6 @@ from scheduler.lifecycle.task_data import (
 from scheduler.lifecycle.tools import Job, Outcome, mac_of
 from scheduler.lifecycle.volume_limits import apply_limits
 from scheduler.networks import ports
-from scheduler.networks.layout import read_ports
 from scheduler.records import store
 from scheduler.records.types import (
     GroupRecord,
@@ -136,7 +135,7 @@ async def create_server(job: Job) -> Outcome:
         return Outcome(Event.NEXT, f"server {server.id} has no claim")
     image = await from_image.read_image(job, server.image_id) if server.image_id else None
     pool_id = job.task.data.pool
-    managed = await job.tools.database.transact(lambda connection: read_ports(connection, server.id))
+    managed = await job.tools.database.transact(lambda connection: read_ports_to_build(connection, server.id))
     nics = _unmanaged_nics(job, server, pool_id, held.host.host_id, has_ports=bool(managed))
     images, srs = job.tools.images, {share.disk_id: share.sr_id for share in held.disks}
     srs.update({volume.id: volume.sr_id for volume in volumes})

@@ -9,19 +9,21 @@ from collections.abc import Collection, Iterable, Mapping
 
 from sqlalchemy import Connection
 
+from scheduler import references
 from scheduler.drivers.fabric import fabric_of
 from scheduler.drivers.hypervisor import NetworkFacts, Refused
 from scheduler.drivers.networking import Networking, networking_of
+from scheduler.drivers.table import is_own_nodes
 from scheduler.errors import RequestError
 from scheduler.lifecycle.networking.fabric import bridges_of
 from scheduler.lifecycle.operations import NewServer
 from scheduler.lifecycle.pools import PoolLink, Pools
 from scheduler.lifecycle.requests import parse_zone
-from scheduler.networks import ports
+from scheduler.networks import ports, xcp_limits
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.plan.networks import ETHERNET_MTU, uplink_of
 from scheduler.records import store
-from scheduler.records.networks import NetworkRecord, Protection
+from scheduler.records.networks import NetworkRecord, PortRecord, Protection, SecurityGroupRecord, SubnetRecord
 
 
 def networking(link: PoolLink) -> Networking:
@@ -162,3 +164,36 @@ def networks_wanted(connection: Connection, pools: Pools, wanted: NewServer) -> 
     if wanted.network and not cards:
         check_unmanaged(connection, pools, wanted.network, wanted.project)
     return [ports.network_of(connection, card, wanted.project) for card in cards]
+
+
+def without_xcp(pools: Pools, obstacle: str) -> dict[str, str]:
+    """The hosts of all XCP-ng pools with this reason, if there is one: uuid -> reason."""
+    links = [link for link in pools.links.values() if obstacle and not is_own_nodes(link.record.url)]
+    hosts = (host for link in links if link.inventory for host in link.inventory.hosts)
+    return {host.uuid: f"host {host.name} cannot protect this server: {obstacle}" for host in hosts}
+
+
+def wanted_obstacle(connection: Connection, wanted: NewServer) -> str:
+    """In a cluster with both kinds of pool: why XCP-ng could not run a new server; empty if it could."""
+    if not xcp_limits.pool_kinds(connection).is_mixed:
+        return ""
+    for card in wanted.cards:
+        if card.port:
+            reason = xcp_limits.port_obstacle(
+                connection, references.owned(connection, PortRecord, card.port, wanted.project)
+            )
+        else:
+            network = ports.network_of(connection, card, wanted.project)
+            names = wanted.security_groups or (ports.default_groups(network) if card.default_group else ())
+            groups = [
+                each for name in names for each in store.matching(connection, SecurityGroupRecord, name, wanted.project)
+            ]
+            subnets = [each.cidr for each in store.all_of(connection, SubnetRecord, network_id=network.id)]
+            reason = xcp_limits.settings_obstacle(
+                PortRecord("", wanted.project, network.id, "", 0, ""), network, subnets
+            )
+            if network.protection is Protection.SECURITY_GROUPS:
+                reason = reason or xcp_limits.groups_obstacle(connection, {each.id for each in groups})
+        if reason:
+            return reason
+    return ""

@@ -18,12 +18,15 @@ from scheduler.records.networks import (
     SecurityGroupRecord,
     SubnetRecord,
 )
+from scheduler.records.qos import QosPolicyRecord
 
 CHARACTERS_MAX: Final = 255
 TAGS_MAX: Final = 50
 
 N = TypeVar("N", NetworkRecord, SubnetRecord)
-R = TypeVar("R", NetworkRecord, SubnetRecord, PortRecord, SecurityGroupRecord, RouterRecord, FloatingIpRecord)
+R = TypeVar(
+    "R", NetworkRecord, SubnetRecord, PortRecord, SecurityGroupRecord, RouterRecord, FloatingIpRecord, QosPolicyRecord
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,14 +1,14 @@
 """Requests about security groups, each validated and recorded in one transaction.
 
-Invariant: the rules of every group, and of every combination of groups on a port, can be enforced. Each change is made
-and then checked, and a refusal rolls it back. Removing a rule is checked too: it may be the one that made two others
-compatible.
+Invariant: where XCP-ng's limits apply (`scheduler.networks.xcp_limits`), the rules of every combination of groups on a
+port can be enforced. Each change is made and then checked, and a refusal rolls it back. Removing a rule is checked too: it
+may be the one that made two others compatible.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Final
 
 from sqlalchemy import Connection
@@ -17,42 +17,31 @@ from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.lifecycle.networking.notes import check_text
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
-from scheduler.networks import quotas
-from scheduler.networks.addresses import parse_cidr
+from scheduler.networks import quotas, xcp_limits
 from scheduler.networks.errors import Unenforceable
-from scheduler.networks.flows import ANYWHERE
-from scheduler.networks.layout import read_layout
-from scheduler.networks.ports import check_groups, checked_groups, lock
+from scheduler.networks.layout import read_own_layout
+from scheduler.networks.ports import DEFAULT_GROUP, checked_groups, lock
+from scheduler.networks.rules import NewRule as NewRule
+from scheduler.networks.rules import default_rules, meaning, new_rule
 from scheduler.records import store
-from scheduler.records.networks import Direction, PortRecord, Protection, RuleRecord, SecurityGroupRecord
+from scheduler.records.networks import PortRecord, Protection, RuleRecord, SecurityGroupRecord
 from scheduler.records.types import ServerRecord
 
-PROTOCOLS: Final = ("tcp", "udp", "icmp", "any")
-PORTS_MAX: Final = 64
-"""In one rule. The plugin knows no ranges, so each port is a flow."""
-RULES_MAX: Final = 100
-
-
-@dataclass(frozen=True, slots=True)
-class NewRule:
-    """`ports` is the first and last port. Without a remote CIDR or group, the remote end is anywhere."""
-
-    direction: Direction = Direction.INGRESS
-    protocol: str = "tcp"
-    ports: tuple[int, int] | None = None
-    remote_cidr: str = ""
-    remote_group: str = ""
-    description: str = ""
+RULES_MAX: Final = 1000
+"""In one group."""
 
 
 def create_group(transaction: TransactionContext, name: str, project: str) -> SecurityGroupRecord:
-    """A group that allows nothing yet. RequestError, NameTaken."""
+    """A group that allows all egress if the cluster has only libvirt hosts, and else nothing. RequestError, NameTaken."""
+    connection = transaction.connection
     group = SecurityGroupRecord(
         transaction.new_id(), check_name("security group", name), check_name("project", project)
     )
-    lock(transaction.connection)
-    store.add(transaction.connection, group)
-    quotas.check(transaction.connection, project, "security_groups")
+    lock(connection)
+    store.add(connection, group)
+    quotas.check(connection, project, "security_groups")
+    if xcp_limits.pool_kinds(connection).is_libvirt_only:
+        _add_rules(transaction, group, default_rules(group.id if name == DEFAULT_GROUP else ""))
     return group
 
 
@@ -85,26 +74,45 @@ def servers_in(connection: Connection, group_id: str) -> set[str]:
 def referring_servers(connection: Connection, group_ids: Iterable[str]) -> set[str]:
     """The ids of the servers whose rules depend on who is in these groups."""
     rules = [rule for each in group_ids for rule in store.all_of(connection, RuleRecord, remote_group_id=each)]
-    return {server for rule in rules for server in servers_in(connection, rule.group_id)}
+    return {server for each in {rule.group_id for rule in rules} for server in servers_in(connection, each)}
 
 
 def add_rule(transaction: TransactionContext, name: str, project: str, wanted: NewRule) -> RuleRecord:
     """Allow more traffic. RequestError, NameTaken, Unenforceable."""
+    return add_rules(transaction, name, project, [wanted])[0]
+
+
+def add_rules(transaction: TransactionContext, name: str, project: str, wanted: Sequence[NewRule]) -> list[RuleRecord]:
+    """As `add_rule`. XCP-ng's limits judge the rules together, so their order does not matter."""
     connection = transaction.connection
     lock(connection)
     group = references.owned(connection, SecurityGroupRecord, name, project)
-    ports, remote = _ports(wanted), _remote(connection, project, wanted)
-    description = check_text("description", wanted.description)
-    rule = RuleRecord(transaction.new_id(), group.id, wanted.direction, wanted.protocol, *ports, *remote, description)
-    others = store.all_of(connection, RuleRecord, group_id=group.id)
-    if any(replace(other, id=rule.id, description=description) == rule for other in others):
-        raise store.NameTaken(f"security group {group.name} has this rule already")
-    if len(others) >= RULES_MAX:
-        raise RequestError(f"a security group has at most {RULES_MAX} rules")
-    store.add(connection, rule)
-    quotas.check(connection, project, "rules")
-    _check(connection, group)
-    return rule
+    rules = _add_rules(transaction, group, wanted)
+    for group_ids, whose in _bound_combinations(connection, group).items():
+        if reason := xcp_limits.groups_obstacle(connection, group_ids):
+            raise Unenforceable(whose + reason)
+    return rules
+
+
+def _add_rules(
+    transaction: TransactionContext, group: SecurityGroupRecord, wanted: Sequence[NewRule]
+) -> list[RuleRecord]:
+    connection, added = transaction.connection, []
+    present = {meaning(rule) for rule in store.all_of(connection, RuleRecord, group_id=group.id)}
+    any_network = xcp_limits.pool_kinds(connection).has_libvirt
+    for each in wanted:
+        check_text("description", each.description)
+        remote = each.remote_group and references.owned(connection, type(group), each.remote_group, group.project).id
+        rule = replace(new_rule(transaction.new_id(), group.id, each, remote), any_network=any_network)
+        if meaning(rule) in present:
+            raise store.NameTaken(f"security group {group.name} has this rule already")
+        if len(present) >= RULES_MAX:
+            raise RequestError(f"a security group has at most {RULES_MAX} rules")
+        present.add(meaning(rule))
+        store.add(connection, rule)
+        quotas.check(connection, group.project, "rules")
+        added.append(rule)
+    return added
 
 
 def remove_rule(connection: Connection, name: str, project: str, rule_id: str) -> RuleRecord:
@@ -114,15 +122,22 @@ def remove_rule(connection: Connection, name: str, project: str, rule_id: str) -
     rule = store.named(connection, RuleRecord, rule_id)
     if rule.group_id != group.id:
         raise store.NoSuchRecord(f"there is no rule {rule_id!r}")
+    # A group can outlive the libvirt hosts that enforced it. Revoking rules is how it is repaired.
+    bound = _bound_combinations(connection, group)
+    enforced = [group_ids for group_ids in bound if not xcp_limits.groups_obstacle(connection, group_ids)]
     store.remove(connection, RuleRecord, rule.id)
-    _check(connection, group)
+    for group_ids in enforced:
+        if reason := xcp_limits.groups_obstacle(connection, group_ids):
+            raise Unenforceable(f"another rule needs this one, so revoke that first: {bound[group_ids]}{reason}")
     return rule
 
 
 def change_groups(connection: Connection, server: ServerRecord, add: Sequence[str], remove: Sequence[str]) -> None:
     """Change the groups of all cards of a server that can have groups. RequestError, Unenforceable."""
-    layout = read_layout(connection)
-    ports = [each for each in layout.ports.get(server.id, ()) if layout.protection(each) is Protection.SECURITY_GROUPS]
+    layout = read_own_layout(connection, server.id)
+    ports = [each for each in layout.all_ports() if layout.protection(each) is Protection.SECURITY_GROUPS]
+    if add and not ports and not all(each.record.port_security for each in layout.all_ports()):
+        raise RequestError(f"security groups need port security, which is off for server {server.name}")
     added = checked_groups(connection, server.project, add, [port.network for port in ports])
     removed = [references.owned(connection, SecurityGroupRecord, name, server.project) for name in remove]
     for group in removed:
@@ -130,41 +145,15 @@ def change_groups(connection: Connection, server: ServerRecord, add: Sequence[st
             raise RequestError(f"server {server.name} is not in security group {group.name}")
     for port in ports:
         ids = tuple(dict.fromkeys((*(group.id for group in port.groups if group not in removed), *added)))
-        check_groups(connection, ids)
         store.change(connection, PortRecord, port.record.id, group_ids=ids)
+        xcp_limits.check_ports(connection, [replace(port.record, group_ids=ids)])
 
 
-def _check(connection: Connection, group: SecurityGroupRecord) -> None:
-    for ids in sorted({(group.id,), *(port.group_ids for port in members(connection, group))}):
-        check_groups(connection, ids)
-
-
-def _ports(wanted: NewRule) -> tuple[int, int]:
-    if wanted.protocol not in PROTOCOLS:
-        raise RequestError(f"protocol {wanted.protocol[:20]!r} is none of {', '.join(PROTOCOLS)}")
-    if wanted.protocol in ("icmp", "any"):
-        if wanted.ports is not None:
-            raise RequestError("only tcp and udp have ports")
-        if wanted.direction is Direction.EGRESS:
-            raise Unenforceable(
-                f"XCP-ng keeps no connection state, so protocol {wanted.protocol} cannot be allowed outwards only;"
-                " an ingress rule allows it both ways"
-            )
-        return 0, 0
-    first, last = wanted.ports or (1, 65535)
-    if not 1 <= first <= last <= 65535:
-        raise RequestError(f"ports {first}-{last} are not a range within 1-65535")
-    if last - first >= PORTS_MAX:
-        raise Unenforceable(f"XCP-ng matches single ports: name 1 to {PORTS_MAX} of them, or allow protocol any")
-    return first, last
-
-
-def _remote(connection: Connection, project: str, wanted: NewRule) -> tuple[str, str]:
-    if wanted.remote_group:
-        if wanted.remote_cidr:
-            raise RequestError("the remote end is a CIDR or a group: name one of the two")
-        return "", references.owned(connection, SecurityGroupRecord, wanted.remote_group, project).id
-    block = parse_cidr(wanted.remote_cidr or ANYWHERE)
-    if block.version == 6:
-        raise Unenforceable("XCP-ng cannot enforce rules for IPv6")
-    return str(block), ""
+def _bound_combinations(connection: Connection, group: SecurityGroupRecord) -> dict[tuple[str, ...], str]:
+    """The combinations with this group that XCP-ng has to enforce, each with the words that begin a refusal."""
+    kinds = xcp_limits.pool_kinds(connection)
+    if kinds.is_libvirt_only:
+        return {}
+    alone: dict[tuple[str, ...], str] = {} if kinds.has_libvirt else {(group.id,): ""}
+    bound = xcp_limits.bound_ports(connection, members(connection, group))
+    return alone | {port.group_ids: whose for port, whose in bound}

@@ -20,7 +20,9 @@ REFERENCES = {
     "network": "network external pool_network",
     "subnet": "subnet subnets subnet_id external_subnet_id",
     "port": "port ListPorts.id RemoveCard.card",
-    "security-group": "security_groups remote_group ChangeServerGroups.add ChangeServerGroups.remove",
+    "security-group": "security_groups remote_group ChangeServerGroups.add ChangeServerGroups.remove"
+    " ListSecurityGroups.id",
+    "qos-policy": "qos_policy",
     "rule": "rule",
     "group": "group",
     "keypair": "key_pairs",
@@ -30,7 +32,7 @@ REFERENCES = {
 """By kind: the names of the fields that refer to it. `Class.field` comes before a bare name."""
 PLAIN = """
     add_tags address addresses checksum cidr consumer description object_name
-    device dns fixed_address forbidden_traits format gateway hostname new_name policy
+    device dns fixed_address forbidden_traits format gateway hostname mac new_name policy
     protocol public_key public_keys range_end range_start reason remote_cidr remove_keys remove_tags required_traits restart
     state storage tags upload_format
     flavor host pool sr type zone

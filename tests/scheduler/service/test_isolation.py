@@ -35,6 +35,7 @@ from scheduler.records.networks import (
     SecurityGroupRecord,
     SubnetRecord,
 )
+from scheduler.records.qos import QosPolicyRecord
 from scheduler.records.types import (
     GroupRecord,
     ImageRecord,
@@ -94,6 +95,7 @@ KINDS = {
     "network": NetworkRecord,
     "subnet": SubnetRecord,
     "port": PortRecord,
+    "qos-policy": QosPolicyRecord,
     "security-group": SecurityGroupRecord,
     "group": GroupRecord,
     "keypair": KeyPairRecord,
@@ -162,6 +164,8 @@ async def furnish(site: Site, project: str, tag: int) -> None:
         networks.CreateNetwork(name["network"], project, NewNetwork(vlan=tag, protection=Protection.SECURITY_GROUPS))
     )
     await site.controller.refresher.look()
+    with site.engine.begin() as connection:  # the service creates none without libvirt hosts
+        store.add(connection, QosPolicyRecord(str(uuid.UUID(int=tag << 100)), name["qos-policy"], project))
     for request in (
         networks.CreateSubnet(name["subnet"], project, name["network"], NewSubnet(f"10.{tag}.0.0/24")),
         ports.CreatePort(name["port"], project, name["network"]),

@@ -11,7 +11,7 @@ from ringstead.api.console.cloud.things import key_of, select, target
 from ringstead.api.console.frame.routes import Routes, cloud
 from ringstead.api.console.frame.view import Button, Done, Field, Form, Link, Page, Refused, Table, url
 from ringstead.api.console.frame.visit import Visit
-from scheduler.lifecycle.networking.security_groups import NewRule
+from scheduler.networks.rules import NewRule, traffic_text
 from scheduler.records.networks import Direction, RuleRecord
 from scheduler.service import security_groups as groups
 
@@ -25,8 +25,7 @@ _NAME: Final = Form([things.name_field()])
 
 
 def _traffic(rule: RuleRecord) -> str:
-    ports = "-".join(str(port) for port in sorted({rule.port_min, rule.port_max} - {0}))
-    return "All traffic" if rule.protocol == "any" else f"{rule.protocol.upper()} {ports}".strip()
+    return traffic_text(rule).replace(rule.protocol, "All traffic" if rule.protocol == "any" else rule.protocol.upper())
 
 
 @routes.page(_PATH, "Security groups", cloud("security-group.list"))

@@ -1,0 +1,120 @@
+"""Which ports XCP-ng's limits apply to, and what those limits refuse.
+
+Problem: libvirt hosts enforce every rule, address pair and bandwidth limit, and XCP-ng few of them. One group can have
+servers on both.
+
+Idea: a port is bound by XCP-ng's limits while its server is in an XCP-ng pool, and always in a cluster without libvirt
+hosts. A change that a bound port cannot have is refused. Any other port may have it, and placement then keeps its server
+away from XCP-ng. Servers never migrate between the two kinds of pool, so only a build can bind a server's ports.
+
+Invariant: XCP-ng can enforce every bound port. A change is made and then checked under the networking lock. A build
+records its pool first, and then checks under that lock. So the later of the two sees the other, and gives way.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+from ipaddress import ip_network
+
+from sqlalchemy import Connection
+
+from scheduler.drivers.table import is_own_nodes
+from scheduler.networks.errors import Unenforceable
+from scheduler.networks.flows import check_enforceable
+from scheduler.networks.protection import policy_of
+from scheduler.records import store
+from scheduler.records.networks import AddressRecord, NetworkRecord, PortRecord, Protection, RouterRecord, RuleRecord
+from scheduler.records.types import PoolRecord, ServerRecord
+
+
+@dataclass(frozen=True, slots=True)
+class PoolKinds:
+    """The ids of the cluster's XCP-ng pools, and whether it has libvirt hosts."""
+
+    xcp_ids: frozenset[str]
+    has_libvirt: bool
+
+    @property
+    def is_libvirt_only(self) -> bool:
+        """Then XCP-ng's limits apply to nothing."""
+        return self.has_libvirt and not self.xcp_ids
+
+    @property
+    def is_mixed(self) -> bool:
+        """Then they apply to some ports."""
+        return self.has_libvirt and bool(self.xcp_ids)
+
+
+def pool_kinds(connection: Connection) -> PoolKinds:
+    """As this transaction sees them."""
+    pools = store.all_of(connection, PoolRecord)
+    xcp_ids = frozenset(pool.id for pool in pools if not is_own_nodes(pool.url))
+    return PoolKinds(xcp_ids, len(xcp_ids) < len(pools))
+
+
+def bound_ports(connection: Connection, ports: Iterable[PortRecord]) -> list[tuple[PortRecord, str]]:
+    """Those that XCP-ng's limits apply to, each with the words that begin a refusal."""
+    kinds = pool_kinds(connection)
+    if not kinds.is_mixed:
+        return [] if kinds.has_libvirt else [(port, "") for port in ports]
+    return [
+        (port, f"server {server.name} is in an XCP-ng pool, and ")
+        for port in ports
+        if (server := store.find(connection, ServerRecord, port.server_id)) and server.pool_id in kinds.xcp_ids
+    ]
+
+
+def check_ports(connection: Connection, ports: Iterable[PortRecord]) -> None:
+    """Unenforceable if one of these is bound, and XCP-ng cannot enforce it. The caller holds the networking lock."""
+    for port, whose in bound_ports(connection, ports):
+        if reason := port_obstacle(connection, port):
+            raise Unenforceable(whose + reason)
+
+
+def server_obstacle(connection: Connection, server_id: str) -> str:
+    """Why XCP-ng cannot run a server; empty if it can."""
+    ports = store.all_of(connection, PortRecord, server_id=server_id)
+    return next(filter(None, (port_obstacle(connection, port) for port in ports)), "")
+
+
+def port_obstacle(connection: Connection, port: PortRecord) -> str:
+    """Why XCP-ng cannot enforce a port; empty if it can. Routers are exempt from protection and limits."""
+    if store.count_of(connection, RouterRecord, id=port.server_id):
+        return ""
+    addresses = [each.address for each in store.all_of(connection, AddressRecord, owner_id=port.id)]
+    network = store.get(connection, NetworkRecord, port.network_id)
+    return settings_obstacle(port, network, addresses) or groups_obstacle(connection, port.group_ids)
+
+
+def groups_obstacle(connection: Connection, group_ids: Iterable[str]) -> str:
+    """Why one card on XCP-ng cannot have the rules of all these groups; empty if it can."""
+    try:
+        check_enforceable(rule for each in group_ids for rule in store.all_of(connection, RuleRecord, group_id=each))
+    except Unenforceable as error:
+        return str(error)
+    return ""
+
+
+def settings_obstacle(port: PortRecord, network: NetworkRecord, addresses: Collection[str]) -> str:
+    """The same for all but its security groups. Pure."""
+    if policy_of(port, network):
+        return "XCP-ng pools have no bandwidth limits here; a QoS policy needs libvirt hosts"
+    if network.protection is Protection.SECURITY_GROUPS:
+        if not port.port_security:
+            return f"XCP-ng drops unknown MACs on all ports of network {network.name}; use an anti-spoofing network"
+        if port.address_pairs:
+            return "XCP-ng filters by one address for each card; address pairs need an anti-spoofing network"
+        if any(":" in each for each in addresses):
+            return f"XCP-ng does not filter IPv6, which network {network.name} has"
+    if len(lockable_pairs(port)) < len(port.address_pairs):
+        return "XCP-ng locks a card to its own MAC and to single addresses; name each address, without a MAC"
+    if port.server_id and port.port_security and not addresses and network.protection is not Protection.NONE:
+        return f"XCP-ng cannot protect a card without an address; add a subnet to network {network.name}"
+    return ""
+
+
+def lockable_pairs(port: PortRecord) -> list[str]:
+    """The addresses of those address pairs that a VIF lock can express."""
+    blocks = (ip_network(block, strict=False) for mac, block in port.address_pairs if mac == port.mac)
+    return [str(block[0]) for block in blocks if block.num_addresses == 1]
