@@ -23,6 +23,8 @@ ANY: Final = -1
 """Any protocol, ICMP type or ICMP code."""
 VNI_MAX: Final = (1 << 24) - 1
 DEVICE_NAME_MAX: Final = 15
+DHCP6_PREFIX_MIN: Final = 64
+"""dnsmasq serves no larger IPv6 subnet."""
 
 
 def text_check(noun: str, pattern: str) -> Callable[..., None]:
@@ -250,11 +252,13 @@ class Interface:
     network_id: str
     mac: str
     addresses: tuple[str, ...]
+    advertised: tuple[str, ...] = ()
+    """The IPv6 subnets to whose guests a router advertises itself as their default router."""
 
     def __post_init__(self) -> None:
         check_ids(self.network_id)
         check_macs(self.mac)
-        check_cidrs(*self.addresses)
+        check_cidrs(*self.addresses, *self.advertised)
 
 
 @dataclass(frozen=True, slots=True)

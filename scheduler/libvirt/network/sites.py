@@ -15,7 +15,10 @@ import trio
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.drivers.network_plan import Balancer, Peer, Plan, Router
 from scheduler.libvirt.network import devices, interfaces, taps
+from scheduler.libvirt.network.dhcp import Advertiser, Dnsmasq, ServiceAddresses
+from scheduler.libvirt.network.dns_relay import DnsRelay
 from scheduler.libvirt.network.local import BRIDGE, UPLINK, LocalNetwork, port_device
+from scheduler.libvirt.network.metadata import MetadataService
 from scheduler.libvirt.network.namespaces import Namespace
 from scheduler.libvirt.network.parts import Part, Place
 
@@ -27,9 +30,9 @@ Parts: TypeAlias = Sequence[Callable[[Place], Part[W]]]
 HOST_GUARDS: Final[Parts[Plan]] = ()
 """In the host's namespace. No network is set up while one of them fails."""
 NETWORK_GUARDS: Final[Parts[LocalNetwork]] = ()
-NETWORK_PARTS: Final[Parts[LocalNetwork]] = ()
+NETWORK_PARTS: Final[Parts[LocalNetwork]] = (ServiceAddresses, DnsRelay, MetadataService, Dnsmasq)
 LEASED_GUARDS: Final[Parts[Leased]] = ()
-ROUTER_PARTS: Final[Parts[Router]] = ()
+ROUTER_PARTS: Final[Parts[Router]] = (Advertiser,)
 BALANCER_PARTS: Final[Parts[Balancer]] = ()
 
 PREFIX: Final = "ringstead-"
