@@ -6,6 +6,7 @@ Creating, moving, draining and adding a card all ask here, so a server never rea
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
 
 from sqlalchemy import Connection
 
@@ -177,23 +178,17 @@ def wanted_obstacle(connection: Connection, wanted: NewServer) -> str:
     """In a cluster with both kinds of pool: why XCP-ng could not run a new server; empty if it could."""
     if not xcp_limits.pool_kinds(connection).is_mixed:
         return ""
-    for card in wanted.cards:
-        if card.port:
-            reason = xcp_limits.port_obstacle(
-                connection, references.owned(connection, PortRecord, card.port, wanted.project)
-            )
-        else:
-            network = ports.network_of(connection, card, wanted.project)
-            names = wanted.security_groups or (ports.default_groups(network) if card.default_group else ())
-            groups = [
-                each for name in names for each in store.matching(connection, SecurityGroupRecord, name, wanted.project)
-            ]
-            subnets = [each.cidr for each in store.all_of(connection, SubnetRecord, network_id=network.id)]
-            reason = xcp_limits.settings_obstacle(
-                PortRecord("", wanted.project, network.id, "", 0, ""), network, subnets
-            )
-            if network.protection is Protection.SECURITY_GROUPS:
-                reason = reason or xcp_limits.groups_obstacle(connection, {each.id for each in groups})
-        if reason:
-            return reason
-    return ""
+    return next(filter(None, (_card_obstacle(connection, wanted, card) for card in wanted.cards)), "")
+
+
+def _card_obstacle(connection: Connection, wanted: NewServer, card: ports.NewCard) -> str:
+    if card.port:
+        return xcp_limits.port_obstacle(connection, references.owned(connection, PortRecord, card.port, wanted.project))
+    network, group_ids = ports.network_of(connection, card, wanted.project), set()
+    if network.protection is Protection.SECURITY_GROUPS:
+        for name in wanted.security_groups or (ports.default_groups(network) if card.default_group else ()):
+            with suppress(store.NoSuchRecord):  # the default group is made with the server
+                group_ids.add(references.owned(connection, SecurityGroupRecord, name, wanted.project).id)
+    subnets = [each.cidr for each in store.all_of(connection, SubnetRecord, network_id=network.id)]
+    draft = PortRecord("", wanted.project, network.id, "", 0, "")
+    return xcp_limits.settings_obstacle(draft, network, subnets) or xcp_limits.groups_obstacle(connection, group_ids)
