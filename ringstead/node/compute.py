@@ -34,6 +34,7 @@ from ringstead.one_machine.hosts.requirements import find_program, packages_to_c
 from ringstead.settings.cluster_key import load_wire_key
 from ringstead.settings.config import ComputeConfig
 from ringstead.settings.wire_tls import client_context
+from scheduler.libvirt.network import requirements as network
 
 FOLDER_MODE: Final = 0o2750
 PROBE_S: Final = 180.0
@@ -57,7 +58,9 @@ class HostCheck:
     @property
     def text(self) -> str:
         """For the operator."""
-        network = f"Bridges: {', '.join(self.bridges)}" if self.bridges else "They get no network without --bridge"
+        network = (
+            f"Bridges: {', '.join(self.bridges)}" if self.bridges else "No bridge: overlays only, without a way out"
+        )
         return f"It runs servers with {_WORDS[self.hypervisor]} ({self.version}).\n{network}. Disks: {self.folder}"
 
     def make_folder(self) -> None:
@@ -70,8 +73,15 @@ class HostCheck:
 def check_host(settings: NodeSettings) -> HostCheck:
     """Whether this machine can run servers with these settings. It changes nothing. Raises RingsteadError."""
     config = settings.compute()
-    if missing := _missing_packages():
+    is_xen = Path("/proc/xen/capabilities").exists()
+    has_networks = config.network_socket is not None and not is_xen
+    if missing := _missing_packages(is_xen, has_networks):
         raise RingsteadError(f"a compute host needs more packages: {missing}")
+    if has_networks and (modules := network.missing_modules()):
+        raise RingsteadError(
+            f"this kernel lacks {', '.join(modules)}, which project networks need; "
+            "install another, or do without them: --set compute.network_socket="
+        )
     for bridge in config.bridges:
         _check_bridge(bridge)
     user = (service_user() if settings.file == SYSTEM_FILE else None) or pwd.getpwuid(os.geteuid())
@@ -88,11 +98,11 @@ def check_host(settings: NodeSettings) -> HostCheck:
     return HostCheck(found["hypervisor"], found["version"], config.data_dir, config.bridges, user.pw_uid, group)
 
 
-def _missing_packages() -> str:
-    is_xen = Path("/proc/xen/capabilities").exists()
+def _missing_packages(is_xen: bool, has_networks: bool) -> str:
     wanted = {"libvirtd": "libvirt-daemon-system", "qemu-img": "qemu-utils"}
     wanted |= {} if is_xen else {"qemu-system-x86_64": "qemu-system-x86"}
     packages = [package for program, package in wanted.items() if find_program(program) is None]
+    packages += network.missing_packages() if has_networks else []
     lacks_binding, is_packaged = importlib.util.find_spec("libvirt") is None, sys.prefix == _PACKAGED
     if lacks_binding:
         packages += ["python3-libvirt"] if is_packaged else packages_to_compile()

@@ -24,6 +24,7 @@ from ringstead.processes.control import Answer, ask, control_path
 from ringstead.processes.pidfd import pidfd_open, pidfd_send_signal
 
 UNIT: Final = "ringstead.service"
+NETWORK_UNIT: Final = "ringstead-network.service"
 _LOOK_S: Final = 0.2
 
 
@@ -76,16 +77,19 @@ def is_running(node: Node) -> bool:
     return bool(_supervisor(node))
 
 
-def has_unit(node: Node) -> bool:
-    """Whether systemd runs this node."""
+def has_unit(node: Node, unit: str = UNIT) -> bool:
+    """Whether systemd runs this node, and has that unit."""
     if node.settings.file != SYSTEM_FILE or not Path("/run/systemd/system").is_dir():
         return False
-    return subprocess.run(["systemctl", "cat", UNIT], capture_output=True, check=False).returncode == 0
+    return subprocess.run(["systemctl", "cat", unit], capture_output=True, check=False).returncode == 0
 
 
 def start(node: Node) -> None:
     """Start it unless it runs, and wait until it is ready. Raises ServiceFailed."""
     if has_unit(node):
+        if has_unit(node, NETWORK_UNIT):
+            is_wanted = node.settings.config.run_compute and node.compute().network_socket is not None
+            _systemctl("enable" if is_wanted else "disable", "--now", unit=NETWORK_UNIT)
         _systemctl("enable", "--now")
         return
     if _supervisor(node).get("ready"):
@@ -132,7 +136,7 @@ def _supervisor(node: Node) -> Answer:
         return {}
 
 
-def _systemctl(*words: str) -> None:
-    done = subprocess.run(["systemctl", *words, UNIT], capture_output=True, text=True, check=False)
+def _systemctl(*words: str, unit: str = UNIT) -> None:
+    done = subprocess.run(["systemctl", *words, unit], capture_output=True, text=True, check=False)
     if done.returncode:
-        raise ServiceFailed(f"systemctl {' '.join(words)} {UNIT}: {done.stderr.strip()}")
+        raise ServiceFailed(f"systemctl {' '.join(words)} {unit}: {done.stderr.strip()}")

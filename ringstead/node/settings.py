@@ -21,7 +21,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from ringstead.errors import ConfigError
 from ringstead.node.location import SYSTEM_STATE
-from ringstead.settings.config import CONFIG_CLASSES, ComputeConfig, ProxyConfig, ServiceConfig, setting
+from ringstead.settings.config import CONFIG_CLASSES, NETWORK_SOCKET, ComputeConfig, ProxyConfig, ServiceConfig, setting
 from ringstead.settings.config_file import COMMENT_COLUMNS, from_document, literal, read_document
 
 C = TypeVar("C", bound=ServiceConfig)
@@ -91,7 +91,8 @@ class NodeSettings:
 
     def compute(self, **assigned: Any) -> ComputeConfig:
         """The host's settings. Its folder is beside the state folder, which QEMU must not enter. Raises ConfigError."""
-        return self.service(ComputeConfig, data_dir=Path(f"{self.config.state_dir}-compute"), **assigned)
+        folder = Path(f"{self.config.state_dir}-compute")
+        return self.service(ComputeConfig, data_dir=folder, network_socket=NETWORK_SOCKET, **assigned)
 
     def check_certificate(self) -> None:
         """Raises ConfigError if the operator's own certificate for HTTPS can't be loaded."""

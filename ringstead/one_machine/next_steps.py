@@ -65,6 +65,7 @@ def _about_guests(running: Running) -> list[str]:
     return [
         f"Real guests run on {_count(len(folder.numbers), 'host')}. Ctrl-C shuts them down until the next start.",
         "By default guests have no route out; docs/first-server.md shows how to add one.",
+        *(["Overlays, routers and load balancers need root, so this cluster has none."] if folder.is_session else []),
     ]
 
 

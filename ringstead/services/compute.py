@@ -33,6 +33,7 @@ def agent_settings(config: ComputeConfig) -> AgentSettings:
         hypervisor="" if config.hypervisor == "auto" else config.hypervisor,
         cpu_model=config.cpu_model,
         bridges=config.bridges,
+        network_socket=config.network_socket,
         memory_mib=config.memory_mib,
         reserved_memory_mib=config.reserved_memory_mib,
         user_mode_outbound=config.user_mode_outbound,

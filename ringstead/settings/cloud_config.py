@@ -19,6 +19,9 @@ from ringstead.settings.common_config import (
     setting,
 )
 
+NETWORK_SOCKET = Path("/run/ringstead-network.sock")
+NETWORK_STATE = Path("/var/lib/ringstead-network")
+"""The network agent's folder."""
 USER_NETWORK = "user-mode-network"
 """Stands for QEMU's own network among a host's bridges. It is too long to be the name of a real one."""
 _DNS_LABEL = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
@@ -272,6 +275,9 @@ class ComputeConfig(ServiceConfig):
         f"The bridges that servers may be on. `{USER_NETWORK}` needs no root: each guest gets a network of its own, and "
         "its SSH port is forwarded from the host's loopback.",
         check=check_bridges,
+    )
+    network_socket: Path | None = setting(
+        None, f"Where the host's network agent listens; on a node, {NETWORK_SOCKET}. Empty: no project networks."
     )
     user_mode_outbound: bool = setting(
         False, f"Let guests on `{USER_NETWORK}` connect to all that the host reaches, its loopback included."

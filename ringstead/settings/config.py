@@ -18,6 +18,8 @@ from __future__ import annotations
 
 from ringstead.errors import ConfigError
 from ringstead.settings.cloud_config import (
+    NETWORK_SOCKET,
+    NETWORK_STATE,
     USER_NETWORK,
     ApiConfig,
     ComputeConfig,
@@ -47,6 +49,8 @@ __all__ = [
     "CONFIG_CLASSES",
     "CONTROLLER_WRITER",
     "LOG_LEVELS",
+    "NETWORK_SOCKET",
+    "NETWORK_STATE",
     "PROXY_WRITER_FIRST",
     "PROXY_WRITER_LAST",
     "USER_NETWORK",

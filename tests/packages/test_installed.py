@@ -87,11 +87,11 @@ def test_the_container(root: Path) -> None:
 
 
 def test_the_debian_package(root: Path) -> None:
-    """It makes its user, its unit is valid, logs rotate, and a purge keeps the keys and nothing of the program."""
+    """It makes its user, its units are valid, logs rotate, and a purge keeps the keys and nothing of the program."""
     script = f"""
         dpkg --purge ringstead; userdel ringstead
         dpkg -i /package/*.deb
-        test -z "$(systemd-analyze verify ringstead.service 2>&1 | tee /dev/stderr)"
+        test -z "$(systemd-analyze verify ringstead.service ringstead-network.service 2>&1 | tee /dev/stderr)"
         mkdir /srv/disk; {INIT} /srv/disk
         runuser -u ringstead -- /usr/lib/ringstead/bin/python {ROUND_TRIP} /var/lib/ringstead
         ringstead status

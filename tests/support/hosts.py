@@ -36,12 +36,12 @@ import pytest
 import trio
 
 from ringstead.one_machine.hosts import switch
-from ringstead.one_machine.hosts.host import LocalHost
+from ringstead.one_machine.hosts.host import NETWORK_AGENT, LocalHost
 from ringstead.one_machine.hosts.namespaces import kill_inside
 from ringstead.one_machine.hosts.requirements import missing_packages
 from ringstead.processes.life import READY_LINE, READY_VARIABLE
 from ringstead.settings.cluster_key import load_wire_key, make_cluster_key
-from ringstead.settings.config import ComputeConfig
+from ringstead.settings.config import NETWORK_SOCKET, ComputeConfig
 from ringstead.settings.config_file import render
 from scheduler.drivers.notes import MemoryNotes, Notes
 from scheduler.libvirt.driver import LibvirtPool
@@ -83,13 +83,16 @@ class TestHost:
 
     __test__ = False
 
-    def __init__(self, hosts: TestHosts, number: int, settings: dict[str, Any]) -> None:
+    def __init__(self, hosts: TestHosts, number: int, settings: dict[str, Any], networks: bool) -> None:
         self.name = f"host-{number}"
         self.address = switch.host_address(number)
         self.folder = hosts.folder / f"h{number}"
         self.agent_log = hosts.folder / f"{self.name}.log"
         system = hosts.folder / f"system-{number}"
-        self.local = LocalHost(self.name, number, system, hosts.folder / f"libvirt-{number}.log", {})
+        network_log = hosts.folder / f"network-{number}.log" if networks else None
+        self.local = LocalHost(
+            self.name, number, system, hosts.folder / f"libvirt-{number}.log", {}, network_log=network_log
+        )
         config = ComputeConfig(
             name=self.name,
             host_name=self.name,
@@ -100,6 +103,7 @@ class TestHost:
             zone=number,
             hypervisor="emulation",
             bridges=(BRIDGE,),
+            network_socket=NETWORK_SOCKET if networks else None,
             leases_file=hosts.folder / "switch/leases",
             memory_mib=4096,
             reserved_memory_mib=256,
@@ -170,6 +174,15 @@ class TestHost:
         self.local.start_daemon("libvirtd")
         self.local.await_daemons()
 
+    def kill_network_agent(self) -> None:
+        """kill -9."""
+        kill_inside(self.local.daemons[NETWORK_AGENT])
+
+    def start_network_agent(self) -> None:
+        """Returns once it listens."""
+        self.local.start_daemon(NETWORK_AGENT)
+        self.local.await_daemons()
+
     def power_cut(self) -> None:
         """Kill the agent, libvirt and all guests at once. What they wrote stays, even if it was not synced."""
         self.local.power_cut()
@@ -189,8 +202,8 @@ class TestHosts:
     __test__ = False
     switch: switch.Switch
 
-    def __init__(self, count: int, *, agents: bool = True, **settings: Any) -> None:
-        """`settings` are fields of ComputeConfig, for all hosts."""
+    def __init__(self, count: int, *, agents: bool = True, networks: bool = False, **settings: Any) -> None:
+        """`settings` are fields of ComputeConfig, for all hosts. With `networks`, each has a network agent."""
         # Not pytest's folder: QEMU's user must reach this one, and the sockets in it need short paths.
         self.folder = Path(tempfile.mkdtemp(prefix="rs-", dir="/tmp"))
         self.folder.chmod(0o755)
@@ -200,7 +213,7 @@ class TestHosts:
         self.key_file = self.folder / "cluster.key"
         make_cluster_key(self.key_file)
         self.access = Access(load_wire_key(self.key_file))
-        self.hosts = [TestHost(self, number, settings) for number in range(1, count + 1)]
+        self.hosts = [TestHost(self, number, settings, networks) for number in range(1, count + 1)]
         self.members = [Member(host.name, host.config.address) for host in self.hosts]
         """What pools take for the cluster's hosts. Tests may change it."""
         self.notes = MemoryNotes()

@@ -29,6 +29,18 @@ def run() -> None:
     run_node(node, LOADS, say)
 
 
+@click.command("run-network")
+@click.option("--group", metavar="NAME", help="The group of the node's user, which may call the agent.  [ringstead]")
+@click.option("--prepare", is_flag=True, help="Only check the packages and load the kernel's modules.")
+def run_network(group: str | None, prepare: bool) -> None:
+    """Run this host's network agent in the foreground, as root. The Debian package has a systemd unit for it."""
+    from ringstead.node import network
+
+    network.prepare_machine()
+    if not prepare:
+        network.become_agent(group)
+
+
 @click.command(hidden=True)
 @click.argument("file", type=click.Path(path_type=Path))
 def agent(file: Path) -> None:
@@ -77,6 +89,9 @@ def start_and_say(node: Node) -> None:
     )
     if not launch.has_unit(node):
         click.echo("It runs in the background. No systemd unit starts it after a reboot: `ringstead node start` does.")
+    path = node.compute().network_socket if config.run_compute else None
+    if path is not None and not path.exists() and not launch.has_unit(node, launch.NETWORK_UNIT):
+        click.echo("For project networks, also keep `ringstead node run-network` running as root.")
 
 
-COMMANDS: Final = (run, agent, start, stop, restart)
+COMMANDS: Final = (run, run_network, agent, start, stop, restart)

@@ -24,7 +24,7 @@ from ringstead.errors import RingsteadError
 from ringstead.one_machine.hosts import switch
 from ringstead.one_machine.hosts.requirements import missing_packages
 from ringstead.settings.cluster_key import write_private
-from ringstead.settings.config import USER_NETWORK, ComputeConfig
+from ringstead.settings.config import NETWORK_SOCKET, USER_NETWORK, ComputeConfig
 
 HOSTS: Final = "hosts"
 """The name of the service that runs them."""
@@ -162,5 +162,6 @@ def compute_config(folder: HostsFolder, number: int, zone_count: int, common: di
         data_dir=COMPUTE_INSIDE,
         libvirt_uri="qemu:///system",
         bridges=(switch.BRIDGE,),
+        network_socket=NETWORK_SOCKET,
         leases_file=folder.switch / "leases",
     )

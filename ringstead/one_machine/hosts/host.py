@@ -1,4 +1,4 @@
-"""One host of a one-machine cluster: libvirt's system daemons in namespaces of their own.
+"""One host of a one-machine cluster: libvirt's system daemons and the network agent, in namespaces of their own.
 
 libvirtd listens only on a Unix socket in the host's folder. QEMU runs unprivileged, as on a real host, but without
 AppArmor, SELinux or cgroups, which belong to the machine.
@@ -7,6 +7,7 @@ AppArmor, SELinux or cgroups, which belong to the machine.
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import socket
 import struct
@@ -21,10 +22,17 @@ from typing import Final
 
 from ringstead.errors import ServiceFailed
 from ringstead.one_machine.hosts.mounts import OWN_FOLDERS, QEMU_USER
-from ringstead.one_machine.hosts.namespaces import Namespaces, last_words
+from ringstead.one_machine.hosts.namespaces import SYSTEM_PATH, Namespaces, last_words
 from ringstead.one_machine.hosts.switch import Switch
 from ringstead.processes.sockets import SOCKET_PATH_BYTES_MAX
+from ringstead.settings.config import NETWORK_SOCKET, NETWORK_STATE
 
+NETWORK_AGENT: Final = "network agent"
+NETWORK_CAPABILITIES: Final = (
+    "net_admin", "net_raw", "net_bind_service", "sys_admin", "setuid", "setgid", "sys_chroot", "chown", "fowner",
+    "dac_override", "kill", "sys_ptrace",
+)  # fmt: skip
+"""Those that its systemd unit leaves it."""
 POLL_S: Final = 0.05
 START_S_MAX: Final = 120.0
 CAPABILITIES_CACHE: Final = "cache/libvirt/qemu/capabilities"
@@ -56,7 +64,7 @@ def qemu_settings(*, as_root: bool) -> str:
     )
 
 
-def await_socket(path: Path, daemon: subprocess.Popen[bytes], log: Path) -> None:
+def await_socket(path: Path, daemon: subprocess.Popen[bytes], log: Path, name: str = "libvirt") -> None:
     """Until the daemon listens. Raises ServiceFailed if it ends first."""
     assert len(bytes(path)) <= SOCKET_PATH_BYTES_MAX
     deadline = time.monotonic() + START_S_MAX
@@ -67,20 +75,32 @@ def await_socket(path: Path, daemon: subprocess.Popen[bytes], log: Path) -> None
         with suppress(subprocess.TimeoutExpired):
             daemon.wait(POLL_S)
             break
-    raise ServiceFailed(f"libvirt does not start: {last_words(log)} (see {log})")
+    raise ServiceFailed(f"{name} does not start: {last_words(log)} (see {log})")
 
 
 class LocalHost:
     """Methods block, and raise ServiceFailed."""
 
     def __init__(
-        self, name: str, number: int, folder: Path, log: Path, binds: Mapping[Path, Path], *, qemu_as_root: bool = False
+        self,
+        name: str,
+        number: int,
+        folder: Path,
+        log: Path,
+        binds: Mapping[Path, Path],
+        *,
+        qemu_as_root: bool = False,
+        network_log: Path | None = None,
     ) -> None:
-        """Does no I/O. `folder` takes libvirt's own files. `binds` has further folders, by their paths inside."""
+        """Does no I/O. `folder` takes libvirt's own files. `binds` has further folders, by their paths inside.
+
+        With a `network_log`, the host runs a network agent.
+        """
         self.name = name
         self.number = number
         self.folder = folder
         self.log = log
+        self.network_log = network_log
         self.capabilities_cache = folder / CAPABILITIES_CACHE
         self.daemons: dict[str, subprocess.Popen[bytes]] = {}
         self._binds = binds
@@ -106,7 +126,7 @@ class LocalHost:
         mounts = (sys.executable, "-m", "ringstead.one_machine.hosts.mounts", self.name, str(self.folder), binds)
         self._namespaces = Namespaces(self.log, mounts)
         switch.plug(self._namespaces, self.number)
-        for daemon in ("virtlogd", "libvirtd"):
+        for daemon in ("virtlogd", "libvirtd", *([NETWORK_AGENT] if self.network_log else [])):
             self.start_daemon(daemon)
 
     def _write_folder(self) -> None:
@@ -126,13 +146,23 @@ class LocalHost:
         (self.folder / "etc/qemu.conf").write_text(qemu_settings(as_root=self._qemu_as_root))
 
     def start_daemon(self, daemon: str) -> None:
-        """Start libvirtd or virtlogd, which must not be running."""
-        self.daemons[daemon] = self.namespaces.start([daemon], self.log)
+        """Start libvirtd, virtlogd or NETWORK_AGENT, which must not be running."""
+        if daemon != NETWORK_AGENT:
+            self.daemons[daemon] = self.namespaces.start([daemon], self.log)
+            return
+        assert self.network_log is not None
+        limited = ("setpriv", "--no-new-privs", "--bounding-set=" + ",+".join(("-all", *NETWORK_CAPABILITIES)))
+        agent = (sys.executable, "-m", "scheduler.libvirt.network", NETWORK_STATE, NETWORK_SOCKET)
+        environment = {**os.environ, "PATH": SYSTEM_PATH}
+        self.daemons[daemon] = self.namespaces.start([*limited, *agent], self.network_log, environment)
 
     def await_daemons(self) -> None:
-        """Until both listen."""
+        """Until they listen."""
         for daemon, name in (("virtlogd", "virtlogd-sock"), ("libvirtd", "libvirt-sock")):
             await_socket(Path(f"/proc/{self.namespaces.pid}/root/run/libvirt/{name}"), self.daemons[daemon], self.log)
+        if self.network_log is not None:
+            path = Path(f"/proc/{self.namespaces.pid}/root{NETWORK_SOCKET}")
+            await_socket(path, self.daemons[NETWORK_AGENT], self.network_log, f"the {NETWORK_AGENT}")
 
     def virsh(self) -> list[str]:
         """The command line of virsh for this host."""

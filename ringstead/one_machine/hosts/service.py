@@ -1,7 +1,7 @@
 """The service `hosts` of a one-machine cluster: `python -m ringstead.one_machine.hosts.service DATA`.
 
-It stands for the machines: it boots the hosts, and starts their daemons again when they die. The agents are services of
-their own. When it is asked to stop, it shuts the guests down first. When it is killed, the hosts lose power.
+It stands for the machines: it boots the hosts, and starts their daemons again when they die. The compute agents are
+services of their own. When it is asked to stop, it shuts the guests down first. When it is killed, the hosts lose power.
 
 Invariant: the controller has stopped before the guests do. Its records still say that they run, so it starts them again
 when it sees that their hosts have booted.
@@ -69,7 +69,12 @@ class Machines:
                 own = folder.host(number)
                 binds = {folder.data: folder.data, COMPUTE_INSIDE: own / "compute", SHARED_INSIDE: folder.shared}
                 host_log = logs_dir / f"{own.name}.err"
-                self.hosts.append(LocalHost(own.name, number, own / "system", host_log, binds, qemu_as_root=as_root))
+                network_log = logs_dir / f"network-{number}.err"
+                self.hosts.append(
+                    LocalHost(
+                        own.name, number, own / "system", host_log, binds, qemu_as_root=as_root, network_log=network_log
+                    )
+                )
         for host in self.hosts:
             stack.callback(host.power_cut)
 

@@ -16,7 +16,8 @@ BRIDGE: Final = "br0"
 """The name of the switch, and of each host's bridge."""
 ADDRESS: Final = "10.231.0.1"
 PREFIX_BITS: Final = 16
-GUEST_RANGE: Final = "10.231.1.1,10.231.255.254"
+GUEST_RANGE: Final = "10.231.1.1,10.231.127.254"
+"""The upper half of the network is left for routers and floating addresses."""
 
 
 def host_address(number: int) -> str:

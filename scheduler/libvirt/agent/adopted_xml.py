@@ -152,7 +152,8 @@ def description(vm: Vm, platform: Platform, media: Mapping[str, Medium]) -> str:
         devices.append(_disk(disk, old_disks[slot.disk_id]) if slot.disk_id in old_disks else disk)
     for element in usual.iterfind("devices/interface"):
         if (before := find_nic(old, attribute(element, "mac", "address"))) is not None:
-            before.extend(element.findall("source"))
+            before.attrib |= element.attrib
+            before.extend(child for child in element if child.tag in ("source", "target"))
         devices.append(element if before is None else before)
     devices.extend(usual.findall("devices/serial"))
     if domain.find("devices/video") is not None:

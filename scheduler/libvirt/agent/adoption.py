@@ -29,6 +29,7 @@ from scheduler.libvirt.agent.connection import Domain
 from scheduler.libvirt.agent.domain_xml import NAME_PREFIX, text_of
 from scheduler.libvirt.agent.files import sync, write_file
 from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.agent.ports import switched_macs
 from scheduler.libvirt.agent.power import xml_of
 from scheduler.libvirt.agent.storage import links
 from scheduler.libvirt.agent.storage.directory import Directory
@@ -267,6 +268,11 @@ async def disown_vm(host: Host, call: DisownVm, channel: Channel) -> None:
     if host.vms.find(call.server_id) is None:
         return
     async with host.locked_vm(call.server_id) as vm:
+        if switched_macs(vm):
+            raise Refused(
+                f"server {vm.name} has a NIC on a project network, which works only for servers; "
+                "remove it with `ringstead server nic remove` first"
+            )
         domain = await host.domain(vm)
         if domain is None and await host.is_suspended(vm):
             raise WrongState(f"server {vm.name} is suspended; resume or stop it first")

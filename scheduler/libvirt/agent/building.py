@@ -35,7 +35,7 @@ async def begin_vm(host: Host, call: BeginVm, channel: Channel) -> bool:
             await _destroy(host, vm.server_id, present)
         if not host.identity.enabled:
             raise NextHost(f"host {host.name} is disabled")
-        require_bridges(host, vm)
+        await require_bridges(host, vm)
         await require_firmware(host, vm.firmware)
         for slot in vm.media:
             host.storage(slot.sr)

@@ -19,6 +19,7 @@ from xml.etree.ElementTree import Element, SubElement, fromstring, tostring
 from scheduler.drivers.traits import DiskLimits
 from scheduler.libvirt.agent.machine import DOMAIN_TYPES
 from scheduler.libvirt.agent.vms import VmFiles
+from scheduler.libvirt.calls.networks import SWITCHED, tap_name
 from scheduler.libvirt.model import NICS_MAX, SLOTS_MAX, USER_NETWORK, Nic, Slot, Vm, device_name, disk_prefix
 from scheduler.records.types import Firmware
 
@@ -228,8 +229,12 @@ def cd_element(vm: Vm, medium: Medium | None) -> Element:
 
 def nic_element(vm: Vm, nic: Nic) -> Element:
     """Without a boot ROM: a guest with an empty disk would try the network for ever."""
-    interface = Element("interface", type="bridge")
-    add(interface, "source", bridge=nic.bridge)
+    if nic.bridge == SWITCHED:
+        interface = Element("interface", type="ethernet")
+        add(interface, "target", dev=tap_name(nic.mac), managed="no")
+    else:
+        interface = Element("interface", type="bridge")
+        add(interface, "source", bridge=nic.bridge)
     add(interface, "mac", address=nic.mac)
     add(interface, "model", type="virtio")
     add(interface, "rom", enabled="no")

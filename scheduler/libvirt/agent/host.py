@@ -26,6 +26,7 @@ from scheduler.libvirt.agent.settings import AgentSettings
 from scheduler.libvirt.agent.storage.base import Running, Storage
 from scheduler.libvirt.agent.storage.watch import Watch
 from scheduler.libvirt.agent.vms import Vms
+from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.libvirt.definitions import Definition
 from scheduler.libvirt.locks import Locks
 from scheduler.libvirt.model import OVERHEAD_MIB, Disk, Guest, Slot, Vm, device_name, disk_prefix
@@ -43,6 +44,8 @@ class Identity:
     booted_s: float = 0.0
     """When the agent first ran after this boot."""
     enabled: bool = True
+    has_network_agent: bool = False
+    """Whether one has ever answered."""
 
 
 class Host:
@@ -100,6 +103,15 @@ class Host:
         if self._machine is None or self._machine[0] is not connection:
             self._machine = connection, await self.libvirt.call(read_machine, connection, self.settings.hypervisor)
         return self._machine[1]
+
+    async def bridges(self) -> tuple[str, ...]:
+        """What NICs may be on. Xen cannot open a tap, so it has no project networks.
+
+        SWITCHED stays while the network agent is down. Guests' traffic goes on, and the host must not leave the other
+        hosts' tunnels and leases at each upgrade.
+        """
+        has_agent = self.settings.network_socket is not None and self.identity.has_network_agent
+        return (*self.settings.bridges, *([SWITCHED] if has_agent and not (await self.machine()).is_xen else []))
 
     async def overhead_bytes(self) -> int:
         """What each VM takes here beyond its own memory."""

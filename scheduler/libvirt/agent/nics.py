@@ -12,7 +12,7 @@ from xml.etree.ElementTree import Element, fromstring
 import libvirt
 
 from scheduler.drivers.hypervisor import Gone, HypervisorError, PowerState, Refused, TryAgain, Unreachable, WrongState
-from scheduler.libvirt.agent import xen_xml
+from scheduler.libvirt.agent import ports, xen_xml
 from scheduler.libvirt.agent.attaching import unplug
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.connection import Domain
@@ -67,10 +67,11 @@ async def _add(host: Host, vm: Vm, mac: str, bridge: str) -> Vm:
         require_pluggable(vm, nic)
     if nic != present:
         vm = replace(vm, nics=tuple(sorted((*_without(vm, mac).nics, nic), key=lambda each: each.position)))
-        require_bridges(host, vm)
+        await require_bridges(host, vm)
         await host.vms.save(vm)
     if domain is not None and bridge != USER_NETWORK and await _plugged(host, domain, mac) is None:
         try:
+            await ports.plug(host, vm)
             xml = text_of(xen_xml.nic_element(nic) if (await host.machine()).is_xen else nic_element(vm, nic))
             await host.libvirt.call(domain.attachDeviceFlags, xml, libvirt.VIR_DOMAIN_AFFECT_LIVE)
         except Unreachable:

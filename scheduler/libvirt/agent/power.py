@@ -28,7 +28,7 @@ from scheduler.drivers.hypervisor import (
     Unreachable,
     WrongState,
 )
-from scheduler.libvirt.agent import holding, xen, xen_xml
+from scheduler.libvirt.agent import holding, ports, xen, xen_xml
 from scheduler.libvirt.agent.access import create_nvram, keep_readable
 from scheduler.libvirt.agent.adopted_xml import description
 from scheduler.libvirt.agent.channel import Channel, Handlers
@@ -144,10 +144,10 @@ def _rename(old: Path, new: Path) -> None:
     sync(new.parent)
 
 
-def require_bridges(host: Host, vm: Vm) -> None:
+async def require_bridges(host: Host, vm: Vm) -> None:
     """Raises NextHost."""
     for nic in vm.nics:
-        if nic.bridge not in host.settings.bridges:
+        if nic.bridge not in await host.bridges():
             raise NextHost(f"host {host.name} does not have the network {nic.bridge}")
 
 
@@ -155,7 +155,7 @@ async def require_room(host: Host, vm: Vm) -> None:
     """Raises NextHost unless the VM can run here now."""
     if not host.identity.enabled:
         raise NextHost(f"host {host.name} is disabled")
-    require_bridges(host, vm)
+    await require_bridges(host, vm)
     _, free = await memory_of(host, await host.libvirt.call(read_domains, host.libvirt.connection))
     if (needed := vm.memory_bytes + await host.overhead_bytes()) > free:
         raise NextHost(f"host {host.name} has {free >> 20} MiB of memory free; {vm.name} needs {needed >> 20} MiB")
@@ -185,6 +185,7 @@ async def _start(host: Host, vm: Vm) -> None:
     if platform.qemu_ids is not None and vm.firmware is not Firmware.BIOS and not await trio.Path(nvram).exists():
         probe = firmware_probe_xml(vm, platform, str(uuid.uuid4()))
         await host.libvirt.call(create_nvram, host.libvirt.connection, probe, nvram)
+    await ports.plug(host, vm)
     await host.libvirt.call(host.libvirt.connection.createXML, xml, 0)
 
 
@@ -242,6 +243,7 @@ async def _resume(host: Host, vm: Vm) -> None:
         await _start(host, vm)
         return
     xml = relocated(saved, vm, files, await holding.media(host, vm))
+    await ports.plug(host, vm)
     await _restore(host, files.memory, xml, libvirt.VIR_DOMAIN_SAVE_RUNNING)
 
 

@@ -106,7 +106,7 @@ async def describe(host: Host, call: Describe, channel: Channel) -> Report:
         host.identity.boot,
         generation,
         machine.version,
-        settings.bridges,
+        await host.bridges(),
         srs,
         tuple(reports),
         foreign,

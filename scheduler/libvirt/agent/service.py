@@ -30,6 +30,7 @@ from scheduler.libvirt.agent import (
     merging,
     metrics,
     nics,
+    ports,
     power,
     quiescing,
     report,
@@ -55,6 +56,7 @@ HANDLERS: Final[Handlers] = {
     **consoles.HANDLERS,
     **marks.HANDLERS,
     **nics.HANDLERS,
+    **ports.HANDLERS,
     **power.HANDLERS,
     **report.HANDLERS,
     **metrics.HANDLERS,
@@ -69,6 +71,7 @@ HANDLERS: Final[Handlers] = {
 PREPARATIONS: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
     volumes.open_local_storage,
     added_storage.open_added_storage,
+    ports.find_network_agent,
 )
 """They run in this order before the first call is taken. libvirt may be down."""
 BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
@@ -80,6 +83,7 @@ BACKGROUND: Final[tuple[Callable[[Host], Awaitable[None]], ...]] = (
     takeover.guard_disks,
     guests.watch,
     leases.watch_leases,
+    ports.tend_taps,
     added_storage.tend_added_storage,
 )
 """Each runs for as long as the agent does, or until it returns, and raises nothing."""

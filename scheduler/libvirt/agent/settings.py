@@ -27,6 +27,8 @@ class AgentSettings:
     """The CPU that guests see, by libvirt's name. Empty: the host's own, or a fixed one under emulation."""
     bridges: tuple[str, ...] = ()
     """The bridges that servers may be on."""
+    network_socket: Path | None = None
+    """Where the network agent listens, if the host is to use one."""
     migration_folder: Path = Path("/run/ringstead/moves")
     """For QEMU's sockets during a live migration. Source and target need the same path."""
     memory_mib: int = 0

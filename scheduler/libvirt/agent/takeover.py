@@ -65,7 +65,7 @@ async def take_over(host: Host, call: TakeOver, channel: Channel) -> None:
             return
         if present is not None and (present.uuid != vm.uuid or await host.domain(present) is not None):
             raise NextHost(f"host {host.name} still has an earlier copy of server {vm.name}")
-        require_bridges(host, vm)
+        await require_bridges(host, vm)
         await require_firmware(host, vm.firmware)
         for slot in vm.media:
             host.storage(slot.sr)

@@ -23,6 +23,7 @@ from scheduler.drivers.hypervisor import (
     Unreachable,
     WrongState,
 )
+from scheduler.libvirt.agent import ports
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.connection import Domain
 from scheduler.libvirt.agent.copying import discard
@@ -122,6 +123,8 @@ async def end(host: Host, vm: Vm) -> bool:
         return False
     target, domain = Agent(*move.target_agent, host.access), await host.domain(vm)
     asked = (move.target, move.target_agent[0])
+    if domain is None:
+        await ports.unplug(host, vm)
     if domain is not None:
         await _keep_running(host, move, domain)
     elif move.prepared and await target.call(EndMove(vm.server_id, move.move_id, True, asked)):

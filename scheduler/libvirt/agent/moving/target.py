@@ -14,6 +14,7 @@ import libvirt
 import trio
 
 from scheduler.drivers.hypervisor import MigrationFailed, NextHost, PowerState, Refused, TryAgain, Unreachable
+from scheduler.libvirt.agent import ports
 from scheduler.libvirt.agent.changes import require_firmware
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.copying import discard, finish
@@ -63,7 +64,7 @@ async def check_target(host: Host, call: CheckTarget, channel: Channel) -> None:
         raise NextHost(f"another host answers at the address of {vm.move.target_agent[0]}")
     if host.vms.find(vm.server_id) is not None:
         raise TryAgain(f"host {host.name} still has an earlier copy of server {vm.name}")
-    require_bridges(host, vm)
+    await require_bridges(host, vm)
     await require_firmware(host, vm.firmware)
     for sr in {*(slot.sr for slot in vm.media), *(sr for _, _, sr in vm.move.copied)}:
         host.storage(sr)
@@ -116,6 +117,7 @@ async def prepare_target(host: Host, call: PrepareTarget, channel: Channel) -> P
         devices, shallow = await copy_disks(host, vm, move, channel.progress)
         if not move.is_live:
             return Prepared()
+        await ports.plug(host, vm)
         media = {}
         for slot in vm.media:
             disk = await host.disk(slot.sr, slot.disk_id)
@@ -200,6 +202,7 @@ async def _arrive(host: Host, vm: Vm, move: Move) -> None:
 async def _abandon(host: Host, vm: Vm, move: Move) -> None:
     await _decide(host, move.move_id, committed=False)
     await cut(host, vm)
+    await ports.unplug(host, vm)
     for disk_id, _, new_sr in move.copied:
         await discard(host, new_sr, disk_id, lambda disk: disk.unfinished and disk.user == vm.server_id)
     await _remove_sockets(host, move)

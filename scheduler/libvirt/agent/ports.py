@@ -1,0 +1,131 @@
+"""The compute agent's side of project networks: it passes the controller's plan on, and keeps taps in step with domains.
+
+Problem: QEMU must find a NIC's tap with its rules in force. A tap that is left behind keeps the port on this host, and draws
+the traffic of a server that has moved.
+
+Idea: whatever makes a domain or adds a NIC calls `plug` first. Nothing depends on a call to remove a tap: background work
+compares the network agent's taps with the domains.
+
+Invariant: taps change only under their server's lock, and none is removed while a domain has it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final, TypeVar
+
+import trio
+
+from scheduler.drivers.hypervisor import Gone, HypervisorError, NextHost, TryAgain, Unreachable
+from scheduler.libvirt.agent.channel import Channel, Handlers
+from scheduler.libvirt.agent.domain_xml import NAME_PREFIX
+from scheduler.libvirt.agent.host import Host
+from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, Identity, ListPlugged, NetworkStatus, PlugPorts
+from scheduler.libvirt.model import Vm
+from scheduler.libvirt.wire import UNIX, Access, Agent, Call
+
+A = TypeVar("A")
+
+PLUG_S_MAX: Final = 15.0
+"""How long a start waits for a network agent that restarts, or for a plan that is on its way."""
+RETRY_S: Final = 0.25
+LOOK_EVERY_S: Final = 5.0
+
+
+async def ask(host: Host, call: Call[A]) -> A:
+    """The network agent's answer. Its silence raises NextHost: Unreachable would count against the whole host."""
+    if (path := host.settings.network_socket) is None:
+        raise NextHost(f"host {host.name} has no network agent")
+    try:
+        return await Agent(host.name, f"{UNIX}{path}", Access(b"")).call(call)
+    except Unreachable as error:
+        reason = str(error).rpartition(": ")[2]
+        raise NextHost(f"the network agent of host {host.name} does not answer at {path}: {reason}") from error
+
+
+async def apply_plan(host: Host, call: ApplyPlan, channel: Channel) -> NetworkStatus:
+    """See `ApplyPlan`. The network agent never learns the cluster key."""
+    identity = Identity(host.uuid, hmac.digest(host.access.key, b"network leases", hashlib.sha256))
+    return await ask(host, replace(call, identity=identity))
+
+
+def switched_macs(vm: Vm) -> tuple[str, ...]:
+    """Of its NICs on project networks."""
+    return tuple(nic.mac for nic in vm.nics if nic.bridge == SWITCHED)
+
+
+async def plug(host: Host, vm: Vm) -> None:
+    """Make the VM's taps. The caller holds its lock. Raises TryAgain, NextHost, Refused."""
+    deadline = trio.current_time() + PLUG_S_MAX
+    while macs := switched_macs(vm):
+        try:
+            return await ask(host, PlugPorts(vm.server_id, macs))
+        except (TryAgain, NextHost):
+            if trio.current_time() >= deadline:
+                raise
+        await trio.sleep(RETRY_S)
+    return None
+
+
+async def unplug(host: Host, vm: Vm) -> None:
+    """Remove the taps of a VM whose domain has left, at once. The caller holds its lock. After a failure `tend_taps` does it."""
+    if switched_macs(vm):
+        with suppress(HypervisorError):
+            await ask(host, PlugPorts(vm.server_id, ()))
+
+
+async def tend_taps(host: Host) -> None:
+    """Remove the taps that no domain needs. Runs until cancelled."""
+    while host.settings.network_socket is not None:
+        change = host.next_change
+        with suppress(HypervisorError, OSError):
+            await _tend(host)
+        with trio.move_on_after(LOOK_EVERY_S):
+            await change.wait()
+        await trio.sleep(RETRY_S)
+
+
+async def find_network_agent(host: Host) -> None:
+    """Remember that it has answered: see `Host.bridges`. Raises nothing."""
+    if host.settings.network_socket is not None and not host.identity.has_network_agent:
+        with suppress(HypervisorError, OSError):
+            await ask(host, ListPlugged())
+            await trio.to_thread.run_sync(lambda: host.set_identity(has_network_agent=True))
+            host.changed()
+
+
+async def _tend(host: Host) -> None:
+    await find_network_agent(host)
+    for server_id, macs in (await ask(host, ListPlugged())).items():
+        with suppress(HypervisorError):
+            if not host.locks[server_id].locked() and await _needed(host, server_id, macs) != macs:
+                await _release(host, server_id)
+
+
+async def _release(host: Host, server_id: str) -> None:
+    if host.locks[server_id].locked():  # a backup can hold it for hours
+        return
+    async with host.locks[server_id]:
+        macs = (await ask(host, ListPlugged())).get(server_id, ())
+        if (needed := await _needed(host, server_id, macs)) != macs:
+            await ask(host, PlugPorts(server_id, needed))
+
+
+async def _needed(host: Host, server_id: str, macs: Sequence[str]) -> tuple[str, ...]:
+    """Those of a server's taps that its domain has, or is about to have. A NIC is in the record while it is in the domain."""
+    if (vm := host.vms.find(server_id)) is None:
+        try:
+            await host.libvirt.call(host.libvirt.connection.lookupByName, NAME_PREFIX + server_id)
+        except Gone:
+            return ()
+        return tuple(macs)
+    if not vm.is_arriving_at(host.uuid) and await host.domain(vm) is None:
+        return ()
+    return tuple(mac for mac in macs if mac in switched_macs(vm))
+
+
+HANDLERS: Final[Handlers] = {ApplyPlan: apply_plan}

@@ -1,0 +1,42 @@
+"""What the network agent needs of its machine. Any user can ask, and nothing is changed."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from scheduler.libvirt.network.namespaces import ENVIRONMENT
+
+PROGRAMS: Final = {
+    "ip": "iproute2",
+    "tc": "iproute2",
+    "nft": "nftables",
+    "conntrack": "conntrack",
+    "dnsmasq": "dnsmasq-base",
+    "haproxy": "haproxy",
+}
+"""With the names of Debian's packages."""
+MODULES: Final = ("br_netfilter", "vxlan", "veth", "nf_tables", "act_mirred")
+BRIDGE_FILTER: Final = Path("/proc/sys/net/bridge")
+"""It exists once br_netfilter is loaded. The kernel loads the other modules at their first use."""
+
+
+def missing_packages() -> list[str]:
+    """Each once."""
+    lacking = (package for name, package in PROGRAMS.items() if shutil.which(name, path=ENVIRONMENT["PATH"]) is None)
+    return list(dict.fromkeys(lacking))
+
+
+def missing_modules(root: Path = Path("/")) -> list[str]:
+    """Those that the running kernel neither has nor can load. Without its lists of modules, nothing is known to be missing."""
+    folder = root / "lib/modules" / os.uname().release
+    with suppress(OSError):
+        lines = [
+            line for name in ("modules.builtin", "modules.dep") for line in (folder / name).read_text().splitlines()
+        ]
+        known = {line.partition(".ko")[0].rpartition("/")[2].replace("-", "_") for line in lines}
+        return [name for name in MODULES if name not in known]
+    return []
