@@ -7,7 +7,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from scheduler.drivers.checks import Finding, Status
-from scheduler.libvirt.calls.checks import Inspection
+from scheduler.libvirt.calls.checks import Inspection, NetworkInspection
+from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.libvirt.model import Report
 from scheduler.records.types import Firmware
 
@@ -40,6 +41,24 @@ def of_host(report: Report, seen: Inspection) -> Iterator[Finding]:
     for bridge in seen.missing_bridges:
         remedy = "Create the bridge on that host, or remove it from the host's settings."
         yield Finding("networks", f"{bridge} on {name}", Status.FAILURE, "there is no such interface", remedy)
+    if seen.network is not None:
+        yield _network_agent(name, seen.network, is_used=SWITCHED in report.bridges)
+
+
+def _network_agent(name: str, seen: NetworkInspection, *, is_used: bool) -> Finding:
+    """A host whose network agent has never run gets no servers of project networks, so none suffers from its faults."""
+    if seen.missing_packages:
+        text, remedy = "packages are missing", f"Run `apt-get install {' '.join(seen.missing_packages)}` there."
+    elif seen.missing_modules:
+        text, remedy = f"the kernel lacks {', '.join(seen.missing_modules)}", "Boot your distribution's own kernel."
+    elif seen.silence:
+        text = seen.silence
+        remedy = "Run `systemctl enable --now ringstead-network` there, or `ringstead node run-network` as root."
+    elif seen.problems:
+        text, remedy = "; ".join(seen.problems[:3]), "Correct that on the host; its agent tries again by itself."
+    else:
+        return Finding("networks", name, Status.OK, "its network agent answers")
+    return Finding("networks", name, Status.FAILURE if is_used else Status.WARNING, text, remedy)
 
 
 def _hypervisor(name: str, kind: str, seen: Inspection) -> Finding:
@@ -112,9 +131,15 @@ def _storage(reports: Sequence[Report]) -> Iterator[Finding]:
 
 
 def _bridges(by_host: Mapping[str, Sequence[str]]) -> Iterator[Finding]:
-    bridges = sorted({bridge for each in by_host.values() for bridge in each})
+    bridges = sorted({bridge for each in by_host.values() for bridge in each} - {SWITCHED})
+    lacking = [name for name, each in by_host.items() if SWITCHED not in each]
+    has_overlays = len(lacking) < len(by_host)
+    if has_overlays and lacking:
+        remedy = "Servers on them do not run there. They need the network agent, and a hypervisor other than Xen."
+        yield Finding("networks", "project networks", Status.WARNING, f"not on {', '.join(lacking)}", remedy)
     if not bridges:
-        remedy = "Servers get no NIC. Create a bridge on each host, and name it in the host's settings."
+        effect = "Overlays have no way out" if has_overlays else "Servers get no NIC"
+        remedy = f"{effect}. Create a bridge on each host, and name it in the host's settings."
         yield Finding("networks", "all hosts", Status.WARNING, "no host names a bridge", remedy)
     for bridge in bridges:
         if lacking := [name for name, each in by_host.items() if bridge not in each]:

@@ -8,17 +8,21 @@ import shutil
 import stat
 from collections.abc import Collection
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
 import trio
 
-from scheduler.drivers.hypervisor import NextHost
+from scheduler.drivers.hypervisor import HypervisorError, NextHost
 from scheduler.libvirt.agent.changes import require_firmware
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.agent.machine import has_virtualization
-from scheduler.libvirt.calls.checks import Inspect, Inspection
+from scheduler.libvirt.agent.ports import apply_plan
+from scheduler.libvirt.calls.checks import Inspect, Inspection, NetworkInspection
+from scheduler.libvirt.calls.networks import ApplyPlan
+from scheduler.libvirt.network import requirements
 from scheduler.records.types import Firmware
 
 PROGRAMS: Final = ("qemu-img", "qemu-nbd")
@@ -53,6 +57,19 @@ def _inspect_machine(host: Host, user: tuple[int, int] | None, firmware: tuple[s
     )
 
 
+async def _inspect_network(host: Host, channel: Channel) -> NetworkInspection | None:
+    if host.settings.network_socket is None or (await host.machine()).is_xen:
+        return None
+    found = await trio.to_thread.run_sync(
+        lambda: NetworkInspection(tuple(requirements.missing_packages()), tuple(requirements.missing_modules()))
+    )
+    try:
+        status = await apply_plan(host, ApplyPlan(), channel)
+    except HypervisorError as error:
+        return replace(found, silence=str(error))
+    return replace(found, problems=tuple(f"{key}: {text}" if key else text for key, text in status.problems.items()))
+
+
 async def inspect(host: Host, call: Inspect, channel: Channel) -> Inspection:
     """See `Inspect`."""
     firmware = []
@@ -63,7 +80,8 @@ async def inspect(host: Host, call: Inspect, channel: Channel) -> Inspection:
     user = (await host.machine()).qemu_ids
     if user is None and os.geteuid() != 0:  # in a user's session
         user = os.geteuid(), os.getegid()
-    return await trio.to_thread.run_sync(_inspect_machine, host, user, tuple(firmware))
+    found = await trio.to_thread.run_sync(_inspect_machine, host, user, tuple(firmware))
+    return replace(found, network=await _inspect_network(host, channel))
 
 
 HANDLERS: Final[Handlers] = {Inspect: inspect}

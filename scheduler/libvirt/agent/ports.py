@@ -72,7 +72,7 @@ async def plug(host: Host, vm: Vm) -> None:
 
 
 async def unplug(host: Host, vm: Vm) -> None:
-    """Remove the taps of a VM whose domain has left, at once. The caller holds its lock. After a failure `tend_taps` does it."""
+    """Remove the taps of a VM whose domain has left. The caller holds its lock. After a failure, `tend_taps` does it."""
     if switched_macs(vm):
         with suppress(HypervisorError):
             await ask(host, PlugPorts(vm.server_id, ()))
@@ -116,7 +116,7 @@ async def _release(host: Host, server_id: str) -> None:
 
 
 async def _needed(host: Host, server_id: str, macs: Sequence[str]) -> tuple[str, ...]:
-    """Those of a server's taps that its domain has, or is about to have. A NIC is in the record while it is in the domain."""
+    """Those taps that a server's domain has, or is about to have. A NIC is in the record while it is in the domain."""
     if (vm := host.vms.find(server_id)) is None:
         try:
             await host.libvirt.call(host.libvirt.connection.lookupByName, NAME_PREFIX + server_id)

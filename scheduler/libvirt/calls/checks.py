@@ -8,6 +8,17 @@ from scheduler.libvirt.wire import Call
 
 
 @dataclass(frozen=True)
+class NetworkInspection:
+    """Of a host that is to have project networks. `silence` says why its network agent does not answer."""
+
+    missing_packages: tuple[str, ...] = ()
+    missing_modules: tuple[str, ...] = ()
+    silence: str = ""
+    problems: tuple[str, ...] = ()
+    """What that agent cannot set up."""
+
+
+@dataclass(frozen=True)
 class Inspection:
     """What a host's report does not say.
 
@@ -24,6 +35,7 @@ class Inspection:
     missing_bridges: tuple[str, ...]
     missing_programs: tuple[str, ...]
     firmware: tuple[str, ...]
+    network: NetworkInspection | None = None
 
 
 @dataclass(frozen=True)

@@ -31,7 +31,7 @@ def missing_packages() -> list[str]:
 
 
 def missing_modules(root: Path = Path("/")) -> list[str]:
-    """Those that the running kernel neither has nor can load. Without its lists of modules, nothing is known to be missing."""
+    """Those that the running kernel neither has nor can load. Empty if it has no lists of its modules."""
     folder = root / "lib/modules" / os.uname().release
     with suppress(OSError):
         lines = [

@@ -7,7 +7,8 @@ from dataclasses import replace
 from scheduler.drivers.checks import Status
 from scheduler.drivers.hypervisor import HostFacts, SrFacts
 from scheduler.libvirt import findings
-from scheduler.libvirt.calls.checks import Inspection
+from scheduler.libvirt.calls.checks import Inspection, NetworkInspection
+from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.libvirt.model import Report, SrReport
 
 HOST = HostFacts("u", "one", "", 1, 1, 0, 1, True, True, hypervisor="kvm")
@@ -35,6 +36,22 @@ def test_each_fault_of_a_host_is_named():
         **dict.fromkeys([("permissions", "one"), ("storage", "one"), ("networks", "br0 on one")], Status.FAILURE),
     }
     assert troubles(findings.of_host(REPORT, replace(SEEN, qemu_uid=0))) == {("permissions", "one"): Status.WARNING}
+
+
+def test_a_network_agents_faults_are_failures_once_it_has_run():
+    """Before that, no server of a project network is placed on its host."""
+    switched = replace(REPORT, host=replace(HOST, name="two"), bridges=("br0", SWITCHED))
+    assert troubles(findings.of_host(switched, replace(SEEN, network=NetworkInspection()))) == {}
+    for fault in (
+        {"missing_packages": ("nftables",)},
+        {"missing_modules": ("vxlan",)},
+        {"silence": "no"},
+        {"problems": ("no",)},
+    ):
+        seen = replace(SEEN, network=NetworkInspection(**fault))
+        assert troubles(findings.of_host(REPORT, seen)) == {("networks", "one"): Status.WARNING}
+        assert troubles(findings.of_host(switched, seen)) == {("networks", "two"): Status.FAILURE}
+    assert troubles(findings.of_pool([REPORT, switched])) == {("networks", "project networks"): Status.WARNING}
 
 
 def test_differences_between_hosts_are_named():

@@ -1,0 +1,89 @@
+"""Taps on real hosts: they are there while a domain has them, and no longer."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+import trio
+
+from scheduler.drivers.hypervisor import Migration, NicSpec, PowerAction, Refused
+from scheduler.drivers.network_plan import Change, Cluster, Network, Peer, Plan, Port
+from scheduler.libvirt.calls.adoption import DisownVm
+from scheduler.libvirt.calls.checks import Inspect, NetworkInspection
+from scheduler.libvirt.calls.host import Describe
+from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, tap_name
+from scheduler.libvirt.calls.nics import SetNics
+from scheduler.libvirt.view import network_uuid
+from tests.scheduler.libvirt.idle import place_of, start_idle, until
+from tests.support.hosts import TestHosts, needs_hosts
+
+pytestmark = [pytest.mark.cluster, needs_hosts]
+
+FIRST, SECOND = "02:00:00:00:00:01", "02:00:00:00:00:02"
+
+
+@pytest.fixture(scope="module")
+def hosts():
+    with TestHosts(2, networks=True) as made:
+        trio.run(send_plan, made)
+        yield made
+
+
+@pytest.fixture
+async def pool(hosts):
+    """With the server s1 on the first host."""
+    pool = hosts.pool()
+    await start_idle(pool, hosts[0], "s1", nics=(NicSpec(network_uuid(SWITCHED), FIRST),))
+    yield pool
+    with trio.CancelScope(shield=True):
+        await pool.destroy_server("s1")
+
+
+async def send_plan(hosts):
+    peers = tuple([Peer((await host.agent.call(Describe())).host.uuid, host.address) for host in hosts.hosts])
+    ports = tuple(Port(f"p{index}", mac, "s1") for index, mac in enumerate((FIRST, SECOND)))
+    plan = Plan(Cluster(peers), {"lan": Network("lan", 1450, vni=7, ports=ports)})
+    for host in hosts.hosts:
+        status = await host.agent.call(ApplyPlan(Change(plan), serial=1, whole=True))
+        assert (status.serial, status.accepted) == (1, True)
+
+
+def taps_of(host):
+    return {each["ifname"] for each in json.loads(host.run("ip", "-json", "tuntap").stdout)}
+
+
+async def await_taps(host, *macs):
+    await until(lambda: trio.to_thread.run_sync(lambda: taps_of(host) == set(map(tap_name, macs))))
+
+
+async def test_taps_follow_a_server(hosts, pool):
+    """Through a hot plug, a suspension, a live migration and its end. With them, it cannot be disowned."""
+    assert taps_of(hosts[0]) == {tap_name(FIRST)}
+    await hosts[0].agent.call(SetNics("s1", ((SECOND, SWITCHED),)))
+    assert tap_name(SECOND) in hosts[0].virsh("domiflist", "ringstead-s1")
+    await pool.power("s1", PowerAction.SUSPEND)
+    await await_taps(hosts[0])
+    await pool.power("s1", PowerAction.RESUME)
+    uuid, sr = await place_of(pool, hosts[1])
+    await pool.migrate("s1", Migration(uuid, {"s1-root": sr}))
+    assert [taps_of(host) for host in hosts.hosts] == [set(), {tap_name(FIRST), tap_name(SECOND)}]
+    with pytest.raises(Refused, match="NIC on a project network"):
+        await hosts[1].agent.call(DisownVm("s1"))
+    await pool.destroy_server("s1")
+    await await_taps(hosts[1])
+
+
+async def test_both_agents_may_die(hosts, pool):
+    """The host keeps its project networks and its guest's tap. A domain that ends meanwhile loses its tap afterwards."""
+    host = hosts[0]
+    assert (await host.agent.call(Inspect())).network == NetworkInspection()
+    host.kill_network_agent()
+    host.kill_agent()
+    host.start_agent()
+    assert SWITCHED in (await host.agent.call(Describe())).bridges
+    assert "does not answer" in (await host.agent.call(Inspect())).network.silence
+    assert taps_of(host) == {tap_name(FIRST)}
+    host.virsh("destroy", "ringstead-s1")
+    host.start_network_agent()
+    await await_taps(host)
