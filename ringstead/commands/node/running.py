@@ -31,14 +31,11 @@ def run() -> None:
 
 @click.command("run-network")
 @click.option("--group", metavar="NAME", help="The group of the node's user, which may call the agent.  [ringstead]")
-@click.option("--prepare", is_flag=True, help="Only check the packages and load the kernel's modules.")
-def run_network(group: str | None, prepare: bool) -> None:
+def run_network(group: str | None) -> None:
     """Run this host's network agent in the foreground, as root. The Debian package has a systemd unit for it."""
     from ringstead.node import network
 
-    network.prepare_machine()
-    if not prepare:
-        network.become_agent(group)
+    network.become_agent(group)
 
 
 @click.command(hidden=True)

@@ -30,7 +30,7 @@ from ringstead.settings.config import NETWORK_SOCKET, NETWORK_STATE
 NETWORK_AGENT: Final = "network agent"
 NETWORK_CAPABILITIES: Final = (
     "net_admin", "net_raw", "net_bind_service", "sys_admin", "setuid", "setgid", "sys_chroot", "chown", "fowner",
-    "dac_override", "kill", "sys_ptrace",
+    "dac_override", "kill", "sys_ptrace", "sys_module",
 )  # fmt: skip
 """Those that its systemd unit leaves it."""
 POLL_S: Final = 0.05

@@ -20,8 +20,6 @@ PROGRAMS: Final = {
 }
 """With the names of Debian's packages."""
 MODULES: Final = ("br_netfilter", "vxlan", "veth", "nf_tables", "act_mirred")
-BRIDGE_FILTER: Final = Path("/proc/sys/net/bridge")
-"""It exists once br_netfilter is loaded. The kernel loads the other modules at their first use."""
 
 
 def missing_packages() -> list[str]:

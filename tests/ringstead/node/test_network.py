@@ -27,9 +27,10 @@ def test_missing_modules_are_read_from_the_kernels_lists(tmp_path):
 
 def test_the_command_names_what_it_lacks(monkeypatch, tmp_path):
     """Root first, then the packages."""
+    monkeypatch.delattr(os, "execv")
     monkeypatch.setitem(requirements.ENVIRONMENT, "PATH", str(tmp_path))
     for user, said in ((1000, "needs root"), (0, "apt-get install iproute2 nftables conntrack dnsmasq-base haproxy")):
         monkeypatch.setattr(os, "geteuid", lambda user=user: user)
-        answer = call(cli, ["node", "run-network", "--prepare"])
+        answer = call(cli, ["node", "run-network"])
         assert answer.code == 1
         assert said in answer.error

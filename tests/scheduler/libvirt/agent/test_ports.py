@@ -7,15 +7,14 @@ import json
 import pytest
 import trio
 
-from scheduler.drivers.hypervisor import Migration, NicSpec, PowerAction, Refused
+from scheduler.drivers.hypervisor import Migration, PowerAction, Refused
 from scheduler.drivers.network_plan import Change, Cluster, Network, Peer, Plan, Port
 from scheduler.libvirt.calls.adoption import DisownVm
 from scheduler.libvirt.calls.checks import Inspect, NetworkInspection
 from scheduler.libvirt.calls.host import Describe
 from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, tap_name
 from scheduler.libvirt.calls.nics import SetNics
-from scheduler.libvirt.view import network_uuid
-from tests.scheduler.libvirt.idle import place_of, start_idle, until
+from tests.scheduler.libvirt.idle import idle_spec, place_of, until
 from tests.support.hosts import TestHosts, needs_hosts
 
 pytestmark = [pytest.mark.cluster, needs_hosts]
@@ -34,7 +33,10 @@ def hosts():
 async def pool(hosts):
     """With the server s1 on the first host."""
     pool = hosts.pool()
-    await start_idle(pool, hosts[0], "s1", nics=(NicSpec(network_uuid(SWITCHED), FIRST),))
+    uuid, sr = await place_of(pool, hosts[0])
+    await pool.create_server(idle_spec("s1", sr, nics=()), uuid)
+    await hosts[0].agent.call(SetNics("s1", ((FIRST, SWITCHED),), "", 0))
+    await pool.power("s1", PowerAction.START)
     yield pool
     with trio.CancelScope(shield=True):
         await pool.destroy_server("s1")
@@ -60,7 +62,7 @@ async def await_taps(host, *macs):
 async def test_taps_follow_a_server(hosts, pool):
     """Through a hot plug, a suspension, a live migration and its end. With them, it cannot be disowned."""
     assert taps_of(hosts[0]) == {tap_name(FIRST)}
-    await hosts[0].agent.call(SetNics("s1", ((SECOND, SWITCHED),)))
+    await hosts[0].agent.call(SetNics("s1", ((FIRST, SWITCHED), (SECOND, SWITCHED)), "", 0))
     assert tap_name(SECOND) in hosts[0].virsh("domiflist", "ringstead-s1")
     await pool.power("s1", PowerAction.SUSPEND)
     await await_taps(hosts[0])
