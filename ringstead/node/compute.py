@@ -34,7 +34,7 @@ from ringstead.one_machine.hosts.requirements import find_program, packages_to_c
 from ringstead.settings.cluster_key import load_wire_key
 from ringstead.settings.config import ComputeConfig
 from ringstead.settings.wire_tls import client_context
-from scheduler.libvirt.network import requirements as network
+from scheduler.libvirt import network_needs
 
 FOLDER_MODE: Final = 0o2750
 PROBE_S: Final = 180.0
@@ -77,7 +77,7 @@ def check_host(settings: NodeSettings) -> HostCheck:
     has_networks = config.network_socket is not None and not is_xen
     if missing := _missing_packages(is_xen, has_networks):
         raise RingsteadError(f"a compute host needs more packages: {missing}")
-    if has_networks and (modules := network.missing_modules()):
+    if has_networks and (modules := network_needs.missing_modules()):
         raise RingsteadError(
             f"this kernel lacks {', '.join(modules)}, which project networks need; "
             "install another, or do without them: --set compute.network_socket="
@@ -102,7 +102,7 @@ def _missing_packages(is_xen: bool, has_networks: bool) -> str:
     wanted = {"libvirtd": "libvirt-daemon-system", "qemu-img": "qemu-utils"}
     wanted |= {} if is_xen else {"qemu-system-x86_64": "qemu-system-x86"}
     packages = [package for program, package in wanted.items() if find_program(program) is None]
-    packages += network.missing_packages() if has_networks else []
+    packages += network_needs.missing_packages() if has_networks else []
     lacks_binding, is_packaged = importlib.util.find_spec("libvirt") is None, sys.prefix == _PACKAGED
     if lacks_binding:
         packages += ["python3-libvirt"] if is_packaged else packages_to_compile()

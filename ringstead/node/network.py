@@ -14,7 +14,7 @@ from typing import NoReturn
 from ringstead.errors import RingsteadError
 from ringstead.node.location import service_user
 from ringstead.settings.config import NETWORK_SOCKET, NETWORK_STATE
-from scheduler.libvirt.network.requirements import missing_packages
+from scheduler.libvirt.network_needs import missing_packages
 
 
 def become_agent(group: str | None) -> NoReturn:

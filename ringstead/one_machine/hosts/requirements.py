@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from ringstead.one_machine.hosts.namespaces import SYSTEM_PATH
-from scheduler.libvirt.network import requirements as network
+from scheduler.libvirt import network_needs
 
 PROGRAMS: Final = {
     "libvirtd": "libvirt-daemon",
@@ -25,7 +25,7 @@ PROGRAMS: Final = {
     "qemu-img": "qemu-utils",
     "ssh": "openssh-client",
 }
-ROOT_PROGRAMS: Final = {**network.PROGRAMS, "nsenter": "util-linux"}
+ROOT_PROGRAMS: Final = {**network_needs.PROGRAMS, "nsenter": "util-linux"}
 
 
 def find_program(name: str) -> str | None:

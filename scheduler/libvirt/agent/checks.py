@@ -15,6 +15,7 @@ from typing import Final
 import trio
 
 from scheduler.drivers.hypervisor import HypervisorError, NextHost
+from scheduler.libvirt import network_needs
 from scheduler.libvirt.agent.changes import require_firmware
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.host import Host
@@ -22,7 +23,6 @@ from scheduler.libvirt.agent.machine import has_virtualization
 from scheduler.libvirt.agent.ports import apply_plan
 from scheduler.libvirt.calls.checks import Inspect, Inspection, NetworkInspection
 from scheduler.libvirt.calls.networks import ApplyPlan
-from scheduler.libvirt.network import requirements
 from scheduler.records.types import Firmware
 
 PROGRAMS: Final = ("qemu-img", "qemu-nbd")
@@ -61,7 +61,7 @@ async def _inspect_network(host: Host, channel: Channel) -> NetworkInspection | 
     if host.settings.network_socket is None or (await host.machine()).is_xen:
         return None
     found = await trio.to_thread.run_sync(
-        lambda: NetworkInspection(tuple(requirements.missing_packages()), tuple(requirements.missing_modules()))
+        lambda: NetworkInspection(tuple(network_needs.missing_packages()), tuple(network_needs.missing_modules()))
     )
     try:
         status = await apply_plan(host, ApplyPlan(), channel)

@@ -15,9 +15,10 @@ from typing import Any, Final
 import trio
 
 from scheduler.drivers.hypervisor import Refused
+from scheduler.libvirt.network_needs import PATH
 
 FOLDER: Final = Path("/run/netns")
-ENVIRONMENT: Final = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C"}
+ENVIRONMENT: Final = {"PATH": PATH, "LC_ALL": "C"}
 PROGRAM_S_MAX: Final = 60.0
 _CLONE_NEWNET: Final = 0x4000_0000
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)

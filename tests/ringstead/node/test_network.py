@@ -5,7 +5,7 @@ import re
 
 from ringstead.cli import cli
 from ringstead.one_machine.hosts.host import NETWORK_CAPABILITIES
-from scheduler.libvirt.network import requirements
+from scheduler.libvirt import network_needs
 from tests.support.command_line import call
 from tests.support.guest import ROOT
 
@@ -18,17 +18,17 @@ def test_the_unit_leaves_the_agent_the_capabilities_that_it_is_tested_with():
 
 def test_missing_modules_are_read_from_the_kernels_lists(tmp_path):
     """A module may be built in or compressed. Without the lists, as in a container, none counts as missing."""
-    assert requirements.missing_modules(tmp_path) == []
+    assert network_needs.missing_modules(tmp_path) == []
     (folder := tmp_path / "lib/modules" / os.uname().release).mkdir(parents=True)
     (folder / "modules.builtin").write_text("kernel/drivers/net/veth.ko\n")
     (folder / "modules.dep").write_text("kernel/net/bridge/br_netfilter.ko.xz: kernel/drivers/net/vxlan/vxlan.ko.xz\n")
-    assert requirements.missing_modules(tmp_path) == ["vxlan", "nf_tables", "act_mirred"]
+    assert network_needs.missing_modules(tmp_path) == ["vxlan", "nf_tables", "act_mirred"]
 
 
 def test_the_command_names_what_it_lacks(monkeypatch, tmp_path):
     """Root first, then the packages."""
     monkeypatch.delattr(os, "execv")
-    monkeypatch.setitem(requirements.ENVIRONMENT, "PATH", str(tmp_path))
+    monkeypatch.setattr(network_needs, "PATH", str(tmp_path))
     for user, said in ((1000, "needs root"), (0, "apt-get install iproute2 nftables conntrack dnsmasq-base haproxy")):
         monkeypatch.setattr(os, "geteuid", lambda user=user: user)
         answer = call(cli, ["node", "run-network"])

@@ -8,8 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from scheduler.libvirt.network.namespaces import ENVIRONMENT
-
+PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 PROGRAMS: Final = {
     "ip": "iproute2",
     "tc": "iproute2",
@@ -24,7 +23,7 @@ MODULES: Final = ("br_netfilter", "vxlan", "veth", "nf_tables", "act_mirred")
 
 def missing_packages() -> list[str]:
     """Each once."""
-    lacking = (package for name, package in PROGRAMS.items() if shutil.which(name, path=ENVIRONMENT["PATH"]) is None)
+    lacking = (package for name, package in PROGRAMS.items() if shutil.which(name, path=PATH) is None)
     return list(dict.fromkeys(lacking))
 
 
