@@ -13,18 +13,31 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+import json
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final, TypeVar
 
+import libvirt_qemu
+import structlog
 import trio
 
 from scheduler.drivers.hypervisor import Gone, HypervisorError, NextHost, TryAgain, Unreachable
 from scheduler.libvirt.agent.channel import Channel, Handlers
 from scheduler.libvirt.agent.domain_xml import NAME_PREFIX
 from scheduler.libvirt.agent.host import Host
-from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, Identity, ListPlugged, NetworkStatus, PlugPorts
+from scheduler.libvirt.calls.networks import (
+    SWITCHED,
+    ApplyPlan,
+    Connection,
+    ExportConnections,
+    Identity,
+    ImportConnections,
+    ListPlugged,
+    NetworkStatus,
+    PlugPorts,
+)
 from scheduler.libvirt.model import Vm
 from scheduler.libvirt.wire import UNIX, Access, Agent, Call
 
@@ -34,6 +47,12 @@ PLUG_S_MAX: Final = 15.0
 """How long a start waits for a network agent that restarts, or for a plan that is on its way."""
 RETRY_S: Final = 0.25
 LOOK_EVERY_S: Final = 5.0
+CONNECTIONS_S_MAX: Final = 10.0
+"""For each half of moving a guest's connections. The guest is paused meanwhile."""
+_ANNOUNCE: Final = {"execute": "announce-self", "arguments": {"initial": 100, "step": 400, "max": 2000, "rounds": 5}}
+"""Milliseconds: five frames in three seconds."""
+
+log = structlog.get_logger("scheduler.agent")
 
 
 async def ask(host: Host, call: Call[A]) -> A:
@@ -78,6 +97,40 @@ async def unplug(host: Host, vm: Vm) -> None:
             await ask(host, PlugPorts(vm.server_id, ()))
 
 
+async def announce(host: Host, vm: Vm) -> None:
+    """Have QEMU broadcast a frame from each NIC, from which the other hosts learn where the guest is now. Raises nothing.
+
+    A guest may send nothing that leaves its host, not even at its boot. QEMU's own announcement after a migration is over
+    before the guest is resumed.
+    """
+    with suppress(HypervisorError):
+        if switched_macs(vm) and (domain := await host.domain(vm)) is not None:
+            await host.libvirt.call(libvirt_qemu.qemuMonitorCommand, domain, json.dumps(_ANNOUNCE), 0)
+
+
+async def export_connections(host: Host, vm: Vm) -> tuple[Connection, ...]:
+    """Those of a guest that has just left. Raises nothing."""
+    return await _try(host, vm, ExportConnections(vm.server_id)) or () if switched_macs(vm) else ()
+
+
+async def import_connections(host: Host, vm: Vm, connections: tuple[Connection, ...]) -> None:
+    """For a guest that has arrived and is still paused. Raises nothing."""
+    if connections:
+        await _try(host, vm, ImportConnections(vm.server_id, connections))
+
+
+async def _try(host: Host, vm: Vm, call: Call[A]) -> A | None:
+    """Losing connections is better than keeping the guest paused."""
+    reason = f"no answer in {CONNECTIONS_S_MAX:.0f} s"
+    with trio.move_on_after(CONNECTIONS_S_MAX):
+        try:
+            return await ask(host, call)
+        except HypervisorError as error:
+            reason = str(error)
+    log.warning("a migrating server may lose its open connections", server=vm.name, reason=reason)
+    return None
+
+
 async def tend_taps(host: Host) -> None:
     """Remove the taps that no domain needs. Runs until cancelled."""
     while host.settings.network_socket is not None:
@@ -116,14 +169,14 @@ async def _release(host: Host, server_id: str) -> None:
 
 
 async def _needed(host: Host, server_id: str, macs: Sequence[str]) -> tuple[str, ...]:
-    """Those taps that a server's domain has, or is about to have. A NIC is in the record while it is in the domain."""
+    """Those taps that a server's domain has, or that its move needs. A NIC is in the record while it is in the domain."""
     if (vm := host.vms.find(server_id)) is None:
         try:
             await host.libvirt.call(host.libvirt.connection.lookupByName, NAME_PREFIX + server_id)
         except Gone:
             return ()
         return tuple(macs)
-    if not vm.is_arriving_at(host.uuid) and await host.domain(vm) is None:
+    if vm.move is None and await host.domain(vm) is None:
         return ()
     return tuple(mac for mac in macs if mac in switched_macs(vm))
 

@@ -187,6 +187,7 @@ async def _start(host: Host, vm: Vm) -> None:
         await host.libvirt.call(create_nvram, host.libvirt.connection, probe, nvram)
     await ports.plug(host, vm)
     await host.libvirt.call(host.libvirt.connection.createXML, xml, 0)
+    await ports.announce(host, vm)
 
 
 async def _suspend(host: Host, vm: Vm, domain: Domain) -> None:
@@ -245,6 +246,7 @@ async def _resume(host: Host, vm: Vm) -> None:
     xml = relocated(saved, vm, files, await holding.media(host, vm))
     await ports.plug(host, vm)
     await _restore(host, files.memory, xml, libvirt.VIR_DOMAIN_SAVE_RUNNING)
+    await ports.announce(host, vm)
 
 
 async def _restore(host: Host, memory: Path, xml: str | None, flags: int) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Literal, TypeAlias
 
+from scheduler.libvirt.calls.networks import Connection
 from scheduler.libvirt.model import Move, Vm
 from scheduler.libvirt.wire import Call
 
@@ -77,6 +78,8 @@ class EndMove(Call[bool]):
     commit: bool
     asked: tuple[str, str] | None = None
     """The target's uuid and name: another host may have its address by now, and must not decide for it."""
+    connections: tuple[Connection, ...] = field(default=(), repr=False)
+    """Those that the source's security groups had let through when the guest stopped there."""
 
 
 @dataclass(frozen=True)

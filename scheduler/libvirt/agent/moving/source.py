@@ -123,11 +123,11 @@ async def end(host: Host, vm: Vm) -> bool:
         return False
     target, domain = Agent(*move.target_agent, host.access), await host.domain(vm)
     asked = (move.target, move.target_agent[0])
-    if domain is None:
-        await ports.unplug(host, vm)
+    connections = await ports.export_connections(host, vm) if domain is None and move.is_live else ()
     if domain is not None:
         await _keep_running(host, move, domain)
-    elif move.prepared and await target.call(EndMove(vm.server_id, move.move_id, True, asked)):
+    elif move.prepared and await target.call(EndMove(vm.server_id, move.move_id, True, asked, connections)):
+        await ports.unplug(host, vm)
         for disk_id, old_sr, _ in move.copied:
             await discard(host, old_sr, disk_id, lambda disk: disk.user == vm.server_id)
         await host.vms.remove(vm.server_id)

@@ -140,6 +140,8 @@ async def end_move(host: Host, call: EndMove, channel: Channel) -> bool:
     """See `EndMove`."""
     host.require_self(call.asked)
     async with host.locks[call.server_id]:
+        if (vm := host.vms.find(call.server_id)) is not None and vm.is_arriving_at(host.uuid):
+            await ports.import_connections(host, vm, call.connections)
         return await end(host, call.server_id, call.move_id, call.commit)
 
 
@@ -183,6 +185,7 @@ async def _arrive(host: Host, vm: Vm, move: Move) -> None:
         # A paused guest runs for a moment, too. Only that activates its disks; before, QEMU 7 crashes in another move.
         if power is PowerState.PAUSED:
             await host.libvirt.call(domain.resume)
+        await ports.announce(host, vm)
         if move.power is PowerState.PAUSED:
             await host.libvirt.call(domain.suspend)
     # A target that returns from the dead must not take the disks from a source that has restarted the server meanwhile.

@@ -19,7 +19,7 @@ from tests.support.hosts import TestHosts, needs_hosts
 
 pytestmark = [pytest.mark.cluster, needs_hosts]
 
-FIRST, SECOND = "02:00:00:00:00:01", "02:00:00:00:00:02"
+FIRST, SECOND, NEIGHBOUR = (f"02:00:00:00:00:0{n}" for n in (1, 2, 3))
 
 
 @pytest.fixture(scope="module")
@@ -44,7 +44,7 @@ async def pool(hosts):
 
 async def send_plan(hosts):
     peers = tuple([Peer((await host.agent.call(Describe())).host.uuid, host.address) for host in hosts.hosts])
-    ports = tuple(Port(f"p{index}", mac, "s1") for index, mac in enumerate((FIRST, SECOND)))
+    ports = (Port("p1", FIRST, "s1"), Port("p2", SECOND, "s1"), Port("p3", NEIGHBOUR, "s2"))
     plan = Plan(Cluster(peers), {"lan": Network("lan", 1450, vni=7, ports=ports)})
     for host in hosts.hosts:
         status = await host.agent.call(ApplyPlan(Change(plan), serial=1, whole=True))
@@ -74,6 +74,20 @@ async def test_taps_follow_a_server(hosts, pool):
         await hosts[1].agent.call(DisownVm("s1"))
     await pool.destroy_server("s1")
     await await_taps(hosts[1])
+
+
+async def test_other_hosts_learn_where_a_silent_guest_has_gone(hosts, pool):
+    """This guest has no network driver, so only QEMU can tell the host that it has left."""
+    uuid, sr = await place_of(pool, hosts[0])
+    await pool.create_server(idle_spec("s2", sr, nics=()), uuid)
+    await hosts[0].agent.call(SetNics("s2", ((NEIGHBOUR, SWITCHED),), "", 0))
+    await pool.power("s2", PowerAction.START)
+    uuid, sr = await place_of(pool, hosts[1])
+    await pool.migrate("s1", Migration(uuid, {"s1-root": sr}))
+    show = ("bridge", "-netns", "ringstead-network-lan", "fdb", "show")
+    entry = f"{FIRST} dev uplink dst {hosts[1].address}"
+    await until(lambda: trio.to_thread.run_sync(lambda: entry in hosts[0].run(*show).stdout))
+    await pool.destroy_server("s2")
 
 
 async def test_both_agents_may_die(hosts, pool):
