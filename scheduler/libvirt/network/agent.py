@@ -15,6 +15,7 @@ from scheduler.drivers.network_plan import Change, Plan, check_ids, check_macs, 
 from scheduler.libvirt.agent.channel import Channel, Handler
 from scheduler.libvirt.calls.networks import ApplyPlan, ListPlugged, NetworkStatus, PlugPorts
 from scheduler.libvirt.network import machine, taps
+from scheduler.libvirt.network.balancers.balancer import LoadBalancer
 from scheduler.libvirt.network.converge import COMPARE_S, Switch
 from scheduler.libvirt.network.store import Head, PlanStore
 from scheduler.libvirt.wire import Access, Call
@@ -83,6 +84,7 @@ class NetworkAgent:
             accepted,
             dict(switch.problems),
             tuple(key for key in switch.leased if key in switch.sites),
+            {key: site.part(LoadBalancer).status for key, site in switch.sites.items() if site.has(LoadBalancer)},
             underlay_mtu=by_address.get(switch.own.address, 0) if switch.own else 0,
             devices=by_name,
             makes_vlans=self.makes_vlans,

@@ -93,6 +93,11 @@ class Daemon:
             self._wanted = program
             await self._converge()
 
+    def send(self, number: signal.Signals) -> None:
+        """Send it a signal if it runs."""
+        if self._record is not None and self._record.runs():
+            os.kill(self._record.pid, number)
+
     async def _watch(self) -> None:
         while True:
             await trio.sleep(WATCH_S)
@@ -121,7 +126,7 @@ class Daemon:
             await self._until_ready(program)
             self._save(replace(record, reloaded_digest=""))  # the plan may change back while the agent is dead
             self._write_files(program)
-            os.kill(record.pid, program.reload_signal)
+            self.send(program.reload_signal)
             self._save(replace(record, reloaded_digest=reloaded))
 
     def _start(self, program: Program, started: str, reloaded: str) -> None:

@@ -95,7 +95,7 @@ class Namespace:
         """What `ip` lists, such as `link show`."""
         return list(json.loads(await self.run("ip", "-json", "-details", *arguments) or "[]"))
 
-    def sysctl(self, values: Mapping[str, int]) -> None:
+    def sysctl(self, values: Mapping[str, int | str]) -> None:
         """Keys are paths below /proc/sys/net."""
         with self.entered():
             for key, value in values.items():

@@ -15,6 +15,7 @@ import trio
 from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.drivers.network_plan import Balancer, Peer, Plan, Router
 from scheduler.libvirt.network import devices, interfaces, taps
+from scheduler.libvirt.network.balancers.balancer import LoadBalancer
 from scheduler.libvirt.network.dhcp import Advertiser, Dnsmasq, ServiceAddresses
 from scheduler.libvirt.network.dns_relay import DnsRelay
 from scheduler.libvirt.network.local import BRIDGE, UPLINK, LocalNetwork, port_device
@@ -33,7 +34,7 @@ NETWORK_GUARDS: Final[Parts[LocalNetwork]] = ()
 NETWORK_PARTS: Final[Parts[LocalNetwork]] = (ServiceAddresses, DnsRelay, MetadataService, Dnsmasq)
 LEASED_GUARDS: Final[Parts[Leased]] = ()
 ROUTER_PARTS: Final[Parts[Router]] = (Advertiser,)
-BALANCER_PARTS: Final[Parts[Balancer]] = ()
+BALANCER_PARTS: Final[Parts[Balancer]] = (LoadBalancer,)
 
 PREFIX: Final = "ringstead-"
 
@@ -53,6 +54,10 @@ class Site(Generic[W]):
         self.parts = [make(place) for make in parts]
         self.applied: W | None = None
         """None after a failure."""
+
+    def has(self, kind: type) -> bool:
+        """Whether it has a part of that class."""
+        return any(isinstance(each, kind) for each in self.parts)
 
     def part(self, kind: type[P]) -> P:
         """Its guard or part of that class."""

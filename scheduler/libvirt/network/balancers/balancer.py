@@ -1,0 +1,183 @@
+"""One load balancer on the host that runs it: HAProxy and nftables follow the plan and the members' health.
+
+HAProxy checks and avoids its own members. The agent asks it once a second, and takes failed members out of the UDP rules.
+While the agent is down, UDP therefore keeps the members that it had.
+"""
+
+from __future__ import annotations
+
+import signal
+import socket
+from collections import Counter
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+import structlog
+import trio
+
+from scheduler.drivers.fabric import BalancerStatus
+from scheduler.drivers.hypervisor import HypervisorError
+from scheduler.drivers.network_plan import Balancer, HealthCheck, Member, version_of
+from scheduler.libvirt.network.balancers import checks, haproxy, rules
+from scheduler.libvirt.network.daemons import Daemon, Program
+from scheduler.libvirt.network.local import port_device
+from scheduler.libvirt.network.namespaces import ProgramFailed
+from scheduler.libvirt.network.parts import Place
+
+POLL_S: Final = 1.0
+LOAD_S_MAX: Final = 20.0
+"""For HAProxy to take a new configuration."""
+_ABSTRACT_NAME_BYTES: Final = 108
+"""HAProxy pads the name of an abstract socket to its full length."""
+
+log = structlog.get_logger("scheduler.network")
+
+
+class LoadBalancer:
+    """A Part for a Balancer."""
+
+    def __init__(self, place: Place) -> None:
+        self._place = place
+        self._daemon = Daemon(place, "haproxy")
+        self._wanted: Balancer | None = None
+        self._changing = trio.Lock()
+        self._script = ""
+        self._targets: set[tuple[str, int, int]] = set()
+        """Address, port and listener's port of each member that may have UDP flows."""
+        self._seen = BalancerStatus()
+        self._earlier: dict[str, Counter[str]] = {}
+        """What HAProxy's earlier workers have counted, by listener."""
+        self._own: dict[str, bool] = {}
+        """The results of `haproxy.OWN_CHECKS`, by member."""
+        self._watching: dict[tuple[HealthCheck, Member], trio.CancelScope] = {}
+        place.nursery.start_soon(self._follow_health)
+
+    @property
+    def status(self) -> BalancerStatus:
+        """At most a second old."""
+        listeners = {
+            key: {name: count + self._earlier.get(key, Counter())[name] for name, count in counters.items()}
+            for key, counters in self._seen.listeners.items()
+        }
+        return BalancerStatus({**self._seen.members, **self._own}, listeners)
+
+    async def apply(self, wanted: Balancer) -> None:
+        """See `Part`."""
+        async with self._changing:
+            self._wanted, self._script = wanted, ""
+            self._place.namespace.sysctl(checks.sysctls(port_device(wanted.interface.mac)))
+            self._watch_members(wanted)
+            await self._read_statistics()
+            await self._load_rules(wanted)
+            self._place.namespace.sysctl({"ipv4/ip_forward": 1, "ipv6/conf/all/forwarding": 1})
+            await self._load_haproxy(wanted)
+
+    async def _follow_health(self) -> None:
+        own: set[str] = set()
+        while True:
+            await trio.sleep(POLL_S)
+            async with self._changing:
+                if (wanted := self._wanted) is None:
+                    continue
+                try:
+                    await self._read_statistics()
+                    await self._load_rules(wanted)
+                    if (now := _down(self._own)) != own:
+                        own = now
+                        await self._load_haproxy(wanted)
+                except (HypervisorError, OSError) as error:
+                    log.warning("a load balancer does not follow its members' health", id=wanted.id, reason=str(error))
+
+    def _watch_members(self, wanted: Balancer) -> None:
+        async def watch(scope: trio.CancelScope, check: HealthCheck, member: Member) -> None:
+            with scope:
+                await checks.watch(self._place.namespace, check, member, partial(self._own.__setitem__, member.id))
+
+        checked = {
+            (pool.check, member)
+            for pool in wanted.pools
+            if pool.check is not None and pool.check.kind in haproxy.OWN_CHECKS
+            for member in pool.members
+        }
+        for key in self._watching.keys() - checked:
+            self._watching.pop(key).cancel()
+        for member_id in self._own.keys() - {member.id for _, member in checked}:
+            del self._own[member_id]
+        for key in checked - self._watching.keys():
+            self._watching[key] = trio.CancelScope()
+            self._place.nursery.start_soon(watch, self._watching[key], *key)
+
+    async def _load_rules(self, wanted: Balancer) -> None:
+        down, namespace = _down(dict(self.status.members)), self._place.namespace
+        if (script := rules.script(wanted, down)) != self._script:
+            await namespace.nft(script)
+            self._script = script
+        targets = {
+            (member.address, member.port, listener.port)
+            for listener, pool in rules.udp_pools(wanted)
+            for member in pool.members
+            if member.id not in down
+        }
+        # A client that keeps sending would stay with its member for ever.
+        for address, port, listener_port in self._targets - targets:
+            flows = f"-f ipv{version_of(address)} -p udp --dport {listener_port} -r {address} --reply-port-src {port}"
+            await namespace.run("conntrack", "-D", *flows.split(), check=False)
+        self._targets = targets
+
+    async def _load_haproxy(self, wanted: Balancer) -> None:
+        folder, jail, pid_file = self._daemon.folder, self._place.folder / "empty", self._place.folder / "haproxy.pid"
+        files, description = haproxy.files(wanted, _down(self._own), folder, jail)
+        if not files:
+            await self._daemon.apply(None)
+            return
+        await trio.Path(jail).mkdir(exist_ok=True)
+        is_new = description not in await self._ask("show info")
+        arguments = ("haproxy", "-W", "-db", "-q", "-p", str(pid_file), "-f", str(folder / haproxy.CONFIG_FILE))
+        await self._daemon.apply(Program(arguments, pid_file, reloaded=files, reload_signal=signal.SIGUSR2))
+        if is_new:
+            await self._await_worker(description)
+            for key, counters in self._seen.listeners.items():
+                self._earlier.setdefault(key, Counter()).update({**counters, "active_connections": 0})
+            self._seen = BalancerStatus(self._seen.members)
+
+    async def _await_worker(self, description: str) -> None:
+        """HAProxy keeps its old configuration without a word if it refuses the new one, or is busy with a reload."""
+        with trio.move_on_after(LOAD_S_MAX):
+            while True:
+                with trio.move_on_after(POLL_S):
+                    while description not in await self._ask("show info"):  # noqa: ASYNC110 (it sends no notice)
+                        await trio.sleep(0.02)
+                    return
+                await self._place.namespace.run("haproxy", "-c", "-f", self._daemon.folder / haproxy.CONFIG_FILE)
+                if description not in await self._ask("show info"):
+                    self._daemon.send(signal.SIGUSR2)
+        raise ProgramFailed(f"haproxy has not loaded its configuration in {LOAD_S_MAX:.0f} s")
+
+    async def _read_statistics(self) -> None:
+        """A member keeps its state until a new worker has checked it."""
+        now = haproxy.parse_statistics(await self._ask("show stat"))
+        pools = self._wanted.pools if self._wanted else ()
+        checked = {member.id for pool in pools if pool.check is not None for member in pool.members}
+        members = {key: is_up for key, is_up in {**self._seen.members, **now.members}.items() if key in checked}
+        self._seen = BalancerStatus(members, now.listeners)
+
+    async def _ask(self, command: str) -> str:
+        """HAProxy's answer; empty if it gives none."""
+        if not self._daemon.runs:
+            return ""
+        with suppress(OSError), trio.move_on_after(POLL_S):
+            with self._place.namespace.entered():
+                connection = trio.socket.socket(socket.AF_UNIX)
+            with connection:
+                await connection.connect(f"\0{haproxy.STATS_SOCKET}".encode().ljust(_ABSTRACT_NAME_BYTES, b"\0"))
+                await connection.send(f"{command}\n".encode())
+                answer = bytearray()
+                while piece := await connection.recv(1 << 16):
+                    answer += piece
+                return answer.decode(errors="replace") if answer.endswith(b"\n\n") else ""
+        return ""
+
+
+def _down(members: dict[str, bool]) -> set[str]:
+    return {key for key, is_up in members.items() if not is_up}

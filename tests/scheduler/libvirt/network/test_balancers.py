@@ -1,0 +1,233 @@
+"""Load balancers with real HAProxy and nftables, between guests on three hosts."""
+
+import socket
+import ssl
+import threading
+from collections import Counter
+from contextlib import ExitStack
+from dataclasses import replace
+from http.client import HTTPConnection
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import pytest
+import trustme
+
+from scheduler.drivers.network_plan import Balancer, HealthCheck, Interface, Listener, Member, Pool
+from scheduler.libvirt.network.balancers.checks import Health, after
+from tests.support.network_hosts import SILENCE_S, exchange, mac_of, needs_network_hosts, overlay, port
+from tests.support.waiting import until
+
+pytestmark = [pytest.mark.cluster, needs_network_hosts]
+
+VIP, VIP6 = "10.0.0.100", "fd00::100"
+LAN = overlay(
+    "lan",
+    port("client", "10.0.0.2", "fd00::2"),
+    port("a", "10.0.0.3", "fd00::3"),
+    port("b", "10.0.0.4", "fd00::4"),
+    port("lb", VIP, VIP6, anti_spoofing=False),
+)
+A, B = Member("a", "10.0.0.3", 80), Member("b", "10.0.0.4", 80)
+QUICK = HealthCheck("TCP", delay_s=1, timeout_s=1, fall=1)
+
+
+class WebServer(ThreadingHTTPServer):
+    """It answers with its name and the request's forwarding headers. `/health` has the status `health`."""
+
+    health = 200
+
+    def __init__(self, guest):
+        super().__init__(("", 0), self.Handler, bind_and_activate=False)
+        self.socket.close()
+        self.name, self.socket = guest.name, guest.socket(socket.AF_INET, socket.SOCK_STREAM)
+        self.socket.bind(("", 8080))
+        self.socket.listen()
+        threading.Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(self.server.health if self.path == "/health?a=%20;b" else 200)
+            self.send_header("Set-Cookie", f"session={self.server.name}1")
+            self.end_headers()
+            forwarded = (self.headers.get_all(f"X-Forwarded-{each}", []) for each in ("For", "Port", "Proto"))
+            self.wfile.write(" ".join([self.server.name, *(each for all_ in forwarded for each in all_)]).encode())
+
+        def log_message(self, *_):
+            pass
+
+
+class Scene:
+    """A client and two members, each on its own host."""
+
+    def __init__(self, hosts, stack):
+        self.hosts = hosts
+        hosts.apply(hosts.plan(LAN))
+        self.client, self.a, self.b = (hosts[i].guest(LAN, name) for i, name in enumerate(("client", "a", "b")))
+        self.web = {guest.name: WebServer(guest) for guest in (self.a, self.b)}
+        for server in self.web.values():
+            stack.callback(server.shutdown)
+        for guest in (self.a, self.b):
+            guest.serve("tcp", 80)
+            guest.serve("udp", 80)
+
+    def balance(self, listener, pool, address=f"{VIP}/24"):
+        interface = Interface("lan", mac_of("lb"), (address,))
+        self.hosts.apply(self.hosts.plan(LAN, Balancer("lb", interface, (), (listener,), (pool,))))
+        until(lambda: self.host, "no host runs the balancer")
+        until(lambda: "lb" in self.host.status().balancers and not self.host.status().problems, self.host.status)
+
+    @property
+    def host(self):
+        return next((host for host in self.hosts.hosts if "lb" in host.status().active), None)
+
+    def await_members(self, **states):
+        until(lambda: self.host.status().balancers["lb"].members == states, self.host.status)
+
+    def answers(self, protocol, count, address=VIP):
+        return Counter(self.client.ask(protocol, address, 90).partition(" ")[0] for _ in range(count))
+
+    def get(self, context=None, name=None, **headers):
+        connection = HTTPConnection(VIP)
+        connection.sock = self.client.connect("tcp", VIP, 90)
+        if context is not None:
+            connection.sock = context.wrap_socket(connection.sock, server_hostname=name)
+        connection.request("GET", "/", headers={key.replace("_", "-"): value for key, value in headers.items()})
+        with connection.getresponse() as answer:
+            body = answer.read().decode()
+        connection.close()
+        return answer, body
+
+
+@pytest.fixture
+def scene(hosts):
+    with ExitStack() as stack:
+        yield Scene(hosts, stack)
+
+
+def listener(protocol, **fields):
+    return Listener("front", protocol, 90, "back", **fields)
+
+
+def web_pool(**fields):
+    return Pool("back", "HTTP", members=(replace(A, port=8080), replace(B, port=8080)), **fields)
+
+
+@pytest.mark.parametrize("protocol", ["TCP", "UDP"])
+def test_connections_are_shared_by_weight(scene, protocol):
+    """By IPv4 and IPv6. A backup gets none, members see the balancer, and `allowed_cidrs` keeps others out."""
+    kind = protocol.lower()
+    members = (replace(A, weight=3), B, Member("spare", "10.0.0.9", 80, backup=True))
+    scene.balance(
+        listener(protocol, allowed_cidrs=("10.0.0.2/32", "fd00::/64")), Pool("back", protocol, members=members)
+    )
+    assert scene.answers(kind, 8) == {"a": 6, "b": 2}
+    assert scene.client.ask(kind, VIP, 90).endswith(f"sees {VIP}")
+    assert scene.a.ask(kind, VIP, 90, timeout_s=SILENCE_S) == ""
+    members = (replace(A, address="fd00::3"), replace(B, address="fd00::4"))
+    scene.balance(listener(protocol), Pool("back", protocol, members=members), f"{VIP6}/64")
+    assert scene.answers(kind, 4, VIP6) == {"a": 2, "b": 2}
+    for algorithm in ("SOURCE_IP_PORT", "SOURCE_IP"):
+        scene.balance(listener(protocol), Pool("back", protocol, algorithm, members), f"{VIP6}/64")
+        assert set(scene.answers(kind, 4, VIP6)) <= {"a", "b"}
+    assert len(scene.answers(kind, 6, VIP6)) == 1
+
+
+@pytest.mark.parametrize(("protocol", "kind"), [("TCP", "PING"), ("UDP", "TCP"), ("UDP", "UDP-CONNECT")])
+def test_a_failed_member_gets_nothing_until_it_is_back(scene, protocol, kind):
+    """Its state shows in the host's status. A UDP client that keeps its port moves to the other member."""
+    members = (A, replace(B, backup=True))
+    scene.balance(listener(protocol), Pool("back", protocol, members=members, check=replace(QUICK, kind=kind)))
+    scene.await_members(a=True, b=True)
+    steady = scene.client.connect(protocol.lower(), VIP, 90, timeout_s=1)
+    assert exchange(steady).startswith("a")
+    scene.a.ip("link set eth0 down")
+    scene.await_members(a=False, b=True)
+    until(lambda: scene.client.ask(protocol.lower(), VIP, 90, timeout_s=1).startswith("b"), "a still gets clients")
+    if protocol == "UDP":
+        until(lambda: _answer(steady).startswith("b"), "the flow stays with a")
+    scene.a.ip("link set eth0 up")
+    scene.await_members(a=True, b=True)
+    until(lambda: scene.client.ask(protocol.lower(), VIP, 90).startswith("a"), "a gets no clients")
+
+
+def _answer(connection):
+    try:
+        return exchange(connection)
+    except OSError:
+        return ""
+
+
+def test_http_is_checked_by_path_and_status(scene):
+    """Without any healthy member, clients get 503."""
+    check = replace(QUICK, kind="HTTP", path="/health?a=%20;b", codes="200-204", host="shop.example")
+    scene.web["a"].health = 500
+    scene.balance(listener("HTTP"), web_pool(check=check))
+    scene.await_members(a=False, b=True)
+    assert {scene.get()[1] for _ in range(4)} == {"b"}
+    scene.web["b"].health = 404
+    scene.await_members(a=False, b=False)
+    assert scene.get()[0].status == 503
+
+
+def test_tls_ends_at_the_balancer(scene):
+    """The name chooses the certificate, and a client cannot forge the port or protocol that members are told."""
+    authority, context = trustme.CA(), ssl.create_default_context()
+    authority.configure_trust(context)
+    names = ("shop.example", "blog.example")
+    pems = tuple(authority.issue_cert(name).private_key_and_cert_chain_pem.bytes().decode() for name in names)
+    headers = ("X-Forwarded-For", "X-Forwarded-Port", "X-Forwarded-Proto")
+    scene.balance(listener("TERMINATED_HTTPS", certificates=pems, headers=headers), web_pool())
+    bodies = {scene.get(context, name, X_Forwarded_Proto="forged")[1] for name in names}
+    assert bodies == {"a 10.0.0.2 90 https", "b 10.0.0.2 90 https"}
+
+
+@pytest.mark.parametrize("persistence", ["SOURCE_IP", "HTTP_COOKIE", "APP_COOKIE"])
+def test_a_session_stays_with_its_member(scene, persistence):
+    """Although the algorithm would alternate."""
+    scene.balance(listener("HTTP"), web_pool(persistence=persistence, cookie="session"))
+    answer, first = scene.get()
+    cookies = "; ".join(each.partition(";")[0] for each in answer.headers.get_all("Set-Cookie"))
+    assert {scene.get(Cookie=cookies)[1] for _ in range(4)} == {first}
+
+
+def test_a_change_keeps_connections_and_counters(scene):
+    """New connections follow the change as soon as the host has answered."""
+    scene.balance(listener("TCP"), Pool("back", "TCP", members=(A,)))
+    connection = scene.client.connect("tcp", VIP, 90)
+    assert exchange(connection).startswith("a")
+    for member in (B, A, B):
+        scene.balance(listener("TCP"), Pool("back", "TCP", members=(member,)))
+        assert scene.answers("tcp", 1) == {member.id: 1}
+    assert exchange(connection).startswith("a")
+
+    def counted():
+        return scene.host.status().balancers["lb"].listeners.get("front", {}).get("total_connections")
+
+    until(lambda: counted() == 4, counted)
+
+
+def test_haproxy_is_unprivileged_and_ends_with_its_balancer(scene):
+    """A configuration that it refuses is reported, and the last one stays in force."""
+    scene.balance(listener("TCP"), Pool("back", "TCP", members=(A,)))
+    host = scene.host
+    assert sorted(host.run("ps", "-C", "haproxy", "-o", "uid=").stdout.split()) == ["0", "65534"]
+    broken = listener("TERMINATED_HTTPS", certificates=("no certificate",))
+    balancer = Balancer("lb", Interface("lan", mac_of("lb"), (f"{VIP}/24",)), (), (broken,))
+    scene.hosts.apply(scene.hosts.plan(LAN, balancer), check=False)
+    assert "haproxy failed" in host.status().problems["lb"]
+    assert scene.answers("tcp", 1) == {"a": 1}
+    scene.hosts.apply(scene.hosts.plan(LAN))
+    until(
+        lambda: set(host.run("ps", "-C", "haproxy", "-o", "state=", check=False).stdout.split()) <= {"Z"},
+        "haproxy still runs",
+    )
+    assert host.run("find", "/run/ringstead-network", "-name", "*.pem").stdout == ""
+
+
+def test_a_state_changes_after_enough_results_in_a_row():
+    """One result that agrees starts the count again."""
+    check, health, states = HealthCheck("PING", rise=2, fall=3), Health(is_up=True), ""
+    for result in "--+---+-++":
+        health = after(health, check, passed=result == "+")
+        states += "U" if health.is_up else "D"
+    assert states == "UUUUUDDDDU"
