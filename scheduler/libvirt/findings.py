@@ -8,7 +8,7 @@ from typing import Final
 
 from scheduler.drivers.checks import Finding, Status
 from scheduler.libvirt.calls.checks import Inspection, NetworkInspection
-from scheduler.libvirt.calls.networks import SWITCHED
+from scheduler.libvirt.calls.networks import SWITCHED, TunnelFaults
 from scheduler.libvirt.model import Report
 from scheduler.records.types import Firmware
 
@@ -128,6 +128,24 @@ def _storage(reports: Sequence[Report]) -> Iterator[Finding]:
             "The servers of a failed host come back only from backups. Add shared storage to restart them elsewhere."
         )
         yield Finding("storage", "all hosts", Status.WARNING, "no storage is shared", remedy)
+
+
+def of_tunnels(names: Mapping[str, str], faults: Mapping[str, TunnelFaults], mtu: int) -> Iterator[Finding]:
+    """`names` and `faults` are by the uuids of the hosts that took part."""
+    troubles = []
+    for uuid, found in faults.items():
+        if silent := sorted(names[each] for each in found.silent if each in faults):
+            remedy = (
+                "Open the UDP ports of the controller's `vxlan_port` and `lease_port` (4789, 4788) between all hosts."
+            )
+            troubles.append((uuid, f"no packet arrives from {', '.join(silent)}", remedy))
+        if narrow := sorted(names[each] for each in found.only_small if each in faults):
+            remedy = "The network between the hosts has a smaller MTU than they have. Make the two equal."
+            troubles.append((uuid, f"packets of {mtu} bytes from {', '.join(narrow)} are lost", remedy))
+    for uuid, text, remedy in troubles:
+        yield Finding("networks", f"tunnels to {names[uuid]}", Status.FAILURE, text, remedy)
+    if not troubles and len(faults) > 1:
+        yield Finding("networks", "tunnels", Status.OK, f"packets of {mtu} bytes pass between {len(faults)} hosts")
 
 
 def _bridges(by_host: Mapping[str, Sequence[str]]) -> Iterator[Finding]:

@@ -67,7 +67,8 @@ async def _inspect_network(host: Host, channel: Channel) -> NetworkInspection | 
         status = await apply_plan(host, ApplyPlan(), channel)
     except HypervisorError as error:
         return replace(found, silence=str(error))
-    return replace(found, problems=tuple(f"{key}: {text}" if key else text for key, text in status.problems.items()))
+    problems = tuple(f"{key}: {text}" if key else text for key, text in status.problems.items())
+    return replace(found, problems=problems, underlay_mtu=status.underlay_mtu)
 
 
 async def inspect(host: Host, call: Inspect, channel: Channel) -> Inspection:

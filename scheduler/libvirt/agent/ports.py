@@ -30,6 +30,7 @@ from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.calls.networks import (
     SWITCHED,
     ApplyPlan,
+    CheckTunnels,
     Connection,
     ExportConnections,
     Identity,
@@ -37,6 +38,7 @@ from scheduler.libvirt.calls.networks import (
     ListPlugged,
     NetworkStatus,
     PlugPorts,
+    TunnelFaults,
 )
 from scheduler.libvirt.model import Vm
 from scheduler.libvirt.wire import UNIX, Access, Agent, Call
@@ -72,6 +74,11 @@ async def apply_plan(host: Host, call: ApplyPlan, channel: Channel) -> NetworkSt
     return await ask(host, replace(call, identity=identity))
 
 
+async def check_tunnels(host: Host, call: CheckTunnels, channel: Channel) -> TunnelFaults:
+    """See `CheckTunnels`."""
+    return await ask(host, call)
+
+
 def switched_macs(vm: Vm) -> tuple[str, ...]:
     """Of its NICs on project networks."""
     return tuple(nic.mac for nic in vm.nics if nic.bridge == SWITCHED)
@@ -100,8 +107,8 @@ async def unplug(host: Host, vm: Vm) -> None:
 async def announce(host: Host, vm: Vm) -> None:
     """Have QEMU broadcast a frame from each NIC, from which the other hosts learn where the guest is now. Raises nothing.
 
-    A guest may send nothing that leaves its host, not even at its boot. QEMU's own announcement after a migration is over
-    before the guest is resumed.
+    A guest may send nothing that leaves its host, not even at its boot. QEMU's own announcement after a migration comes
+    while the guest is still paused.
     """
     with suppress(HypervisorError):
         if switched_macs(vm) and (domain := await host.domain(vm)) is not None:
@@ -181,4 +188,4 @@ async def _needed(host: Host, server_id: str, macs: Sequence[str]) -> tuple[str,
     return tuple(mac for mac in macs if mac in switched_macs(vm))
 
 
-HANDLERS: Final[Handlers] = {ApplyPlan: apply_plan}
+HANDLERS: Final[Handlers] = {ApplyPlan: apply_plan, CheckTunnels: check_tunnels}

@@ -16,6 +16,7 @@ class NetworkInspection:
     silence: str = ""
     problems: tuple[str, ...] = ()
     """What that agent cannot set up."""
+    underlay_mtu: int = 0
 
 
 @dataclass(frozen=True)

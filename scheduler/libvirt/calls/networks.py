@@ -118,6 +118,24 @@ class ImportConnections(Call[None]):
     connections: tuple[Connection, ...]
 
 
+@dataclass(frozen=True, slots=True)
+class TunnelFaults:
+    """The uuids of the hosts from which no packet has arrived, and of those from which only small ones have."""
+
+    silent: tuple[str, ...] = ()
+    only_small: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
+class CheckTunnels(Call[TunnelFaults]):
+    """Exchange packets of this size with the other hosts, which must be called at the same time."""
+
+    changes = False
+
+    mtu: int
+    wait_s: float = 15.0
+
+
 def tap_name(mac: str) -> str:
     """The device that QEMU opens for a NIC. It has this name on every host."""
     return "rst" + mac.replace(":", "")

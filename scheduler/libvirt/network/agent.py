@@ -13,8 +13,15 @@ import trio
 from scheduler.drivers.hypervisor import HypervisorError, NextHost, Refused, TryAgain
 from scheduler.drivers.network_plan import Change, Plan, check_ids, check_macs, difference
 from scheduler.libvirt.agent.channel import Channel, Handler
-from scheduler.libvirt.calls.networks import ApplyPlan, ListPlugged, NetworkStatus, PlugPorts
-from scheduler.libvirt.network import machine, taps
+from scheduler.libvirt.calls.networks import (
+    ApplyPlan,
+    CheckTunnels,
+    ListPlugged,
+    NetworkStatus,
+    PlugPorts,
+    TunnelFaults,
+)
+from scheduler.libvirt.network import machine, taps, tunnel_check
 from scheduler.libvirt.network.balancers.balancer import LoadBalancer
 from scheduler.libvirt.network.converge import COMPARE_S, Switch
 from scheduler.libvirt.network.store import Head, PlanStore
@@ -34,6 +41,7 @@ class NetworkAgent:
         """It exists if a controller has confirmed the plan since the host booted."""
         self.makes_vlans = False
         self._mtus: tuple[Mapping[str, int], Mapping[str, int]] = ({}, {})
+        self.checking = trio.Lock()
         self._store = store
         self._storing = trio.Lock()
 
@@ -135,8 +143,17 @@ async def list_plugged(agent: NetworkAgent, call: ListPlugged, channel: Channel)
     return found
 
 
+async def check_tunnels(agent: NetworkAgent, call: CheckTunnels, channel: Channel) -> TunnelFaults:
+    """See `CheckTunnels`."""
+    async with agent.checking:
+        if (own := agent.switch.own) is None:
+            raise TryAgain(f"host {agent.name} has not got its networks from the controller yet")
+        return await tunnel_check.check_tunnels(agent.switch.plan, own, call.mtu, call.wait_s)
+
+
 HANDLERS: Final[Mapping[type[Call[Any]], Handler[NetworkAgent]]] = {
     ApplyPlan: apply_plan,
     PlugPorts: plug_ports,
     ListPlugged: list_plugged,
+    CheckTunnels: check_tunnels,
 }

@@ -10,9 +10,12 @@ import trio
 from scheduler.drivers.capabilities import Unsupported
 from scheduler.drivers.checks import CONNECTION, Finding, Status
 from scheduler.drivers.hypervisor import Hypervisor, HypervisorError, NextHost, NextSr, TryAgain, Unreachable
+from scheduler.drivers.network_plan import version_of
 from scheduler.libvirt import findings
 from scheduler.libvirt.calls.checks import Inspect, Inspection
 from scheduler.libvirt.calls.host import Describe
+from scheduler.libvirt.calls.networks import CheckTunnels, TunnelFaults
+from scheduler.libvirt.carriers import VXLAN_BYTES, peer_of
 from scheduler.libvirt.hosts import Hosts
 from scheduler.libvirt.model import Report
 from scheduler.libvirt.verbs.networking import NO_VLANS
@@ -25,6 +28,31 @@ _REMEDIES: Final[tuple[tuple[type[Exception], str], ...]] = (
     (NextSr, "Free space on that storage or make it reachable, or choose another one with --sr."),
     (TryAgain, "Run the check again."),
 )
+
+
+async def _check_tunnels(hosts: Sequence[tuple[Agent, Report, Inspection]]) -> list[Finding]:
+    """Between the hosts that carry overlays, at the largest size that all of them claim to carry."""
+    carriers = [
+        (agent, peer, seen.network.underlay_mtu - VXLAN_BYTES[version_of(peer.address)])
+        for agent, report, seen in hosts
+        if (peer := peer_of(report)) and seen.network and seen.network.underlay_mtu
+    ]
+    if len(carriers) < 2:
+        return []
+    mtu, found = min(each for _, _, each in carriers), []
+    faults: dict[str, TunnelFaults] = {}
+
+    async def ask(agent: Agent, uuid: str) -> None:
+        try:
+            faults[uuid] = await agent.call(CheckTunnels(mtu))
+        except HypervisorError as error:
+            remedy = "Correct that on the host, and run the check again."
+            found.append(Finding("networks", f"tunnels to {agent.name}", Status.FAILURE, str(error), remedy))
+
+    async with trio.open_nursery() as nursery:
+        for agent, peer, _ in carriers:
+            nursery.start_soon(ask, agent, peer.id)
+    return [*found, *findings.of_tunnels({peer.id: agent.name for agent, peer, _ in carriers}, faults, mtu)]
 
 
 class Checks:
@@ -79,6 +107,7 @@ class Checks:
                 found += [Finding(CONNECTION, name, Status.OK, "agent and libvirt answer"), *findings.of_host(*answer)]
                 reports.append(answer[0])
         found += findings.of_pool(reports) if reports else ()
+        found += await _check_tunnels([(a, *answer) for a in agents if isinstance(answer := answers[a.name], tuple)])
         return sorted(found, key=lambda each: (CONNECTION, *findings.AREAS).index(each.area))
 
     async def create_private_network(self, network_id: str, name: str) -> None:

@@ -8,7 +8,7 @@ from scheduler.drivers.checks import Status
 from scheduler.drivers.hypervisor import HostFacts, SrFacts
 from scheduler.libvirt import findings
 from scheduler.libvirt.calls.checks import Inspection, NetworkInspection
-from scheduler.libvirt.calls.networks import SWITCHED
+from scheduler.libvirt.calls.networks import SWITCHED, TunnelFaults
 from scheduler.libvirt.model import Report, SrReport
 
 HOST = HostFacts("u", "one", "", 1, 1, 0, 1, True, True, hypervisor="kvm")
@@ -52,6 +52,14 @@ def test_a_network_agents_faults_are_failures_once_it_has_run():
         assert troubles(findings.of_host(REPORT, seen)) == {("networks", "one"): Status.WARNING}
         assert troubles(findings.of_host(switched, seen)) == {("networks", "two"): Status.FAILURE}
     assert troubles(findings.of_pool([REPORT, switched])) == {("networks", "project networks"): Status.WARNING}
+
+
+def test_broken_tunnels_are_named_by_the_host_that_misses_packets():
+    """A host that took no part is not blamed."""
+    names = {"a": "one", "b": "two"}
+    assert troubles(findings.of_tunnels(names, {"a": TunnelFaults(("c",)), "b": TunnelFaults()}, 1450)) == {}
+    found = findings.of_tunnels(names, {"a": TunnelFaults(("b",)), "b": TunnelFaults((), ("a",))}, 1450)
+    assert troubles(found) == {("networks", f"tunnels to {name}"): Status.FAILURE for name in names.values()}
 
 
 def test_differences_between_hosts_are_named():

@@ -7,15 +7,17 @@ import json
 import pytest
 import trio
 
+from scheduler.drivers.checks import Status
 from scheduler.drivers.hypervisor import Migration, PowerAction, Refused
 from scheduler.drivers.network_plan import Change, Cluster, Network, Peer, Plan, Port
 from scheduler.libvirt.calls.adoption import DisownVm
 from scheduler.libvirt.calls.checks import Inspect, NetworkInspection
 from scheduler.libvirt.calls.host import Describe
-from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, tap_name
+from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, CheckTunnels, TunnelFaults, tap_name
 from scheduler.libvirt.calls.nics import SetNics
 from tests.scheduler.libvirt.idle import idle_spec, place_of, until
 from tests.support.hosts import TestHosts, needs_hosts
+from tests.support.waiting import TIMEOUT_S
 
 pytestmark = [pytest.mark.cluster, needs_hosts]
 
@@ -90,10 +92,33 @@ async def test_other_hosts_learn_where_a_silent_guest_has_gone(hosts, pool):
     await pool.destroy_server("s2")
 
 
+async def test_the_pool_check_tries_the_tunnels(hosts):
+    """They pass. Behind a firewall that drops large packets, and then all, the host names the sender."""
+
+    async def faults():
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(hosts[0].agent.call, CheckTunnels(1450, 3))
+            return await hosts[1].agent.call(CheckTunnels(1450, 3))
+
+    found = {each.subject: each for each in await hosts.pool().checks.inspect()}
+    assert found["tunnels"].status is Status.OK
+    sender = (await hosts[0].agent.call(Describe())).host.uuid
+    for rule, wanted in (("meta length > 1400", TunnelFaults((), (sender,))), ("", TunnelFaults((sender,)))):
+        chain = f"chain input {{ type filter hook input priority 0; udp dport 4789 {rule} drop; }}"
+        hosts[1].run("nft", f"add table ip test {{ {chain}; }}")
+        try:
+            with trio.fail_after(TIMEOUT_S):  # on a slow machine the two calls may miss each other
+                while await faults() != wanted:
+                    pass
+        finally:
+            hosts[1].run("nft", "delete table ip test")
+    assert "tunnel_check" not in hosts[1].run("ip", "netns").stdout
+
+
 async def test_both_agents_may_die(hosts, pool):
     """The host keeps its project networks and its guest's tap. A domain that ends meanwhile loses its tap afterwards."""
     host = hosts[0]
-    assert (await host.agent.call(Inspect())).network == NetworkInspection()
+    assert (await host.agent.call(Inspect())).network == NetworkInspection(underlay_mtu=1500)
     host.kill_network_agent()
     host.kill_agent()
     host.start_agent()
