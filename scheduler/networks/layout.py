@@ -26,6 +26,7 @@ from scheduler.records.networks import (
     AddressRecord,
     FloatingIpRecord,
     NetworkRecord,
+    PortForwardingRecord,
     PortRecord,
     Protection,
     RouterRecord,
@@ -65,6 +66,11 @@ class Port:
         """Its record's."""
         return self.record.id
 
+    @property
+    def ipv4(self) -> str:
+        """The address that floating addresses lead to; empty if it has none."""
+        return next((each.address for each in self.fixed if "." in each.address), "")
+
     def guest_interface(self) -> GuestInterface:
         """What the config drive says about it. A router is not its own gateway."""
         addresses = []
@@ -82,6 +88,7 @@ class Layout:
     ports: Mapping[str, Sequence[Port]]
     rules: Mapping[str, Sequence[RuleRecord]]
     routers: Mapping[str, RouterRecord]
+    forwardings: Sequence[tuple[FloatingIpRecord, PortForwardingRecord]] = ()
 
     def all_ports(self) -> list[Port]:
         """With and without a server."""
@@ -93,7 +100,7 @@ class Layout:
         return next((port for port in self.ports.get(router_id, ()) if port.network.id == external), None)
 
     def inside(self, router_id: str) -> list[Port]:
-        """A router's ports that are the gateways of subnets."""
+        """A router's other ports."""
         external = self.routers[router_id].network_id
         return [port for port in self.ports.get(router_id, ()) if port.network.id != external]
 
@@ -187,7 +194,8 @@ def read_layout(connection: Connection) -> Layout:
     groups = {each.id: each for each in store.all_of(connection, SecurityGroupRecord)}
     in_use = sorted(store.all_of(connection, AddressRecord), key=lambda each: ":" in each.address)
     addresses = grouped(in_use, lambda each: each.owner_id)
-    floating = grouped(store.all_of(connection, FloatingIpRecord), lambda each: each.port_id)
+    floating_by_id = {each.id: each for each in store.all_of(connection, FloatingIpRecord)}
+    floating = grouped(floating_by_id.values(), lambda each: each.port_id)
     ports = (
         Port(
             record,
@@ -202,6 +210,7 @@ def read_layout(connection: Connection) -> Layout:
         grouped(ports, lambda port: port.record.server_id),
         grouped(store.all_of(connection, RuleRecord), lambda rule: rule.group_id),
         {each.id: each for each in store.all_of(connection, RouterRecord)},
+        [(floating_by_id[each.floating_id], each) for each in store.all_of(connection, PortForwardingRecord)],
     )
 
 

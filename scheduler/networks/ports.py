@@ -33,6 +33,7 @@ from scheduler.records.networks import (
     FloatingIpRecord,
     NetworkRecord,
     NetworkState,
+    PortForwardingRecord,
     PortRecord,
     Protection,
     RouterRecord,
@@ -339,7 +340,8 @@ def release_port(connection: Connection, port_id: str) -> None:
 
 def remove_port(connection: Connection, port_id: str) -> None:
     """Remove a port without a card. Its floating address stays with the project."""
-    _detach_floating(connection, port_id=port_id)
+    detach_floating(connection, port_id=port_id)
+    remove_forwardings(connection, port_id=port_id)
     release_addresses(connection, port_id)
     store.remove(connection, PortRecord, port_id)
 
@@ -349,9 +351,19 @@ def release_server(connection: Connection, server_id: str) -> None:
     for port in ports_of(connection, server_id):
         release_port(connection, port.id)
     if store.remove(connection, RouterRecord, server_id):
-        _detach_floating(connection, router_id=server_id)
+        detach_floating(connection, router_id=server_id)
 
 
-def _detach_floating(connection: Connection, **where: str) -> None:
+def remove_forwardings(connection: Connection, **where: str) -> None:
+    """Remove these port forwardings. A floating address leaves its router with its last one."""
+    for each in store.all_of(connection, PortForwardingRecord, **where):
+        store.remove(connection, PortForwardingRecord, each.id)
+        if not store.count_of(connection, PortForwardingRecord, floating_id=each.floating_id):
+            store.change(connection, FloatingIpRecord, each.floating_id, router_id="")
+
+
+def detach_floating(connection: Connection, **where: str) -> None:
+    """These floating addresses no longer lead anywhere."""
     for floating in store.all_of(connection, FloatingIpRecord, **where):
+        remove_forwardings(connection, floating_id=floating.id)
         store.change(connection, FloatingIpRecord, floating.id, port_id="", router_id="")

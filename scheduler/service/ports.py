@@ -24,6 +24,7 @@ from scheduler.records.networks import (
     AddressRecord,
     FloatingIpRecord,
     NetworkRecord,
+    PortForwardingRecord,
     PortRecord,
     Protection,
     RouterRecord,
@@ -221,7 +222,9 @@ def _readdress(
 ) -> None:
     if not wanted:
         raise RequestError("a port keeps at least one address; delete the port to free it")
-    if port.server_id or store.count_of(connection, FloatingIpRecord, port_id=port.id):
+    if port.server_id or any(
+        store.count_of(connection, kind, port_id=port.id) for kind in (FloatingIpRecord, PortForwardingRecord)
+    ):
         raise InUse("a port keeps its addresses while it has a server or a floating address; detach that first")
     ports.release_addresses(connection, port.id)
     ports.assign(connection, network, port.id, wanted)

@@ -16,15 +16,12 @@ from scheduler.lifecycle.networking.notes import Notes
 from scheduler.records.networks import FloatingIpRecord
 from scheduler.service import routers
 from scheduler.service.networks import ListNetworks
-from scheduler.service.ports import ListPorts
 
 actions = Actions()
 
 
 async def _load(call: Call) -> list[tuple[FloatingIpRecord, Json]]:
-    found = await call.ask(routers.ListFloatingIps(call.project))
-    servers = {port.record.id: port.record.server_id for port in await call.ask(ListPorts(call.project))}
-    return [(each.record, _view(each, servers.get(each.record.port_id, ""))) for each in found]
+    return [(each.record, _view(each)) for each in await call.ask(routers.ListFloatingIps(call.project))]
 
 
 def _allocation(record: FloatingIpRecord) -> Json:
@@ -38,12 +35,12 @@ def _association_id(record: FloatingIpRecord) -> str | None:
     )
 
 
-def _view(address: routers.FloatingIpDetails, server_id: str) -> Json:
+def _view(address: routers.FloatingIpDetails) -> Json:
     return {
         **_allocation(address.record),
         "publicIpv4Pool": address.network,
         "associationId": _association_id(address.record),
-        "instanceId": ec2_id("i", server_id) or None,
+        "instanceId": ec2_id("i", address.server_id) or None,
         "privateIpAddress": address.fixed_address or None,
         "tagSet": tag_set(from_words(address.record.tags)),
     }

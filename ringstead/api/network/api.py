@@ -7,7 +7,17 @@ from typing import Final
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError, neutron_body
 from ringstead.api.core.routes import Api, Routes, Rule
-from ringstead.api.network import floating_ips, networks, ports, qos, quotas, routers, security_groups, subnets
+from ringstead.api.network import (
+    floating_ips,
+    networks,
+    port_forwardings,
+    ports,
+    qos,
+    quotas,
+    routers,
+    security_groups,
+    subnets,
+)
 from scheduler.service.qos_policies import CanLimitBandwidth
 
 EXTENSIONS: Final = {
@@ -40,7 +50,8 @@ async def versions(call: Call) -> Json:
 
 
 async def _extensions(call: Call) -> dict[str, Json]:
-    offered = EXTENSIONS | (qos.EXTENSIONS if await call.ask(CanLimitBandwidth()) else {})
+    has_libvirt_hosts = await call.ask(CanLimitBandwidth())
+    offered = EXTENSIONS | (qos.EXTENSIONS | routers.EXTENSIONS if has_libvirt_hosts else {})
     return {alias: {"alias": alias, "name": alias, "description": text, "links": []} for alias, text in offered.items()}
 
 
@@ -71,7 +82,7 @@ async def list_zones(call: Call) -> Json:
     return {"availability_zones": []}
 
 
-_MODULES: Final = (networks, subnets, ports, security_groups, routers, floating_ips, qos, quotas)
+_MODULES: Final = (networks, subnets, ports, security_groups, routers, floating_ips, port_forwardings, qos, quotas)
 API: Final = Api(
     "network",
     [routes, security_groups.rule_routes, qos.limit_routes, qos.type_routes, *(each.routes for each in _MODULES)],

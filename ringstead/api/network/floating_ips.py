@@ -1,4 +1,4 @@
-"""Floating IPs. One is ACTIVE only once its router's agent has confirmed the translation."""
+"""Floating IPs. One is ACTIVE only once its router has confirmed the translation."""
 
 from __future__ import annotations
 
@@ -22,6 +22,21 @@ from ringstead.api.network.waiting import in_turn
 from scheduler.service import routers
 
 
+def _forwarding(details: routers.ForwardingDetails) -> Json:
+    record = details.record
+    return {
+        "id": record.id,
+        "protocol": record.protocol,
+        "external_port": record.external_min if record.external_min == record.external_max else None,
+        "external_port_range": f"{record.external_min}:{record.external_max}",
+        "internal_port": record.internal_min if record.internal_min == record.internal_max else None,
+        "internal_port_range": f"{record.internal_min}:{record.internal_max}",
+        "internal_port_id": record.port_id,
+        "internal_ip_address": details.fixed_address,
+        "description": record.description,
+    }
+
+
 def _floating(details: routers.FloatingIpDetails) -> Json:
     record, fields = details.record, common_fields(details.record)
     return {
@@ -31,6 +46,7 @@ def _floating(details: routers.FloatingIpDetails) -> Json:
         "fixed_ip_address": details.fixed_address or None,
         "port_id": record.port_id or None,
         "router_id": record.router_id or None,
+        "port_forwardings": [_forwarding(each) for each in details.forwardings],
         "status": "ACTIVE" if details.router and not details.problem else "DOWN",
     }
 
@@ -78,5 +94,5 @@ async def update_floating_ip(call: Call) -> Json:
 
 @routes.delete("/{floatingip}", Rule.MEMBER, 204)
 async def delete_floating_ip(call: Call) -> None:
-    """Also an attached one."""
+    """Also one that is attached or has port forwardings."""
     await call.ask(routers.DeleteFloatingIp(*key_of(await FLOATING_IPS.find(call)), detach=True))

@@ -1,7 +1,7 @@
 """Routers and their interfaces.
 
-A router is ACTIVE while its server runs and its agent reports no error. `ringstead:problem` also says when the agent has
-not confirmed the latest change.
+A router VM is ACTIVE while its server runs and its agent reports no error. `ringstead:problem` also says when the agent
+has not confirmed the latest change. A router that libvirt hosts run moves when its host fails, so it is an `ha` router.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from ringstead.api.network.collection import (
     OWNER,
     Collection,
     common_fields,
+    given_flag,
     given_text,
     key_of,
     notes_of,
@@ -31,26 +32,36 @@ from ringstead.api.network.subnets import SUBNETS
 from ringstead.api.network.waiting import RETRY_S, WAIT_S_MAX, finish, in_turn
 from scheduler.lifecycle.display_names import displayed
 from scheduler.networks.router_config import UNCONFIRMED
-from scheduler.service import routers
+from scheduler.service import host_routers, routers
 
 GATEWAY: Final = "external_gateway_info"
+EXTENSIONS: Final = {
+    "expose-port-forwarding-in-fip": "Floating IPs list their port forwardings",
+    "ext-gw-mode": "External gateways without source NAT",
+    "extraroute": "Static routes",
+    "extraroute-atomic": "Adding and removing static routes",
+    "floating-ip-port-forwarding": "Port forwarding",
+    "floating-ip-port-forwarding-description": "Descriptions of port forwardings",
+    "floating-ip-port-forwarding-port-ranges": "Forwarding ranges of ports",
+}
+"""Of the routers that libvirt hosts run."""
 _FIXED: Final[Json] = {
     "admin_state_up": True,
-    "routes": [],
     "distributed": False,
-    "ha": False,
     "availability_zone_hints": [],
 }
 
 
 def _router(details: routers.RouterDetails) -> Json:
-    address = {"subnet_id": details.external_subnet_id, "ip_address": details.address}
-    gateway = {"network_id": details.record.network_id, "enable_snat": True, "external_fixed_ips": [address]}
+    record, addresses = details.record, [{"subnet_id": a.subnet_id, "ip_address": a.address} for a in details.outside]
+    gateway = {"network_id": record.network_id, "enable_snat": record.snat, "external_fixed_ips": addresses}
     return {
         **common_fields(details.record),
         "name": displayed(details.record),
         "status": "BUILD" if details.starting else "ACTIVE" if details.problem in ("", UNCONFIRMED) else "ERROR",
         GATEWAY: gateway if details.address else None,
+        "routes": [{"destination": destination, "nexthop": hop} for destination, hop in record.routes],
+        "ha": record.on_hosts,
         "ringstead:problem": details.problem,
         **_FIXED,
     }
@@ -65,14 +76,24 @@ routes = ROUTERS.routes()
 
 
 def _gateway(body: Fields) -> routers.Gateway:
-    info = body.part(GATEWAY, required=False).only("network_id", "external_fixed_ips", enable_snat=True)
-    return routers.Gateway(info.text("network_id", ""), *wanted_addresses(info, "external_fixed_ips", 1))
+    info = body.part(GATEWAY, required=False).only("network_id", "external_fixed_ips", "enable_snat")
+    return routers.Gateway(info.text("network_id", ""), *wanted_addresses(info, "external_fixed_ips", 2))
+
+
+def _snat(body: Fields) -> bool | None:
+    return given_flag(body.part(GATEWAY, required=False), "enable_snat")
+
+
+def _routes(body: Fields) -> tuple[tuple[str, str], ...]:
+    parts = (each.only("destination", "nexthop") for each in body.parts("routes"))
+    return tuple((each.text("destination"), each.text("nexthop")) for each in parts)
 
 
 def _is_present(gateway: routers.Gateway, info: Json | None) -> bool:
     if info is None:
         return not gateway.network
-    return gateway.network == info["network_id"] and has_addresses(info["external_fixed_ips"], (gateway.address,))
+    wanted = tuple(gateway.addresses)
+    return gateway.network == info["network_id"] and (not wanted or has_addresses(info["external_fixed_ips"], wanted))
 
 
 async def _await_boot(call: Call) -> None:
@@ -84,8 +105,8 @@ async def _await_boot(call: Call) -> None:
 
 @routes.post("", Rule.MEMBER, 201)
 async def create_router(call: Call) -> Json:
-    """With the image and flavor that the operator has set for routers."""
-    body = (await ROUTERS.body(call)).only("name", GATEWAY, *OWNER, *NOTES, **_FIXED)
+    """A VM has the image and flavor that the operator has set for routers. Clients send `ha` false by default."""
+    body = (await ROUTERS.body(call)).only("name", "ha", GATEWAY, *OWNER, *NOTES, **_FIXED, routes=[])
     gateway = _gateway(body)
     create = routers.CreateRouter(
         body.text("name", ""),
@@ -97,6 +118,9 @@ async def create_router(call: Call) -> Json:
         external_subnet_id=gateway.address.subnet_id,
         notes=notes_of(body),
         any_name=True,
+        on_hosts=given_flag(body, "ha") or None,
+        snat=_snat(body) is not False,
+        second_address=gateway.second_address,
     )
     return await ROUTERS.answer(call, (await call.ask(create)).record.id)
 
@@ -104,9 +128,12 @@ async def create_router(call: Call) -> Json:
 @routes.put("/{router}", Rule.MEMBER)
 async def update_router(call: Call) -> Json:
     """An empty or null gateway is none."""
-    item, body = await ROUTERS.change(call, "name", GATEWAY)
+    item, body = await ROUTERS.change(call, "name", "routes", GATEWAY)
     gateway = _gateway(body) if GATEWAY in body and not _is_present(_gateway(body), item[GATEWAY]) else None
-    update = routers.UpdateRouter(*key_of(item), given_text(body, "name"), gateway, notes_of(body))
+    # Clients repeat the whole gateway when they change a part of it.
+    snat = None if gateway is None and item[GATEWAY] and _snat(body) == item[GATEWAY]["enable_snat"] else _snat(body)
+    static = _routes(body) if "routes" in body else None
+    update = routers.UpdateRouter(*key_of(item), given_text(body, "name"), gateway, notes_of(body), snat, static)
     if gateway is not None:
         await _await_boot(call)
     for task_id in await in_turn(call, update):
@@ -123,9 +150,13 @@ async def delete_router(call: Call) -> None:
 
 @routes.put("/{router}/add_router_interface", Rule.MEMBER)
 async def add_interface(call: Call) -> Json:
-    """By subnet only: a router always has the subnet's gateway address."""
-    router = await ROUTERS.find(call)
-    subnet = await SUBNETS.find(call, (await call.body()).only("subnet_id").text("subnet_id"))
+    """With a subnet's gateway address, or with a port's addresses."""
+    router, body = await ROUTERS.find(call), (await call.body()).only("subnet_id", "port_id")
+    if port_id := body.text("port_id", ""):
+        body.only("port_id")
+        await call.ask(host_routers.AddRouterPort(*key_of(router), (await PORTS.find(call, port_id))["id"]))
+        return await _interface(call, router, "", port_id)
+    subnet = await SUBNETS.find(call, body.text("subnet_id"))
     await _await_boot(call)
     work = await in_turn(call, routers.AddRouterSubnet(*key_of(router), subnet["id"]))
     await finish(call, work.task_id, work.record.project)
@@ -141,16 +172,35 @@ async def remove_interface(call: Call) -> Json:
         raise body.wrong("subnet_id", "or port_id is required")
     interface = await _interface(call, router, subnet_id, port_id)
     await _await_boot(call)
-    work = await in_turn(call, routers.RemoveRouterSubnet(*key_of(router), interface["subnet_id"]))
+    if router["ha"] and port_id:
+        work = await call.ask(host_routers.RemoveRouterPort(*key_of(router), port_id))
+    else:
+        work = await in_turn(call, routers.RemoveRouterSubnet(*key_of(router), interface["subnet_id"]))
     await finish(call, work.task_id, work.record.project)
     return interface
+
+
+@routes.put("/{router}/add_extraroutes", Rule.MEMBER)
+async def add_routes(call: Call) -> Json:
+    """Those that it has already are no error."""
+    router, body = await ROUTERS.find(call), (await call.body("router")).only("routes")
+    await call.ask(host_routers.ChangeRoutes(*key_of(router), added=_routes(body)))
+    return await ROUTERS.answer(call)
+
+
+@routes.put("/{router}/remove_extraroutes", Rule.MEMBER)
+async def remove_routes(call: Call) -> Json:
+    """Those that it lacks are no error."""
+    router, body = await ROUTERS.find(call), (await call.body("router")).only("routes")
+    await call.ask(host_routers.ChangeRoutes(*key_of(router), removed=_routes(body)))
+    return await ROUTERS.answer(call)
 
 
 async def _interface(call: Call, router: Json, subnet_id: str, port_id: str) -> Json:
     for port in await PORTS.read(call, port_id):
         if (port["device_id"], port["device_owner"]) == (router["id"], INTERFACE):
-            found = port["fixed_ips"][0]["subnet_id"]
-            if subnet_id in ("", found):
-                where = {"network_id": port["network_id"], "subnet_id": found, "subnet_ids": [found]}
+            found = [each["subnet_id"] for each in port["fixed_ips"]]
+            if subnet_id in ("", *found):
+                where = {"network_id": port["network_id"], "subnet_id": subnet_id or found[0], "subnet_ids": found}
                 return {"id": router["id"], **owned_by(router["project_id"]), "port_id": port["id"], **where}
     raise ApiError(404, f"router {router['id']} has no interface on {subnet_id or port_id}", "RouterInterfaceNotFound")

@@ -24,6 +24,7 @@ from scheduler.service import (
     changes,
     consoles,
     fencing,
+    host_routers,
     hosts,
     images,
     key_pairs,
@@ -337,7 +338,7 @@ def _router_work(work: routers.RouterWork) -> Answer:
 
 
 def _floating(details: routers.FloatingIpDetails) -> Answer:
-    return {**_flat(details), "state": "detached" if not details.server else "pending" if details.problem else "active"}
+    return {**_flat(details), "state": "detached" if not details.router else "pending" if details.problem else "active"}
 
 
 def _backup_work(work: backups.BackupWork) -> Answer:
@@ -418,7 +419,9 @@ WRITERS: Final[Writers] = {
     security_groups.ChangeServerGroups: _one("server", lambda found: {"id": found.id, "name": found.name}),
     **_all(_router_work, routers.CreateRouter, routers.DeleteRouter),
     **_all(_router_work, routers.AddRouterSubnet, routers.RemoveRouterSubnet),
+    **_all(_router_work, host_routers.AddRouterPort, host_routers.RemoveRouterPort, host_routers.ChangeRoutes),
     routers.ListRouters: _many("routers", _router),
+    routers.ShowRouter: _one("router", _router),
     **_all(_one("floating_ip"), routers.CreateFloatingIp, routers.DeleteFloatingIp),
     **_all(_one("floating_ip"), routers.AttachFloatingIp, routers.DetachFloatingIp),
     routers.ListFloatingIps: _many("floating_ips", _floating),

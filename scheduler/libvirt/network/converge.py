@@ -178,9 +178,10 @@ class Switch:
             place = await sites.open_place(self._nursery, namespace, self._folder / namespace.name)
             if leased is None:
                 self.sites[key] = Site(place, sites.NETWORK_GUARDS, sites.NETWORK_PARTS)
+            elif isinstance(leased, Router):
+                self.sites[key] = Site(place, (*sites.LEASED_GUARDS, *sites.ROUTER_GUARDS), sites.ROUTER_PARTS)
             else:
-                parts = sites.ROUTER_PARTS if isinstance(leased, Router) else sites.BALANCER_PARTS
-                self.sites[key] = Site(place, sites.LEASED_GUARDS, parts)
+                self.sites[key] = Site(place, sites.LEASED_GUARDS, sites.BALANCER_PARTS)
 
     async def _each(self, keys: set[str], work: Callable[[str], Awaitable[None]], failed: dict[str, str]) -> None:
         async def one(key: str) -> None:

@@ -22,6 +22,7 @@ from scheduler.libvirt.network.local import BRIDGE, UPLINK, LocalNetwork, port_d
 from scheduler.libvirt.network.metadata import MetadataService
 from scheduler.libvirt.network.namespaces import Namespace
 from scheduler.libvirt.network.parts import Part, Place
+from scheduler.libvirt.network.router import FloatingAddresses, RouterRules
 
 W = TypeVar("W")
 P = TypeVar("P")
@@ -33,7 +34,8 @@ HOST_GUARDS: Final[Parts[Plan]] = ()
 NETWORK_GUARDS: Final[Parts[LocalNetwork]] = ()
 NETWORK_PARTS: Final[Parts[LocalNetwork]] = (ServiceAddresses, DnsRelay, MetadataService, Dnsmasq)
 LEASED_GUARDS: Final[Parts[Leased]] = ()
-ROUTER_PARTS: Final[Parts[Router]] = (Advertiser,)
+ROUTER_GUARDS: Final[Parts[Router]] = (RouterRules,)
+ROUTER_PARTS: Final[Parts[Router]] = (FloatingAddresses, Advertiser)
 BALANCER_PARTS: Final[Parts[Balancer]] = (LoadBalancer,)
 
 PREFIX: Final = "ringstead-"

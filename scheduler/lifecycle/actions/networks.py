@@ -13,7 +13,7 @@ from sqlalchemy import Connection
 from scheduler.drivers.fabric import fabric_of
 from scheduler.drivers.hypervisor import HypervisorError, NextHost
 from scheduler.drivers.networking import Card, networking_of
-from scheduler.lifecycle.networking import hosts
+from scheduler.lifecycle.networking import hosts, router_kinds
 from scheduler.lifecycle.networking.subnets import forget_network
 from scheduler.lifecycle.task_data import CardData, VlanData
 from scheduler.lifecycle.tools import Job, Outcome, Tools
@@ -21,7 +21,7 @@ from scheduler.networks import ports, xcp_limits
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.layout import Port, read_layout_for, read_ports
 from scheduler.records import store
-from scheduler.records.networks import NetworkRecord, NetworkState
+from scheduler.records.networks import NetworkRecord, NetworkState, RouterRecord
 from scheduler.records.types import ServerRecord, TaskData
 
 
@@ -39,10 +39,14 @@ async def unfit_for(tools: Tools, server_ids: Iterable[str]) -> dict[str, dict[s
             for each in server_ids
         }
 
-    return {
+    unfit = {
         each: hosts.without_xcp(tools.pools, obstacle) | await hosts.unfit_hosts(tools.pools, networks)
         for each, (networks, obstacle) in (await tools.database.transact(needs_of)).items()
     }
+    if libvirt_hosts := router_kinds.hosts_for(tools.pools, on_hosts=True):
+        for router in await tools.database.transact(lambda connection: store.all_of(connection, RouterRecord)):
+            unfit.get(router.id, {}).update(dict.fromkeys(libvirt_hosts, "libvirt hosts cannot run a router VM"))
+    return unfit
 
 
 def read_ports_to_build(connection: Connection, server_id: str) -> list[Port]:

@@ -1,7 +1,8 @@
-"""Requests about routers and floating addresses, each validated and recorded in one transaction.
+"""Requests about router VMs and floating addresses, each validated and recorded in one transaction.
 
-A router is a server, so it is placed, moved and restarted like any other. One port may be on an external network; each
+A router VM is a server, so it is placed, moved and restarted like any other. One port may be on an external network; each
 other port holds the gateway address of a subnet. That address can be taken once, so a subnet has at most one router.
+`host_routers` has the routers that libvirt hosts run.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from scheduler.records.networks import (
     AddressRecord,
     FloatingIpRecord,
     NetworkRecord,
+    PortForwardingRecord,
     PortRecord,
     RouterRecord,
     SubnetRecord,
@@ -33,10 +35,12 @@ from scheduler.records.networks import (
 from scheduler.records.types import ServerRecord
 
 FLOATING_MAX: Final = 250
-"""On one router. Its configuration has to fit into XenStore."""
+"""On one router VM. Its configuration has to fit into XenStore."""
+FLOATING_ON_HOSTS_MAX: Final = 2000
 
 
-def _external(connection: Connection, name: str, project: str) -> NetworkRecord:
+def external_network(connection: Connection, name: str, project: str) -> NetworkRecord:
+    """Takes the lock. RequestError, and as `find_network`."""
     ports.lock(connection)
     network = references.find_network(connection, name, project)
     if not network.external:
@@ -72,7 +76,7 @@ def add_gateway(
 ) -> PortRecord:
     """Give a router's server its port on an external network. RequestError, InUse."""
     connection = transaction.connection
-    network, layout = _external(connection, external, server.project), read_layout(connection)
+    network, layout = external_network(connection, external, server.project), read_layout(connection)
     if layout.outside(server.id):
         raise InUse(f"router {server.name} has an external gateway already; remove that first")
     port = ports.add_port(connection, transaction.new_id(), server, network)
@@ -132,7 +136,7 @@ def removable_port(connection: Connection, router: RouterRecord, subnet_name: st
     if port is None:
         raise RequestError(f"router {router.name} is not the gateway of subnet {subnet.name}")
     for other in layout.all_ports():
-        if other.floating and other.fixed[0].subnet == subnet:
+        if any(each.router_id == router.id for each in other.floating) and other.fixed[0].subnet == subnet:
             raise InUse(f"floating address {other.floating[0].name} needs this route; detach it first")
     return port.record
 
@@ -142,7 +146,7 @@ def create_floating(
 ) -> FloatingIpRecord:
     """Reserve an address of an external network for a project."""
     connection, floating_id = transaction.connection, transaction.new_id()
-    network = _external(connection, external, check_name("project", project))
+    network = external_network(connection, external, check_name("project", project))
     floating = FloatingIpRecord(
         floating_id, _allocate(connection, network, floating_id, address).address, project, network.id
     )
@@ -159,18 +163,16 @@ def attach_floating(
     if server.id in layout.routers:
         raise RequestError(f"{server.name} is a router; attach the address to a server behind it")
     owner = f"server {server.name}"
-    _attach(transaction, floating, owner, *_route(layout, floating, owner, layout.ports.get(server.id, ()), fixed))
+    _attach(transaction, floating, owner, *route_to(layout, floating, owner, layout.ports.get(server.id, ()), fixed))
 
 
 def attach_to_port(transaction: TransactionContext, floating: FloatingIpRecord, name: str, fixed: str) -> None:
-    """Point a floating address at a port of its project, with or without a server."""
+    """Point a floating address at a port of its project: a server's, a load balancer's, or one without an owner."""
     layout = read_layout(transaction.connection)
     record = references.owned(transaction.connection, PortRecord, name, floating.project)
     owner = f"port {record.name or record.id}"
-    if record.server_id in layout.routers:
-        raise RequestError(f"{owner} is a router's; attach the address to a server behind it")
     own = [port for port in layout.all_ports() if port.record.id == record.id]
-    _attach(transaction, floating, owner, *_route(layout, floating, owner, own, fixed))
+    _attach(transaction, floating, owner, *route_to(layout, floating, owner, own, fixed))
 
 
 def _attach(
@@ -182,30 +184,55 @@ def _attach(
         transaction.not_busy("router", router.name, router.id)
     if port.floating and port.floating[0].id != floating.id:
         raise InUse(f"{owner} has floating address {port.floating[0].name} there; detach it first")
-    if (
-        floating.router_id != router.id
-        and store.count_of(connection, FloatingIpRecord, router_id=router.id) >= FLOATING_MAX
-    ):
-        raise InUse(f"router {router.name} has {FLOATING_MAX} floating addresses, which is the limit")
-    store.change(connection, FloatingIpRecord, floating.id, port_id=port.record.id, router_id=router.id)
+    if store.count_of(connection, PortForwardingRecord, floating_id=floating.id):
+        raise InUse(f"floating address {floating.name} has port forwardings; remove them first")
+    assign_router(connection, floating, router, port.record.id)
 
 
-def _route(
-    layout: Layout, floating: FloatingIpRecord, owner: str, candidates: Sequence[Port], fixed: str
+def assign_router(connection: Connection, floating: FloatingIpRecord, router: RouterRecord, port_id: str) -> None:
+    """Record which router has the address, and the port that all of it leads to, if any. InUse."""
+    limit = FLOATING_ON_HOSTS_MAX if router.on_hosts else FLOATING_MAX
+    if floating.router_id != router.id and store.count_of(connection, FloatingIpRecord, router_id=router.id) >= limit:
+        raise InUse(f"router {router.name} has {limit} floating addresses, which is the limit")
+    store.change(connection, FloatingIpRecord, floating.id, port_id=port_id, router_id=router.id)
+
+
+def route_to(
+    layout: Layout,
+    floating: FloatingIpRecord,
+    owner: str,
+    candidates: Sequence[Port],
+    fixed: str,
+    *,
+    stay: bool = False,
 ) -> tuple[Port, RouterRecord]:
+    """The first candidate that a router connects to the address's network, and that router. RequestError.
+
+    A subnet's gateway comes before other routers on it. With `stay`, only the router that has the address counts.
+    """
+    if any(port.record.server_id in layout.routers for port in candidates):
+        raise RequestError(f"{owner} is a router's; attach the address to a server behind it")
     fixed = fixed and str(parse_address(fixed))
-    routers = {
-        port.fixed[0].subnet.id: router
+    interfaces = [
+        (each, router)
         for router in layout.routers.values()
-        if router.network_id == floating.network_id
+        if router.network_id == floating.network_id and (router.id == floating.router_id or not stay)
+        if (outside := layout.outside(router.id)) and outside.ipv4
         for port in layout.inside(router.id)
-    }
-    own = [port for port in candidates if port.fixed and fixed in ("", port.fixed[0].address)]
+        for each in port.fixed
+    ]
+    interfaces.sort(key=lambda pair: pair[0].address == pair[0].subnet.gateway)
+    routers = {each.subnet.id: router for each, router in interfaces}
+    own = [port for port in candidates if port.ipv4 and fixed in ("", port.ipv4)]
     if fixed and not own:
         raise RequestError(f"{owner} does not have the IPv4 address {fixed}")
+    if candidates and not own:
+        raise RequestError(f"{owner} has no IPv4 address, and floating addresses need one")
     for port in own:
         if port.fixed[0].subnet.id in routers:
             return port, routers[port.fixed[0].subnet.id]
+    if stay:
+        raise RequestError(f"{owner} is not behind the router that forwards the other ports of {floating.name}")
     raise RequestError(
         f"no router connects {owner} to the network of {floating.name}; `ringstead router create` makes one"
     )

@@ -11,10 +11,12 @@ from scheduler.networks.plan.groups import group_parts
 from scheduler.networks.plan.networks import network_parts
 from scheduler.networks.plan.records import PlanRecords, Site
 from scheduler.networks.plan.refusals import Refusals
+from scheduler.networks.plan.routers import router_parts
 
 BUILDERS: Final[Mapping[str, Callable[[PlanRecords, Site, Refusals], Iterable[Any]]]] = {
     "networks": network_parts,
     "groups": group_parts,
+    "routers": router_parts,
 }
 """By the field of `Plan`. Equal records must give equal parts, in the same order."""
 

@@ -24,6 +24,7 @@ REFERENCES = {
     " ListSecurityGroups.id",
     "qos-policy": "qos_policy",
     "rule": "rule",
+    "forwarding": "forwarding",
     "group": "group",
     "keypair": "key_pairs",
     "project": "project default_of SetTemplate.add SetTemplate.remove",
@@ -37,6 +38,7 @@ PLAIN = """
     state storage tags upload_format
     flavor host pool sr type zone
     StorageSpec.name StorageSpec.hosts path target initiator ceph_pool StorageSpec.user StorageChange.user secret
+    routes ChangeRoutes.added ChangeRoutes.removed
     disk disks
     Notes.name ImageSettings.name NewServer.name SnapshotServer.snapshot SnapshotVolume.snapshot RestoreNewServer.server
     RestoreNewVolume.volume QueueImage.name CaptureImage.name

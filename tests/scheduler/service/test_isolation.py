@@ -28,6 +28,7 @@ from scheduler.records.first_boot import KeyPairRecord
 from scheduler.records.networks import (
     FloatingIpRecord,
     NetworkRecord,
+    PortForwardingRecord,
     PortRecord,
     Protection,
     RouterRecord,
@@ -112,6 +113,7 @@ FILLED: dict[str, dict[str, Any]] = {
     "CreateRouter": {"external": "public"},
     "CreateVolume": {"size_bytes": MIB},
     "MoveVolume": {"name": "bob-spare", "zone": "z2"},
+    "UpdateRouter.gateway.second_address.subnet_id": {"gateway.network": "public"},
     "UpdateRouter.gateway.address.subnet_id": {"gateway.network": "public"},
     **{
         f"{request}{field}": filled
@@ -201,6 +203,10 @@ async def names_of_ann(site: Site) -> dict[str, list[str]]:
     records["snapshot"] = [each for each in site.records(SnapshotRecord) if each.name.startswith("ann")]
     found = {kind: [n for one in each for n in (one.id, one.id[:8], one.name)] for kind, each in records.items()}
     found["rule"] = [each.id for each in site.records(RuleRecord, group_id=records["security-group"][0].id)]
+    found["forwarding"] = [str(uuid.UUID(int=22))]
+    with site.engine.begin() as connection:  # the service creates none without libvirt hosts
+        ends = (records["floating-ip"][0].id, records["port"][0].id)
+        store.add(connection, PortForwardingRecord(found["forwarding"][0], "ann", *ends, "tcp", 22, 22, 22, 22))
     found["template"] = ["ann-template", await add_template(site, "ann-template"), *found["image"]]
     await site.ask(templates.SetTemplate("ann-template", add=("ann",)))
     found["server"].append(site.vm("ann-server")["uuid"])

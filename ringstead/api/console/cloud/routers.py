@@ -31,7 +31,9 @@ async def all_routers(visit: Visit) -> Page:
     table = Table(
         await visit.ask(routers.ListRouters(things.scope(visit))),
         {
-            "Name": lambda one: things.link(one.record, "/servers/show"),
+            "Name": lambda one: (
+                displayed(one.record) if one.record.on_hosts else things.link(one.record, "/servers/show")
+            ),
             **things.project_column(visit),
             "State": _state,
             "External network": lambda one: (one.network, Code(one.address)),
@@ -67,7 +69,7 @@ async def _create_form(visit: Visit) -> Form:
         select("zone", "Zone", await things.zone_choices(visit), advanced=True),
         Field("address", "External address", advanced=True),
     ]
-    return Form(fields, "A router runs as a small server of this project.")
+    return Form(fields, "On XCP-ng pools a router is a small server of this project.")
 
 
 @routes.action(f"{_ROUTERS}/create", "Create router", cloud("router.create"), form=_create_form)
