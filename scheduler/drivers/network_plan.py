@@ -16,7 +16,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, fields
 from functools import lru_cache
-from ipaddress import ip_interface
+from ipaddress import IPv6Address, ip_interface
 from typing import Any, Final, Literal, TypeAlias
 
 ANY: Final = -1
@@ -72,6 +72,12 @@ def check_range(noun: str, first: int, last: int, *numbers: int) -> None:
 def version_of(address: str) -> int:
     """4 or 6, of an address or a CIDR."""
     return 6 if ":" in address else 4
+
+
+def link_local(mac: str) -> str:
+    """The modified EUI-64 link-local address of a NIC. Neighbour discovery needs it."""
+    octets = bytes.fromhex(mac.replace(":", ""))
+    return str(IPv6Address(b"\xfe\x80" + bytes(6) + bytes([octets[0] ^ 2]) + octets[1:3] + b"\xff\xfe" + octets[3:]))
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,6 +11,7 @@ from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address, ip_interface, ip_network
 from typing import TypeAlias
 
+from scheduler.drivers.network_plan import link_local as link_local
 from scheduler.errors import RequestError
 from scheduler.records.networks import SubnetRecord
 
@@ -80,9 +81,3 @@ def version_of(subnet: SubnetRecord) -> int:
 def mac_of_port(port_id: str) -> str:
     """A locally administered unicast MAC."""
     return "02:" + hashlib.sha256(port_id.encode()).digest()[:5].hex(":")
-
-
-def link_local(mac: str) -> str:
-    """The modified EUI-64 link-local address of a card. Neighbour discovery needs it."""
-    octets = bytes.fromhex(mac.replace(":", ""))
-    return str(IPv6Address(b"\xfe\x80" + bytes(6) + bytes([octets[0] ^ 2]) + octets[1:3] + b"\xff\xfe" + octets[3:]))

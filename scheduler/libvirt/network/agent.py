@@ -11,11 +11,14 @@ from typing import Any, Final
 import trio
 
 from scheduler.drivers.hypervisor import HypervisorError, NextHost, Refused, TryAgain
-from scheduler.drivers.network_plan import Change, Plan, check_ids, check_macs, difference
+from scheduler.drivers.network_plan import Change, Plan, Port, check_ids, check_macs, difference
 from scheduler.libvirt.agent.channel import Channel, Handler
 from scheduler.libvirt.calls.networks import (
     ApplyPlan,
     CheckTunnels,
+    Connection,
+    ExportConnections,
+    ImportConnections,
     ListPlugged,
     NetworkStatus,
     PlugPorts,
@@ -24,6 +27,8 @@ from scheduler.libvirt.calls.networks import (
 from scheduler.libvirt.network import machine, taps, tunnel_check
 from scheduler.libvirt.network.balancers.balancer import LoadBalancer
 from scheduler.libvirt.network.converge import COMPARE_S, Switch
+from scheduler.libvirt.network.firewall import connections
+from scheduler.libvirt.network.namespaces import Namespace
 from scheduler.libvirt.network.store import Head, PlanStore
 from scheduler.libvirt.wire import Access, Call
 
@@ -151,9 +156,30 @@ async def check_tunnels(agent: NetworkAgent, call: CheckTunnels, channel: Channe
         return await tunnel_check.check_tunnels(agent.switch.plan, own, call.mtu, call.wait_s)
 
 
+async def export_connections(agent: NetworkAgent, call: ExportConnections, channel: Channel) -> tuple[Connection, ...]:
+    """See `ExportConnections`."""
+    found: list[Connection] = []
+    for namespace, port in _filtered_ports(agent.switch, call.server_id):
+        found += await connections.export_connections(namespace, port)
+    return tuple(found[: connections.CONNECTIONS_MAX])
+
+
+async def import_connections(agent: NetworkAgent, call: ImportConnections, channel: Channel) -> None:
+    """See `ImportConnections`."""
+    for namespace, port in _filtered_ports(agent.switch, call.server_id):
+        await connections.import_connections(namespace, [each for each in call.connections if each.mac == port.mac])
+
+
+def _filtered_ports(switch: Switch, server_id: str) -> list[tuple[Namespace, Port]]:
+    plugged = filter(None, (switch.port_of(mac, server_id) for mac in switch.taps))
+    return [(switch.sites[net.id].namespace, port) for net, port in plugged if port.filtered and net.id in switch.sites]
+
+
 HANDLERS: Final[Mapping[type[Call[Any]], Handler[NetworkAgent]]] = {
     ApplyPlan: apply_plan,
     PlugPorts: plug_ports,
     ListPlugged: list_plugged,
     CheckTunnels: check_tunnels,
+    ExportConnections: export_connections,
+    ImportConnections: import_connections,
 }

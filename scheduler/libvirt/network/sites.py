@@ -16,8 +16,11 @@ from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.drivers.network_plan import Balancer, Peer, Plan, Router
 from scheduler.libvirt.network import devices, interfaces, taps
 from scheduler.libvirt.network.balancers.balancer import LoadBalancer
+from scheduler.libvirt.network.bandwidth import BandwidthLimits
 from scheduler.libvirt.network.dhcp import Advertiser, Dnsmasq, ServiceAddresses
 from scheduler.libvirt.network.dns_relay import DnsRelay
+from scheduler.libvirt.network.firewall.connections import DepartedAddresses
+from scheduler.libvirt.network.firewall.guards import HostFirewall, NetworkFirewall
 from scheduler.libvirt.network.local import BRIDGE, UPLINK, LocalNetwork, port_device
 from scheduler.libvirt.network.metadata import MetadataService
 from scheduler.libvirt.network.namespaces import Namespace
@@ -29,10 +32,10 @@ P = TypeVar("P")
 Leased: TypeAlias = Router | Balancer
 Parts: TypeAlias = Sequence[Callable[[Place], Part[W]]]
 
-HOST_GUARDS: Final[Parts[Plan]] = ()
+HOST_GUARDS: Final[Parts[Plan]] = (HostFirewall,)
 """In the host's namespace. No network is set up while one of them fails."""
-NETWORK_GUARDS: Final[Parts[LocalNetwork]] = ()
-NETWORK_PARTS: Final[Parts[LocalNetwork]] = (ServiceAddresses, DnsRelay, MetadataService, Dnsmasq)
+NETWORK_GUARDS: Final[Parts[LocalNetwork]] = (NetworkFirewall, DepartedAddresses)
+NETWORK_PARTS: Final[Parts[LocalNetwork]] = (BandwidthLimits, ServiceAddresses, DnsRelay, MetadataService, Dnsmasq)
 LEASED_GUARDS: Final[Parts[Leased]] = ()
 ROUTER_GUARDS: Final[Parts[Router]] = (RouterRules,)
 ROUTER_PARTS: Final[Parts[Router]] = (FloatingAddresses, Advertiser)

@@ -1,0 +1,68 @@
+"""Only the cluster's hosts may send into an overlay: the tables in the host's own namespace. Pure.
+
+Problem: VXLAN has no authentication. A packet's source address is all that says where it is from.
+
+Idea: the host drops packets with our VNIs from other addresses. Guests must then not send from a host's address, so each way
+from a guest to the hosts' network drops VXLAN packets that do. The operator's network must do the same for other machines.
+
+Invariant: only packets for the VXLAN port are touched, and no rule turns conntrack on. VXLAN between guests, and the
+operator's with other VNIs, passes.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from scheduler.drivers.network_plan import Cluster, Plan, version_of
+from scheduler.libvirt.network.firewall.groups import IP
+from scheduler.libvirt.network.firewall.tables import Table, hook, named_set
+
+_VNI: Final = "@th,96,24"
+_BEFORE_CONNTRACK: Final = -300
+
+
+def host_sets(cluster: Cluster) -> list[str]:
+    """The hosts' addresses."""
+    addresses = [host.address for host in cluster.hosts if host.address]
+    return [named_set(f"hosts{v}", f"type ipv{v}_addr", (a for a in addresses if version_of(a) == v)) for v in IP]
+
+
+def forgery_rules(cluster: Cluster) -> list[str]:
+    """For guests' frames in the `bridge` family, with `host_sets`. They ignore the VNI, which a later fragment may hold."""
+    return [
+        # `meta protocol` looks behind one VLAN tag. A host also strips any further tags of VLAN 0.
+        *(f"meta protocol {ip} udp dport {cluster.vxlan_port} {ip} saddr @hosts{v} drop" for v, ip in IP.items()),
+        "meta protocol { 8021q, 8021ad } @nh,4,12 0 drop",
+    ]
+
+
+def tunnels_table(plan: Plan) -> Table | None:
+    """Of the `inet` family. None without an overlay."""
+    vnis = sorted(network.vni for network in plan.networks.values() if network.vni)
+    if not vnis:
+        return None
+    ours = f"udp dport {plan.cluster.vxlan_port} {_VNI} @vnis"
+    # Each flow in a tunnel has a source port of its own, so guests could fill the host's conntrack table.
+    untracked = [f"{ours} {ip} saddr @hosts{v} notrack" for v, ip in IP.items()]
+    chains = {
+        "arriving": [hook("prerouting", _BEFORE_CONNTRACK), *untracked],
+        "leaving": [hook("output", _BEFORE_CONNTRACK), *untracked],
+        "admit": [hook("input", 0), *(f"{ours} {ip} saddr != @hosts{v} drop" for v, ip in IP.items())],
+        # Masquerading, as on libvirt's default network, would give a guest's packet this host's address.
+        "routed": [
+            hook("forward", 0),
+            *(f"{ours} {ip} daddr @hosts{v} {ip} saddr != @hosts{v} drop" for v, ip in IP.items()),
+        ],
+    }
+    return Table([named_set("vnis", f"typeof {_VNI}", map(str, vnis)), *host_sets(plan.cluster)], chains)
+
+
+def plain_bridges_table(plan: Plan) -> Table | None:
+    """Of the `bridge` family, for the taps that libvirt puts on the host's own bridges. None without an overlay."""
+    if not any(network.vni for network in plan.networks.values()):
+        return None
+    chains = {
+        "enter": [hook("prerouting", -200), 'iifname "vnet*" goto forgery'],
+        "forgery": forgery_rules(plan.cluster),
+    }
+    return Table(host_sets(plan.cluster), chains)
