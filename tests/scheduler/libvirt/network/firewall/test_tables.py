@@ -1,0 +1,63 @@
+"""Loading and replacing tables."""
+
+import socket
+import threading
+
+import pytest
+
+from scheduler.drivers.network_plan import Group, Rule
+from scheduler.libvirt.calls.networks import PlugPorts
+from tests.support.frames import delivered, ethernet, udp
+from tests.support.network_hosts import NetworkHosts, exchange, mac_of, needs_network_hosts, overlay, port
+
+pytestmark = [pytest.mark.cluster, needs_network_hosts]
+
+LAN = overlay("lan", port("a", "10.0.0.2"), port("b", "10.0.0.3", group_ids=("g",)))
+
+
+def group(*numbers: int) -> Group:
+    return Group("g", tuple(Rule("r", "ingress", 4, 17, number, number) for number in numbers))
+
+
+def test_tables_are_loaded_only_when_they_differ(hosts: NetworkHosts):
+    """A change of a rule leaves the bridge's table alone, a repeated call both, and a flushed table comes back."""
+    hosts.apply(hosts.plan(LAN, group(7)))
+    a, b = hosts[0].guest(LAN, "a"), hosts[0].guest(LAN, "b")
+
+    def handles() -> list[str]:
+        hosts[0].call(PlugPorts("b", (b.port.mac,)))
+        return [
+            hosts[0].run_in("network", "lan", "nft", "-a", "list", "table", f, "ringstead") for f in ("bridge", "inet")
+        ]
+
+    before = handles()
+    assert handles() == before
+    hosts.apply(hosts.plan(LAN, group(8)))
+    assert [old == new for old, new in zip(before, handles(), strict=True)] == [True, False]
+
+    frames = {str(n): ethernet(mac_of("a"), mac_of("b"), udp("10.0.0.2", 5, "10.0.0.3", n)) for n in (7, 8)}
+    for damage in ("flush ruleset", "flush chain inet ringstead receiver"):
+        hosts[0].run_in("network", "lan", "nft", damage)
+        handles()
+        assert delivered(a, b, frames) == {"8"}
+
+
+def test_no_packet_slips_through_a_change(hosts: NetworkHosts):
+    """While rules are replaced again and again, a closed port stays closed and an open connection goes on."""
+    ssh = Rule("ssh", "ingress", 4, 6, 22, 22)
+    hosts.apply(hosts.plan(LAN, Group("g", (ssh,))))
+    a, b = hosts[0].guest(LAN, "a"), hosts[0].guest(LAN, "b")
+    b.serve("tcp", 22)
+    closed = b.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+    closed.bind(("10.0.0.3", 9))
+    plans = [hosts.plan(LAN, Group("g", (ssh, *group(number).rules))) for number in range(10, 20)]
+    changing = threading.Thread(target=lambda: [hosts.apply(plan, to=[hosts[0]]) for plan in plans])
+    with a.connect("tcp", "10.0.0.3", 22) as connection, a.connect("udp", "10.0.0.3", 9) as knocking:
+        changing.start()
+        while changing.is_alive():
+            for _ in range(100):
+                knocking.send(b"")
+            assert exchange(connection)
+    assert "proto-dst 19" in hosts[0].run_in("network", "lan", "nft", "list", "table", "inet", "ringstead")
+    with pytest.raises(BlockingIOError):
+        closed.recv(1)
