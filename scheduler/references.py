@@ -30,7 +30,7 @@ from scheduler.errors import RequestError
 from scheduler.metadata import METADATA
 from scheduler.records import store
 from scheduler.records.backups import BACKUPS
-from scheduler.records.networks import NetworkRecord
+from scheduler.records.networks import NetworkRecord, SubnetRecord
 from scheduler.records.pool_templates import PoolTemplateRecord
 from scheduler.records.qos import QosPolicyRecord
 from scheduler.records.tables import SERVERS, TASKS
@@ -145,6 +145,20 @@ def named_network(connection: Connection, name: str, project: str, *, pools_too:
         if pools_too:
             return None
         raise
+
+
+def find_subnet(connection: Connection, name: str, project: str) -> SubnetRecord:
+    """The project's own subnet of that name or id, or else one of a shared network. NoSuchRecord, AmbiguousName."""
+    matches = store.matching(connection, SubnetRecord, name)
+    named = (each for each in matches if name in (each.name, each.id))
+    shared = [each for each in named if store.get(connection, NetworkRecord, each.network_id).shared]
+    if by_id := [each for each in shared if each.id == name]:
+        return by_id[0]
+    if not shared or any(each.project == project for each in matches):
+        return owned(connection, SubnetRecord, name, project)
+    if len(shared) > 1:
+        raise store.AmbiguousName(f"several subnets are called {name!r}; use the id: {', '.join(s.id for s in shared)}")
+    return shared[0]
 
 
 def joinable_network(connection: Connection, name: str, project: str) -> NetworkRecord:

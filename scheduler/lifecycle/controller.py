@@ -225,7 +225,9 @@ class Controller:
         self.tools.pools.links[record.id] = PoolLink(record, hypervisor)
         scope = self._scopes[record.id] = trio.CancelScope()
         self._nursery.start_soon(self._follow, scope, record, hypervisor)
-        self._nursery.start_soon(keeper.keep, self.tools, record.id, self._settings.look_s, self._settings.networks)
+        self._nursery.start_soon(
+            keeper.keep, self.tools, record.id, self._settings.look_s, self._settings.networks, self._secrets
+        )
 
     async def unlink(self, pool_id: str) -> None:
         """Follow it no longer."""

@@ -17,6 +17,7 @@ from sqlalchemy import Connection
 
 from scheduler.errors import RequestError
 from scheduler.records import store
+from scheduler.records.balancers import BalancerRecord, CertificateRecord
 from scheduler.records.networks import NetworkRecord, RouterRecord, SubnetRecord
 from scheduler.records.types import ImageRecord, ServerRecord, SnapshotRecord, VolumeRecord
 
@@ -24,7 +25,17 @@ DISPLAY_CHARACTERS_MAX: Final = 255
 STEM_CHARACTERS_MAX: Final = 54
 """Leaves room in a name for a dash and eight characters of the id."""
 
-Displayed = ServerRecord | VolumeRecord | SnapshotRecord | ImageRecord | NetworkRecord | SubnetRecord | RouterRecord
+Displayed = (
+    ServerRecord
+    | VolumeRecord
+    | SnapshotRecord
+    | ImageRecord
+    | NetworkRecord
+    | SubnetRecord
+    | RouterRecord
+    | BalancerRecord
+    | CertificateRecord
+)
 
 
 def displayed(record: Displayed) -> str:

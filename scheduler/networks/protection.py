@@ -58,7 +58,7 @@ def policy_of(port: PortRecord, network: NetworkRecord) -> str:
 
 
 def protected(port: Port, record: PortRecord, network: NetworkRecord, limits: Limits) -> Port:
-    """A server's port with its protection and limits. Ports of routers and load balancers have neither."""
+    """A server's port with its protection and limits. Ports of routers have neither."""
     protection, policy = protection_of(record, network), policy_of(record, network)
     return replace(
         port,

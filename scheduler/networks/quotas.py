@@ -11,7 +11,7 @@ from typing import Any, Final
 from sqlalchemy import Connection
 
 from scheduler.errors import QuotaExceeded
-from scheduler.records import networks, store
+from scheduler.records import balancers, networks, store
 
 KINDS: Final[Mapping[str, type[Any]]] = {
     "networks": networks.NetworkRecord,
@@ -21,6 +21,7 @@ KINDS: Final[Mapping[str, type[Any]]] = {
     "floating_ips": networks.FloatingIpRecord,
     "security_groups": networks.SecurityGroupRecord,
     "rules": networks.RuleRecord,
+    "load_balancers": balancers.BalancerRecord,
 }
 
 

@@ -6,7 +6,7 @@ database is backed up, copied and looked into.
 Idea: AES-256-GCM under a key derived (HKDF) from the cluster key, which every node has in a file of its own that only its
 owner can read. The pool's id is authenticated along, so a sealed password cannot be moved to another pool's row.
 The hosts that a pool has reported are sealed the same way, in a row of their own: they decide who gets the password.
-So are the passwords of hosts' BMCs.
+So are the passwords of hosts' BMCs, and load balancers' certificates with their private keys.
 
 Invariant: no password is in any record type, log line or answer; `open` is the only way to one.
 """
@@ -26,6 +26,8 @@ _HOSTS: Final = "/hosts"
 """After a pool's id, the key of the row with its hosts."""
 _BMC: Final = "/bmc"
 """After a host's id, the key of the row with its BMC's password."""
+_TLS: Final = "/tls"
+"""After a certificate's id, the key of the row with its PEM text."""
 
 
 class SecretUnreadable(SchedulerError):
@@ -99,6 +101,18 @@ class PoolSecrets:
     def forget_bmc(self, connection: Connection, host_id: str) -> None:
         """Remove the password of a host's BMC."""
         connection.execute(delete(POOL_SECRETS).where(POOL_SECRETS.c.pool_id == host_id + _BMC))
+
+    def seal_certificate(self, connection: Connection, certificate_id: str, pem: str) -> None:
+        """Keep a certificate with its chain and private key."""
+        self.seal(connection, certificate_id + _TLS, pem)
+
+    def open_certificate(self, connection: Connection, certificate_id: str) -> str:
+        """What `seal_certificate` kept. SecretUnreadable."""
+        return self.open(connection, certificate_id + _TLS)
+
+    def forget_certificate(self, connection: Connection, certificate_id: str) -> None:
+        """Remove it."""
+        connection.execute(delete(POOL_SECRETS).where(POOL_SECRETS.c.pool_id == certificate_id + _TLS))
 
     def forget(self, connection: Connection, pool_id: str) -> None:
         """Remove all that is kept for a pool."""

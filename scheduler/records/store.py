@@ -36,7 +36,7 @@ from sqlalchemy import (
 )
 
 from scheduler.errors import SchedulerError
-from scheduler.records import first_boot, networks, qos, tables
+from scheduler.records import balancers, first_boot, networks, qos, tables
 from scheduler.records.aggregates import AGGREGATES, AggregateRecord
 from scheduler.records.backups import BACKUPS, SCHEDULES, BackupRecord, ScheduleRecord
 from scheduler.records.bmcs import HOST_BMCS, BmcRecord
@@ -86,6 +86,7 @@ TABLES: Final[Mapping[type[Any], Table]] = {
     ConsoleTokenRecord: CONSOLE_TOKENS,
     first_boot.KeyPairRecord: first_boot.KEY_PAIRS,
     first_boot.FirstBootRecord: first_boot.FIRST_BOOTS,
+    **balancers.TABLES,
     **networks.TABLES,
     **qos.TABLES,
 }
@@ -113,6 +114,7 @@ NOUNS: Final[Mapping[type[Any], str]] = {
     ConsoleTokenRecord: "console token",
     first_boot.KeyPairRecord: "key pair",
     first_boot.FirstBootRecord: "first boot",
+    **balancers.NOUNS,
     **networks.NOUNS,
     **qos.NOUNS,
 }

@@ -32,6 +32,7 @@ from scheduler.lifecycle.tools import Tools
 from scheduler.networks import router_config
 from scheduler.networks.layout import Layout, read_layout
 from scheduler.records import store
+from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import ServerRecord
 
 log = structlog.get_logger("scheduler.networks")
@@ -96,12 +97,14 @@ async def apply_for(tools: Tools, server_ids: Iterable[str] = (), *, group_id: s
         raise Unreachable(f"the change is recorded but not in effect yet, and is retried until it is: {min(problems)}")
 
 
-async def keep(tools: Tools, pool_id: str, every_s: float, settings: Cluster | None = None) -> None:
+async def keep(
+    tools: Tools, pool_id: str, every_s: float, settings: Cluster | None = None, secrets: PoolSecrets | None = None
+) -> None:
     """Apply again and again, for as long as this connection to the pool is in use."""
     link, last = tools.pools.links.get(pool_id), ""
     if link is not None and (fabric := fabric_of(link.hypervisor)):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(fabric.run, RecordedPlan(tools.database, link, settings or Cluster()), every_s)
+            nursery.start_soon(fabric.run, RecordedPlan(tools.database, link, settings or Cluster(), secrets), every_s)
             while tools.pools.links.get(pool_id) is link:  # noqa: ASYNC110
                 await trio.sleep(every_s)
             nursery.cancel_scope.cancel()

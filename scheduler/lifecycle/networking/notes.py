@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from dataclasses import dataclass, replace
 from typing import Any, Final, TypeVar
 
@@ -46,13 +47,18 @@ def check_text(noun: str, text: str) -> str:
     return text
 
 
+def check_tags(tags: Collection[str]) -> tuple[str, ...]:
+    """Sorted, each once. RequestError."""
+    if len(tags) > TAGS_MAX or not all(check_text("tag", tag) and "," not in tag for tag in tags):
+        raise RequestError(f"there can be {TAGS_MAX} tags, and none of them is empty or has a comma")
+    return tuple(sorted({*tags}))
+
+
 def annotate(connection: Connection, record: R, notes: Notes) -> R:
     """Store the change; the caller holds the lock. RequestError."""
     tags = {*(record.tags if notes.tags is None else notes.tags), *notes.add_tags} - {*notes.remove_tags}
-    if len(tags) > TAGS_MAX or not all(check_text("tag", tag) and "," not in tag for tag in tags):
-        raise RequestError(f"there can be {TAGS_MAX} tags, and none of them is empty or has a comma")
     description = record.description if notes.description is None else check_text("description", notes.description)
-    return changed(connection, record, description=description, tags=tuple(sorted(tags)))
+    return changed(connection, record, description=description, tags=check_tags(tags))
 
 
 def rename(connection: Connection, record: N, name: str | None) -> N:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 
 from sqlalchemy.exc import DBAPIError
 
@@ -20,6 +21,7 @@ from scheduler.networks.plan.records import PlanRecords, Site, read_records
 from scheduler.networks.plan.refusals import Refusals
 from scheduler.records import store
 from scheduler.records.networks import RuleRecord
+from scheduler.records.secrets import PoolSecrets, SecretUnreadable
 
 
 @contextmanager
@@ -37,6 +39,7 @@ class RecordedPlan:
     database: Database
     link: PoolLink
     settings: Cluster
+    secrets: PoolSecrets | None = None
     _last: tuple[PlanRecords, Site, BuiltPlan] | None = None
 
     async def whole(self, hosts: Sequence[Peer]) -> BuiltPlan:
@@ -46,12 +49,24 @@ class RecordedPlan:
         site = Site(replace(self.settings, hosts=tuple(hosts)), bridges_of(self.link))
         with _database_errors():
             records = await self.database.read_cached(read_records)
+            site = replace(site, certificates=await self._certificates(records))
         if self._last is not None and self._last[:2] == (records, site):
             built = self._last[2]
         else:
             built = await self.database.block(lambda: build_plan(records, site))
         self._last = records, site, built
         return built
+
+    async def _certificates(self, records: PlanRecords) -> dict[str, str]:
+        """A certificate never changes, so each is decrypted once. One that can't be is left out."""
+        known, secrets = self._last[1].certificates if self._last else {}, self.secrets
+        used = {key for each in records.balancers.values() for one in each.listeners for key, _ in one.certificates}
+        found = {key: known[key] for key in used & known.keys()}
+        if secrets is not None:
+            for key in used - known.keys():
+                with suppress(SecretUnreadable):
+                    found[key] = await self.database.transact(partial(secrets.open_certificate, certificate_id=key))
+        return found
 
     async def group(self, group_id: str) -> Group:
         """With one query."""

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from scheduler.drivers.fabric import BuiltPlan
 from scheduler.drivers.network_plan import Plan
+from scheduler.networks.plan.balancers import balancer_parts
 from scheduler.networks.plan.groups import group_parts
 from scheduler.networks.plan.networks import network_parts
 from scheduler.networks.plan.records import PlanRecords, Site
@@ -17,6 +18,7 @@ BUILDERS: Final[Mapping[str, Callable[[PlanRecords, Site, Refusals], Iterable[An
     "networks": network_parts,
     "groups": group_parts,
     "routers": router_parts,
+    "balancers": balancer_parts,
 }
 """By the field of `Plan`. Equal records must give equal parts, in the same order."""
 

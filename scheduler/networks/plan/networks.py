@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from typing import Final
 
 from scheduler.drivers.network_plan import Network, Port, Route, Subnet
@@ -60,4 +61,6 @@ def _port(records: PlanRecords, port: layout.Port) -> Port:
     bare = Port(record.id, record.mac, record.server_id, addresses, anti_spoofing=False, filtered=False)
     if record.server_id in records.layout.routers:
         return bare
+    if record.server_id in records.balancers and not record.group_ids:
+        return replace(protected(bare, record, port.network, records.limits), filtered=False)
     return protected(bare, record, port.network, records.limits)

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from sqlalchemy import Connection
 
 from scheduler.drivers.network_plan import Cluster
+from scheduler.networks.balancers.configuration import Configuration, read_configurations, reserved_addresses
 from scheduler.networks.layout import Layout, grouped, read_layout
 from scheduler.networks.ports import lock
 from scheduler.networks.protection import Limits, plan_limits
@@ -24,6 +25,9 @@ class PlanRecords:
     networks: Sequence[NetworkRecord]
     subnets: Mapping[str, Sequence[SubnetRecord]]
     limits: Limits
+    balancers: Mapping[str, Configuration]
+    reserved: Mapping[str, frozenset[str]]
+    """By the id of each network with a load balancer: the addresses that can't be members."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,14 +36,21 @@ class Site:
 
     cluster: Cluster
     bridges: Mapping[str, str]
+    certificates: Mapping[str, str] = field(default_factory=dict, repr=False)
+    """By id: the decrypted PEM text of those that listeners use."""
 
 
 def read_records(connection: Connection) -> PlanRecords:
-    """With one query a table."""
+    """With one query a table, and a few for each load balancer."""
     lock(connection)
+    balancers = {each.record.id: each for each in read_configurations(connection)}
     return PlanRecords(
         layout=read_layout(connection),
         networks=store.all_of(connection, NetworkRecord),
         subnets=grouped(store.all_of(connection, SubnetRecord), lambda each: each.network_id),
         limits=plan_limits(store.all_of(connection, BandwidthLimitRecord)),
+        balancers=balancers,
+        reserved={
+            key: reserved_addresses(connection, key) for key in {b.record.network_id for b in balancers.values()}
+        },
     )

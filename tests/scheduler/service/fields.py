@@ -25,6 +25,10 @@ REFERENCES = {
     "qos-policy": "qos_policy",
     "rule": "rule",
     "forwarding": "forwarding",
+    "certificate": "certificate sni_certificates",
+    "listener": "listener",
+    "member-pool": "member_pool",
+    "member": "member",
     "group": "group",
     "keypair": "key_pairs",
     "project": "project default_of SetTemplate.add SetTemplate.remove",
@@ -36,6 +40,8 @@ PLAIN = """
     device dns fixed_address forbidden_traits format gateway hostname mac new_name policy
     protocol public_key public_keys range_end range_start reason remote_cidr remove_keys remove_tags required_traits restart
     state storage tags upload_format
+    algorithm allowed_cidrs codes cookie domain headers http_version NewMonitor.kind method monitor_address passphrase
+    persistence provider
     flavor host pool sr type zone
     StorageSpec.name StorageSpec.hosts path target initiator ceph_pool StorageSpec.user StorageChange.user secret
     routes ChangeRoutes.added ChangeRoutes.removed

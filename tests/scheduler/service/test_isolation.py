@@ -21,9 +21,17 @@ from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.lifecycle.operations import DefaultNetwork, NewServer
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.metadata import METADATA
+from scheduler.networks.balancers.wanted import NewListener, NewMember, NewPool, Vip
 from scheduler.networks.ports import NewCard, WantedAddress
 from scheduler.records import store
 from scheduler.records.backups import BackupRecord, ScheduleRecord
+from scheduler.records.balancers import (
+    BalancerRecord,
+    CertificateRecord,
+    ListenerRecord,
+    MemberPoolRecord,
+    MemberRecord,
+)
 from scheduler.records.first_boot import KeyPairRecord
 from scheduler.records.networks import (
     FloatingIpRecord,
@@ -48,6 +56,8 @@ from scheduler.records.types import (
 )
 from scheduler.service import (
     backups,
+    balancers,
+    certificates,
     images,
     key_pairs,
     networks,
@@ -68,6 +78,7 @@ from scheduler.service.stats import ListServerStats
 from tests.scheduler.service.fields import build, references_of
 from tests.scheduler.service.test_service import REQUESTS
 from tests.scheduler.site import MIB, Site, running_site
+from tests.support.balancers import allow_balancers, certificate_pem
 
 pytestmark = pytest.mark.slow
 
@@ -104,16 +115,20 @@ KINDS = {
     "backup-schedule": ScheduleRecord,
     "router": RouterRecord,
     "floating-ip": FloatingIpRecord,
+    "load-balancer": BalancerRecord,
+    "certificate": CertificateRecord,
 }
 FILLED: dict[str, dict[str, Any]] = {
     "AddRule": {"wanted.protocol": "any"},
     "AddRules": {"wanted.protocol": "any"},
     "CreateBackup.id": {"server": "bob-server"},
+    "CreateBalancer": {"vip.subnet": "bob-subnet"},
     "CreateFloatingIp": {"name": "", "network": "public"},
     "CreateRouter": {"external": "public"},
     "CreateVolume": {"size_bytes": MIB},
     "MoveVolume": {"name": "bob-spare", "zone": "z2"},
     "UpdateRouter.gateway.second_address.subnet_id": {"gateway.network": "public"},
+    "UpdateListener": {"listener": "80"},
     "UpdateRouter.gateway.address.subnet_id": {"gateway.network": "public"},
     **{
         f"{request}{field}": filled
@@ -168,6 +183,7 @@ async def furnish(site: Site, project: str, tag: int) -> None:
     await site.controller.refresher.look()
     with site.engine.begin() as connection:  # the service creates none without libvirt hosts
         store.add(connection, QosPolicyRecord(str(uuid.UUID(int=tag << 100)), name["qos-policy"], project))
+    listener = NewListener(80, new_pool=NewPool(members=(NewMember(server=name["server"]),)))
     for request in (
         networks.CreateSubnet(name["subnet"], project, name["network"], NewSubnet(f"10.{tag}.0.0/24")),
         ports.CreatePort(name["port"], project, name["network"]),
@@ -183,6 +199,8 @@ async def furnish(site: Site, project: str, tag: int) -> None:
         backups.CreateSchedule(name["backup-schedule"], project, ScheduleSettings(tags=("none",))),
         routers.CreateRouter(name["router"], project, "public", "small", "debian", zone="z1"),
         routers.CreateFloatingIp("", project, "public"),
+        certificates.CreateCertificate(name["certificate"], project, certificate_pem()),
+        balancers.CreateBalancer(name["load-balancer"], project, Vip(name["subnet"]), (listener,)),
     ):
         await site.ask(request)
         await site.settle()
@@ -207,6 +225,9 @@ async def names_of_ann(site: Site) -> dict[str, list[str]]:
     with site.engine.begin() as connection:  # the service creates none without libvirt hosts
         ends = (records["floating-ip"][0].id, records["port"][0].id)
         store.add(connection, PortForwardingRecord(found["forwarding"][0], "ann", *ends, "tcp", 22, 22, 22, 22))
+    for kind, part in (("listener", ListenerRecord), ("member-pool", MemberPoolRecord), ("member", MemberRecord)):
+        [one] = site.records(part, balancer_id=records["load-balancer"][0].id)
+        found[kind] = [one.id, one.id[:8]]
     found["template"] = ["ann-template", await add_template(site, "ann-template"), *found["image"]]
     await site.ask(templates.SetTemplate("ann-template", add=("ann",)))
     found["server"].append(site.vm("ann-server")["uuid"])
@@ -237,8 +258,9 @@ async def outcome(
         return error.kind, str(error).replace(name, "NAME")
 
 
-async def test_no_field_of_any_request_reaches_another_project(site: Site) -> None:
+async def test_no_field_of_any_request_reaches_another_project(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """The refusal is about that field and is the one for a name that nothing has; a list is empty; nothing changes."""
+    allow_balancers(monkeypatch)
     await add_network(site, "public", "admin", 9, external=True)
     await furnish(site, "ann", 1)
     await furnish(site, "bob", 2)

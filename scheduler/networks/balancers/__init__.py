@@ -1,0 +1,1 @@
+"""Load balancers: their configuration, its rules, the plan that follows from it, and their status."""

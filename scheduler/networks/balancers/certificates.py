@@ -1,0 +1,191 @@
+"""A TLS certificate with its key and chain, from the files that people have.
+
+Problem: the file itself says how much work its decryption takes, so a project could stall the controller with one.
+
+Idea: `parse` runs in a process of its own with a limit on CPU time and memory. This module is that program too, and
+imports nothing of Ringstead's. What it returns is encoded anew, so none of the user's text reaches HAProxy.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+import resource
+import sys
+from dataclasses import asdict, dataclass, field
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:  # commands import this module, and cryptography takes long to load
+    from cryptography import x509
+    from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
+
+FILE_BYTES_MAX: Final = 64 << 10
+CHAIN_MAX: Final = 10
+CPU_S_MAX: Final = 10
+MEMORY_BYTES_MAX: Final = 1 << 30
+RSA_BITS_MIN: Final = 2048
+"""With a shorter key, Debian's OpenSSL would keep HAProxy from starting."""
+_CURVES: Final = ("secp256r1", "secp384r1", "secp521r1")
+_BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----.*?-----END \1-----", re.DOTALL)
+
+
+class BadCertificate(Exception):
+    """The caller's: the file is no usable certificate. The message never quotes it."""
+
+
+@dataclass(frozen=True, slots=True)
+class Bundle:
+    """`pem` has the certificate, its chain in order, and the key without a passphrase."""
+
+    pem: str = field(repr=False)
+    domains: tuple[str, ...]
+    issuer: str
+    fingerprint: str
+    expires_s: float
+
+
+async def parse_apart(data: bytes, passphrase: str) -> Bundle:
+    """`parse` in a limited process. Raises BadCertificate."""
+    import trio
+
+    if len(data) > FILE_BYTES_MAX:
+        raise BadCertificate(f"a certificate with its key and chain has at most {FILE_BYTES_MAX >> 10} KiB")
+    question = json.dumps([base64.b64encode(data).decode(), passphrase]).encode()
+    command = [sys.executable, "-P", __file__]
+    done = await trio.run_process(command, stdin=question, capture_stdout=True, capture_stderr=True, check=False)
+    if done.returncode:
+        raise BadCertificate("the file can't be read with reasonable effort; convert it to PEM without a passphrase")
+    answer = json.loads(done.stdout)
+    if isinstance(answer, str):
+        raise BadCertificate(answer)
+    return Bundle(**{**answer, "domains": tuple(answer["domains"])})
+
+
+def parse(data: bytes, passphrase: str = "") -> Bundle:
+    """PEM blocks in any order, or PKCS#12. Raises BadCertificate."""
+    from cryptography import x509
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives import hashes, serialization
+
+    text = data.decode("utf-16" if data[:2] in (b"\xff\xfe", b"\xfe\xff") else "ascii", errors="ignore")
+    try:
+        is_pem = "-----BEGIN " in text
+        key, certificates = _from_pem(text, passphrase) if is_pem else _from_pkcs12(data, passphrase)
+        chain = _chain(key, certificates)
+        for each in chain:
+            _check_strength(each)
+        domains = _domains(chain[0])
+    except (ValueError, UnsupportedAlgorithm, x509.InvalidVersion, x509.DuplicateExtension):
+        raise BadCertificate("a certificate in the file is damaged or of an unknown kind") from None
+    encoding = serialization.Encoding.PEM
+    pem = b"".join(each.public_bytes(encoding) for each in chain)
+    pem += key.private_bytes(encoding, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    fingerprint, expires = chain[0].fingerprint(hashes.SHA256()).hex(), chain[0].not_valid_after_utc
+    return Bundle(pem.decode(), domains, _shown(chain[0].issuer.rfc4514_string()), fingerprint, expires.timestamp())
+
+
+def _from_pem(text: str, passphrase: str) -> tuple[PrivateKeyTypes, list[x509.Certificate]]:
+    from cryptography import x509
+    from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+    lines = "\n".join(line.strip() for line in text.splitlines())  # text that was pasted is often indented
+    blocks = [(match[1], match[0].encode()) for match in _BLOCK.finditer(lines)]
+    keys = {block for label, block in blocks if label.endswith("PRIVATE KEY")}
+    if len(keys) != 1:
+        raise BadCertificate(f"there must be one private key with the certificate, and there are {len(keys)}")
+    [block] = keys
+    is_encrypted = b"ENCRYPTED" in block
+    if is_encrypted and not passphrase:
+        raise BadCertificate("the private key is encrypted; give its passphrase")
+    try:
+        key = load_pem_private_key(block, passphrase.encode() if is_encrypted else None)
+    except ValueError:
+        raise BadCertificate("the passphrase is wrong" if is_encrypted else "the private key is damaged") from None
+    return key, [x509.load_pem_x509_certificate(block) for label, block in blocks if label == "CERTIFICATE"]
+
+
+def _from_pkcs12(data: bytes, passphrase: str) -> tuple[PrivateKeyTypes, list[x509.Certificate]]:
+    from cryptography.hazmat.primitives.serialization.pkcs12 import load_key_and_certificates
+
+    try:
+        key, first, others = load_key_and_certificates(data, passphrase.encode() or None)
+    except ValueError:
+        raise BadCertificate("the file is neither PEM nor PKCS#12, or its passphrase is missing or wrong") from None
+    if key is None:
+        raise BadCertificate("the PKCS#12 file has no private key")
+    return key, [first, *others] if first else others
+
+
+def _chain(key: PrivateKeyTypes, certificates: list[x509.Certificate]) -> list[x509.Certificate]:
+    """The key's certificate, then each one's issuer. A root is left out, because clients have their own."""
+    rest = list(dict.fromkeys(certificates))
+    if not 1 <= len(rest) <= CHAIN_MAX:
+        raise BadCertificate(f"there must be 1 to {CHAIN_MAX} certificates with the key, and there are {len(rest)}")
+    chain: list[x509.Certificate] = []
+    following = next((each for each in rest if each.public_key() == key.public_key()), None)
+    if following is None:
+        raise BadCertificate("the private key does not belong to the certificate")
+    while following is not None:
+        chain.append(following)
+        rest.remove(following)
+        following = next((each for each in rest if _has_signed(each, chain[-1])), None)
+    if strays := [each for each in rest if not any(_has_signed(each, link) for link in chain)]:
+        raise BadCertificate(f"{_shown(strays[0].subject.rfc4514_string())} is not in the certificate's chain")
+    return [chain[0], *(each for each in chain[1:] if each.issuer != each.subject)]
+
+
+def _has_signed(issuer: x509.Certificate, certificate: x509.Certificate) -> bool:
+    from cryptography.exceptions import InvalidSignature
+
+    try:
+        certificate.verify_directly_issued_by(issuer)
+    except (ValueError, TypeError, InvalidSignature):
+        return False
+    return True
+
+
+def _check_strength(certificate: x509.Certificate) -> None:
+    from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+
+    key, digest = certificate.public_key(), certificate.signature_hash_algorithm
+    if not (
+        (isinstance(key, rsa.RSAPublicKey) and key.key_size >= RSA_BITS_MIN)
+        or (isinstance(key, ec.EllipticCurvePublicKey) and key.curve.name in _CURVES)
+        or isinstance(key, ed25519.Ed25519PublicKey)
+    ):
+        raise BadCertificate(f"keys must be RSA of {RSA_BITS_MIN} bits or more, P-256, P-384, P-521 or Ed25519")
+    if digest is not None and digest.name in ("md5", "sha1"):
+        raise BadCertificate(f"a certificate is signed with {digest.name.upper()}; have it issued with SHA-256")
+
+
+def _domains(certificate: x509.Certificate) -> tuple[str, ...]:
+    from cryptography import x509
+
+    names = [
+        name.value
+        for extension in certificate.extensions
+        if isinstance(extension.value, x509.SubjectAlternativeName)
+        for name in extension.value
+        if isinstance(name, x509.DNSName | x509.IPAddress)
+    ]
+    common = [each.value for each in certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)]
+    return tuple(_shown(str(each)) for each in names or common)
+
+
+def _shown(text: str) -> str:
+    return "".join(filter(str.isprintable, text))[:255]
+
+
+def _main() -> None:
+    resource.setrlimit(resource.RLIMIT_CPU, (CPU_S_MAX, CPU_S_MAX))
+    resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
+    data, passphrase = json.load(sys.stdin)
+    try:
+        json.dump(asdict(parse(base64.b64decode(data), passphrase)), sys.stdout)
+    except BadCertificate as error:
+        json.dump(str(error), sys.stdout)
+
+
+if __name__ == "__main__":
+    _main()

@@ -1,0 +1,18 @@
+"""Load balancers in a cloud of simulated pools, for tests of records and rights. No host runs them there."""
+
+from __future__ import annotations
+
+import pytest
+import trustme
+
+from scheduler.service import balancers
+
+
+def allow_balancers(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let any network have them."""
+    monkeypatch.setattr(balancers, "_require_carried", lambda *_: None)
+
+
+def certificate_pem(*domains: str) -> bytes:
+    """A private key and its certificate."""
+    return trustme.CA().issue_cert(*domains or ("www.example.test",)).private_key_and_cert_chain_pem.bytes()
