@@ -8,10 +8,15 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar
 
+from sqlalchemy import Connection
+
 from scheduler.lifecycle.adoption_operations import adopt_vm, disown_server, find_vm
-from scheduler.lifecycle.operations import NoPlace, TransactionContext
+from scheduler.lifecycle.networking.hosts import is_switched
+from scheduler.lifecycle.operations import InUse, NoPlace, TransactionContext
+from scheduler.lifecycle.pools import Pools
 from scheduler.records import store
-from scheduler.records.types import PoolRecord, TaskState
+from scheduler.records.networks import NetworkRecord, PortRecord
+from scheduler.records.types import PoolRecord, ServerRecord, TaskState
 from scheduler.service.server_details import server_details
 from scheduler.service.servers import ServerWork
 from scheduler.service.service import Context, InProject
@@ -69,6 +74,19 @@ class DisownServer(InProject[ServerWork]):
 
         def begin(desk: TransactionContext) -> ServerWork:
             server, task = disown_server(desk, self.name, self.project, release_addresses=self.release_addresses)
+            _refuse_switched(desk.connection, context.controller.tools.pools, server)
             return ServerWork(server_details(desk.connection, server), task.id)
 
         return await context.controller.request(begin)
+
+
+def _refuse_switched(connection: Connection, pools: Pools, server: ServerRecord) -> None:
+    """A host's network agent connects only the ports of servers."""
+    link = pools.links.get(server.pool_id)
+    for port in store.all_of(connection, PortRecord, server_id=server.id):
+        network = store.get(connection, NetworkRecord, port.network_id)
+        if link is not None and is_switched(link, network):
+            raise InUse(
+                f"server {server.name} would be cut off from network {network.name}, which carries only servers; "
+                "remove that NIC with `ringstead server nic remove` first"
+            )

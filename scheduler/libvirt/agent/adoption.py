@@ -29,12 +29,12 @@ from scheduler.libvirt.agent.connection import Domain
 from scheduler.libvirt.agent.domain_xml import NAME_PREFIX, text_of
 from scheduler.libvirt.agent.files import sync, write_file
 from scheduler.libvirt.agent.host import Host
-from scheduler.libvirt.agent.ports import switched_macs
 from scheduler.libvirt.agent.power import xml_of
 from scheduler.libvirt.agent.storage import links
 from scheduler.libvirt.agent.storage.directory import Directory
 from scheduler.libvirt.agent.vms import FOLDER_MODE, checked_id
 from scheduler.libvirt.calls.adoption import AdoptDisk, AdoptVm, DisownDisk, DisownVm
+from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.libvirt.model import Disk, Slot, Vm
 from scheduler.records.types import Firmware
 
@@ -268,16 +268,12 @@ async def disown_vm(host: Host, call: DisownVm, channel: Channel) -> None:
     if host.vms.find(call.server_id) is None:
         return
     async with host.locked_vm(call.server_id) as vm:
-        if switched_macs(vm):
-            raise Refused(
-                f"server {vm.name} has a NIC on a project network, which works only for servers; "
-                "remove it with `ringstead server nic remove` first"
-            )
         domain = await host.domain(vm)
         if domain is None and await host.is_suspended(vm):
             raise WrongState(f"server {vm.name} is suspended; resume or stop it first")
         if domain is None or not await host.libvirt.call(domain.isPersistent):
-            xml = await xml_of(host, replace(vm, rescue=False))
+            plain = tuple(nic for nic in vm.nics if nic.bridge != SWITCHED)  # nothing would make the others' taps
+            xml = await xml_of(host, replace(vm, rescue=False, nics=plain))
             xml = await trio.to_thread.run_sync(_given_away, host, vm, xml, "" if domain is None else domain.name())
             await host.libvirt.call(host.libvirt.connection.defineXML, xml)
         await host.vms.remove(vm.server_id)

@@ -17,15 +17,16 @@ import json
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
+from xml.etree.ElementTree import fromstring
 
+import libvirt
 import libvirt_qemu
 import structlog
 import trio
 
-from scheduler.drivers.hypervisor import Gone, HypervisorError, NextHost, TryAgain, Unreachable
+from scheduler.drivers.hypervisor import HypervisorError, NextHost, TryAgain, Unreachable
 from scheduler.libvirt.agent.channel import Channel, Handlers
-from scheduler.libvirt.agent.domain_xml import NAME_PREFIX
 from scheduler.libvirt.agent.host import Host
 from scheduler.libvirt.calls.networks import (
     SWITCHED,
@@ -39,6 +40,7 @@ from scheduler.libvirt.calls.networks import (
     NetworkStatus,
     PlugPorts,
     TunnelFaults,
+    tap_name,
 )
 from scheduler.libvirt.model import Vm
 from scheduler.libvirt.wire import UNIX, Access, Agent, Call
@@ -178,14 +180,18 @@ async def _release(host: Host, server_id: str) -> None:
 async def _needed(host: Host, server_id: str, macs: Sequence[str]) -> tuple[str, ...]:
     """Those taps that a server's domain has, or that its move needs. A NIC is in the record while it is in the domain."""
     if (vm := host.vms.find(server_id)) is None:
-        try:
-            await host.libvirt.call(host.libvirt.connection.lookupByName, NAME_PREFIX + server_id)
-        except Gone:
-            return ()
-        return tuple(macs)
+        used = await host.libvirt.call(_devices_in_use, host.libvirt.connection)  # a disowned domain may still run
+        return tuple(mac for mac in macs if tap_name(mac) in used)
     if vm.move is None and await host.domain(vm) is None:
         return ()
     return tuple(mac for mac in macs if mac in switched_macs(vm))
+
+
+def _devices_in_use(connection: Any) -> set[str]:
+    """Blocks."""
+    domains = connection.listAllDomains(libvirt.VIR_CONNECT_LIST_DOMAINS_ACTIVE)
+    targets = (target for each in domains for target in fromstring(each.XMLDesc()).iterfind("devices/interface/target"))
+    return {target.get("dev", "") for target in targets}
 
 
 HANDLERS: Final[Handlers] = {ApplyPlan: apply_plan, CheckTunnels: check_tunnels}

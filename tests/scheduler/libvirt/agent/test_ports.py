@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from scheduler.drivers.checks import Status
-from scheduler.drivers.hypervisor import Migration, PowerAction, Refused
+from scheduler.drivers.hypervisor import Migration, PowerAction
 from scheduler.drivers.network_plan import Change, Cluster, Network, Peer, Plan, Port
 from scheduler.libvirt.calls.adoption import DisownVm
 from scheduler.libvirt.calls.checks import Inspect, NetworkInspection
@@ -62,7 +62,7 @@ async def await_taps(host, *macs):
 
 
 async def test_taps_follow_a_server(hosts, pool):
-    """Through a hot plug, a suspension, a live migration and its end. With them, it cannot be disowned."""
+    """Through a hot plug, a suspension, a live migration and its end."""
     assert taps_of(hosts[0]) == {tap_name(FIRST)}
     await hosts[0].agent.call(SetNics("s1", ((FIRST, SWITCHED), (SECOND, SWITCHED)), "", 0))
     assert tap_name(SECOND) in hosts[0].virsh("domiflist", "ringstead-s1")
@@ -72,10 +72,18 @@ async def test_taps_follow_a_server(hosts, pool):
     uuid, sr = await place_of(pool, hosts[1])
     await pool.migrate("s1", Migration(uuid, {"s1-root": sr}))
     assert [taps_of(host) for host in hosts.hosts] == [set(), {tap_name(FIRST), tap_name(SECOND)}]
-    with pytest.raises(Refused, match="NIC on a project network"):
-        await hosts[1].agent.call(DisownVm("s1"))
     await pool.destroy_server("s1")
     await await_taps(hosts[1])
+
+
+async def test_a_disowned_domain_keeps_its_tap_until_it_stops(hosts, pool):
+    """A failed adoption is undone in this way. The definition has no such NIC, so the domain can start again."""
+    await hosts[0].agent.call(DisownVm("s1"))
+    await hosts[0].agent.call(Describe())
+    assert taps_of(hosts[0]) == {tap_name(FIRST)}
+    assert "<interface" not in hosts[0].virsh("dumpxml", "--inactive", "ringstead-s1")
+    hosts[0].virsh("destroy ringstead-s1; undefine ringstead-s1")
+    await await_taps(hosts[0])
 
 
 async def test_other_hosts_learn_where_a_silent_guest_has_gone(hosts, pool):
