@@ -156,7 +156,7 @@ class ControllerConfig(ServiceConfig):
     )
     router_flavor: str = setting("small", "The flavor of those routers.")
     dns_domain: str = setting(
-        "ringstead.internal",
+        "cloud.internal",
         "The DNS domain of servers' names on libvirt hosts' subnets with DHCP.",
         check=_check_domain,
     )

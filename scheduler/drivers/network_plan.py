@@ -76,8 +76,13 @@ def version_of(address: str) -> int:
 
 def link_local(mac: str) -> str:
     """The modified EUI-64 link-local address of a NIC. Neighbour discovery needs it."""
-    octets = bytes.fromhex(mac.replace(":", ""))
-    return str(IPv6Address(b"\xfe\x80" + bytes(6) + bytes([octets[0] ^ 2]) + octets[1:3] + b"\xff\xfe" + octets[3:]))
+    return autoconfigured("fe80::/64", mac)
+
+
+def autoconfigured(cidr: str, mac: str) -> str:
+    """The modified EUI-64 address of a NIC in a /64."""
+    prefix, octets = IPv6Address(cidr.partition("/")[0]).packed[:8], bytes.fromhex(mac.replace(":", ""))
+    return str(IPv6Address(prefix + bytes([octets[0] ^ 2]) + octets[1:3] + b"\xff\xfe" + octets[3:]))
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,6 +135,8 @@ class Subnet:
     service_address: str = ""
     dns: tuple[str, ...] = ()
     routes: tuple[Route, ...] = ()
+    slaac: bool = False
+    """Guests make their IPv6 addresses from their MACs, and DHCPv6 gives none."""
 
     def __post_init__(self) -> None:
         check_cidrs(self.cidr)
@@ -258,13 +265,13 @@ class Interface:
     network_id: str
     mac: str
     addresses: tuple[str, ...]
-    advertised: tuple[str, ...] = ()
+    advertised: tuple[Subnet, ...] = ()
     """The IPv6 subnets to whose guests a router advertises itself as their default router."""
 
     def __post_init__(self) -> None:
         check_ids(self.network_id)
         check_macs(self.mac)
-        check_cidrs(*self.addresses, *self.advertised)
+        check_cidrs(*self.addresses)
 
 
 @dataclass(frozen=True, slots=True)

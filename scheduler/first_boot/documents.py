@@ -11,6 +11,7 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from dataclasses import replace
+from ipaddress import ip_network
 from typing import Any, Final
 
 from scheduler.first_boot.guest import Guest, GuestAddress, GuestInterface
@@ -31,7 +32,7 @@ def nocloud_files(guest: Guest) -> dict[str, bytes]:
     }
     files = {"meta-data": yaml.safe_dump(meta).encode(), "user-data": guest.user_data}
     if guest.interfaces:
-        cards = [_nocloud_card(index, card) for index, card in enumerate(_one_default_route(guest.interfaces))]
+        cards = [_nocloud_card(index, card) for index, card in enumerate(_distinct_routes(guest.interfaces))]
         files["network-config"] = yaml.safe_dump({"version": 1, "config": cards}).encode()
     return files
 
@@ -50,18 +51,21 @@ def openstack_files(guest: Guest) -> dict[str, bytes]:
     if guest.user_data:
         files["user_data"] = guest.user_data
     if guest.interfaces:
-        files["network_data.json"] = json.dumps(_network_data(_one_default_route(guest.interfaces))).encode()
+        files["network_data.json"] = json.dumps(_network_data(_distinct_routes(guest.interfaces))).encode()
     return {f"openstack/{version}/{name}": data for version in OPENSTACK_VERSIONS for name, data in files.items()}
 
 
-def _one_default_route(cards: Sequence[GuestInterface]) -> list[GuestInterface]:
-    """Only the first gateway of each family is kept: a second default route keeps its card from coming up."""
-    routed = [each for card in cards for each in card.addresses if each.gateway is not None]
-    first = {each.address.version: each for each in reversed(routed)}.values()
-    return [
-        replace(card, addresses=tuple(a if a in first else GuestAddress(a.address) for a in card.addresses))
-        for card in cards
-    ]
+def _distinct_routes(cards: Sequence[GuestInterface]) -> list[GuestInterface]:
+    """Only the first route to a destination is kept, default routes too: a second one keeps its card from coming up."""
+    seen: set[object] = set()
+
+    def distinct(given: GuestAddress) -> GuestAddress:
+        gateway = None if given.address.version in seen else given.gateway
+        routes = tuple(route for route in given.routes if route[0] not in seen)
+        seen.update([given.address.version] if gateway else [], (route[0] for route in routes))
+        return GuestAddress(given.address, gateway, routes)
+
+    return [replace(card, addresses=tuple(map(distinct, card.addresses))) for card in cards]
 
 
 def _nocloud_card(index: int, card: GuestInterface) -> dict[str, Any]:
@@ -70,11 +74,14 @@ def _nocloud_card(index: int, card: GuestInterface) -> dict[str, Any]:
             "type": "static" if each.address.version == 4 else "static6",
             "address": str(each.address),
             **({"gateway": str(each.gateway)} if each.gateway else {}),
+            **({"routes": [{"network": str(to), "gateway": str(by)} for to, by in each.routes]} if each.routes else {}),
         }
         for each in card.addresses
     ] or [{"type": "dhcp4"}]
     if card.dns:
         subnets[0]["dns_nameservers"] = [str(server) for server in card.dns]
+    if card.search_domain:
+        subnets[0]["dns_search"] = [card.search_domain]
     mtu = {"mtu": card.mtu} if card.mtu else {}
     return {"type": "physical", "name": f"eth{index}", "mac_address": card.mac.lower(), "subnets": subnets, **mtu}
 
@@ -85,17 +92,19 @@ def _network_data(cards: Sequence[GuestInterface]) -> dict[str, Any]:
     for index, card in enumerate(cards):
         name, mtu = f"eth{index}", {"mtu": card.mtu} if card.mtu else {}
         links.append({"id": name, "name": name, "type": "phy", "ethernet_mac_address": card.mac.lower(), **mtu})
+        search = {"dns_search": [card.search_domain]} if card.search_domain else {}
         for network in [_static_network(each) for each in card.addresses] or [{"type": "ipv4_dhcp"}]:
-            networks.append({"id": f"network{len(networks)}", "link": name, **network})
+            networks.append({"id": f"network{len(networks)}", "link": name, **network, **search})
     servers = dict.fromkeys(str(server) for card in cards for server in card.dns)
     return {"links": links, "networks": networks, "services": [{"type": "dns", "address": each} for each in servers]}
 
 
 def _static_network(given: GuestAddress) -> dict[str, Any]:
-    anywhere = "0.0.0.0" if given.address.version == 4 else "::"
+    anywhere = ip_network("0.0.0.0/0" if given.address.version == 4 else "::/0")
+    routes = [(anywhere, given.gateway), *given.routes] if given.gateway else given.routes
     return {
         "type": f"ipv{given.address.version}",
         "ip_address": str(given.address.ip),
         "netmask": str(given.address.netmask),
-        "routes": [{"network": anywhere, "netmask": anywhere, "gateway": str(given.gateway)}] if given.gateway else [],
+        "routes": [{"network": str(to[0]), "netmask": str(to.netmask), "gateway": str(by)} for to, by in routes],
     }

@@ -8,8 +8,8 @@ labelled partition. cloudbase-init, on Windows, ignores labels of ISO partitions
 that it finds (`WindowsConfigDriveManager`). So the first partition has both layouts.
 
 Rejected: both layouts under one label (cloud-init stays disabled in an image that looks for the other); a CD (it does not
-move with its VM); a metadata service (it needs a route from every guest network, and cannot hand out the address that is
-needed to reach it).
+move with its VM); only a metadata service (XCP-ng pools have none, and it cannot hand out the address that is needed to
+reach it).
 """
 
 from __future__ import annotations

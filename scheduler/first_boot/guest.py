@@ -9,7 +9,7 @@ import re
 import unicodedata
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Interface
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network
 from typing import Final
 
 from scheduler.errors import RequestError
@@ -20,10 +20,14 @@ _LABEL: Final = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 
 @dataclass(frozen=True, slots=True)
 class GuestAddress:
-    """A static address with its prefix length. With a `gateway`, the default route of its family goes there."""
+    """A static address with its prefix length. With a `gateway`, the default route of its family goes there.
+
+    `routes` are the destination and next hop of each other route.
+    """
 
     address: IPv4Interface | IPv6Interface
     gateway: IPv4Address | IPv6Address | None = None
+    routes: tuple[tuple[IPv4Network | IPv6Network, IPv4Address | IPv6Address], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +38,7 @@ class GuestInterface:
     addresses: tuple[GuestAddress, ...] = ()
     dns: tuple[IPv4Address | IPv6Address, ...] = ()
     mtu: int = 0
+    search_domain: str = ""
 
 
 @dataclass(frozen=True, slots=True)

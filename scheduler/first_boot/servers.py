@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from typing import Final
 
 from sqlalchemy import Connection
 
@@ -21,6 +22,8 @@ from scheduler.first_boot.keys import KEYS_MAX, TEXT_BYTES_MAX, public_keys
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord, KeyPairRecord
 from scheduler.records.types import ServerRecord
+
+PENDING_SUFFIX: Final = "-pending"
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +107,7 @@ def forget_pending(connection: Connection, server_id: str) -> None:
 
 
 def _pending_id(server_id: str) -> str:
-    return f"{server_id}-pending"
+    return server_id + PENDING_SUFFIX
 
 
 def running_instance_id(connection: Connection, server: ServerRecord) -> str:

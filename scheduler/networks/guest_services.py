@@ -1,13 +1,31 @@
-"""The stored settings of DNS and the metadata service."""
+"""What hosts offer guests: the stored settings of DNS and metadata, and the service addresses of subnets with DHCP."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import dataclass, field
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, select
 
 from scheduler.records import store
 from scheduler.records.guest_services import GuestServicesRecord
+from scheduler.records.networks import AddressRecord, SubnetRecord
+
+
+@dataclass(frozen=True, slots=True)
+class GuestServices:
+    """`addresses` has the service address of each subnet with DHCP, by the subnet's id."""
+
+    settings: GuestServicesRecord = field(default_factory=GuestServicesRecord)
+    addresses: Mapping[str, str] = field(default_factory=dict)
+
+
+def read_services(connection: Connection) -> GuestServices:
+    """With two queries."""
+    subnets, used = store.TABLES[SubnetRecord].c, store.TABLES[AddressRecord].c
+    rows = connection.execute(select(used.owner_id, used.address).where(used.owner_id.in_(select(subnets.id)))).all()
+    return GuestServices(read_settings(connection), {row.owner_id: row.address for row in rows})
 
 
 def read_settings(connection: Connection) -> GuestServicesRecord:

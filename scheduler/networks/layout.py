@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from ipaddress import ip_address, ip_interface
+from ipaddress import ip_address, ip_interface, ip_network
 from typing import TypeVar
 
 from sqlalchemy import Connection
@@ -18,6 +18,7 @@ from scheduler.drivers.networking import Card
 from scheduler.first_boot.guest import GuestAddress, GuestInterface
 from scheduler.networks.addresses import link_local
 from scheduler.networks.flows import Member, compile_flows, enforceable_rules
+from scheduler.networks.guest_services import GuestServices
 from scheduler.networks.ports import lock, ports_of
 from scheduler.networks.protection import protection_of
 from scheduler.networks.xcp_limits import lockable_pairs
@@ -71,14 +72,23 @@ class Port:
         """The address that floating addresses lead to; empty if it has none."""
         return next((each.address for each in self.fixed if "." in each.address), "")
 
-    def guest_interface(self) -> GuestInterface:
-        """What the config drive says about it. A router is not its own gateway."""
-        addresses = []
+    def guest_interface(self, services: GuestServices | None = None) -> GuestInterface:
+        """What the config drive says about it, which is what DHCP would say. A router is not its own gateway."""
+        services = services or GuestServices()
+        addresses, servers, domain = [], list[str](), ""
         for each in self.fixed:
-            gateway = None if each.subnet.gateway in ("", each.address) else ip_address(each.subnet.gateway)
-            addresses.append(GuestAddress(ip_interface(each.with_prefix), gateway))
-        dns = dict.fromkeys(ip_address(server) for each in self.fixed for server in each.subnet.dns)
-        return GuestInterface(self.record.mac, tuple(addresses), tuple(dns))
+            subnet, own = each.subnet, ip_interface(each.with_prefix)
+            routes = {ip_network(destination): next_hop for destination, next_hop in subnet.routes}
+            gateway = routes.pop(own.network.supernet(new_prefix=0), subnet.gateway)
+            if service := services.addresses.get(subnet.id, ""):
+                domain, metadata = services.settings.domain, services.settings.metadata_address
+                if metadata and own.version == 4 and ip_address(metadata) not in own.network:
+                    routes.setdefault(ip_network(metadata), service)
+            others = tuple((to, ip_address(by)) for to, by in routes.items() if by != each.address)
+            addresses.append(GuestAddress(own, None if gateway in ("", each.address) else ip_address(gateway), others))
+            servers += subnet.dns or filter(None, [service])
+        dns = tuple(map(ip_address, dict.fromkeys(servers)))
+        return GuestInterface(self.record.mac, tuple(addresses), dns, self.network.mtu, domain)
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,10 +21,18 @@ from typing import Final
 from sqlalchemy import Connection, select, text
 
 from scheduler import references
+from scheduler.drivers.network_plan import autoconfigured
 from scheduler.errors import RequestError
 from scheduler.networks import quotas, xcp_limits
-from scheduler.networks.addresses import first_free, host_address, mac_of_port, parse_address, version_of
+from scheduler.networks.addresses import (
+    first_free,
+    host_address,
+    mac_of_port,
+    parse_address,
+    version_of,
+)
 from scheduler.networks.errors import AddressTaken, PortInUse, SubnetExhausted, Unenforceable
+from scheduler.networks.guest_services import read_settings
 from scheduler.networks.rules import NewRule, default_rules, new_rule
 from scheduler.records import store
 from scheduler.records.networks import (
@@ -230,12 +238,12 @@ def _next_position(connection: Connection, server: ServerRecord) -> int:
 
 def assign(connection: Connection, network: NetworkRecord, port_id: str, wanted: Sequence[WantedAddress]) -> None:
     """Give a port exactly these addresses; without any, one of each IP version."""
-    fixed = [choose(connection, network, each) for each in wanted]
+    fixed = [choose(connection, network, each, port_id) for each in wanted]
     versions = [parse_address(each).version for each in fixed] or [4, 6]
     _require_address(network, allocate(connection, network, port_id, fixed, versions))
 
 
-def choose(connection: Connection, network: NetworkRecord, wanted: WantedAddress) -> str:
+def choose(connection: Connection, network: NetworkRecord, wanted: WantedAddress, owner_id: str = "") -> str:
     """The address that is meant; empty if neither address nor subnet is named. RequestError, SubnetExhausted."""
     if not wanted.subnet_id:
         return wanted.address
@@ -244,7 +252,7 @@ def choose(connection: Connection, network: NetworkRecord, wanted: WantedAddress
         raise RequestError(f"network {network.name} has no subnet {wanted.subnet_id[:60]!r}")
     if wanted.address:
         return str(host_address(wanted.address, ip_network(subnets[0].cidr)))
-    return _free(connection, network, subnets)[1]
+    return _free(connection, network, subnets, owner_id)[1]
 
 
 def check_addresses(connection: Connection, network_name: str, project: str, addresses: Iterable[str]) -> None:
@@ -275,15 +283,19 @@ def allocate(
     """One address of each IP version that the network has: the fixed one, or the lowest free one."""
     subnets = [s for s in store.all_of(connection, SubnetRecord, network_id=network.id) if version_of(s) in versions]
     chosen: dict[int, tuple[SubnetRecord, str]]
-    chosen = {parse_address(each).version: _fixed(network, subnets, each) for each in fixed}
+    chosen = {parse_address(each).version: _fixed(connection, network, subnets, each, owner_id) for each in fixed}
     if len(chosen) < len(fixed):
         raise RequestError("a card has at most one IPv4 and one IPv6 address")
     for version in sorted({version_of(subnet) for subnet in subnets} - chosen.keys()):
-        chosen[version] = _free(connection, network, [each for each in subnets if version_of(each) == version])
+        chosen[version] = _free(
+            connection, network, [each for each in subnets if version_of(each) == version], owner_id
+        )
     return [take(connection, subnet, address, owner_id) for subnet, address in chosen.values()]
 
 
-def _fixed(network: NetworkRecord, subnets: Sequence[SubnetRecord], written: str) -> tuple[SubnetRecord, str]:
+def _fixed(
+    connection: Connection, network: NetworkRecord, subnets: Sequence[SubnetRecord], written: str, owner_id: str
+) -> tuple[SubnetRecord, str]:
     address = parse_address(written)
     subnet = next((each for each in subnets if address in ip_network(each.cidr)), None)
     if subnet is None:
@@ -291,14 +303,29 @@ def _fixed(network: NetworkRecord, subnets: Sequence[SubnetRecord], written: str
         raise RequestError(f"{address} is in no subnet of network {network.name}; it has {known}")
     if str(host_address(written, ip_network(subnet.cidr))) == subnet.gateway:
         raise AddressTaken(f"{address} is the gateway of subnet {subnet.name}; choose another address")
+    if str(address) == read_settings(connection).metadata_address:
+        raise AddressTaken(f"{address} is the address of the metadata service; choose another address")
+    if _own_address(connection, subnet, owner_id) not in ("", str(address)):
+        raise RequestError(f"guests on subnet {subnet.name} make their own addresses (SLAAC): name no address there")
     return subnet, str(address)
 
 
-def _free(connection: Connection, network: NetworkRecord, subnets: Sequence[SubnetRecord]) -> tuple[SubnetRecord, str]:
+def _own_address(connection: Connection, subnet: SubnetRecord, owner_id: str) -> str:
+    """The address that a port's guest gives itself by SLAAC; empty on other subnets."""
+    port = store.find(connection, PortRecord, owner_id) if subnet.is_autoconfigured else None
+    return autoconfigured(subnet.cidr, port.mac) if port else ""
+
+
+def _free(
+    connection: Connection, network: NetworkRecord, subnets: Sequence[SubnetRecord], owner_id: str = ""
+) -> tuple[SubnetRecord, str]:
+    reserved = read_settings(connection).metadata_address
     for subnet in subnets:
+        if own := _own_address(connection, subnet, owner_id):
+            return subnet, own
         used = store.TABLES[AddressRecord].c
         taken = set(connection.scalars(select(used.address).where(used.subnet_id == subnet.id)).all())
-        if address := first_free(subnet, taken):
+        if address := first_free(subnet, taken | {reserved}):
             return subnet, address
     raise SubnetExhausted(
         f"network {network.name} has no free address in {', '.join(each.cidr for each in subnets)}:"

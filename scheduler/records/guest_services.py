@@ -23,7 +23,7 @@ class GuestServicesRecord:
     """
 
     id: str = "cluster"
-    domain: str = "ringstead.internal"
+    domain: str = "cloud.internal"
     metadata_address: str = ""
     dns_forwarders: tuple[str, ...] = ()
 

@@ -83,12 +83,19 @@ class SubnetRecord:
     range_end: str
     dns: tuple[str, ...] = ()
     dhcp_asked: bool = False
-    """Kept for clients that compare it. Guests are configured by their config drive either way."""
+    """Hosts serve DHCP only if the subnet also has a service address; see `scheduler.lifecycle.networking.dhcp`."""
     display_name: str | None = None
     description: str = ""
     tags: tuple[str, ...] = ()
     routes: tuple[tuple[str, str], ...] = ()
     """Destination and next hop of each route that its guests get."""
+    ipv6_address_mode: str = ""
+    ipv6_ra_mode: str = ""
+
+    @property
+    def is_autoconfigured(self) -> bool:
+        """Whether guests make their IPv6 addresses from their MACs (SLAAC)."""
+        return (self.ipv6_address_mode or self.ipv6_ra_mode) in ("slaac", "dhcpv6-stateless")
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +125,7 @@ class PortRecord:
 
 @dataclass(frozen=True, slots=True)
 class AddressRecord:
-    """An address in use. `id` is `NETWORK_ID/ADDRESS`; the owner is a port or a floating address."""
+    """An address in use. `id` is `NETWORK_ID/ADDRESS`; the owner is a port, a floating address or the subnet itself."""
 
     id: str
     subnet_id: str
@@ -275,6 +282,8 @@ TABLES: Final[Mapping[type[Any], Table]] = {
         Column("range_end", _ADDRESS, nullable=False),
         Column("dns", JSON, nullable=False),
         Column("routes", JSON, nullable=False, server_default="[]"),
+        Column("ipv6_address_mode", String(16), nullable=False, server_default=""),
+        Column("ipv6_ra_mode", String(16), nullable=False, server_default=""),
         Column("dhcp_asked", Boolean, nullable=False, server_default=false()),
         Column("display_name", _NAME),
         UniqueConstraint("project", "name"),

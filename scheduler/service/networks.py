@@ -20,8 +20,9 @@ from scheduler.lifecycle.operations import InUse, TransactionContext, idle_serve
 from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.task_data import CardData, VlanData
 from scheduler.networks import ports, quotas
-from scheduler.networks.addresses import free_count
+from scheduler.networks.addresses import free_count, version_of
 from scheduler.networks.errors import Unenforceable
+from scheduler.networks.guest_services import read_settings
 from scheduler.networks.layout import read_own_layout
 from scheduler.records import store
 from scheduler.records.networks import (
@@ -41,12 +42,16 @@ from scheduler.service.service import Context, InProject, Request
 
 @dataclass(frozen=True, slots=True)
 class SubnetDetails:
-    """A subnet with its network's name, and how many addresses are in use and can still be allocated."""
+    """A subnet with its network's name, and how many addresses are in use and can still be allocated.
+
+    Hosts serve DHCP and DNS at its `service_address`, if it has one.
+    """
 
     record: SubnetRecord
     network: str
     used_count: int
     free_count: int
+    service_address: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,11 +76,15 @@ class NetworkDetails:
 
 
 def _subnets(connection: Connection, network: NetworkRecord) -> tuple[SubnetDetails, ...]:
-    found = []
-    for subnet in store.all_of(connection, SubnetRecord, network_id=network.id):
-        taken = [each.address for each in store.all_of(connection, AddressRecord, subnet_id=subnet.id)]
-        found.append(SubnetDetails(subnet, network.name, len(taken), free_count(subnet, taken)))
-    return tuple(found)
+    return tuple(_subnet(connection, network, s) for s in store.all_of(connection, SubnetRecord, network_id=network.id))
+
+
+def _subnet(connection: Connection, network: NetworkRecord, subnet: SubnetRecord) -> SubnetDetails:
+    used = store.all_of(connection, AddressRecord, subnet_id=subnet.id)
+    service = next((each.address for each in used if each.owner_id == subnet.id), "")
+    reserved = [read_settings(connection).metadata_address] if version_of(subnet) == 4 else []
+    free = free_count(subnet, [*(each.address for each in used), *reserved])
+    return SubnetDetails(subnet, network.name, len(used), free, service)
 
 
 def _visible(context: Context, connection: Connection, project: str) -> list[NetworkRecord]:
@@ -342,7 +351,7 @@ class CreateSubnet(InProject[SubnetDetails]):
             subnet = subnets.create_subnet(transaction, name, network, self.wanted)
             subnet = rename(transaction.connection, subnet, self.name if self.any_name else None)
             subnet = annotate(transaction.connection, subnet, self.notes)
-            return SubnetDetails(subnet, network.name, 0, free_count(subnet, ()))
+            return _subnet(transaction.connection, network, subnet)
 
         return await context.request(create)
 

@@ -13,6 +13,7 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from scheduler.lifecycle.labels import Labels
+from scheduler.public_names import zone_label as zone_label
 from scheduler.records.types import TaskState
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.hosts import ListZones
@@ -29,11 +30,6 @@ PAGING: Final = ("limit", "marker", "offset", "sort", "sort_key", "sort_dir")
 def gibibytes(size_bytes: int) -> int:
     """Rounded up."""
     return -(-size_bytes // GIB)
-
-
-def zone_label(zone: str) -> str:
-    """A zone as clients see it: `z2` in region 1, else `r3z2`."""
-    return zone[2:] if zone.startswith("r1z") else zone
 
 
 def wanted_zone(fields: Fields) -> str:

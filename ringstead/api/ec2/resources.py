@@ -17,6 +17,7 @@ from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.ec2.protocol import as_text
+from scheduler.public_names import ec2_id as ec2_id
 
 R = TypeVar("R")
 LISTING: Final = "Filter MaxResults NextToken"
@@ -100,11 +101,6 @@ def _at(value: object, path: list[str]) -> Iterator[str]:
         yield from _at(value.get(path[0]), path[1:])
     elif value is not None:
         yield as_text(value)
-
-
-def ec2_id(prefix: str, record_id: str) -> str:
-    """Empty for no record."""
-    return record_id and f"{prefix}-{record_id.replace('-', '')[:17]}"
 
 
 def repeatable_id(call: Call, given: Fields, number: int = 0) -> str:

@@ -26,12 +26,10 @@ from scheduler.networks.addresses import parse_cidr, version_of
 from scheduler.records.networks import SubnetRecord
 from scheduler.service import networks
 
-_WRITABLE: Final = ("name", "gateway_ip", "allocation_pools", "dns_nameservers", "enable_dhcp")
+_WRITABLE: Final = ("name", "gateway_ip", "allocation_pools", "dns_nameservers", "enable_dhcp", "host_routes")
+_MODES: Final = ("ipv6_address_mode", "ipv6_ra_mode")
 _FIXED: Final[Json] = {
-    "host_routes": [],
     "service_types": [],
-    "ipv6_address_mode": None,
-    "ipv6_ra_mode": None,
     "subnetpool_id": None,
     "dns_publish_fixed_ip": False,
 }
@@ -48,6 +46,9 @@ def _subnet(record: SubnetRecord) -> Json:
         "enable_dhcp": record.dhcp_asked,
         "allocation_pools": _pools(record),
         "dns_nameservers": list(record.dns),
+        "host_routes": [{"destination": to, "nexthop": by} for to, by in record.routes],
+        "ipv6_address_mode": record.ipv6_address_mode or None,
+        "ipv6_ra_mode": record.ipv6_ra_mode or None,
         **_FIXED,
     }
 
@@ -66,6 +67,10 @@ def _range(body: Fields) -> tuple[str, str]:
     return pools[0].text("start"), pools[0].text("end")
 
 
+def _routes(body: Fields) -> tuple[tuple[str, str], ...]:
+    return tuple((each.text("destination"), each.text("nexthop")) for each in body.parts("host_routes"))
+
+
 async def _read(call: Call, item_id: str) -> list[Json]:
     return [_subnet(each.record) for each in await call.ask(networks.ListSubnets(scope(call)))]
 
@@ -79,13 +84,24 @@ async def create_subnet(call: Call) -> Json:
     """It belongs to its network's project."""
     body = await SUBNETS.body(call)
     network_id, project = key_of(await NETWORKS.find(call, body.text("network_id")))
-    body.only("network_id", "cidr", "ip_version", *_WRITABLE, *NOTES, **_FIXED, **owned_by(project))
+    body.only("network_id", "cidr", "ip_version", *_WRITABLE, *_MODES, *NOTES, **_FIXED, **owned_by(project))
     block = parse_cidr(body.text("cidr"))
     if body.integer("ip_version", block.version) != block.version:
         raise body.wrong("ip_version", f"must be {block.version} for {block}")
     start, end = _range(body) if body.parts("allocation_pools") else ("", "")
     dns, dhcp = body.texts("dns_nameservers"), body.flag("enable_dhcp", True)
-    wanted = NewSubnet(str(block), given_text(body, "gateway_ip"), start, end, dns, dhcp)
+    address_mode, ra_mode = (body.text(each, "") for each in _MODES)
+    wanted = NewSubnet(
+        str(block),
+        given_text(body, "gateway_ip"),
+        start,
+        end,
+        dns,
+        dhcp,
+        routes=_routes(body),
+        ipv6_address_mode=address_mode,
+        ipv6_ra_mode=ra_mode,
+    )
     made = await call.ask(
         networks.CreateSubnet(body.text("name", ""), project, network_id, wanted, notes_of(body), any_name=True)
     )
@@ -99,7 +115,10 @@ async def update_subnet(call: Call) -> Json:
     same_range = body.values.get("allocation_pools") in (None, item["allocation_pools"])
     start, end = (None, None) if same_range else _range(body)
     dns = body.texts("dns_nameservers") if "dns_nameservers" in body else None
-    change = SubnetChange(given_text(body, "gateway_ip"), start, end, dns, given_flag(body, "enable_dhcp"))
+    new_routes = _routes(body) if "host_routes" in body else None
+    change = SubnetChange(
+        given_text(body, "gateway_ip"), start, end, dns, given_flag(body, "enable_dhcp"), routes=new_routes
+    )
     update = networks.UpdateSubnet(*key_of(item), given_text(body, "name"), change, notes_of(body))
     return {"subnet": _subnet(await call.ask(update))}
 

@@ -11,14 +11,12 @@ from collections.abc import Mapping
 from ipaddress import ip_interface
 from typing import Final
 
-from scheduler.drivers.network_plan import Router
+from scheduler.drivers.network_plan import Router, link_local
 from scheduler.libvirt.network import dnsmasq
 from scheduler.libvirt.network.daemons import Daemon, Program, replace_file
-from scheduler.libvirt.network.local import BRIDGE, LocalNetwork
+from scheduler.libvirt.network.local import BRIDGE, SERVICE_MAC, LocalNetwork
 from scheduler.libvirt.network.parts import Place
 
-SERVICE_LINK_LOCAL: Final = "fe80::52:53ff:fe00:1"
-"""The modified EUI-64 address of SERVICE_MAC. DHCPv6 and advertisements are sent from it."""
 _OPTIONS: Final = (
     "--keep-in-foreground",
     "--no-hosts",
@@ -53,7 +51,7 @@ class ServiceAddresses:
         subnets = dnsmasq.served_subnets(wanted.network)
         addresses = {f"{each.service_address}/{each.cidr.partition('/')[2]}" for each in subnets}
         if any(":" in each for each in addresses):
-            addresses.add(f"{SERVICE_LINK_LOCAL}/64")
+            addresses.add(f"{link_local(SERVICE_MAC)}/64")  # DHCPv6 and advertisements are sent from it
         if (metadata := dnsmasq.metadata_address(wanted)) and all(metadata != s.service_address for s in subnets):
             addresses.add(f"{metadata}/32")
         last, self._applied = self._applied, None

@@ -62,7 +62,7 @@ def network_settings(network: Network, folder: Path) -> str:
     if network.vni:  # a provider network has other machines, whose names the forwarders may know
         lines += [f"rev-server={subnet.cidr}" for subnet in network.subnets]
     for subnet in served_subnets(network):
-        lines += _range(subnet.cidr, f"set:{_tag(subnet)},")
+        lines += _range(subnet, f"set:{_tag(subnet)},")
     return _text(lines)
 
 
@@ -82,17 +82,18 @@ def router_settings(interfaces: Sequence[Interface]) -> str:
     for interface in interfaces:
         device = port_device(interface.mac)
         lines += [f"interface={device}", f"ra-param={device},{ADVERTISE_S},{ROUTER_LIFETIME_S}"]
-        lines += [line for cidr in interface.advertised for line in _range(cidr)]
+        lines += [line for subnet in interface.advertised for line in _range(subnet)]
     return _text(lines)
 
 
-def _range(cidr: str, tag: str = "") -> list[str]:
-    block = ip_network(cidr, strict=False)
+def _range(subnet: Subnet, tag: str = "") -> list[str]:
+    block = ip_network(subnet.cidr, strict=False)
     if block.version == 4:
         return [f"dhcp-range={tag}{block.network_address},static,{block.netmask},{LEASE_TIMES[4]}"]
     if block.prefixlen < DHCP6_PREFIX_MIN:
         return []
-    return ["enable-ra", f"dhcp-range={tag}{block.network_address},static,{block.prefixlen},{LEASE_TIMES[6]}"]
+    mode = "ra-stateless" if subnet.slaac and block.prefixlen == 64 else "static"
+    return ["enable-ra", f"dhcp-range={tag}{block.network_address},{mode},{block.prefixlen},{LEASE_TIMES[6]}"]
 
 
 def _tag(subnet: Subnet) -> str:

@@ -29,6 +29,7 @@ from scheduler.lifecycle.backups.description import saved_first_boot, vm_of
 from scheduler.lifecycle.backups.restores import read_manifest
 from scheduler.lifecycle.task_data import ImageData, RebuildData, RestoreData, StartData
 from scheduler.lifecycle.tools import Change, Job, Outcome
+from scheduler.networks.guest_services import read_services
 from scheduler.networks.layout import read_layout
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
@@ -79,7 +80,10 @@ class _Subject:
     async def guest(self, *, pending: bool = False) -> Guest | None:
         """With the network cards that it has now. As in a build, those without a port come first and use DHCP."""
         transact = self.job.tools.database.transact
-        managed = [port.guest_interface() for port in (await transact(read_layout)).ports.get(self.server.id, ())]
+        services = await transact(read_services)
+        managed = [
+            port.guest_interface(services) for port in (await transact(read_layout)).ports.get(self.server.id, ())
+        ]
         macs = {card.mac for card in managed}
         cards = [GuestInterface(mac) for mac, _ in (await self.vm()).cards if mac not in macs] + managed
         return await transact(lambda c: first_boot.guest_of(c, self.server, cards, pending=pending))

@@ -56,6 +56,7 @@ from scheduler.lifecycle.task_data import (
 from scheduler.lifecycle.tools import Job, Outcome, mac_of
 from scheduler.lifecycle.volume_limits import apply_limits
 from scheduler.networks import ports
+from scheduler.networks.guest_services import read_services
 from scheduler.records import store
 from scheduler.records.types import (
     GroupRecord,
@@ -142,7 +143,8 @@ async def create_server(job: Job) -> Outcome:
     root = from_image.root_disk(images, server, image, srs[server.disk_id])
     if image is None:
         root = replace(root, image=await restored_image(job))
-    interfaces = [GuestInterface(nic.mac) for nic in nics] + [port.guest_interface() for port in managed]
+    services = await job.tools.database.transact(read_services) if managed else None
+    interfaces = [GuestInterface(nic.mac) for nic in nics] + [port.guest_interface(services) for port in managed]
     guest = await job.tools.database.transact(lambda c: guest_of(c, server, interfaces))
     drive = () if guest is None else (drive_spec(server, guest, root.sr),)
     spec = ServerSpec(

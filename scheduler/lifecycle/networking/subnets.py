@@ -7,7 +7,7 @@ an address twice on one wire.
 from __future__ import annotations
 
 import re
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from ipaddress import ip_network
 from typing import Any, Final
 
@@ -15,12 +15,13 @@ from sqlalchemy import Connection
 
 from scheduler import references
 from scheduler.errors import RequestError
+from scheduler.lifecycle.networking import dhcp
 from scheduler.lifecycle.networking.notes import changed
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
 from scheduler.networks import quotas
 from scheduler.networks.addresses import Block, host_address, host_range, parse_address, parse_cidr
 from scheduler.networks.errors import Unenforceable
-from scheduler.networks.ports import lock
+from scheduler.networks.ports import lock, release_addresses
 from scheduler.records import store
 from scheduler.records.networks import (
     AddressRecord,
@@ -55,14 +56,23 @@ class NewNetwork:
 
 @dataclass(frozen=True, slots=True)
 class NewSubnet:
-    """`gateway` None is the first address, and empty is no gateway. The range is by default the whole block."""
+    """`gateway` None is the first address, and empty is no gateway. The range is by default the whole block.
+
+    dhcp_asked      None: on an overlay, and nowhere else
+    dhcp_required   refuse the subnet where hosts cannot serve the DHCP that is asked for
+    routes          destination and next hop of each route that guests get
+    """
 
     cidr: str
     gateway: str | None = None
     range_start: str = ""
     range_end: str = ""
     dns: tuple[str, ...] = ()
-    dhcp_asked: bool = False
+    dhcp_asked: bool | None = None
+    dhcp_required: bool = False
+    routes: tuple[tuple[str, str], ...] = ()
+    ipv6_address_mode: str = ""
+    ipv6_ra_mode: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +84,8 @@ class SubnetChange:
     range_end: str | None = None
     dns: tuple[str, ...] | None = None
     dhcp_asked: bool | None = None
+    dhcp_required: bool = False
+    routes: tuple[tuple[str, str], ...] | None = None
 
 
 def check_network_name(name: str) -> None:
@@ -145,6 +157,7 @@ def forget_network(connection: Connection, network_id: str) -> None:
     """Remove the records of an unused network."""
     lock(connection)
     for subnet in store.all_of(connection, SubnetRecord, network_id=network_id):
+        release_addresses(connection, subnet.id)
         store.remove(connection, SubnetRecord, subnet.id)
     store.remove(connection, NetworkRecord, network_id)
 
@@ -155,21 +168,40 @@ def create_subnet(
     """Add a subnet; the caller holds the lock. RequestError, InUse, NameTaken, Unenforceable."""
     check_name("subnet", name)
     block = _checked_block(transaction.connection, network, wanted.cidr)
+    if wanted.dhcp_asked is None:
+        has_modes = bool(wanted.ipv6_address_mode or wanted.ipv6_ra_mode)
+        wanted = replace(wanted, dhcp_asked=has_modes or dhcp.is_usual(transaction.connection, network, block))
+    dhcp.check_ipv6_modes(block, wanted.ipv6_address_mode, wanted.ipv6_ra_mode)
     subnet = SubnetRecord(
-        transaction.new_id(), name, network.project, network.id, str(block), **_checked_values(block, wanted)
+        transaction.new_id(),
+        name,
+        network.project,
+        network.id,
+        str(block),
+        **_checked_values(block, wanted),
+        ipv6_address_mode=wanted.ipv6_address_mode,
+        ipv6_ra_mode=wanted.ipv6_ra_mode,
     )
     store.add(transaction.connection, subnet)
+    dhcp.set_service_address(transaction.connection, subnet, required=wanted.dhcp_required)
     quotas.check(transaction.connection, network.project, "subnets")
     return subnet
 
 
 def change_subnet(connection: Connection, subnet: SubnetRecord, change: SubnetChange) -> SubnetRecord:
-    """Existing guests keep their DNS servers. RequestError, InUse."""
+    """Guests that their config drive configured keep their DNS servers and routes. RequestError, InUse, Unenforceable."""
     merged = {key: getattr(subnet, key) if value is None else value for key, value in asdict(change).items()}
     values = _checked_values(ip_network(subnet.cidr), NewSubnet(subnet.cidr, **merged))
-    if values["gateway"] != subnet.gateway and store.count_of(connection, AddressRecord, subnet_id=subnet.id):
+    is_in_use = dhcp.is_in_use(connection, subnet)
+    if values["gateway"] != subnet.gateway and is_in_use:
         raise InUse(f"subnet {subnet.name} is in use, and its guests would not learn of another gateway")
-    return changed(connection, subnet, **values)
+    was_served = bool(store.count_of(connection, AddressRecord, owner_id=subnet.id))
+    subnet = changed(connection, subnet, **values)
+    if not is_in_use:  # the service address makes way for the gateway, and follows the range
+        release_addresses(connection, subnet.id)
+    if was_served or change.dhcp_asked is not None:  # release 0.2 stored `dhcp_asked` and took no address
+        dhcp.set_service_address(connection, subnet, required=change.dhcp_required)
+    return subnet
 
 
 def _checked_values(block: Block, wanted: NewSubnet) -> dict[str, Any]:
@@ -189,7 +221,8 @@ def _checked_values(block: Block, wanted: NewSubnet) -> dict[str, Any]:
         "range_start": str(start),
         "range_end": str(end),
         "dns": dns,
-        "dhcp_asked": wanted.dhcp_asked,
+        "dhcp_asked": bool(wanted.dhcp_asked),
+        "routes": dhcp.checked_routes(block, wanted.routes),
     }
 
 
@@ -211,7 +244,8 @@ def delete_subnet(connection: Connection, name: str, project: str) -> SubnetReco
     """Delete a subnet none of whose addresses is in use. InUse."""
     lock(connection)
     subnet = references.owned(connection, SubnetRecord, name, project)
-    if store.count_of(connection, AddressRecord, subnet_id=subnet.id):
+    if dhcp.is_in_use(connection, subnet):
         raise InUse(f"subnet {subnet.name} is in use; `ringstead network show` lists what to remove first")
+    release_addresses(connection, subnet.id)
     store.remove(connection, SubnetRecord, subnet.id)
     return subnet

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
 from typing import Any, Final
 
 from scheduler.drivers.fabric import BuiltPlan
 from scheduler.drivers.network_plan import Plan
 from scheduler.networks.plan.balancers import balancer_parts
 from scheduler.networks.plan.groups import group_parts
+from scheduler.networks.plan.guests import metadata_parts
 from scheduler.networks.plan.networks import network_parts
 from scheduler.networks.plan.records import PlanRecords, Site
 from scheduler.networks.plan.refusals import Refusals
@@ -19,6 +21,7 @@ BUILDERS: Final[Mapping[str, Callable[[PlanRecords, Site, Refusals], Iterable[An
     "groups": group_parts,
     "routers": router_parts,
     "balancers": balancer_parts,
+    "metadata": metadata_parts,
 }
 """By the field of `Plan`. Equal records must give equal parts, in the same order."""
 
@@ -27,4 +30,6 @@ def build_plan(records: PlanRecords, site: Site) -> BuiltPlan:
     """No record makes it fail."""
     refusals = Refusals()
     parts = {kind: {part.id: part for part in build(records, site, refusals)} for kind, build in BUILDERS.items()}
-    return BuiltPlan(Plan(site.cluster, **parts), refusals.problems)
+    settings = records.services.settings
+    cluster = replace(site.cluster, metadata_address=settings.metadata_address, dns_forwarders=settings.dns_forwarders)
+    return BuiltPlan(Plan(cluster, **parts), refusals.problems)

@@ -8,6 +8,7 @@ from typing import Final
 
 from scheduler.drivers.network_plan import Network, Port, Route, Subnet
 from scheduler.networks import layout
+from scheduler.networks.plan.guests import host_names
 from scheduler.networks.plan.records import PlanRecords, Site
 from scheduler.networks.plan.refusals import Refusals
 from scheduler.networks.protection import protected
@@ -32,33 +33,48 @@ def network_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Itera
     def part(network: NetworkRecord) -> Network:
         device, vlan = uplink_of(network, site.bridges)
         subnets = records.subnets.get(network.id, ())
+        names = host_names(ports.get(network.id, ()), records.servers)
         return Network(
             network.id,
             network.mtu or ETHERNET_MTU,
             network.vni,
             device,
             vlan,
-            subnets=refusals.each(network.id, "subnet", subnets, lambda each: _subnet(records, each)),
-            ports=refusals.each(network.id, "port", ports.get(network.id, ()), lambda each: _port(records, each)),
+            records.services.settings.domain,
+            subnets=refusals.each(network.id, "subnet", subnets, lambda each: subnet_part(records, each)),
+            ports=refusals.each(
+                network.id, "port", ports.get(network.id, ()), lambda each: _port(records, each, names)
+            ),
         )
 
     reached = (each for each in records.networks if each.vni or uplink_of(each, site.bridges)[0])
     return refusals.each("", "network", reached, part)
 
 
-def _subnet(records: PlanRecords, subnet: SubnetRecord) -> Subnet:
+def subnet_part(records: PlanRecords, subnet: SubnetRecord) -> Subnet:
+    """Raises ValueError."""
     return Subnet(
         subnet.cidr,
         subnet.gateway,
+        records.services.addresses.get(subnet.id, ""),
         dns=subnet.dns,
         routes=tuple(Route(*each) for each in subnet.routes),
+        slaac=subnet.is_autoconfigured,
     )
 
 
-def _port(records: PlanRecords, port: layout.Port) -> Port:
+def _port(records: PlanRecords, port: layout.Port, names: Mapping[str, str]) -> Port:
     record = port.record
     addresses = tuple(each.address for each in port.fixed)
-    bare = Port(record.id, record.mac, record.server_id, addresses, anti_spoofing=False, filtered=False)
+    bare = Port(
+        record.id,
+        record.mac,
+        record.server_id,
+        addresses,
+        anti_spoofing=False,
+        filtered=False,
+        hostname=names.get(record.server_id, ""),
+    )
     if record.server_id in records.layout.routers:
         return bare
     if record.server_id in records.balancers and not record.group_ids:

@@ -9,7 +9,9 @@ from sqlalchemy import Connection
 
 from scheduler.drivers.network_plan import Cluster
 from scheduler.networks.balancers.configuration import Configuration, read_configurations, reserved_addresses
+from scheduler.networks.guest_services import GuestServices, read_services
 from scheduler.networks.layout import Layout, grouped, read_layout
+from scheduler.networks.plan.servers import ServedServer, read_servers
 from scheduler.networks.ports import lock
 from scheduler.networks.protection import Limits, plan_limits
 from scheduler.records import store
@@ -28,6 +30,8 @@ class PlanRecords:
     balancers: Mapping[str, Configuration]
     reserved: Mapping[str, frozenset[str]]
     """By the id of each network with a load balancer: the addresses that can't be members."""
+    services: GuestServices
+    servers: Mapping[str, ServedServer]
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +48,7 @@ def read_records(connection: Connection) -> PlanRecords:
     """With one query a table, and a few for each load balancer."""
     lock(connection)
     balancers = {each.record.id: each for each in read_configurations(connection)}
+    services = read_services(connection)
     return PlanRecords(
         layout=read_layout(connection),
         networks=store.all_of(connection, NetworkRecord),
@@ -53,4 +58,6 @@ def read_records(connection: Connection) -> PlanRecords:
         reserved={
             key: reserved_addresses(connection, key) for key in {b.record.network_id for b in balancers.values()}
         },
+        services=services,
+        servers=read_servers(connection, services),
     )

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from dataclasses import replace
 from typing import Final
 
 from scheduler.drivers.network_plan import Interface, Route, Router, Translation, version_of
-from scheduler.networks.layout import Layout, Port, grouped
+from scheduler.networks.layout import Port, grouped
+from scheduler.networks.plan.networks import subnet_part
 from scheduler.networks.plan.records import PlanRecords, Site
 from scheduler.networks.plan.refusals import Refusals
 from scheduler.records.networks import PortForwardingRecord, RouterRecord
@@ -24,7 +26,7 @@ def router_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iterab
     def part(record: RouterRecord) -> Router:
         whole = [Translation(floating.name, port.ipv4) for floating, port in attached.get(record.id, ())]
         ranges = [_forward(floating.name, ports[each.port_id], each) for floating, each in forwarded.get(record.id, ())]
-        return _router(layout, record, whole + ranges)
+        return _router(records, record, whole + ranges)
 
     wanted = (each for each in layout.routers.values() if each.on_hosts and each.id in layout.ports)
     return refusals.each("", "router", wanted, part)
@@ -46,7 +48,17 @@ def _interface(port: Port) -> Interface:
     return Interface(port.network.id, port.record.mac, tuple(each.with_prefix for each in port.fixed))
 
 
-def _router(layout: Layout, record: RouterRecord, translations: Sequence[Translation]) -> Router:
+def _inside(records: PlanRecords, port: Port) -> Interface:
+    """It advertises on the IPv6 subnets with DHCP whose gateway it is."""
+    subnets = (
+        each.subnet for each in port.fixed if version_of(each.address) == 6 and each.address == each.subnet.gateway
+    )
+    served = tuple(subnet_part(records, each) for each in subnets if each.id in records.services.addresses)
+    return replace(_interface(port), advertised=served)
+
+
+def _router(records: PlanRecords, record: RouterRecord, translations: Sequence[Translation]) -> Router:
+    layout = records.layout
     outside = layout.outside(record.id)
     gateways = (each.subnet.gateway for each in (outside.fixed if outside else ()))
     # A static default route replaces the one through the external network's gateway.
@@ -54,7 +66,7 @@ def _router(layout: Layout, record: RouterRecord, translations: Sequence[Transla
     return Router(
         record.id,
         _interface(outside) if outside else None,
-        tuple(map(_interface, layout.inside(record.id))),
+        tuple(_inside(records, port) for port in layout.inside(record.id)),
         tuple(Route(*each) for each in routes.items()),
         record.snat,
         tuple(sorted(translations, key=lambda each: (each.floating, each.protocol, each.floating_port))),

@@ -7,10 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from scheduler.drivers.network_plan import Interface, Network, Port, Route, Router, Subnet
-from scheduler.libvirt.network.dhcp import SERVICE_LINK_LOCAL
+from scheduler.drivers.network_plan import Interface, Network, Port, Route, Router, Subnet, autoconfigured
 from scheduler.libvirt.network.dns_relay import name_servers
-from scheduler.libvirt.network.local import SERVICE_MAC
 from scheduler.libvirt.network.sites import namespace_of
 from scheduler.networks.addresses import link_local
 from tests.support.network_hosts import (
@@ -136,12 +134,20 @@ def test_an_ipv6_guest_learns_prefix_and_mtu_and_takes_only_a_router_for_its_def
     until(lambda: "fd00::/64" in routes(), routes)
     assert "default" not in routes()
     assert web.run("cat", "/proc/sys/net/ipv6/conf/eth0/mtu").stdout == "1450\n"
-    inside = Interface("lan", mac_of("edge"), ("fd00::1/64",), advertised=("fd00::/64",))
+    inside = Interface("lan", mac_of("edge"), ("fd00::1/64",), advertised=(V6,))
     hosts.apply(hosts.plan(network, Router("edge", inside=(inside,))))
     until(lambda: routes().get("default") == link_local(mac_of("edge")), routes)
     assert lease_of(web, 6)["ip6_address"] == "fd00::3"
     assert not web.run("ip", "-6", "address", "show", "scope", "global").stdout
-    assert link_local(SERVICE_MAC) == SERVICE_LINK_LOCAL
+
+
+def test_a_guest_makes_its_own_address_by_slaac(hosts: NetworkHosts) -> None:
+    """It is the one that the controller records, so anti-spoofing lets it through."""
+    own = autoconfigured(V6.cidr, mac_of("web"))
+    hosts.apply(hosts.plan(network := lan(replace(WEB, addresses=(own,)), subnets=(replace(V6, slaac=True),))))
+    web = hosts[0].guest(network, "web", configured=False)
+    until(lambda: f"{own}/64" in web.run("ip", "address").stdout, "the guest has its address")
+    assert resolve(web, own, server="fd00::2") == ["web.lab.test"]
 
 
 def test_all_ports_resolve_and_changes_need_no_restart(hosts: NetworkHosts) -> None:

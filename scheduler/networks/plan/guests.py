@@ -1,0 +1,61 @@
+"""The plan's host names, and the documents of its metadata service."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from functools import lru_cache
+from typing import Final
+
+from scheduler.drivers.network_plan import Metadata
+from scheduler.first_boot.guest import Guest
+from scheduler.first_boot.metadata import USER_DATA, metadata_documents
+from scheduler.networks.guest_services import GuestServices
+from scheduler.networks.layout import Port
+from scheduler.networks.plan.records import PlanRecords, Site
+from scheduler.networks.plan.refusals import Refusals
+from scheduler.networks.plan.servers import ServedServer
+from scheduler.records.guest_services import GuestServicesRecord
+
+_RESERVED: Final = frozenset({"localhost", "wpad"})
+"""Other guests would take a server called `wpad` for their web proxy."""
+
+
+def host_names(ports: Sequence[Port], servers: Mapping[str, ServedServer]) -> dict[str, str]:
+    """The DNS name of each server with one of a network's ports, by its id. Of two with one name, the older has it.
+
+    It is the first label of the host name. A whole name such as `deb.debian.org` would hide the real one from all guests.
+    """
+    here = [servers[port.record.server_id] for port in ports if port.record.server_id in servers]
+    owners: dict[str, str] = {}
+    for server in sorted(here, key=lambda each: (each.created_s, each.id)):
+        owners.setdefault(server.hostname.partition(".")[0], server.id)
+    return {key: name for name, key in owners.items() if name not in _RESERVED and not name.isdigit()}
+
+
+def metadata_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iterable[Metadata]:
+    """None without a metadata service."""
+
+    def part(server: ServedServer) -> Metadata:
+        ports = tuple(records.layout.ports.get(server.id, ()))
+        own = tuple(
+            (key, found) for p in ports for f in p.fixed if (found := services.addresses.get(key := f.subnet.id))
+        )
+        documents = _documents(replace(server, user_data=b""), ports, services.settings, own)
+        return Metadata(server.id, {**documents, USER_DATA: server.user_data} if server.user_data else documents)
+
+    services = records.services
+    return refusals.each("", "server", records.servers.values() if services.settings.metadata_address else (), part)
+
+
+@lru_cache(maxsize=1 << 12)
+def _documents(
+    server: ServedServer, ports: tuple[Port, ...], settings: GuestServicesRecord, addresses: tuple[tuple[str, str], ...]
+) -> Mapping[str, bytes]:
+    """Cached, because every change of any record builds the plan again. User data is left out, so it is not kept here."""
+    services = GuestServices(settings, dict(addresses))
+    cards = tuple(port.guest_interface(services) for port in ports)
+    guest = Guest(server.instance_id, server.hostname, server.public_keys, b"", cards, dict(server.metadata))
+    floating = next((each.name for port in ports for each in port.floating), "")
+    groups = tuple(dict.fromkeys(each.name for port in ports for each in port.groups))
+    return metadata_documents(guest, replace(server.instance, floating_address=floating, group_names=groups))

@@ -1,0 +1,88 @@
+"""What DNS and the metadata service need to know about the servers on networks with DHCP.
+
+Problem: the plan is read every few seconds, and user data can take 64 KiB for each server.
+
+Idea: a server's user data changes only together with its instance id. So it is read once for each instance id, and kept.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final
+from weakref import WeakKeyDictionary
+
+from sqlalchemy import Connection, Engine, case, func, select
+
+from scheduler.first_boot.guest import hostname_for
+from scheduler.first_boot.metadata import Instance
+from scheduler.first_boot.servers import PENDING_SUFFIX
+from scheduler.networks.guest_services import GuestServices
+from scheduler.records import store
+from scheduler.records.first_boot import FIRST_BOOTS
+from scheduler.records.networks import AddressRecord, PortRecord, SubnetRecord
+from scheduler.records.tables import SERVERS
+from scheduler.records.zones import REPORTED_ZONES
+
+_USER_DATA: Final[WeakKeyDictionary[Engine, dict[tuple[str, str, int], bytes]]] = WeakKeyDictionary()
+"""Of the last read of each database, by the first boot's id, its instance id and the size."""
+
+
+@dataclass(frozen=True, slots=True)
+class ServedServer:
+    """A server, and the first boot of the system that it runs."""
+
+    id: str
+    created_s: float
+    instance_id: str
+    hostname: str
+    public_keys: tuple[str, ...]
+    metadata: tuple[tuple[str, str], ...]
+    instance: Instance
+    user_data: bytes = field(default=b"", repr=False)
+
+
+def read_servers(connection: Connection, services: GuestServices) -> Mapping[str, ServedServer]:
+    """By id, the oldest first. Without a metadata service they have no user data."""
+    if not services.addresses:
+        _USER_DATA.pop(connection.engine, None)
+        return {}
+    ports, subnets, addresses = (store.TABLES[kind].c for kind in (PortRecord, SubnetRecord, AddressRecord))
+    servers, boots = SERVERS.c, FIRST_BOOTS.c
+    networks = select(subnets.network_id).where(addresses.owner_id == subnets.id)
+    boot_id = case((servers.rescue_image != "", servers.id + PENDING_SUFFIX), else_=servers.id)
+    query = (
+        select(
+            *(servers[name] for name in ("id", "name", "display_name", "project", "flavor", "image_id", "created_s")),
+            servers["metadata"],
+            func.coalesce(REPORTED_ZONES.c.zones, servers.zone).label("zone"),
+            boots.id.label("boot_id"),
+            boots.instance_id,
+            boots.hostname,
+            boots.public_keys,
+            func.length(boots.user_data).label("user_data_bytes"),
+        )
+        .outerjoin_from(SERVERS, FIRST_BOOTS, boots.id == boot_id)
+        .outerjoin(REPORTED_ZONES, REPORTED_ZONES.c.id == servers.host_id)
+        .where(servers.id.in_(select(ports.server_id).where(ports.network_id.in_(networks))))
+        .order_by(servers.created_s, servers.id)
+    )
+    known, kept, found = _USER_DATA.get(connection.engine, {}), {}, {}
+    for row in connection.execute(query).all():
+        key = (row.boot_id, row.instance_id, row.user_data_bytes)
+        if row.user_data_bytes and services.settings.metadata_address:
+            kept[key] = (
+                known.get(key) or connection.scalar(select(boots.user_data).where(boots.id == row.boot_id)) or b""
+            )
+        found[row.id] = ServedServer(
+            row.id,
+            row.created_s,
+            row.instance_id or row.id,
+            row.hostname or hostname_for(row.name),
+            tuple(row.public_keys or ()),
+            tuple(row.metadata.items()),
+            Instance(row.display_name or row.name, row.project, row.zone, row.flavor, row.image_id),
+            kept.get(key, b""),
+        )
+    _USER_DATA[connection.engine] = kept
+    return found
