@@ -2,8 +2,8 @@
 
 Problem: rules change while packets flow, and someone else can flush them.
 
-Idea: one transaction replaces the contents of each table that differs. What `nft` listed after the last load shows whether
-a table was touched since.
+Idea: one transaction replaces the sets and chains that differ. What `nft` listed after the last load shows whether a table
+was touched since; then all of its contents are replaced.
 
 Rejected: deleting a table and adding it again. Its hooks would be replaced too, and a packet could pass the new hook before
 the transaction and the old one after it, when each is empty.
@@ -18,7 +18,10 @@ from typing import Final
 
 from scheduler.libvirt.network.namespaces import Namespace
 
-_DECLARED: Final = re.compile(r"^\t(set|map|chain) (\S+) \{", re.MULTILINE)
+_SETS: Final = re.compile(r"^\t(set|map) (\S+) \{", re.MULTILINE)
+_CHAINS: Final = re.compile(r"^\tchain (\S+) \{", re.MULTILINE)
+_USED: Final = re.compile(r"@([\w-]+)(?!\S)")
+"""A set in a rule. A raw payload, such as `@th,0,16`, is none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,22 +43,32 @@ def hook(name: str, priority: int) -> str:
     return f"type filter hook {name} priority {priority}; policy accept;"
 
 
-def replacement(name: str, table: Table | None, listing: str) -> str:
-    """The script that turns what `listing` shows into `table`. `name` includes the family."""
+def replacement(name: str, table: Table | None, listing: str, old: Table | None) -> str:
+    """The script that turns what `listing` shows into `table`. `name` includes the family.
+
+    `old` is what the kernel has, if that is known. Its sets and chains stay if they are equal, and use no set that goes.
+    """
     if table is None:
         return f"add table {name}\ndelete table {name}\n"
-    present = _DECLARED.findall(listing)
+    old = old or Table((), {})
+    kept_sets = {each.split(" ", 2)[1] for each in set(old.sets) & set(table.sets)}
+    kept_chains = {
+        chain
+        for chain, rules in table.chains.items()
+        if old.chains.get(chain) == rules and kept_sets.issuperset(_USED.findall("\n".join(rules)))
+    }
+    chains = [each for each in _CHAINS.findall(listing) if each not in kept_chains]
     lines = [
-        f"add table {name}",
-        f"flush table {name}",
-        *(f"delete {kind} {name} {each}" for kind, each in present if kind != "chain"),
-        *(f"delete chain {name} {each}" for kind, each in present if kind == "chain" and each not in table.chains),
+        *(f"flush chain {name} {each}" for each in chains),
+        *(f"delete {kind} {name} {each}" for kind, each in _SETS.findall(listing) if each not in kept_sets),
+        *(f"delete chain {name} {each}" for each in chains if each not in table.chains),
         f"table {name} {{",
-        *table.sets,
-        *(line for chain, rules in table.chains.items() for line in (f"chain {chain} {{", *rules, "}")),
-        "}\n",
+        *(each for each in table.sets if each.split(" ", 2)[1] not in kept_sets),
     ]
-    return "\n".join(lines)
+    for chain, rules in table.chains.items():
+        if chain not in kept_chains:
+            lines += [f"chain {chain} {{", *rules, "}"]
+    return "\n".join([*lines, "}\n"])
 
 
 class Loader:
@@ -75,8 +88,8 @@ class Loader:
             if table is None and not listing:
                 self._loaded[name] = (None, "")
             elif self._loaded.get(name) != (table, listing):
-                self._loaded.pop(name, None)
-                scripts[name] = replacement(name, table, listing)
+                old, listed = self._loaded.pop(name, (None, ""))
+                scripts[name] = replacement(name, table, listing, old if listed == listing else None)
         if scripts:
             await self._namespace.nft("".join(scripts.values()))
         for name in scripts:

@@ -1,11 +1,13 @@
 """Loading and replacing tables."""
 
+import re
 import socket
 import threading
+from dataclasses import replace
 
 import pytest
 
-from scheduler.drivers.network_plan import Group, Rule
+from scheduler.drivers.network_plan import AddressPair, Group, Rule
 from scheduler.libvirt.calls.networks import PlugPorts
 from tests.support.frames import delivered, ethernet, udp
 from tests.support.network_hosts import NetworkHosts, exchange, mac_of, needs_network_hosts, overlay, port
@@ -61,3 +63,34 @@ def test_no_packet_slips_through_a_change(hosts: NetworkHosts):
     assert "proto-dst 19" in hosts[0].run_in("network", "lan", "nft", "list", "table", "inet", "ringstead")
     with pytest.raises(BlockingIOError):
         closed.recv(1)
+
+
+def test_a_series_of_changes_ends_as_a_fresh_load_does(hosts: NetworkHosts):
+    """Sets change their kind, and chains and policies come and go, while only what differs is replaced."""
+    members = Group("g", (Rule("r", "ingress", remote_group_id="g"),))
+    b, wide = LAN.ports[1], (AddressPair(mac_of("b"), "10.1.0.0/16"),)
+    steps = [
+        (replace(b, pairs=wide), members),
+        (replace(b, group_ids=("g", "h")), members),
+        (replace(b, filtered=False), members),
+        (replace(b, group_ids=("h",)), group(7)),
+        (b, members),
+        (replace(b, addresses=("10.0.0.4",)), members),
+    ]
+    hosts.apply(hosts.plan(LAN, members))
+    hosts[0].guest(LAN, "b")
+
+    def blocks() -> list[str]:
+        return sorted(
+            re.findall(
+                r"\t\w+ \S+ \{\n.*?\n\t\}", hosts[0].run_in("network", "lan", "nft", "list", "ruleset"), re.DOTALL
+            )
+        )
+
+    for changed, rules in steps:
+        hosts.apply(hosts.plan(overlay("lan", changed), rules), to=[hosts[0]])
+    stepwise = blocks()
+    hosts[0].run_in("network", "lan", "nft", "flush", "ruleset")
+    hosts[0].call(PlugPorts("b", (b.mac,)))
+    assert any("10.0.0.4" in each for each in stepwise)
+    assert blocks() == stepwise
