@@ -81,9 +81,8 @@ def groups_table(local: LocalNetwork, numbers: Mapping[Policy, int]) -> Table | 
         for key in sorted({key for policy in numbers for key in policy}):
             digests[key], chains[f"{direction}-group-{key}"] = _group(local.groups[key], direction, remote_digests)
         for policy, number in numbers.items():
-            known = ", ".join(f"{digests[key]:#x}" for key in policy)
             chains[f"{direction}-{number}"] = [
-                *([f"ct mark & {_DIGEST:#x} == {{ {known} }} accept"] if policy else []),
+                *(f"ct mark & {_DIGEST:#x} == {digests[key]:#x} accept" for key in policy),
                 *(f"jump {direction}-group-{key}" for key in policy),
             ]
         jumps = (f"{n << shift:#x} : jump {direction}-{n}" for n in numbers.values() for shift in (0, SENDER_SHIFT))
@@ -146,8 +145,8 @@ def _opening(rule: Rule) -> str:
         return ""
     else:
         narrowed = f" ct original proto-dst {_ports(rule)}" if rule.port_max else ""
-    # nft takes a port only after `meta l4proto`.
-    return f"{'meta l4proto' if narrowed else 'ct protocol'} {rule.protocol}{narrowed} {ends}"
+    # nft takes a port only after `meta l4proto`. That is not the connection's protocol if the packet is an ICMP error.
+    return f"ct protocol {rule.protocol}{narrowed and f' meta l4proto {rule.protocol}{narrowed}'} {ends}"
 
 
 def _single_packets(rule: Rule) -> Iterator[str]:

@@ -187,3 +187,18 @@ def test_an_entry_made_through_another_port_opens_nothing(hosts: NetworkHosts):
     assert delivered(a, c, {name: ethernet(A, C, each) for name, each in prepared.items()}) >= {"there", "as b"}
     attempts = {"request": there, "reply": udp("10.0.0.2", 6, "10.0.0.3", 22)}
     assert not delivered(a, b, {name: ethernet(A, B, each) for name, each in attempts.items()})
+
+
+def test_an_icmp_rule_does_not_revive_a_connection(hosts: NetworkHosts):
+    """Conntrack keeps ICMP's type where it keeps a port, and an error belongs to the connection that it is about."""
+    lan, ping = (
+        overlay("lan", port("a", "10.0.0.2"), port("b", "10.0.0.3", group_ids=("g",))),
+        allow("ingress", 1, icmp_type=8),
+    )
+    hosts.apply(hosts.plan(lan, Group("g", (allow("ingress", UDP, 8 << 8),))))
+    a, b = hosts[0].guest(lan, "a"), hosts[0].guest(lan, "b")
+    request = {"request": ethernet(A, B, udp("10.0.0.2", 5, "10.0.0.3", 8 << 8))}
+    assert delivered(a, b, request)
+    hosts.apply(hosts.plan(lan, Group("g", (ping,))))
+    error = icmp("10.0.0.2", "10.0.0.3", 3, 3, udp("10.0.0.3", 8 << 8, "10.0.0.2", 5)[2:])
+    assert not delivered(a, b, {"error": ethernet(A, B, error)} | request)
