@@ -42,6 +42,8 @@ _DIGEST: Final = 0xFFFF_FFFF ^ OPENED_HERE
 _ICMP: Final = {4: 1, 6: 58}
 _TRACKED_BY_PORT: Final = (6, 17, 132)
 """TCP, UDP and SCTP. Conntrack may keep a single entry for all ports of DCCP or UDP-Lite."""
+_AUTHENTICATION_HEADER: Final = 51
+_ALL: Final = ("meta nfproto ipv4", "meta nfproto ipv6")
 _DIRECTIONS: Final = ("ingress", "egress")
 _NEIGHBOURS: Final = (
     "icmpv6 type { nd-router-solicit, nd-router-advert, nd-neighbor-solicit, nd-neighbor-advert } ip6 hoplimit 255 accept",
@@ -128,7 +130,13 @@ def _group(group: Group, direction: str, remote_digests: Mapping[str, int]) -> t
     members = [remote_digests[_set_of(rule)] for rule in rules if rule.remote_group_id]
     digest = _digest((direction, opening, members)) & _DIGEST or _DIGEST  # a new connection's mark is 0
     lines = [
-        *(f"{match} ct mark set ct mark & {OPENED_HERE} | {digest:#x} accept" for match in opening),
+        # "Allow all" needs no mark. It leaves that to the other end, which may be on this host too.
+        *(f"{match} accept" for match in opening if match in _ALL),
+        *(
+            f"{match} ct mark set ct mark & {OPENED_HERE} | {digest:#x} accept"
+            for match in opening
+            if match not in _ALL
+        ),
         *(f"{match} accept" for rule in rules for match in _single_packets(rule)),
     ]
     return digest, list(dict.fromkeys(lines))
@@ -157,6 +165,8 @@ def _single_packets(rule: Rule) -> Iterator[str]:
     if rule.protocol in (ANY, icmp):  # conntrack follows only a few types
         narrowed = _icmp_match(rule, "@th,0,16") if rule.protocol == icmp else ""
         yield f"ct state invalid,untracked meta l4proto {icmp}{narrowed} {_ends_match(rule, '')}"
+    elif (rule.ip_version, rule.protocol) == (6, _AUTHENTICATION_HEADER):  # conntrack follows what is behind it
+        yield f"meta l4proto {rule.protocol} {ends}"
     elif not _opening(rule):
         yield f"meta l4proto {rule.protocol} ct direction original th dport {_ports(rule)} {ends}"
         yield f"meta l4proto {rule.protocol} ct direction reply th sport {_ports(rule)} {ends}"
