@@ -237,10 +237,10 @@ def _next_position(connection: Connection, server: ServerRecord) -> int:
 
 
 def assign(connection: Connection, network: NetworkRecord, port_id: str, wanted: Sequence[WantedAddress]) -> None:
-    """Give a port exactly these addresses; without any, one of each IP version."""
+    """Give a port exactly these addresses; without any, one of each IP version that the network has, if any."""
     fixed = [choose(connection, network, each, port_id) for each in wanted]
     versions = [parse_address(each).version for each in fixed] or [4, 6]
-    _require_address(network, allocate(connection, network, port_id, fixed, versions))
+    allocate(connection, network, port_id, fixed, versions)
 
 
 def choose(connection: Connection, network: NetworkRecord, wanted: WantedAddress, owner_id: str = "") -> str:

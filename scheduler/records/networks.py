@@ -43,7 +43,7 @@ class Direction(Enum):
 class NetworkRecord:
     """One layer 2 network in all pools.
 
-    pool_network   its name in the pools; `PoolRecord.networks` has the exceptions
+    pool_network   its name in the pools; `PoolRecord.networks` has the exceptions. Empty for an overlay
     shared         other projects may put servers on it
     external       routers and floating addresses of any project may use it
     vlan, device   the tag and the hosts' interface, if Ringstead created it in the pools; else 0 and empty
@@ -67,6 +67,11 @@ class NetworkRecord:
     vni: int = 0
     mtu: int = 0
     qos_policy_id: str = ""
+
+    @property
+    def kind(self) -> str:
+        """`overlay`, `vlan`, or `flat` for a network that the pools had already."""
+        return "overlay" if self.vni else "vlan" if self.vlan else "flat"
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from ipaddress import ip_address
-from typing import ClassVar
+from typing import ClassVar, Literal
 
 from sqlalchemy import Connection
 
@@ -12,7 +13,8 @@ from scheduler import references
 from scheduler.drivers.hypervisor import Unreachable
 from scheduler.errors import RequestError
 from scheduler.lifecycle.display_names import names_for
-from scheduler.lifecycle.networking import hosts, keeper, qos, subnets
+from scheduler.lifecycle.networking import hosts, keeper, overlays, qos, subnets
+from scheduler.lifecycle.networking.fabric import fabric_status, is_libvirt_only
 from scheduler.lifecycle.networking.notes import Notes, annotate, rename
 from scheduler.lifecycle.networking.status import guests_of, status_of
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
@@ -66,13 +68,17 @@ class NetworkUser:
 
 @dataclass(frozen=True, slots=True)
 class NetworkDetails:
-    """A network. `task_id` works on it. Only `ShowNetwork` fills in `users`, and the `obstacles` that keep hosts from it."""
+    """A network. `task_id` works on it. Only `ShowNetwork` fills in `users`, and the `obstacles` that keep hosts from it.
+
+    `problems` are what libvirt hosts have failed to set up; only those who may see hosts get them.
+    """
 
     record: NetworkRecord
     subnets: tuple[SubnetDetails, ...] = ()
     users: tuple[NetworkUser, ...] = ()
     obstacles: tuple[str, ...] = ()
     task_id: int | None = None
+    problems: tuple[str, ...] = ()
 
 
 def _subnets(connection: Connection, network: NetworkRecord) -> tuple[SubnetDetails, ...]:
@@ -118,18 +124,29 @@ class CreateNetwork(InProject[NetworkDetails]):
     """That of projects' networks, instead of the one in `wanted`."""
     any_name: bool = False
     qos_policy: str = ""
+    usual_on_libvirt: bool = False
+    """As `usual_protection`, but only in a cluster that has only libvirt hosts."""
 
     async def perform(self, context: Context) -> NetworkDetails:
-        context.require_operator("choose the VLAN or the physical network")
         wanted, offer = self.wanted, context.controller.self_service
-        if self.usual_protection:
+        only_libvirt = is_libvirt_only(context.controller.tools.pools)
+        if only_libvirt and not (wanted.pool_network or wanted.device) and wanted.vlan is None:
+            wanted = replace(wanted, overlay=True)
+        if not wanted.overlay or wanted.vni:
+            context.require_operator("choose the VNI" if wanted.overlay else "choose the VLAN or the physical network")
+        if wanted.shared or wanted.external:
+            context.require_operator("create a shared or external network")
+        if self.usual_protection or (self.usual_on_libvirt and only_libvirt):
             wanted = replace(wanted, protection=offer.usual_protection(shared=wanted.shared, external=wanted.external))
         return await _create(context, self, wanted)
 
 
 @dataclass(frozen=True)
 class CreateProjectNetwork(InProject[NetworkDetails]):
-    """A network on the lowest free VLAN of those that the operator has set aside for projects."""
+    """An overlay, or a network on the lowest free VLAN of those that the operator has set aside for projects.
+
+    Without a `kind`, it is an overlay in a cluster that has only libvirt hosts.
+    """
 
     action: ClassVar[str] = "network.allocate"
     subnet: NewSubnet | None = None
@@ -139,30 +156,45 @@ class CreateProjectNetwork(InProject[NetworkDetails]):
     notes: Notes = field(default_factory=Notes)
     any_name: bool = False
     qos_policy: str = ""
+    kind: Literal["", "overlay", "vlan"] = ""
+    mtu: int = 0
 
     async def perform(self, context: Context) -> NetworkDetails:
         if self.shared or self.external:
             context.require_operator("create a shared or external network")
         offer = context.controller.self_service
+        usual = offer.usual_protection(shared=self.shared, external=self.external)
+        protection = usual if self.protected else Protection.NONE
+        wanted = NewNetwork(protection=protection, shared=self.shared, external=self.external, mtu=self.mtu)
+        if self.kind == "overlay" or (not self.kind and is_libvirt_only(context.controller.tools.pools)):
+            return await _create(context, self, replace(wanted, overlay=True))
         if not offer.vlans:
             raise RequestError(
                 "this cloud has no VLANs for projects: use a shared network, or have project_vlans set in the"
                 " controller's settings"
             )
-        usual = offer.usual_protection(shared=self.shared, external=self.external)
-        protection = usual if self.protected else Protection.NONE
-        wanted = NewNetwork("", offer.vlans[0], offer.device, protection, self.shared, self.external)
-        return await _create(context, self, wanted, offer.vlans)
+        return await _create(context, self, replace(wanted, vlan=offer.vlans[0], device=offer.device), offer.vlans)
 
 
 async def _create(
     context: Context, request: CreateNetwork | CreateProjectNetwork, wanted: NewNetwork, vlans: range | None = None
 ) -> NetworkDetails:
-    """With `vlans`, the tag is chosen from them in the transaction that records it."""
+    """With `vlans`, the tag is chosen from them. Tag and VNI are chosen in the transaction that records them."""
     tools, project = context.controller.tools, request.project
     network_id = tools.new_id()
-    draft = subnets.new_network(network_id, network_id if request.any_name else request.name, project, wanted)
+
+    def complete(others: list[NetworkRecord]) -> NewNetwork:
+        if wanted.overlay:
+            return replace(wanted, vni=wanted.vni or overlays.free_vni(network_id, {each.vni for each in others}))
+        return wanted if vlans is None else replace(wanted, vlan=_free_tag(vlans, others))
+
+    draft = subnets.new_network(network_id, network_id if request.any_name else request.name, project, complete([]))
+    if draft.vni:
+        overlays.require_libvirt_hosts(tools.pools)
     data = _vlan_task(tools.pools)
+    if draft.mtu:
+        overlays.check_mtu_settable(tools.pools, draft)
+    draft = replace(draft, mtu=draft.mtu or await overlays.usual_mtu(tools.pools, draft))
     await _check_usable(tools.pools, draft)
 
     def create(transaction: TransactionContext) -> NetworkDetails:
@@ -172,12 +204,14 @@ async def _create(
         names = (
             names_for(connection, NetworkRecord, draft.id, request.name, project=project) if request.any_name else {}
         )
-        chosen = wanted if vlans is None else replace(wanted, vlan=_free_tag(vlans, others))
+        chosen = replace(complete(others), mtu=draft.mtu)
         network = replace(subnets.new_network(draft.id, names.get("name", draft.name), project, chosen), **names)
         store.add(connection, network)
         network = qos.with_first_policy(connection, network, request.qos_policy)
         quotas.check(connection, project, "networks")
         for other in others:
+            if network.vni and other.vni == network.vni:
+                raise InUse(f"network {other.name} of project {other.project} has VNI {other.vni} already")
             same_vlan = network.vlan and (other.vlan, other.device) == (network.vlan, network.device)
             if same_vlan or hosts.same_network(tools.pools, other.pool_network, network.pool_network):
                 raise InUse(f"network {other.name} of project {other.project} is that network of the pools already")
@@ -209,6 +243,8 @@ async def _check_usable(pools: Pools, network: NetworkRecord) -> None:
         )
     hosts.check_apart_from_hosts(pools, network)
     unfit: dict[str, str] = {}
+    if network.vni:
+        links = [link for link in pools.links.values() if hosts.is_switched(link, network)]
     for link in links:
         if network.vlan and not hosts.is_switched(link, network):
             unfit |= await hosts.networking(link).cannot_enforce(network.protection, device=network.device)
@@ -232,9 +268,8 @@ class ExtendNetwork(InProject[NetworkDetails]):
             network = references.owned(transaction.connection, NetworkRecord, self.name, self.project)
             transaction.not_busy("network", network.name, network.id)
             if not network.vlan:
-                raise RequestError(
-                    f"network {network.name} is not a VLAN of Ringstead's: create it with the pool's tools"
-                )
+                advice = "it reaches every libvirt host by itself" if network.vni else "create it with the pool's tools"
+                raise RequestError(f"network {network.name} is not a VLAN of Ringstead's: {advice}")
             return NetworkDetails(
                 network, task_id=transaction.submit("network-extend", network.id, self.project, **data).id
             )
@@ -250,9 +285,17 @@ class ListNetworks(Request[tuple[NetworkDetails, ...]]):
     project: str = ""
 
     async def perform(self, context: Context) -> tuple[NetworkDetails, ...]:
+        problems = _problems(context)
         return await context.controller.read(
-            lambda c: tuple(NetworkDetails(each, _subnets(c, each)) for each in _visible(context, c, self.project))
+            lambda c: tuple(
+                NetworkDetails(each, _subnets(c, each), problems=problems.get(each.id, ()))
+                for each in _visible(context, c, self.project)
+            )
         )
+
+
+def _problems(context: Context) -> Mapping[str, tuple[str, ...]]:
+    return fabric_status(context.controller.tools.pools).problems if context.sees("host", "") else {}
 
 
 @dataclass(frozen=True)
@@ -275,7 +318,8 @@ class ShowNetwork(Request[NetworkDetails]):
         unfit = await hosts.unfit_hosts(
             context.controller.tools.pools, [found.record] if context.sees("host", "") else []
         )
-        return NetworkDetails(found.record, found.subnets, found.users, tuple(sorted(set(unfit.values()))))
+        obstacles = tuple(sorted(set(unfit.values())))
+        return replace(found, obstacles=obstacles, problems=_problems(context).get(found.record.id, ()))
 
 
 def _users(connection: Connection, network: NetworkRecord) -> list[NetworkUser]:
@@ -299,8 +343,17 @@ class UpdateNetwork(InProject[NetworkRecord]):
     notes: Notes = field(default_factory=Notes)
     qos_policy: str | None = None
     """Empty is none."""
+    mtu: int | None = None
 
     async def perform(self, context: Context) -> NetworkRecord:
+        if self.mtu is not None:
+            pools = context.controller.tools.pools
+            old = await context.controller.read(lambda c: references.owned(c, NetworkRecord, self.name, self.project))
+            if self.mtu != old.mtu:
+                subnets.check_mtu(self.mtu)
+                overlays.check_mtu_settable(pools, old)
+                await _check_usable(pools, replace(old, mtu=self.mtu))
+
         def update(transaction: TransactionContext) -> NetworkRecord:
             connection = transaction.connection
             ports.lock(connection)
@@ -308,6 +361,8 @@ class UpdateNetwork(InProject[NetworkRecord]):
             if self.shared not in (None, network.shared) or self.external not in (None, network.external):
                 context.require_operator("change whether a network is shared or external")
                 network = subnets.set_access(connection, network, self.shared, self.external)
+            if self.mtu is not None and self.mtu != network.mtu:
+                network = subnets.set_mtu(connection, network, self.mtu)
             network = rename(connection, network, self.new_name)
             subnets.check_network_name(network.name)
             if self.qos_policy not in (None, network.qos_policy_id):

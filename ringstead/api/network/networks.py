@@ -1,4 +1,4 @@
-"""Networks. `vlan` is a VLAN on an interface of the hosts, and `flat` a network that the pools have already."""
+"""Networks. `vxlan` is an overlay, `vlan` a VLAN on an interface of the hosts, and `flat` a network that the pools have."""
 
 from __future__ import annotations
 
@@ -36,9 +36,9 @@ _STATUS: Final = {NetworkState.CREATING: "BUILD", NetworkState.ACTIVE: "ACTIVE",
 def _network(details: networks.NetworkDetails, admin: bool) -> Json:
     record = details.record
     provider = {
-        TYPE: "vlan" if record.vlan else "flat",
-        PHYSICAL: record.device or record.pool_network,
-        SEGMENT: record.vlan or None,
+        TYPE: "vxlan" if record.vni else record.kind,
+        PHYSICAL: record.device or record.pool_network or None,
+        SEGMENT: record.vni or record.vlan or None,
     }
     return {
         **common_fields(record),
@@ -52,6 +52,7 @@ def _network(details: networks.NetworkDetails, admin: bool) -> Json:
         "qos_policy_id": record.qos_policy_id or None,
         "availability_zone_hints": [],
         "ringstead:protection": record.protection.value,
+        "mtu": record.mtu or None,
         **(provider if admin else {}),
     }
 
@@ -68,7 +69,7 @@ routes = NETWORKS.routes()
 async def create_network(call: Call) -> Json:
     """Answered when the pools have it."""
     body = await NETWORKS.body(call)
-    known = ("name", "shared", EXTERNAL, "port_security_enabled", "qos_policy_id", TYPE, PHYSICAL, SEGMENT)
+    known = ("name", "shared", EXTERNAL, "port_security_enabled", "qos_policy_id", "mtu", TYPE, PHYSICAL, SEGMENT)
     body.only(
         *known,
         *OWNER,
@@ -80,16 +81,15 @@ async def create_network(call: Call) -> Json:
     )
     name, project, notes = body.text("name", ""), owner_of(call, body), notes_of(body)
     shared, external = body.flag("shared", False), body.flag(EXTERNAL, False)
-    protected, kind = body.flag("port_security_enabled", True), body.choice(TYPE, ("vlan", "flat"), "vlan")
-    policy = body.text("qos_policy_id", "")
-    if kind == "vlan" and body.values.get(PHYSICAL) is None and body.values.get(SEGMENT) is None:
-        made = await call.ask(
-            networks.CreateProjectNetwork(
-                name, project, None, protected, shared, external, notes, any_name=True, qos_policy=policy
-            )
+    protected, kind = body.flag("port_security_enabled", True), body.choice(TYPE, ("vlan", "flat", "vxlan"), "")
+    policy, mtu = body.text("qos_policy_id", ""), body.integer("mtu", 0)
+    if kind != "flat" and body.values.get(PHYSICAL) is None and body.values.get(SEGMENT) is None:
+        request = networks.CreateProjectNetwork(
+            name, project, None, protected, shared, external, notes, any_name=True, qos_policy=policy, mtu=mtu
         )
+        made = await call.ask(replace(request, kind="overlay" if kind == "vxlan" else "vlan" if kind else ""))
     else:
-        wanted = replace(_provided(body, kind), protection=Protection.NONE, shared=shared, external=external)
+        wanted = replace(_provided(body, kind), protection=Protection.NONE, shared=shared, external=external, mtu=mtu)
         made = await call.ask(
             networks.CreateNetwork(
                 name, project, wanted, notes=notes, usual_protection=protected, any_name=True, qos_policy=policy
@@ -100,7 +100,11 @@ async def create_network(call: Call) -> Json:
 
 
 def _provided(body: Fields, kind: str) -> NewNetwork:
-    if kind == "vlan":
+    if kind == "vxlan":
+        if body.text(PHYSICAL, ""):
+            raise body.wrong(PHYSICAL, "is not for vxlan networks; leave it out")
+        return NewNetwork(overlay=True, vni=body.integer(SEGMENT, 0))
+    if kind != "flat":
         return NewNetwork(vlan=body.integer(SEGMENT), device=body.text(PHYSICAL, ""))
     if body.integer(SEGMENT, 0):
         raise body.wrong(SEGMENT, "is only for VLANs; leave it out")
@@ -110,10 +114,11 @@ def _provided(body: Fields, kind: str) -> NewNetwork:
 @routes.put("/{network}", Rule.MEMBER)
 async def update_network(call: Call) -> Json:
     """Its protection and its VLAN stay."""
-    item, body = await NETWORKS.change(call, "name", "shared", EXTERNAL, "qos_policy_id")
+    item, body = await NETWORKS.change(call, "name", "shared", EXTERNAL, "qos_policy_id", "mtu")
     shared, external = given_flag(body, "shared"), given_flag(body, EXTERNAL)
     name, policy = given_text(body, "name"), given_text(body, "qos_policy_id")
-    await call.ask(networks.UpdateNetwork(*key_of(item), name, shared, external, notes_of(body), qos_policy=policy))
+    mtu = body.integer("mtu") if "mtu" in body.values else None
+    await call.ask(networks.UpdateNetwork(*key_of(item), name, shared, external, notes_of(body), policy, mtu))
     return await NETWORKS.answer(call)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -11,6 +12,7 @@ import click
 
 from ringstead.commands.cloud.client import (
     Controller,
+    OldController,
     cloud_command,
     finish,
     given,
@@ -67,15 +69,17 @@ def network() -> None:
 
 @network.command()
 @click.argument("name")
-@click.option("--pool-network", metavar="NAME", help="Use this existing network of the pools.  [NAME]")
+@click.option("--overlay", is_flag=True, help="Tunnel it between libvirt hosts. The default if all hosts are such.")
+@click.option("--pool-network", metavar="NAME", help="Use this existing network or bridge of the hosts.  [else NAME]")
 @click.option("--vlan", type=int, metavar="TAG", help="Create this VLAN in all pools instead.")
 @click.option("--device", metavar="NAME", help="The hosts' interface for the VLAN.  [eth0]")
+@click.option("--mtu", type=int, metavar="BYTES", help="On libvirt hosts.  [the largest that all of them carry]")
 @click.option("--subnet", "cidr", metavar="CIDR", help="Also create a subnet called NAME.")
 @_subnet_options
 @click.option(
     "--protection",
     type=click.Choice(["anti-spoofing", "security-groups", "none"], case_sensitive=False),
-    help="What the hosts enforce.  [default: anti-spoofing]",
+    help="What the hosts enforce.  [security-groups if all hosts are libvirt hosts, else anti-spoofing]",
 )
 @click.option("--shared", is_flag=True, help="All projects may put servers on it.")
 @click.option("--external", is_flag=True, help="Routers and floating addresses may use it.")
@@ -100,11 +104,17 @@ def create(
 
     if cidr is None and (wanted["gateway"] is not None or wanted["range"] or wanted["dns"]):
         raise UsageError("--gateway, --range and --dns describe a subnet: give --subnet too")
-    fields = {option: wanted[option] for option in ("pool_network", "vlan", "device", "shared", "external")}
+    fields = {
+        option: wanted[option] for option in ("pool_network", "vlan", "device", "shared", "external", "overlay", "mtu")
+    }
     new = NewNetwork(**given(**fields, protection=protection and Protection(protection)))
     request = CreateNetwork(name, project, new, None if cidr is None else _new_subnet(cidr, wanted))
     controller = Controller(data, config)
-    finish(controller, controller.send(request), "network", wait=wait, as_json=as_json)
+    try:
+        answer = controller.send(replace(request, usual_on_libvirt=protection is None))
+    except OldController:  # it has no libvirt hosts
+        answer = controller.send(request)
+    finish(controller, answer, "network", wait=wait, as_json=as_json)
 
 
 @network.command()
@@ -131,19 +141,25 @@ def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -
     """List networks."""
     from scheduler.service.networks import ListNetworks
 
+    found = Controller(data, config).send(ListNetworks(**given(project=project)))["networks"]
     show_list(
-        Controller(data, config).send(ListNetworks(**given(project=project)))["networks"],
+        found,
         {
             "ID": lambda each: short(each["id"]),
             "NAME": "name",
             "PROJECT": "project",
             "STATE": "state",
             "SCOPE": _scope,
+            "KIND": lambda each: each.get("kind", ""),
+            "MTU": lambda each: str(each.get("mtu") or ""),
             "PROTECTION": "protection",
             "SUBNETS": lambda each: ", ".join(block["cidr"] for block in each["subnets"]),
         },
         as_json=as_json,
     )
+    for each in () if as_json else found:
+        for problem in each.get("problems", ()):
+            click.echo(f"Problem with network {each['name']}: {problem}")
 
 
 @network.command()
@@ -162,10 +178,13 @@ def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
         [
             *((key, found[key]) for key in ("id", "name", "project", "state", "protection")),
             ("scope", _scope(found)),
+            ("kind", f"overlay, VNI {found['vni']}" if found.get("vni") else found.get("kind", "")),
+            ("MTU", str(found.get("mtu") or "")),
             ("in pools", found["pool_network"]),
             ("device", found["device"]),
             *(("subnet", f"{each['name']}: {each['cidr']}, {each['free_count']:,} free") for each in found["subnets"]),
             *(("unavailable", each) for each in found["obstacles"]),
+            *(("problem", each) for each in found.get("problems", ())),
         ]
     )
     if found["users"]:

@@ -314,7 +314,7 @@ def _flat(details: Any) -> Answer:
 
 
 def _network(details: networks.NetworkDetails) -> Answer:
-    return {**_flat(details), "subnets": [_flat(each) for each in details.subnets]}
+    return {**_flat(details), "kind": details.record.kind, "subnets": [_flat(each) for each in details.subnets]}
 
 
 def _network_work(details: networks.NetworkDetails) -> Answer:

@@ -14,6 +14,7 @@ from typing import Any, Final
 from sqlalchemy import Connection
 
 from scheduler import references
+from scheduler.drivers.network_plan import VNI_MAX
 from scheduler.errors import RequestError
 from scheduler.lifecycle.networking import dhcp
 from scheduler.lifecycle.networking.notes import changed
@@ -22,6 +23,7 @@ from scheduler.networks import quotas
 from scheduler.networks.addresses import Block, host_address, host_range, parse_address, parse_cidr
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.ports import lock, release_addresses
+from scheduler.networks.xcp_limits import pool_kinds
 from scheduler.records import store
 from scheduler.records.networks import (
     AddressRecord,
@@ -35,6 +37,10 @@ from scheduler.records.networks import (
 )
 
 VLAN_MAX: Final = 4094
+MTU_MIN: Final = 576
+"""What DHCP needs."""
+IPV6_MTU_MIN: Final = 1280
+MTU_MAX: Final = 9000
 DNS_SERVERS_MAX: Final = 3
 """What a guest's resolver uses."""
 _SPECIAL: Final = tuple(
@@ -44,7 +50,11 @@ _SPECIAL: Final = tuple(
 
 @dataclass(frozen=True, slots=True)
 class NewNetwork:
-    """An existing network of the pools (`pool_network`, by default of the same name), or a new VLAN on `device`."""
+    """An existing network of the pools (`pool_network`), a new VLAN on `device`, or an `overlay`.
+
+    With none of them, it is an overlay in a cluster that has only libvirt hosts, and elsewhere the pools' network of the
+    same name. `mtu` 0 is the largest that all hosts can carry, and `vni` 0 is a random one.
+    """
 
     pool_network: str = ""
     vlan: int | None = None
@@ -52,6 +62,9 @@ class NewNetwork:
     protection: Protection = Protection.ANTI_SPOOFING
     shared: bool = False
     external: bool = False
+    overlay: bool = False
+    mtu: int = 0
+    vni: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,10 +108,20 @@ def check_network_name(name: str) -> None:
 
 
 def new_network(network_id: str, name: str, project: str, wanted: NewNetwork) -> NetworkRecord:
-    """The record that the network would have. RequestError."""
+    """The record that the network would have. An overlay's `vni` must be chosen by now. RequestError."""
     check_network_name(name)
     check_name("project", project)
-    if wanted.vlan is None:
+    if wanted.mtu:
+        check_mtu(wanted.mtu)
+    if wanted.overlay:
+        state, called, device = NetworkState.ACTIVE, "", ""
+        if wanted.pool_network or wanted.vlan is not None or wanted.device:
+            raise RequestError("an overlay has no VLAN, device or network of the pools: name only one kind of network")
+        if not 1 <= wanted.vni <= VNI_MAX:
+            raise RequestError(f"VNI {wanted.vni} is outside 1..{VNI_MAX}")
+    elif wanted.vni:
+        raise RequestError("only an overlay has a VNI")
+    elif wanted.vlan is None:
         if wanted.device:
             raise RequestError("a device is only needed for a new VLAN: give --vlan too")
         state, called, device = NetworkState.ACTIVE, wanted.pool_network or name, ""
@@ -108,7 +131,7 @@ def new_network(network_id: str, name: str, project: str, wanted: NewNetwork) ->
             raise RequestError("a network is a new VLAN or an existing network of the pools: name one of the two")
         if not 1 <= wanted.vlan <= VLAN_MAX:
             raise RequestError(f"VLAN {wanted.vlan} is outside 1..{VLAN_MAX}")
-        if not re.fullmatch(r"[A-Za-z0-9_.-]{1,15}", device):
+        if not re.fullmatch(r"[A-Za-z0-9_][A-Za-z0-9_.-]{0,14}", device):
             raise RequestError(f"{device[:40]!r} is not the name of an interface, such as eth1 or bond0")
     return NetworkRecord(
         network_id,
@@ -121,7 +144,32 @@ def new_network(network_id: str, name: str, project: str, wanted: NewNetwork) ->
         external=wanted.external,
         vlan=wanted.vlan or 0,
         device=device,
+        vni=wanted.vni,
+        mtu=wanted.mtu,
     )
+
+
+def check_mtu(mtu: int) -> None:
+    """RequestError."""
+    if not MTU_MIN <= mtu <= MTU_MAX:
+        raise RequestError(f"MTU {mtu} is outside {MTU_MIN}..{MTU_MAX}")
+
+
+def set_mtu(connection: Connection, network: NetworkRecord, mtu: int) -> NetworkRecord:
+    """The caller has checked that hosts carry it, and holds the lock. RequestError, InUse."""
+    if any(port.server_id for port in store.all_of(connection, PortRecord, network_id=network.id)):
+        raise InUse(f"network {network.name} is in use, and its guests would not learn of another MTU")
+    network = changed(connection, network, mtu=mtu)
+    for subnet in store.all_of(connection, SubnetRecord, network_id=network.id):
+        _check_room(network, ip_network(subnet.cidr))
+    return network
+
+
+def _check_room(network: NetworkRecord, block: Block) -> None:
+    if block.version == 6 and 0 < network.mtu < IPV6_MTU_MIN:
+        raise RequestError(
+            f"IPv6 needs an MTU of at least {IPV6_MTU_MIN}, not the {network.mtu} of network {network.name}"
+        )
 
 
 def set_access(
@@ -232,7 +280,12 @@ def _checked_block(connection: Connection, network: NetworkRecord, cidr: str) ->
         raise RequestError(f"{block} is too small for a subnet; the smallest is a /{block.max_prefixlen - 2}")
     if special := next((each for each in _SPECIAL if block.overlaps(each)), None):
         raise RequestError(f"{block} overlaps {special}, which is reserved; use a block such as 10.0.0.0/24")
-    if block.version == 6 and network.protection is Protection.SECURITY_GROUPS:
+    _check_room(network, block)
+    if (
+        block.version == 6
+        and network.protection is Protection.SECURITY_GROUPS
+        and not pool_kinds(connection).has_libvirt
+    ):
         raise Unenforceable(f"network {network.name} has security groups, and XCP-ng cannot enforce them on IPv6")
     for other in store.all_of(connection, SubnetRecord, network_id=network.id):
         if block.overlaps(ip_network(other.cidr)):

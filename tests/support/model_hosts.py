@@ -1,0 +1,153 @@
+"""libvirt hosts that only keep a plan, behind the real driver and controller. No process, socket or packet is involved.
+
+They answer at once or when a test lets them, so a test can choose the order of events and run on a mock clock.
+"""
+
+from __future__ import annotations
+
+import time
+import uuid
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from unittest.mock import patch
+
+import trio
+
+from scheduler.claims.sql import SqlClaims
+from scheduler.database import Database
+from scheduler.drivers.hypervisor import HostFacts, PowerState, Unreachable
+from scheduler.drivers.network_plan import Plan
+from scheduler.drivers.notes import MemoryNotes
+from scheduler.libvirt.calls.host import AwaitChange, Describe
+from scheduler.libvirt.calls.marks import ReadMarks, WriteMarks
+from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, NetworkStatus
+from scheduler.libvirt.driver import LibvirtPool
+from scheduler.libvirt.hosts import Member
+from scheduler.libvirt.model import Nic, Report, Vm, VmReport
+from scheduler.libvirt.wire import NO_ANSWER, SILENCE_S, Access, Agent, Call, pack, unpack
+from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
+from scheduler.lifecycle.controller import Controller, ControllerSettings
+from scheduler.lifecycle.pools import Pools
+from scheduler.lifecycle.tools import Tools
+from scheduler.records import store
+from scheduler.records.schema import open_database, sqlite_url
+from scheduler.records.secrets import PoolSecrets
+from scheduler.records.types import PoolRecord
+from scheduler.service.service import CloudService
+from tests.scheduler.lifecycle.world import Shelf
+from tests.scheduler.served import ServedCloud
+
+OWNER = "cluster"
+
+
+@dataclass
+class ModelHost:
+    """Its name is also its uuid. `calls` has all but the reads of reports and marks, with the plan that each one met."""
+
+    name: str
+    address: str
+    bridges: tuple[str, ...] = ("br0", SWITCHED)
+    status: NetworkStatus = field(
+        default_factory=lambda: NetworkStatus(underlay_mtu=1500, devices={"eth0": 1500, "br0": 1500})
+    )
+    plan: Plan = field(default_factory=Plan)
+    vms: tuple[VmReport, ...] = ()
+    boot: str = "first"
+    is_silent: bool = False
+    calls: list[tuple[Call, Plan]] = field(default_factory=list)
+
+    @property
+    def changes(self) -> list[ApplyPlan]:
+        """That it was sent."""
+        return [call for call, _ in self.calls if isinstance(call, ApplyPlan) and call.change is not None]
+
+    def add_guest(self, server_id: str, power: PowerState = PowerState.RUNNING) -> None:
+        """With one NIC on a network of the plan."""
+        vm = Vm(server_id, OWNER, f"vm-{server_id}", server_id, 1, 1, 1, nics=(Nic(0, SWITCHED, "02:00:00:00:00:01"),))
+        self.vms = (*self.vms, VmReport(vm, power))
+
+    def report(self) -> Report:
+        """As it is now."""
+        facts = HostFacts(self.name, self.name, self.address, 1 << 30, 1 << 30, 0, 2, enabled=True, live=True)
+        return Report(facts, self.boot, repr((self.boot, self.bridges, self.vms)), bridges=self.bridges, vms=self.vms)
+
+    async def answer(self, call: Call):
+        """As the agents would."""
+        await trio.lowlevel.checkpoint()
+        if self.is_silent:
+            await trio.sleep(SILENCE_S)
+            raise Unreachable(f"host {self.name} does not answer", NO_ANSWER)
+        match call:
+            case Describe():
+                return self.report()
+            case AwaitChange():
+                await trio.sleep(1)
+                return True
+            case ReadMarks() | WriteMarks():
+                return ()
+        self.calls.append((call, self.plan))
+        return self._apply(unpack(pack(call), ApplyPlan)) if isinstance(call, ApplyPlan) else None
+
+    def _apply(self, call: ApplyPlan) -> NetworkStatus:
+        if call.base != self.status.serial:
+            return replace(self.status, accepted=False)
+        if call.change is not None:
+            assert call.serial > call.base
+            self.plan = call.change.applied_to(Plan() if call.whole else self.plan)
+            self.status = replace(self.status, serial=call.serial, digest=call.digest)
+        return self.status
+
+
+class ModelHosts(list[ModelHost]):
+    """The hosts of one cluster."""
+
+    def pool(self, notes: MemoryNotes | None = None) -> LibvirtPool:
+        """A new driver, as each controller has one."""
+
+        def members() -> list[Member]:
+            return [Member(each.name, f"unix:/nonexistent/{each.name}") for each in self]
+
+        return LibvirtPool("hosts", OWNER, Access(b""), members, notes or MemoryNotes())
+
+
+@contextmanager
+def model_hosts(count: int) -> Iterator[ModelHosts]:
+    """They are called h1, h2 and so on. Until the block ends, all calls to agents go to them."""
+    hosts = ModelHosts(ModelHost(f"h{number}", f"192.0.2.{number}") for number in range(1, count + 1))
+
+    async def call(agent: Agent, call: Call, *_):
+        for host in hosts:
+            if host.name == agent.name:
+                return await host.answer(call)
+        raise Unreachable(f"host {agent.name} does not answer", NO_ANSWER)
+
+    with patch.object(Agent, "call", call):
+        yield hosts
+
+
+@asynccontextmanager
+async def model_cloud(hosts: ModelHosts, folder: Path, may=lambda *question: True) -> AsyncIterator[ServedCloud]:
+    """A controller whose only pool is these hosts."""
+    engine, shelf = open_database(sqlite_url(folder / "controller.db"), one_connection=True), Shelf()
+    with engine.begin() as connection:
+        if not store.count_of(connection, PoolRecord):
+            store.add(connection, PoolRecord("hosts", "hosts", "libvirt://cluster", "", "cluster-key", 0, 0, 0.0))
+
+    def connect(*_):
+        return hosts.pool()
+
+    claims = SqlClaims(engine, time.time)
+    chooser = RingChooser(claims, time.monotonic)
+    database, tracked = Database(engine, in_threads=False), TrackedClaims(claims, chooser.apply)
+    tools = Tools(database, tracked, Pools(connect), chooser, shelf, time.time, lambda: str(uuid.uuid4()))
+    controller = Controller("one", tools, chooser, connect, ControllerSettings())
+    async with trio.open_nursery() as nursery:
+        await nursery.start(controller.run)
+        await controller.refresher.look()
+        yield ServedCloud(
+            None, controller, CloudService(controller, shelf, PoolSecrets(bytes(32)), connect, may), shelf
+        )
+        nursery.cancel_scope.cancel()
+    engine.dispose()
