@@ -57,10 +57,6 @@ class WantedPlan:
             self._owners = self.plan.networks, owners
         return self._owners[1].get(group_id, set())
 
-    def renumber(self, highest: int) -> None:
-        """Give the plan a serial above its last one and above the hosts' `highest`."""
-        self.serial = max(self.serial, highest) + 1
-
     async def read_whole(self, source: PlanSource, hosts: Callable[[], Sequence[Peer]], since: int) -> bool:
         """Unless a read has begun after the moment `since`. Returns whether this call changed the plan."""
         async with self._reading:

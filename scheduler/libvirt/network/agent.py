@@ -75,8 +75,9 @@ class NetworkAgent:
             old = self.switch.plan
             change = call.change or Change(Plan(old.cluster))
             change = difference(old, change.applied_to(Plan() if call.whole else old))
-            serial = call.base if change == Change(Plan(old.cluster)) else max(call.serial, call.base + 1)
-            head = replace(self.head, serial=serial, identity=call.identity, cluster=change.changed.cluster)
+            head = replace(self.head, identity=call.identity, cluster=change.changed.cluster)
+            if call.change is not None:  # an empty change too, so that it voids those of stalled callers
+                head = replace(head, serial=max(call.serial, call.base + 1), digest=call.digest)
             if head != self.head:
                 await trio.to_thread.run_sync(self._store.write, head, change)
                 self.head, self.switch.host_id, self.switch.plan = head, head.identity.host_id, change.applied_to(old)
@@ -101,6 +102,7 @@ class NetworkAgent:
             underlay_mtu=by_address.get(switch.own.address, 0) if switch.own else 0,
             devices=by_name,
             makes_vlans=self.makes_vlans,
+            digest=self.head.digest,
         )
 
 
@@ -108,10 +110,10 @@ async def apply_plan(agent: NetworkAgent, call: ApplyPlan, channel: Channel) -> 
     """See `ApplyPlan`."""
     if not await agent.take(call):
         return agent.status(accepted=False)
-    serial = agent.head.serial
+    head = agent.head
     agent.choose_leased()
     await agent.switch.converge()
-    return replace(agent.status(), serial=serial)
+    return replace(agent.status(), serial=head.serial, digest=head.digest)
 
 
 async def plug_ports(agent: NetworkAgent, call: PlugPorts, channel: Channel) -> None:

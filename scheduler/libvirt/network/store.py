@@ -26,6 +26,7 @@ class Head:
     serial: int
     identity: Identity
     cluster: Cluster
+    digest: int = 0
 
 
 class PlanStore:

@@ -130,9 +130,8 @@ class HostFabric(Fabric):
             await self._wanted.read_group(self._running[0], group_id)
         else:
             await self._read(self._wanted.moment())
-        self._wanted.renumber(self._highest_serial())
+        self._renumber()
         self._demanded_at = self._wanted.moment()
-        self._wake_all()
         return self._demanded_at
 
     async def _await_attempt(self, recipient: _Recipient, since: int, patience_s: float) -> None:
@@ -202,13 +201,12 @@ class HostFabric(Fabric):
         if self._running is None:
             raise TryAgain("the connection to the libvirt hosts is being replaced")
         if await self._wanted.read_whole(self._running[0], self._members, since):
-            self._wanted.renumber(self._highest_serial())
-            self._wake_all()
+            self._renumber()
 
-    def _highest_serial(self) -> int:
-        return max((each.status.serial for each in self._recipients.values() if each.status), default=0)
-
-    def _wake_all(self) -> None:
+    def _renumber(self) -> None:
+        """All hosts get the new serial: their leases compare serials to tell which of them has the newer plan."""
+        known = (each.status.serial for each in self._recipients.values() if each.status)
+        self._wanted.serial = max((self._wanted.serial, *known)) + 1
         for each in self._recipients.values():
             each.wake.set()
 
@@ -250,10 +248,10 @@ class HostFabric(Fabric):
                 await self._read(recipient.learnt_at)
             if recipient.plan is None and recipient.status.digest == wanted.digest:
                 recipient.plan = wanted.plan
-            if recipient.plan is wanted.plan and not must_send:
+            if recipient.plan is wanted.plan and recipient.status.serial >= wanted.serial and not must_send:
                 return
             if wanted.serial <= recipient.status.serial:
-                wanted.renumber(self._highest_serial())
+                self._renumber()
             plan, is_whole = wanted.plan, recipient.plan is None
             change = difference(recipient.plan or Plan(), plan)
             call = ApplyPlan(change, recipient.status.serial, wanted.serial, is_whole, digest=wanted.digest)

@@ -18,8 +18,6 @@ from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, NetworkStatus
 from scheduler.libvirt.verbs.fabric import GRACE_S, QUIET_POLL_S
 from tests.support.model_hosts import model_hosts
 
-pytestmark = pytest.mark.usefixtures("autojump_clock")
-
 EVERY_S = 2.0
 SETTLED_S = 90.0
 LAN = Network("lan", 1450, vni=7, ports=(Port("port", "02:00:00:00:00:01", "web", group_ids=("g",)),))
@@ -86,7 +84,7 @@ def allowed(host) -> int:
     return host.plan.groups["g"].rules[0].port_min
 
 
-async def test_a_rule_change_reads_and_sends_only_its_group(hosts, records):
+async def test_a_rule_change_reads_and_sends_only_its_group(autojump_clock, hosts, records):
     """All hosts get the whole plan once, and then only the changed group under one new serial."""
     source = Source(records)
     async with controller(hosts, source) as pool:
@@ -100,7 +98,7 @@ async def test_a_rule_change_reads_and_sends_only_its_group(hosts, records):
         assert (host.status.serial, host.plan.networks) == (serial + 1, {"lan": LAN})
 
 
-async def test_a_slow_comparison_neither_delays_nor_undoes_a_rule_change(hosts, records):
+async def test_a_slow_comparison_neither_delays_nor_undoes_a_rule_change(autojump_clock, hosts, records):
     """The whole read began before the change and ends after it."""
     source = Source(records)
     async with controller(hosts, source) as pool:
@@ -114,7 +112,7 @@ async def test_a_slow_comparison_neither_delays_nor_undoes_a_rule_change(hosts, 
     assert (allowed(hosts[0]), len(hosts[0].changes)) == (2, sent)
 
 
-async def test_idle_controllers_send_nothing(hosts, records):
+async def test_idle_controllers_send_nothing(autojump_clock, hosts, records):
     """Two of them recognise each other's plan, and only read the status now and then."""
     async with controller(hosts, Source(records)) as one, controller(hosts, Source(records)):
         records.allow(2)
@@ -126,12 +124,12 @@ async def test_idle_controllers_send_nothing(hosts, records):
     assert len(hosts[0].calls) <= 2 * 11
 
 
-async def test_a_stalled_controller_does_not_undo_a_later_change(hosts, records):
+async def test_a_stalled_controller_does_not_undo_a_later_change(autojump_clock, hosts, records):
     """It read a rule that another controller has revoked since. No host ever gets that rule."""
     slow = Source(records)
     async with controller(hosts, slow), controller(hosts, Source(records)) as quick:
         await trio.sleep(SETTLED_S + 0.5)
-        slow.stall_s, reads = 30, slow.whole_reads
+        slow.stall_s, reads = 1, slow.whole_reads
         records.allow(22)
         while slow.whole_reads == reads:
             await trio.sleep(0.01)
@@ -144,7 +142,7 @@ async def test_a_stalled_controller_does_not_undo_a_later_change(hosts, records)
 
 
 @pytest.mark.parametrize("seed", range(8))
-async def test_no_host_goes_back_behind_an_acknowledged_change(hosts, records, seed):
+async def test_no_host_goes_back_behind_an_acknowledged_change(autojump_clock, hosts, records, seed):
     """With two controllers that stall at random, and hosts that fall silent. All agree once the faults end."""
     chance, sources = random.Random(seed), [Source(records), Source(records)]
     acknowledged = 1
@@ -176,7 +174,7 @@ async def test_no_host_goes_back_behind_an_acknowledged_change(hosts, records, s
     assert [allowed(host) for host in hosts] == [29] * 3
 
 
-async def test_a_silent_host_delays_nobody_and_catches_up(hosts, records):
+async def test_a_silent_host_delays_nobody_and_catches_up(autojump_clock, hosts, records):
     """Only the first request waits a moment for it. It stays a peer."""
     async with controller(hosts, Source(records)) as pool:
         hosts[2].is_silent = True
@@ -193,7 +191,7 @@ async def test_a_silent_host_delays_nobody_and_catches_up(hosts, records):
         assert (allowed(hosts[2]), pool.fabric.status().problems) == (3, {})
 
 
-async def test_a_request_fails_for_a_silent_host_of_its_server_until_that_is_fenced(hosts, records):
+async def test_a_request_fails_for_a_silent_host_of_its_server_until_that_is_fenced(autojump_clock, hosts, records):
     """A fenced host runs nothing that could miss the change."""
     async with controller(hosts, Source(records)) as pool:
         hosts[0].is_silent = True
@@ -203,7 +201,7 @@ async def test_a_request_fails_for_a_silent_host_of_its_server_until_that_is_fen
         await pool.fabric.apply(["web"])
 
 
-async def test_a_request_fails_if_the_host_cannot_set_up_its_servers_network(hosts, records):
+async def test_a_request_fails_if_the_host_cannot_set_up_its_servers_network(autojump_clock, hosts, records):
     """Requests about others go through."""
     hosts[0].status = replace(hosts[0].status, problems={"lan": "nft failed"})
     async with controller(hosts, Source(records)) as pool:
@@ -212,7 +210,7 @@ async def test_a_request_fails_if_the_host_cannot_set_up_its_servers_network(hos
         await pool.fabric.apply(["other"])
 
 
-async def test_a_restarted_controller_keeps_a_silent_host_as_a_peer(hosts, records):
+async def test_a_restarted_controller_keeps_a_silent_host_as_a_peer(autojump_clock, hosts, records):
     """It knows that host from its notes. Otherwise the others would drop that host's packets."""
     notes = MemoryNotes()
     async with controller(hosts, Source(records), notes):
@@ -224,7 +222,7 @@ async def test_a_restarted_controller_keeps_a_silent_host_as_a_peer(hosts, recor
     assert [call.whole for call in hosts[0].changes].count(True) == 1
 
 
-async def test_hosts_follow_a_database_that_went_back(hosts, records):
+async def test_hosts_follow_a_database_that_went_back(autojump_clock, hosts, records):
     """Their serials go on rising, and parts that the old records lack are removed."""
     backup = records.plan
     records.plan = replace(backup, routers={"edge": Router("edge")})
@@ -238,7 +236,7 @@ async def test_hosts_follow_a_database_that_went_back(hosts, records):
         ] * 3
 
 
-async def test_a_host_that_rebooted_or_lost_its_plan_is_served_unasked(hosts, records):
+async def test_a_host_that_rebooted_or_lost_its_plan_is_served_unasked(autojump_clock, hosts, records):
     """The first gets an empty change, which confirms its plan. The second gets all of it."""
     async with controller(hosts, Source(records)):
         hosts[0].boot = "second"
@@ -248,7 +246,7 @@ async def test_a_host_that_rebooted_or_lost_its_plan_is_served_unasked(hosts, re
     assert hosts[1].plan == hosts[0].plan
 
 
-async def test_only_hosts_with_a_network_agent_are_peers(hosts, records):
+async def test_only_hosts_with_a_network_agent_are_peers(autojump_clock, hosts, records):
     """A host whose guests are on the plan's networks stays one. No inventory offers SWITCHED."""
     hosts[0].bridges = hosts[1].bridges = ("br0",)
     async with controller(hosts, Source(records)) as pool:
@@ -258,7 +256,7 @@ async def test_only_hosts_with_a_network_agent_are_peers(hosts, records):
 
 
 @pytest.mark.parametrize("verb", ["start", "resume", "migrate", "plug"])
-async def test_a_host_has_the_current_plan_before_a_guest_is_on_its_networks(hosts, records, verb):
+async def test_a_host_has_the_current_plan_before_a_guest_is_on_its_networks(autojump_clock, hosts, records, verb):
     """Without waiting for the periodic comparison."""
     hosts[1].add_guest("db", {"start": PowerState.HALTED, "resume": PowerState.SUSPENDED}.get(verb, PowerState.RUNNING))
     async with controller(hosts, Source(records)) as pool:
@@ -274,7 +272,7 @@ async def test_a_host_has_the_current_plan_before_a_guest_is_on_its_networks(hos
         assert (hosts[2].plan if verb == "migrate" else met).groups == {"g": allowing(2)}
 
 
-async def test_the_status_says_where_routers_and_balancers_run(hosts, records):
+async def test_the_status_says_where_routers_and_balancers_run(autojump_clock, hosts, records):
     """What a silent host said last does not count: its lease has ended."""
     records.plan = replace(records.plan, routers={"edge": Router("edge")})
     members = BalancerStatus({"member": True})
