@@ -34,7 +34,9 @@ def free_vni(network_id: str, taken: Collection[int]) -> int:
 def require_libvirt_hosts(pools: Pools) -> None:
     """RequestError in a cluster without any."""
     if cluster_fabric(pools) is None:
-        raise RequestError("an overlay needs libvirt hosts, and this cluster has none: use a VLAN or a pool's network")
+        raise RequestError(
+            "an overlay needs libvirt hosts, and this cluster has none; use one of these kinds: vlan, flat"
+        )
 
 
 def _pools_with(pools: Pools, network: NetworkRecord) -> list[PoolLink]:
