@@ -28,6 +28,7 @@ _BEFORE_BR_NETFILTER: Final = -200
 _TARGET: Final = "@th,64,128"
 """Of a neighbour solicitation or advertisement. nft 1.0.6 has no name for it, and takes it as a number."""
 _UNICAST: Final = "ether daddr & 01:00:00:00:00:00 == 00:00:00:00:00:00"
+_NOT_ITS_MAC: Final = f"oifname @guarded {_UNICAST} oifname . ether daddr != @macs"
 _ARP: Final = "ether type arp arp htype 1 arp ptype ip arp hlen 6 arp plen 4"
 _FIRST_DHCP: Final = "ether type ip ip saddr 0.0.0.0 udp sport 68 udp dport 67"
 _FIRST_ICMPV6: Final = "{ nd-router-solicit, nd-neighbor-solicit, mld-listener-report, mld2-listener-report }"
@@ -38,15 +39,20 @@ def frames_table(local: LocalNetwork, numbers: Mapping[Policy, int]) -> Table:
     """`numbers` is from `number_policies`."""
     guarded = [port for port in local.ports if port.anti_spoofing]
     marks = {_device(port): numbers[policy_of(port)] for port in local.ports if port.filtered}
-    devices = [f'"{UPLINK}"', *map(_device, local.ports)]
-    leaving = (f"{each} : {f'goto to-{marks[each]}' if each in marks else 'accept'}" for each in devices)
+    senders = {_device(port): f"{marks.get(_device(port), 0) << SENDER_SHIFT:#x}" for port in local.ports}
+    receivers = {each: f"goto to-{marks[each]}" if each in marks else "accept" for each in senders}
     sets = [
-        named_set("known", "type ifname", devices),
+        named_set("senders", "type ifname : mark", map(" : ".join, senders.items())),
+        named_set("receivers", "type ifname : verdict", map(" : ".join, receivers.items())),
+        named_set(
+            "owners",
+            "type ifname . ether_addr : verdict",
+            (f"{_own_mac(port)} : {receivers[_device(port)]}" for port in local.ports),
+        ),
+        named_set("ports", "type ifname", senders),
         named_set("guarded", "type ifname", map(_device, guarded)),
-        named_set("senders", "type ifname : mark", (f"{each} : {n << SENDER_SHIFT:#x}" for each, n in marks.items())),
-        named_set("receivers", "type ifname : verdict", leaving),
         named_set("filtered", "type ifname", marks),
-        *_source_sets(guarded),
+        *_source_sets(guarded, senders),
         *_service_sets(local),
     ]
     chains = {
@@ -63,20 +69,22 @@ def frames_table(local: LocalNetwork, numbers: Mapping[Policy, int]) -> Table:
 
 
 def _entering() -> dict[str, list[str]]:
+    """Each frame gets its sender's mark. The usual ones come first, and take at most one look-up."""
     return {
         "enter": [
             hook("prerouting", _BEFORE_BR_NETFILTER),
-            "iifname @guarded goto sources",
-            f"iifname @known ether saddr != {SERVICE_MAC} accept",
+            f'iifname "{UPLINK}" ether saddr != {SERVICE_MAC} meta mark set 0 accept',
+            *(
+                f"ether type {ip} meta mark set iifname . ether saddr . {ip} saddr map @sources{version} accept"
+                for version, ip in IP.items()
+            ),
+            f"ether saddr != {SERVICE_MAC} meta mark set iifname map @senders goto sources",
             "drop",
         ],
         "sources": [
-            *(
-                f"ether type {ip} iifname . ether saddr . {ip} saddr @{kind}{version} accept"
-                for kind in ("sources", "prefixes")
-                for version, ip in IP.items()
-            ),
+            "iifname != @guarded accept",
             "iifname . ether saddr != @macs drop",
+            *(f"ether type {ip} iifname . ether saddr . {ip} saddr @prefixes{v} accept" for v, ip in IP.items()),
             f"{_ARP} iifname . arp saddr ether . arp saddr ip @sources4 accept",
             f"{_ARP} iifname . arp saddr ether . arp saddr ip @prefixes4 accept",
             # Before a guest has an address, it asks for one and checks that nobody else has it.
@@ -94,12 +102,15 @@ def _forwarding() -> dict[str, list[str]]:
     return {
         "forward": [
             hook("forward", _BEFORE_BR_NETFILTER),
-            f"oifname @guarded {_UNICAST} oifname . ether daddr != @macs drop",
-            "ether type != { ip, ip6 } goto not-ip",
-            "meta l4proto != tcp jump control",
-            *(f"{ip} {end} @service{version} drop" for version, ip in IP.items() for end in ("saddr", "daddr")),
-            "meta mark set 0",
-            "meta mark set iifname map @senders",
+            "ether type != ip ether type != ip6 goto not-ip",
+            "meta l4proto tcp goto deliver",
+            "jump control",
+            "goto deliver",
+        ],
+        "deliver": [
+            f'oifname "{UPLINK}" accept',
+            "oifname . ether daddr vmap @owners",
+            f"{_NOT_ITS_MAC} drop",
             "oifname vmap @receivers",
             "drop",
         ],
@@ -108,10 +119,12 @@ def _forwarding() -> dict[str, list[str]]:
             "arp daddr ip @service4 drop",
             "ether type != arp oifname @filtered drop",
             "ether type != { arp, 0x8035 } iifname @filtered drop",
-            "oifname @known accept",
-            "drop",
+            f"{_NOT_ITS_MAC} drop",
+            f'oifname != "{UPLINK}" oifname != @ports drop',
+            "meta mark set 0 accept",
         ],
         "control": [
+            *(f"{ip} {end} @service{version} drop" for version, ip in IP.items() for end in ("saddr", "daddr")),
             *(
                 f'ether type {IP[version]} udp dport {port} oifname "{UPLINK}" iifname . ether saddr @served{version} drop'
                 for version, port in _DHCP_PORTS.items()
@@ -144,13 +157,13 @@ def _serving() -> dict[str, list[str]]:
         "from-service": [
             hook("output", _BEFORE_BR_NETFILTER),
             f"{_UNICAST} oifname . ether daddr != @own-macs drop",
-            f'oifname != "{UPLINK}" oifname @known accept',
+            "oifname @ports accept",
             "drop",
         ],
     }
 
 
-def _source_sets(guarded: Sequence[Port]) -> Iterator[str]:
+def _source_sets(guarded: Sequence[Port], marks: Mapping[str, str]) -> Iterator[str]:
     """What guarded ports may send from. Single addresses are in hash tables, which are faster than sets of ranges."""
     macs = [(_device(port), mac) for port in guarded for mac in (port.mac, *(pair.mac for pair in port.pairs))]
     single = [(device, mac, link_local(mac)) for device, mac in macs]
@@ -165,9 +178,8 @@ def _source_sets(guarded: Sequence[Port]) -> Iterator[str]:
     yield named_set("macs", "type ifname . ether_addr", map(" . ".join, macs))
     for version in IP:
         kind = f"type ifname . ether_addr . ipv{version}_addr"
-        yield named_set(
-            f"sources{version}", kind, (" . ".join(each) for each in single if version_of(each[2]) == version)
-        )
+        own = (f"{' . '.join(each)} : {marks[each[0]]}" for each in single if version_of(each[2]) == version)
+        yield named_set(f"sources{version}", f"{kind} : mark", own)
         prefixes = _disjoint((f"{device} . {mac}", each) for device, mac, each in wide if each.version == version)
         yield named_set(f"prefixes{version}", f"{kind}; flags interval", (f"{key} . {each}" for key, each in prefixes))
     yield _targets("targets", ((device, address) for device, _, address in single))

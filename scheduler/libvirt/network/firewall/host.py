@@ -41,17 +41,19 @@ def tunnels_table(plan: Plan) -> Table | None:
     vnis = sorted(network.vni for network in plan.networks.values() if network.vni)
     if not vnis:
         return None
-    ours = f"udp dport {plan.cluster.vxlan_port} {_VNI} @vnis"
-    # Each flow in a tunnel has a source port of its own, so guests could fill the host's conntrack table.
-    untracked = [f"{ours} {ip} saddr @hosts{v} notrack" for v, ip in IP.items()]
+    vxlan, ours = f"udp dport {plan.cluster.vxlan_port}", f"{_VNI} @vnis"
     chains = {
-        "arriving": [hook("prerouting", _BEFORE_CONNTRACK), *untracked],
-        "leaving": [hook("output", _BEFORE_CONNTRACK), *untracked],
-        "admit": [hook("input", 0), *(f"{ours} {ip} saddr != @hosts{v} drop" for v, ip in IP.items())],
+        "admit": [hook("input", 0), *(f"{vxlan} {ip} saddr != @hosts{v} {ours} drop" for v, ip in IP.items())],
+        # Each flow in a tunnel has a source port of its own, so guests could fill the host's conntrack table.
+        "arriving": [
+            hook("prerouting", _BEFORE_CONNTRACK),
+            *(f"{vxlan} {ip} saddr @hosts{v} {ours} notrack accept" for v, ip in IP.items()),
+        ],
+        "leaving": [hook("output", _BEFORE_CONNTRACK), f"{vxlan} {ours} notrack"],
         # Masquerading, as on libvirt's default network, would give a guest's packet this host's address.
         "routed": [
             hook("forward", 0),
-            *(f"{ours} {ip} daddr @hosts{v} {ip} saddr != @hosts{v} drop" for v, ip in IP.items()),
+            *(f"{vxlan} {ours} {ip} daddr @hosts{v} {ip} saddr != @hosts{v} drop" for v, ip in IP.items()),
         ],
     }
     return Table([named_set("vnis", f"typeof {_VNI}", map(str, vnis)), *host_sets(plan.cluster)], chains)

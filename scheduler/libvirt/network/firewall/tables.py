@@ -34,8 +34,12 @@ class Table:
 
 def named_set(name: str, kind: str, elements: Iterable[str]) -> str:
     """A set, or a map if `kind` has a colon. `kind` is the line that begins with `type` or `typeof`."""
-    listed = ", ".join(dict.fromkeys(elements))
-    return f"{'map' if ':' in kind else 'set'} {name} {{ {kind}; {f'elements = {{ {listed} }}; ' if listed else ''}}}"
+    unique, lines = dict.fromkeys(elements), [kind]
+    if unique and "interval" not in kind:
+        lines.append(f"size {len(unique)}")  # the kernel then takes a faster hash table, which cannot grow
+    if unique:
+        lines.append(f"elements = {{ {', '.join(unique)} }}")
+    return f"{'map' if ':' in kind else 'set'} {name} {{ {'; '.join(lines)}; }}"
 
 
 def hook(name: str, priority: int) -> str:
