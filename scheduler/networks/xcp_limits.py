@@ -20,6 +20,7 @@ from ipaddress import ip_network
 from sqlalchemy import Connection
 
 from scheduler.drivers.table import is_own_nodes
+from scheduler.errors import RequestError
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.flows import check_enforceable
 from scheduler.networks.protection import policy_of
@@ -51,6 +52,13 @@ def pool_kinds(connection: Connection) -> PoolKinds:
     pools = store.all_of(connection, PoolRecord)
     xcp_ids = frozenset(pool.id for pool in pools if not is_own_nodes(pool.url))
     return PoolKinds(xcp_ids, len(xcp_ids) < len(pools))
+
+
+def check_stateful(connection: Connection, wanted: bool | None) -> None:
+    """RequestError if a new security group is asked to be what it cannot be on all hosts."""
+    if wanted not in (None, pool_kinds(connection).is_libvirt_only):
+        reason = "XCP-ng keeps no connection state" if wanted else "libvirt hosts track all connections"
+        raise RequestError(f"{reason}; leave out whether the group is stateful")
 
 
 def bound_ports(connection: Connection, ports: Iterable[PortRecord]) -> list[tuple[PortRecord, str]]:

@@ -22,10 +22,11 @@ from scheduler.service.service import Context, InProject, Request
 
 @dataclass(frozen=True, slots=True)
 class RuleDetails:
-    """A rule with the name of its remote group."""
+    """A rule with the name of its remote group. It is `stateful` if its group is."""
 
     record: RuleRecord
     remote_group: str
+    stateful: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,9 +39,9 @@ class SecurityGroupDetails:
     stateful: bool = False
 
 
-def _rule(connection: Connection, rule: RuleRecord) -> RuleDetails:
+def _rule(connection: Connection, rule: RuleRecord, stateful: bool) -> RuleDetails:
     remote = store.find(connection, SecurityGroupRecord, rule.remote_group_id) if rule.remote_group_id else None
-    return RuleDetails(rule, "" if remote is None else remote.name)
+    return RuleDetails(rule, "" if remote is None else remote.name, stateful)
 
 
 def _details(connection: Connection, group: SecurityGroupRecord, with_servers: bool = True) -> SecurityGroupDetails:
@@ -50,7 +51,9 @@ def _details(connection: Connection, group: SecurityGroupRecord, with_servers: b
     servers = (store.find(connection, ServerRecord, each) for each in ids)
     names = sorted(server.name for server in servers if server is not None)
     stateful = xcp_limits.pool_kinds(connection).is_libvirt_only
-    return SecurityGroupDetails(group, tuple(_rule(connection, each) for each in rules), tuple(names), stateful)
+    return SecurityGroupDetails(
+        group, tuple(_rule(connection, each, stateful) for each in rules), tuple(names), stateful
+    )
 
 
 async def _change_rules(
@@ -60,10 +63,10 @@ async def _change_rules(
 
     def work(transaction: TransactionContext) -> tuple[list[RuleDetails], set[str]]:
         connection, rules = transaction.connection, change(transaction)
+        is_libvirt_only = xcp_limits.pool_kinds(connection).is_libvirt_only
         # The driver of libvirt hosts finds the group's servers in its plan, without a search of all ports.
-        is_known = not rules or xcp_limits.pool_kinds(connection).is_libvirt_only
-        servers = set() if is_known else security_groups.servers_in(connection, rules[0].group_id)
-        return [_rule(connection, each) for each in rules], servers
+        servers = set() if is_libvirt_only or not rules else security_groups.servers_in(connection, rules[0].group_id)
+        return [_rule(connection, each, stateful=is_libvirt_only) for each in rules], servers
 
     rules, servers = await context.request(work)
     if rules:
@@ -84,9 +87,7 @@ class CreateSecurityGroup(InProject[SecurityGroupRecord]):
 
     async def perform(self, context: Context) -> SecurityGroupRecord:
         def create(transaction: TransactionContext) -> SecurityGroupRecord:
-            if self.stateful not in (None, xcp_limits.pool_kinds(transaction.connection).is_libvirt_only):
-                reason = "XCP-ng keeps no connection state" if self.stateful else "libvirt hosts track all connections"
-                raise RequestError(f"{reason}; leave out whether the group is stateful")
+            xcp_limits.check_stateful(transaction.connection, self.stateful)
             group = security_groups.create_group(transaction, self.name, self.project)
             return annotate(transaction.connection, group, self.notes)
 

@@ -25,6 +25,7 @@ from ringstead.api.core.routes import audit_entry, refusal_for
 from ringstead.api.ec2 import addresses, catalog, instances, key_pairs, launch, security_groups, tags, volumes
 from ringstead.api.ec2.protocol import NAMESPACE, Action, parse_parameters, render
 from scheduler.lifecycle.operations import InUse
+from scheduler.networks.errors import Unenforceable
 from scheduler.records.store import NameTaken
 from scheduler.service.errors import ErrorKind, ServiceError
 
@@ -113,4 +114,6 @@ def _own_code(error: Exception, action: str) -> str | None:
         return _DUPLICATES.get(action)
     if isinstance(error.__cause__, InUse):
         return "DependencyViolation"
+    if isinstance(error.__cause__, Unenforceable) and action.startswith("AuthorizeSecurityGroup"):
+        return "InvalidParameterValue"
     return _CODE_OF_KIND.get(error.kind) if isinstance(error, ServiceError) else None

@@ -70,7 +70,7 @@ def _permission(rule: RuleRecord) -> Json:
     return {
         **_traffic(rule),
         "ipRanges": [{"cidrIp": rule.remote_cidr, **note}] if _cidr_of(rule, 4) else [],
-        "ipv6Ranges": [{"cidrIpv6": rule.remote_cidr, **note}] if _cidr_of(rule, 6) else [],
+        "ipv6Ranges": [{"cidrIpv6": rule.remote_cidr, **note}] if _cidr_of(rule, 6) else None,
         "groups": [{"groupId": ec2_id("sg", rule.remote_group_id), **note}] if rule.remote_group_id else [],
     }
 

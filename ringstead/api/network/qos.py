@@ -68,7 +68,7 @@ LIMITS: Final = Collection(
 routes, limit_routes, type_routes = POLICIES.routes(), LIMITS.routes(), Routes("/v2.0/qos/rule-types")
 
 
-@routes.post("", Rule.MEMBER, 201)
+@routes.post("", Rule.ADMIN, 201)
 async def create_policy(call: Call) -> Json:
     """It limits nothing yet."""
     body = (await POLICIES.body(call)).only("name", "shared", "is_default", *OWNER, *NOTES)
@@ -83,7 +83,7 @@ async def create_policy(call: Call) -> Json:
     return {"policy": _policy(await call.ask(create))}
 
 
-@routes.put("/{policy}", Rule.MEMBER)
+@routes.put("/{policy}", Rule.ADMIN)
 async def update_policy(call: Call) -> Json:
     """Anything but its rules."""
     item, body = await POLICIES.change(call, "name", "shared", "is_default")
@@ -92,7 +92,7 @@ async def update_policy(call: Call) -> Json:
     return {"policy": _policy(await call.ask(update))}
 
 
-@routes.delete("/{policy}", Rule.MEMBER, 204)
+@routes.delete("/{policy}", Rule.ADMIN, 204)
 async def delete_policy(call: Call) -> None:
     """An unused one."""
     await call.ask(qos.DeleteQosPolicy(*key_of(await POLICIES.find(call))))
@@ -102,7 +102,7 @@ def _direction(body: Fields, default: str) -> Direction:
     return Direction(body.choice("direction", _DIRECTIONS, default))
 
 
-@limit_routes.post("", Rule.MEMBER, 201)
+@limit_routes.post("", Rule.ADMIN, 201)
 async def create_limit(call: Call) -> Json:
     """Answered when the hosts enforce it."""
     policy, body = await POLICIES.find(call), (await LIMITS.body(call)).only(*_LIMIT, *OWNER, type=_TYPE)
@@ -110,7 +110,7 @@ async def create_limit(call: Call) -> Json:
     return {LIMITS.noun: _limit(await call.ask(qos.AddBandwidthLimit(*key_of(policy), limit)))}
 
 
-@limit_routes.put("/{bandwidth_limit_rule}", Rule.MEMBER)
+@limit_routes.put("/{bandwidth_limit_rule}", Rule.ADMIN)
 async def update_limit(call: Call) -> Json:
     """Answered when the hosts enforce it."""
     policy, item = await POLICIES.find(call), await LIMITS.find(call)
@@ -121,7 +121,7 @@ async def update_limit(call: Call) -> Json:
     return {LIMITS.noun: _limit(await call.ask(update))}
 
 
-@limit_routes.delete("/{bandwidth_limit_rule}", Rule.MEMBER, 204)
+@limit_routes.delete("/{bandwidth_limit_rule}", Rule.ADMIN, 204)
 async def delete_limit(call: Call) -> None:
     """Answered when the hosts have lifted it."""
     policy, item = await POLICIES.find(call), await LIMITS.find(call)

@@ -44,7 +44,8 @@ def _rule_text(rule: dict[str, Any]) -> str:
 
     record = RuleRecord(**{key: value for key, value in rule.items() if key in RuleRecord.__dataclass_fields__})
     remote = rule["remote_cidr"] or f"group {rule['remote_group']}"
-    if not (record.port_min or record.any_network):  # it dates from when the cluster had only XCP-ng pools
+    # A rule without ports from a cluster that had only XCP-ng pools, which apply it in both directions.
+    if not (record.port_min or record.any_network or rule.get("stateful")):
         return f"{traffic_text(record)} from and to {remote}"
     return f"{rule['direction']} {traffic_text(record)} {'from' if rule['direction'] == 'ingress' else 'to'} {remote}"
 
@@ -126,17 +127,12 @@ def allow(name: str, project: str, egress: bool, data: Path, config: Path | None
     """Add a rule. PROTOCOL is any, a name such as tcp, or a number. PORTS is 22 or 8000-8010; without it, all."""
     from scheduler.networks.rules import NewRule
     from scheduler.records.networks import Direction
-    from scheduler.service.security_groups import AddRule, ShowSecurityGroup
+    from scheduler.service.security_groups import AddRule
 
     rule = NewRule(Direction.EGRESS if egress else Direction.INGRESS, **given(**wanted))
-    controller = Controller(data, config)
-    answer = controller.send(AddRule(name, project, rule))
+    answer = Controller(data, config).send(AddRule(name, project, rule))
     say(answer, f"rule {short(answer['rule']['id'])}: {_rule_text(answer['rule'])}", as_json=as_json)
-    if (
-        egress
-        and rule.ports
-        and not controller.send(ShowSecurityGroup(name, project))["security_group"].get("stateful")
-    ):
+    if egress and rule.ports and not answer["rule"].get("stateful"):
         click.echo(
             "note: XCP-ng's filter is stateless, so there those addresses can reach every port of the server by sending"
             " from this port; keep --remote narrow",

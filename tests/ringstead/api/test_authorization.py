@@ -16,6 +16,9 @@ from ringstead.api.app import OPENSTACK_APIS
 from ringstead.api.core.routes import Rule
 from scheduler.lifecycle.networking.subnets import NewSubnet
 from scheduler.lifecycle.self_service import SelfService
+from scheduler.records import store
+from scheduler.records.networks import Direction
+from scheduler.records.qos import BandwidthLimitRecord, QosPolicyRecord
 from scheduler.service.networks import CreateProjectNetwork
 from tests.ringstead.api.support import served_api
 from tests.scheduler.served import IMAGE
@@ -73,6 +76,10 @@ async def furnish(api, member):
     await create("security_group", f"{NETWORK}/security-groups", **named)
     rule = {"security_group_id": ids["security_group"], "direction": "ingress"}
     await create("security_group_rule", f"{NETWORK}/security-group-rules", **rule)
+    policy = QosPolicyRecord("reds-policy", SECRET, "red")  # the service creates none without libvirt hosts
+    limit = BandwidthLimitRecord("reds-limit", policy.id, Direction.EGRESS, 1)
+    await api.cloud.controller.tools.database.transact(lambda c: [store.add(c, each) for each in (policy, limit)])
+    ids |= {"policy": policy.id, "bandwidth_limit_rule": limit.id}
     await create("router", f"{NETWORK}/routers", name=f"{SECRET}-router")
     await create("floatingip", f"{NETWORK}/floatingips", floating_network_id=wan_id)
     await create("image", "/image/v2/images", disk_format="raw", container_format="bare", **named)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Iterable
+from dataclasses import replace
 from functools import cache
 from ipaddress import ip_address, ip_network
 
@@ -13,7 +14,7 @@ from hypothesis import strategies as st
 
 from scheduler.drivers.networking import Flow
 from scheduler.networks.errors import Unenforceable
-from scheduler.networks.flows import Member, check_enforceable, compile_flows
+from scheduler.networks.flows import Member, check_enforceable, compile_flows, enforceable_rules
 from scheduler.records.networks import Direction, RuleRecord
 
 CARD = Member("02:00:00:00:00:01", "10.0.0.2")
@@ -85,3 +86,56 @@ def test_too_many_flows_are_refused() -> None:
     """The message names the limit."""
     with pytest.raises(Unenforceable, match="limit is 500"):
         check_enforceable(rule(Direction.INGRESS, "tcp", (n, n + 63), "0.0.0.0/0") for n in (100, 200, 300, 400))
+
+
+ANY_FROM_TEN = rule(Direction.INGRESS, "any", (0, 0), "10.0.0.0/8")
+INEXPRESSIBLE = {
+    "no connection state": rule(Direction.EGRESS, "any", (0, 0), "10.0.0.0/24"),
+    "not 1-65535": rule(Direction.INGRESS, "tcp", (0, 0), "10.0.0.0/24"),
+    "not 30000-32767": rule(Direction.INGRESS, "udp", (30000, 32767), "10.0.0.0/8"),
+    "not sctp 22": rule(Direction.INGRESS, "sctp", (22, 22), "10.0.0.0/8"),
+    "not gre": rule(Direction.INGRESS, "gre", (0, 0), "10.0.0.0/8"),
+    "ICMP types": replace(rule(Direction.INGRESS, "icmp", (0, 0), "10.0.0.0/8"), icmp_type=0),
+}
+
+
+@pytest.mark.parametrize("says", INEXPRESSIBLE)
+def test_a_rule_without_flows_is_taken_only_inside_a_wider_one(says: str) -> None:
+    """Alone it is refused with the reason, and never compiled."""
+    bad = INEXPRESSIBLE[says]
+    for others in (
+        (),
+        (replace(ANY_FROM_TEN, remote_cidr="10.0.0.0/25"),),
+        (replace(bad, protocol="any", ip_version=6),),
+    ):
+        with pytest.raises(Unenforceable, match=says):
+            check_enforceable((bad, *others))
+    with pytest.raises(Unenforceable, match=says):
+        compile_flows(CARD, (bad,))
+    check_enforceable((bad, ANY_FROM_TEN))
+    assert enforceable_rules((bad, ANY_FROM_TEN)) == (ANY_FROM_TEN,)
+
+
+def test_ranges_are_limited_only_by_the_flows() -> None:
+    """With a remote group the limit is lower, since each member multiplies them."""
+    check_enforceable([rule(Direction.INGRESS, "tcp", (1, 249), "0.0.0.0/0")])
+    check_enforceable([rule(Direction.INGRESS, "tcp", (1, 64), "peers")])
+    for ports, remote in (((1, 250), "0.0.0.0/0"), ((1, 65), "peers")):
+        with pytest.raises(Unenforceable, match="single ports"):
+            check_enforceable([rule(Direction.INGRESS, "tcp", ports, remote)])
+
+
+@given(rule_sets, st.lists(st.sampled_from(list(INEXPRESSIBLE.values())), max_size=1))
+@settings(max_examples=60, derandomize=True, deadline=None)
+def test_any_rules_give_flows_that_allow_no_more(rules: tuple[RuleRecord, ...], bad: list[RuleRecord]) -> None:
+    """And no less, if they were accepted."""
+    flows = compile_flows(CARD, enforceable_rules((*rules, *bad)), (PEER,))
+    try:
+        check_enforceable((*rules, *bad))
+        accepted = True
+    except Unenforceable:
+        accepted = False
+    for remote, (protocol, here, there) in itertools.product(REMOTES, PACKETS):
+        expected = allowed(rules, protocol, here, (remote, there))
+        passed = switched(flows, protocol, (remote, there), (CARD, here))
+        assert passed == expected if accepted else passed <= expected
