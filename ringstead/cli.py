@@ -41,6 +41,8 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "qos": ("ringstead.commands.cloud.qos", "Bandwidth limits for ports and networks."),
     "router": ("ringstead.commands.cloud.routers", "Routers between subnets and an external network."),
     "floating-ip": ("ringstead.commands.cloud.routers", "External addresses that routers forward to servers."),
+    "load-balancer": ("ringstead.commands.cloud.balancers", "Load balancers for TCP, UDP, HTTP and TLS."),
+    "certificate": ("ringstead.commands.cloud.certificates", "TLS certificates of load balancers."),
     "pool": ("ringstead.commands.cloud.pools", "Pools of hosts."),
     "quota": ("ringstead.commands.cloud.quotas", "What a project may hold."),
     "reconcile": ("ringstead.commands.cloud.pools", "Hold what is recorded against what the pools run."),

@@ -7,6 +7,8 @@ from typing import Final
 from starlette.routing import Router
 from starlette.types import ASGIApp
 
+from ringstead.api.balancer.api import API as BALANCER
+from ringstead.api.balancer.key_manager import API as KEY_MANAGER
 from ringstead.api.compute.api import API as COMPUTE
 from ringstead.api.compute.placement import API as PLACEMENT
 from ringstead.api.console.app import console_routes
@@ -18,7 +20,7 @@ from ringstead.api.network.api import API as NETWORK
 from ringstead.api.usage.api import API as USAGE
 from ringstead.api.volume.api import API as VOLUME
 
-OPENSTACK_APIS: Final = (IDENTITY, USAGE, COMPUTE, VOLUME, IMAGE, NETWORK, PLACEMENT)
+OPENSTACK_APIS: Final = (IDENTITY, USAGE, COMPUTE, VOLUME, IMAGE, NETWORK, PLACEMENT, BALANCER, KEY_MANAGER)
 
 
 def make_app(backend: Backend) -> ASGIApp:

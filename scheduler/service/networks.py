@@ -27,6 +27,7 @@ from scheduler.networks.errors import Unenforceable
 from scheduler.networks.guest_services import read_settings
 from scheduler.networks.layout import read_own_layout
 from scheduler.records import store
+from scheduler.records.balancers import BalancerRecord
 from scheduler.records.networks import (
     AddressRecord,
     FloatingIpRecord,
@@ -324,6 +325,7 @@ class ShowNetwork(Request[NetworkDetails]):
 
 def _users(connection: Connection, network: NetworkRecord) -> list[NetworkUser]:
     names = {server.id: server.name for server in store.all_of(connection, ServerRecord)}
+    names |= {each.id: f"load balancer {each.name}" for each in store.all_of(connection, BalancerRecord)}
     found = [NetworkUser(f.name, f.project) for f in store.all_of(connection, FloatingIpRecord, network_id=network.id)]
     for port in store.all_of(connection, PortRecord, network_id=network.id):
         addresses = [each.address for each in store.all_of(connection, AddressRecord, owner_id=port.id)]

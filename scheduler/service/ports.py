@@ -20,6 +20,7 @@ from scheduler.networks import ports, xcp_limits
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.protection import protection_of
 from scheduler.records import store
+from scheduler.records.balancers import BalancerRecord
 from scheduler.records.networks import (
     AddressRecord,
     FloatingIpRecord,
@@ -37,7 +38,7 @@ from scheduler.service.service import Context, InProject, Request
 class PortDetails:
     """A port. An IPv4 address comes first; `active` says that its card is plugged in; `router` is its owner, if any.
 
-    `owner` is the name of its server or router, and `protection` what hosts enforce on a server's port.
+    `owner` is the name of its server, router or load balancer, and `protection` what hosts enforce on a server's port.
     """
 
     record: PortRecord
@@ -47,6 +48,8 @@ class PortDetails:
     router: RouterRecord | None
     owner: str = ""
     protection: Protection = Protection.NONE
+    is_vip: bool = False
+    """Whether a load balancer listens on it."""
 
 
 def _details(
@@ -55,7 +58,8 @@ def _details(
     networks = {each.id: each for each in store.all_of(connection, NetworkRecord)}
     routers = {each.id: each for each in store.all_of(connection, RouterRecord)}
     servers = store.names_of(connection, ServerRecord, {port.server_id for port in records} - routers.keys())
-    owners = servers | {key: router.name for key, router in routers.items()}
+    balancers = store.names_of(connection, BalancerRecord, {port.server_id for port in records} - servers.keys())
+    owners = servers | balancers | {key: router.name for key, router in routers.items()}
     addresses = defaultdict(list)
     for each in store.all_of(connection, AddressRecord, **({"owner_id": records[0].id} if len(records) == 1 else {})):
         addresses[each.owner_id].append(each)
@@ -67,9 +71,8 @@ def _details(
             any(card.plugged and card.mac == port.mac for card in guests.get(port.server_id, GuestFacts()).cards),
             routers.get(port.server_id),
             owners.get(port.server_id, ""),
-            protection_of(port, networks[port.network_id])
-            if port.server_id in servers or not port.server_id
-            else Protection.NONE,
+            protection_of(port, networks[port.network_id]) if port.server_id not in routers else Protection.NONE,
+            port.server_id in balancers,
         )
         for port in sorted(records, key=lambda port: (port.server_id, port.position))
     )
@@ -186,10 +189,12 @@ class _Settings:
 def _configure(
     context: Context, connection: Connection, old: PortRecord, network: NetworkRecord, wanted: _Settings
 ) -> PortRecord:
-    if old.server_id and not _is_server(connection, old.server_id):
+    if (wanted.address_pairs or wanted.qos_policy) and store.count_of(connection, BalancerRecord, id=old.server_id):
+        raise Unenforceable("a load balancer's port has no address pairs or QoS policy: give them to its members")
+    if store.count_of(connection, RouterRecord, id=old.server_id):
         if wanted.security_groups or wanted.protected or wanted.address_pairs or wanted.qos_policy:
             raise Unenforceable(
-                "the ports of routers and load balancers have no security groups, address pairs or QoS policy:"
+                "the ports of routers have no security groups, address pairs or QoS policy:"
                 " give them to the servers behind"
             )
         return old
@@ -209,12 +214,6 @@ def _configure(
     port_security.check_consistent(old, new, network)
     xcp_limits.check_ports(connection, [new])
     return new
-
-
-def _is_server(connection: Connection, owner_id: str) -> bool:
-    return bool(store.count_of(connection, ServerRecord, id=owner_id)) and not store.count_of(
-        connection, RouterRecord, id=owner_id
-    )
 
 
 def _readdress(
@@ -240,6 +239,8 @@ class DeletePort(InProject[PortRecord]):
         def delete(transaction: TransactionContext) -> PortRecord:
             ports.lock(transaction.connection)
             port = references.owned(transaction.connection, PortRecord, self.name, self.project)
+            if balancer := store.find(transaction.connection, BalancerRecord, port.server_id):
+                raise InUse(f"load balancer {balancer.name} listens on this port; delete that first")
             if port.server_id:
                 raise InUse(f"port {port.name or port.id} is in server or router {port.server_id}; detach it first")
             ports.remove_port(transaction.connection, port.id)

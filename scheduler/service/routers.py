@@ -29,6 +29,7 @@ from scheduler.lifecycle.operations import InUse, NewServer, TransactionContext
 from scheduler.networks import ports, router_config
 from scheduler.networks.layout import Layout, Port, read_layout, read_own_layout
 from scheduler.records import store
+from scheduler.records.balancers import BalancerRecord
 from scheduler.records.networks import FloatingIpRecord, NetworkRecord, PortForwardingRecord, RouterRecord, SubnetRecord
 from scheduler.records.types import Restart, ServerRecord, ServerState
 from scheduler.references import find_image
@@ -514,6 +515,8 @@ def _owner(connection: Connection, port: Port) -> tuple[str, str]:
     """What to call the owner of a port, and its id if it is a server."""
     if server := store.find(connection, ServerRecord, port.record.server_id):
         return server.name, server.id
+    if balancer := store.find(connection, BalancerRecord, port.record.server_id):
+        return f"load balancer {balancer.name}", ""
     return f"port {port.record.name or port.record.id}", ""
 
 

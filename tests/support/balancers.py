@@ -5,12 +5,19 @@ from __future__ import annotations
 import pytest
 import trustme
 
+from scheduler.drivers.fabric import BalancerStatus, FabricStatus
 from scheduler.service import balancers
 
 
 def allow_balancers(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let any network have them."""
     monkeypatch.setattr(balancers, "_require_carried", lambda *_: None)
+
+
+def report(monkeypatch: pytest.MonkeyPatch, balancer_id: str, status: BalancerStatus, problem: str = "") -> None:
+    """Have a host say that it runs the load balancer."""
+    said = FabricStatus({balancer_id: (problem,)} if problem else {}, {balancer_id: "host"}, {balancer_id: status})
+    monkeypatch.setattr(balancers, "fabric_status", lambda _: said)
 
 
 def certificate_pem(*domains: str) -> bytes:

@@ -24,7 +24,7 @@ class Service(NamedTuple):
 
 
 def _services(call: Call, project: str = _ANY_PROJECT) -> list[Service]:
-    """gophercloud adds the version to the URLs of image and network, and to no other."""
+    """gophercloud adds the version to the URLs of image, network, load-balancer and key-manager, and to no other."""
     cloud = [
         Service("compute", "nova", f"{call.url}/compute/v2.1"),
         Service("volumev3", "cinderv3", f"{call.url}/volume/v3/{project}"),
@@ -32,6 +32,8 @@ def _services(call: Call, project: str = _ANY_PROJECT) -> list[Service]:
         Service("image", "glance", f"{call.url}/image"),
         Service("network", "neutron", f"{call.url}/network"),
         Service("placement", "placement", f"{call.url}/placement"),
+        Service("load-balancer", "octavia", f"{call.url}/balancer"),
+        Service("key-manager", "barbican", f"{call.url}/keymanager"),
     ]
     return [
         Service("identity", "keystone", f"{call.url}/identity"),

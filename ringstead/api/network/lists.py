@@ -21,9 +21,9 @@ _TAG_FILTERS: Final[Mapping[str, Callable[[set[str], set[str]], bool]]] = {
 }
 
 
-def neutron_listing(call: Call, name: str, items: list[Json]) -> Json:
-    """One page of the items that match."""
-    items, backwards = ordered(call, _matching(call, items)), call.query.flag("page_reverse", False)
+def neutron_listing(call: Call, name: str, items: list[Json], *no_filters: str) -> Json:
+    """One page of the items that match. `no_filters` are further parameters that the query may have."""
+    items, backwards = ordered(call, _matching(call, items, no_filters)), call.query.flag("page_reverse", False)
     step = -1 if backwards else 1
     shown = page(call, items[::step]).items[::step]
     url, links = call.request.url.remove_query_params("page_reverse"), []
@@ -40,12 +40,13 @@ def selected(call: Call, item: Json) -> Json:
     return {name: item[name] for name in names if name in item} if any(names) else item
 
 
-def _matching(call: Call, items: list[Json]) -> list[Json]:
+def _matching(call: Call, items: list[Json], no_filters: tuple[str, ...]) -> list[Json]:
     query = call.request.query_params
-    for name in query.keys() - _NO_FILTERS:
+    names = query.keys() - {*_NO_FILTERS, *no_filters}
+    for name in names:
         if items and name not in items[0] and name not in _TAG_FILTERS:
             raise ApiError(400, f"this list can't be filtered by {name[:60]!r}")
-    for name in query.keys() - _NO_FILTERS:
+    for name in names:
         if name in _TAG_FILTERS:
             wanted = {tag for text in query.getlist(name) for tag in text.split(",")}
             items = [item for item in items if _TAG_FILTERS[name](wanted, {*item["tags"]})]

@@ -25,6 +25,8 @@ from scheduler.records.networks import Protection
 from scheduler.service import ports
 
 INTERFACE: Final = "network:router_interface"
+VIP_PREFIX: Final = "lb-"
+"""Before a load balancer's ID in its port's `device_id`, as Octavia writes it."""
 _SETTINGS: Final = ("security_groups", "port_security_enabled", "allowed_address_pairs", "qos_policy_id")
 _FIXED: Final[Json] = {
     "admin_state_up": True,
@@ -36,6 +38,8 @@ _FIXED: Final[Json] = {
 
 def _port(details: ports.PortDetails) -> Json:
     record, owner = details.record, "compute:nova" if details.record.server_id else ""
+    if details.is_vip:
+        owner = "Octavia"
     if details.router is not None:
         owner = "network:router_gateway" if details.router.network_id == record.network_id else INTERFACE
     return {
@@ -43,7 +47,7 @@ def _port(details: ports.PortDetails) -> Json:
         "network_id": record.network_id,
         "mac_address": record.mac,
         "fixed_ips": [{"subnet_id": each.subnet_id, "ip_address": each.address} for each in details.addresses],
-        "device_id": record.server_id,
+        "device_id": VIP_PREFIX * details.is_vip + record.server_id,
         "device_owner": owner,
         "status": "ACTIVE" if details.active else "DOWN",
         "security_groups": list(record.group_ids),
@@ -57,7 +61,7 @@ def _port(details: ports.PortDetails) -> Json:
 
 async def _read(call: Call, item_id: str) -> list[Json]:
     devices = call.request.query_params.getlist("device_id")
-    server_id = devices[0] if len(devices) == 1 and not item_id else ""
+    server_id = devices[0].removeprefix(VIP_PREFIX) if len(devices) == 1 and not item_id else ""
     return [_port(each) for each in await call.ask(ports.ListPorts(scope(call), server_id, item_id))]
 
 

@@ -17,7 +17,13 @@ from scheduler.lifecycle.networking.notes import check_tags, check_text
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.networks.addresses import parse_address, parse_cidr
 from scheduler.networks.balancers import rules
-from scheduler.networks.balancers.configuration import Configuration, read_configuration, reserved_addresses, save
+from scheduler.networks.balancers.configuration import (
+    Configuration,
+    member_text,
+    read_configuration,
+    reserved_addresses,
+    save,
+)
 from scheduler.networks.balancers.wanted import (
     ListenerSettings,
     MemberSettings,
@@ -56,11 +62,6 @@ def with_settings(record: C, settings: Settings) -> C:
     values["description"] = settings.description and check_text("description", settings.description)
     values["tags"] = settings.tags and check_tags(settings.tags)
     return replace(record, **{key: value for key, value in values.items() if value is not None})
-
-
-def member_text(member: MemberRecord) -> str:
-    """Its address and port, as people write them."""
-    return f"[{member.address}]:{member.port}" if ":" in member.address else f"{member.address}:{member.port}"
 
 
 def _aliases(part: Part) -> tuple[str, ...]:

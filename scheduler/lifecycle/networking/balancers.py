@@ -19,7 +19,7 @@ from scheduler.networks import ports
 from scheduler.networks.addresses import parse_address, version_of
 from scheduler.networks.balancers.configuration import Configuration, read_configuration, save
 from scheduler.networks.balancers.wanted import Settings, Vip
-from scheduler.networks.errors import PortInUse
+from scheduler.networks.errors import PortInUse, Unenforceable
 from scheduler.records import store
 from scheduler.records.balancers import BalancerRecord
 from scheduler.records.networks import AddressRecord, NetworkRecord, PortRecord, SubnetRecord
@@ -48,6 +48,8 @@ def draft(transaction: TransactionContext, project: str, network: NetworkRecord,
         port = references.owned(connection, PortRecord, vip.port, project)
         if port.server_id:
             raise PortInUse(f"port {port.name or port.id} is in use by {port.server_id}; name a free port")
+        if port.qos_policy_id:
+            raise Unenforceable(f"port {port.name or port.id} has a QoS policy, which a load balancer can't have")
         held = _address_on(connection, port, subnet_id, vip.address)
         store.change(connection, PortRecord, port.id, server_id=balancer_id)
     else:
@@ -82,7 +84,7 @@ def _allocate(
     versions = {version_of(each) for each in store.all_of(connection, SubnetRecord, network_id=network.id)}
     if not versions:
         raise RequestError(f"network {network.name} has no subnet; add one with `ringstead subnet create`")
-    if address := ports.choose(connection, network, wanted):
+    if address := ports.choose(connection, network, wanted, port.id):
         return ports.allocate(connection, network, port.id, [address], [parse_address(address).version])[0]
     return ports.allocate(connection, network, port.id, versions=[min(versions)])[0]
 

@@ -45,14 +45,14 @@ class Bundle:
     expires_s: float
 
 
-async def parse_apart(data: bytes, passphrase: str) -> Bundle:
+async def parse_apart(data: bytes, passphrase: str, cpu_s_max: int = CPU_S_MAX) -> Bundle:
     """`parse` in a limited process. Raises BadCertificate."""
     import trio
 
     if len(data) > FILE_BYTES_MAX:
         raise BadCertificate(f"a certificate with its key and chain has at most {FILE_BYTES_MAX >> 10} KiB")
     question = json.dumps([base64.b64encode(data).decode(), passphrase]).encode()
-    command = [sys.executable, "-P", __file__]
+    command = [sys.executable, "-P", __file__, str(cpu_s_max)]
     done = await trio.run_process(command, stdin=question, capture_stdout=True, capture_stderr=True, check=False)
     if done.returncode:
         raise BadCertificate("the file can't be read with reasonable effort; convert it to PEM without a passphrase")
@@ -178,7 +178,7 @@ def _shown(text: str) -> str:
 
 
 def _main() -> None:
-    resource.setrlimit(resource.RLIMIT_CPU, (CPU_S_MAX, CPU_S_MAX))
+    resource.setrlimit(resource.RLIMIT_CPU, (int(sys.argv[1]), int(sys.argv[1])))
     resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES_MAX, MEMORY_BYTES_MAX))
     data, passphrase = json.load(sys.stdin)
     try:

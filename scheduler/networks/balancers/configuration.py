@@ -7,7 +7,7 @@ configuration, changes the value, has all of it checked, and stores the rows tha
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 
 from sqlalchemy import Connection
 
@@ -82,6 +82,11 @@ class Configuration:
         )
 
 
+def member_text(member: MemberRecord) -> str:
+    """Its address and port, as people write them."""
+    return f"[{member.address}]:{member.port}" if ":" in member.address else f"{member.address}:{member.port}"
+
+
 def read_configuration(connection: Connection, record: BalancerRecord) -> Configuration:
     """Of one load balancer. The caller holds the networking lock."""
     parts = (part for kind in PART_KINDS for part in store.all_of(connection, kind, balancer_id=record.id))
@@ -110,6 +115,7 @@ def save(connection: Connection, old: Configuration, new: Configuration, now_s: 
         if (known := before.pop(part.id, None)) is None:
             store.add(connection, part)
         elif known != part:
-            store.change(connection, type(part), part.id, **asdict(replace(part, updated_s=now_s)))
+            store.remove(connection, type(part), part.id)
+            store.add(connection, replace(part, updated_s=now_s))
     for part in before.values():
         store.remove(connection, type(part), part.id)

@@ -98,6 +98,8 @@ def _check_listener(configuration: Configuration, listener: ListenerRecord) -> N
         raise RequestError("a TERMINATED_HTTPS listener needs a certificate, and no other listener takes one")
     if listener.connections_max < -1:
         raise RequestError("a connection limit is a positive number, or -1 for none")
+    if protocol == "UDP" and listener.connections_max > 0:
+        raise RequestError("a UDP listener has no connections to limit")
     if len(listener.allowed_cidrs) > CIDRS_MAX:
         raise RequestError(f"a listener has at most {CIDRS_MAX} allowed CIDRs")
     for cidr in listener.allowed_cidrs:
@@ -111,6 +113,8 @@ def _check_pool(configuration: Configuration, pool: MemberPoolRecord) -> None:
     check_choice("pool protocol", pool.protocol, network_plan.PoolProtocol)
     check_choice("algorithm", pool.algorithm, network_plan.Algorithm)
     check_choice("session persistence", pool.persistence, network_plan.Persistence)
+    if (pool.protocol, pool.algorithm) == ("UDP", "LEAST_CONNECTIONS"):
+        raise RequestError("a UDP pool has no connections to count; use ROUND_ROBIN, SOURCE_IP or SOURCE_IP_PORT")
     if bool(pool.cookie) != (pool.persistence == "APP_COOKIE"):
         raise RequestError("the session persistence APP_COOKIE needs a cookie name, and no other takes one")
     sees_http = all(each.protocol in HTTP_LISTENERS for each in configuration.listeners_of(pool.id))

@@ -77,6 +77,6 @@ def _port(records: PlanRecords, port: layout.Port, names: Mapping[str, str]) -> 
     )
     if record.server_id in records.layout.routers:
         return bare
-    if record.server_id in records.balancers and not record.group_ids:
-        return replace(protected(bare, record, port.network, records.limits), filtered=False)
+    if record.server_id in records.balancers:
+        return replace(protected(bare, record, port.network, {}), filtered=bool(record.group_ids))
     return protected(bare, record, port.network, records.limits)

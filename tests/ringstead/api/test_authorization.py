@@ -22,6 +22,7 @@ from scheduler.records.qos import BandwidthLimitRecord, QosPolicyRecord
 from scheduler.service.networks import CreateProjectNetwork
 from tests.ringstead.api.support import served_api
 from tests.scheduler.served import IMAGE
+from tests.support.balancers import allow_balancers, certificate_pem
 
 pytestmark = pytest.mark.slow
 
@@ -30,6 +31,7 @@ ROLES = ("reader", "member", "admin")
 PARAMETER = re.compile(r"{(\w+)(?::path)?}")
 SECRET = "only-red-knows"
 COMPUTE, VOLUME, NETWORK, USER = "/compute/v2.1", "/volume/v3", "/network/v2.0", "/identity/v3/users/red:member"
+BALANCER = "/balancer/v2/lbaas"
 RENAME = {"name": "taken"}
 BODIES = {
     r"servers/{server}/action$": {"os-stop": None},
@@ -37,6 +39,8 @@ BODIES = {
     r"/tags$": {"tags": []},
     r"/metadata$": {"metadata": {}},
     r"/images/{image}$": [],
+    r"/members$": {"members": []},
+    **{rf"/{{{noun}}}$": {noun: RENAME} for noun in ("loadbalancer", "listener", "pool", "member", "healthmonitor")},
     r"/{floatingip}$": {"floatingip": {"port_id": None}},
     **{
         rf"/{{{noun}}}$": {noun: RENAME}
@@ -82,6 +86,17 @@ async def furnish(api, member):
     ids |= {"policy": policy.id, "bandwidth_limit_rule": limit.id}
     await create("router", f"{NETWORK}/routers", name=f"{SECRET}-router")
     await create("floatingip", f"{NETWORK}/floatingips", floating_network_id=wan_id)
+    vip = {"vip_subnet_id": ids["subnet"]}
+    await create("loadbalancer", f"{BALANCER}/loadbalancers", **vip, **named)
+    tcp = {"protocol": "TCP", "protocol_port": 80, **named}
+    await create("listener", f"{BALANCER}/listeners", loadbalancer_id=ids["loadbalancer"], **tcp)
+    pool = {"listener_id": ids["listener"], "protocol": "TCP", "lb_algorithm": "SOURCE_IP"}
+    await create("pool", f"{BALANCER}/pools", **pool, **named)
+    await create("member", f"{BALANCER}/pools/{ids['pool']}/members", address="10.1.0.99", protocol_port=80, **named)
+    check = {"pool_id": ids["pool"], "type": "TCP", "delay": 5, "timeout": 5, "max_retries": 1}
+    await create("healthmonitor", f"{BALANCER}/healthmonitors", **check, **named)
+    stored = await member.post("/keymanager/v1/secrets", json={"payload": certificate_pem().decode(), **named})
+    ids["secret"] = stored.json()["secret_ref"].rpartition("/")[2]
     await create("image", "/image/v2/images", disk_format="raw", container_format="bare", **named)
     raw = {"Content-Type": "application/octet-stream"}
     (await member.put(f"/image/v2/images/{ids['image']}/file", content=IMAGE, headers=raw)).raise_for_status()
@@ -126,13 +141,22 @@ def borrowings(ids):
     yield f"{VOLUME}/snapshots", {"snapshot": {"volume_id": ids["volume"]}}
     yield f"{NETWORK}/ports", {"port": {"network_id": ids["network"]}}
     yield f"{NETWORK}/subnets", {"subnet": {"network_id": ids["network"], "cidr": "10.2.0.0/24"}}
+    for noun in ("subnet", "network", "port"):
+        yield f"{BALANCER}/loadbalancers", {"loadbalancer": {f"vip_{noun}_id": ids[noun]}}
+    listener = {"loadbalancer_id": ids["loadbalancer"], "protocol": "TCP", "protocol_port": 81}
+    yield f"{BALANCER}/listeners", {"listener": listener}
+    for noun in ("loadbalancer", "listener"):
+        yield f"{BALANCER}/pools", {"pool": {f"{noun}_id": ids[noun], "protocol": "TCP", "lb_algorithm": "SOURCE_IP"}}
+    check = {"pool_id": ids["pool"], "type": "TCP", "delay": 5, "timeout": 5, "max_retries": 1}
+    yield f"{BALANCER}/healthmonitors", {"healthmonitor": check}
     rule = {"security_group_id": ids["security_group"], "direction": "ingress", "protocol": "icmp"}
     yield f"{NETWORK}/security-group-rules", {"security_group_rule": rule}
 
 
-async def test_every_route_with_two_projects_and_three_roles(tmp_path):
+async def test_every_route_with_two_projects_and_three_roles(tmp_path, monkeypatch):
     """Lower roles and the other project are refused and learn nothing; everybody else gets through."""
     wrong = []
+    allow_balancers(monkeypatch)
 
     def expect(holds, who, answer):
         if not holds or answer.status_code == 500:
@@ -165,7 +189,7 @@ async def test_every_route_with_two_projects_and_three_roles(tmp_path):
                 for query in ("", "?project_id=red", "?all_tenants=1", "?all_projects=1"):
                     answer = await send(client, method, path, ids, query)
                     expect(not any(each in answer.text for each in (SECRET, *things.values())), who, answer)
-            elif method == "GET":
+            elif method == "GET" and not path.endswith("/payload"):  # nobody may read that
                 answer = await send(client, method, path, ids)
                 exists = project == "red" and names <= ids.keys() and not path.endswith(("/tokens", "ments/{volume}"))
                 expect(answer.is_success if exists else answer.status_code not in (401, 403), who, answer)

@@ -1,0 +1,190 @@
+"""Octavia's request bodies as the service's values.
+
+Each kind of part has a table from Octavia's field to the setting. In a table's field, null asks for the record's default.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import fields, replace
+from functools import partial
+from typing import Any, Final, TypeAlias
+
+from ringstead.api.core.fields import Fields
+from ringstead.api.network.collection import OWNER, given_text
+from scheduler.networks.balancers.wanted import (
+    ListenerSettings,
+    MemberSettings,
+    MonitorSettings,
+    NewListener,
+    NewMember,
+    NewMonitor,
+    NewPool,
+    PoolSettings,
+    Settings,
+)
+from scheduler.records.balancers import Common, ListenerRecord, MemberPoolRecord, MemberRecord, MonitorRecord
+
+Table: TypeAlias = Mapping[str, tuple[str, Callable[[Fields, str], object]]]
+"""By Octavia's name: the record's field, and how the value is read."""
+
+
+def _headers(body: Fields, name: str) -> tuple[str, ...]:
+    wanted = body.part(name)
+    return tuple(header for header in wanted.values if wanted.flag(header))
+
+
+def _http_version(body: Fields, name: str) -> str:
+    return {"1": "1.0", "0": ""}.get(text := str(body.values[name])[:8], text)  # it is a JSON number
+
+
+COMMON: Final[Table] = {
+    "admin_state_up": ("enabled", Fields.flag),
+    "description": ("description", Fields.text),
+    "tags": ("tags", Fields.texts),
+}
+LISTENER: Final[Table] = {
+    **COMMON,
+    "allowed_cidrs": ("allowed_cidrs", Fields.texts),
+    "connection_limit": ("connections_max", partial(Fields.integer, minimum=-1)),
+    "insert_headers": ("headers", _headers),
+    "timeout_client_data": ("client_timeout_ms", Fields.integer),
+    "timeout_member_connect": ("connect_timeout_ms", Fields.integer),
+    "timeout_member_data": ("member_timeout_ms", Fields.integer),
+}
+POOL: Final[Table] = {**COMMON, "lb_algorithm": ("algorithm", Fields.text)}
+MEMBER: Final[Table] = {
+    **COMMON,
+    "weight": ("weight", Fields.integer),
+    "backup": ("backup", Fields.flag),
+    "monitor_address": ("monitor_address", Fields.text),
+    "monitor_port": ("monitor_port", Fields.integer),
+}
+MONITOR: Final[Table] = {
+    **COMMON,
+    "delay": ("delay_s", Fields.integer),
+    "timeout": ("timeout_s", Fields.integer),
+    "max_retries": ("rise", Fields.integer),
+    "max_retries_down": ("fall", Fields.integer),
+    "http_method": ("method", Fields.text),
+    "url_path": ("path", partial(Fields.text, chars_max=2048)),
+    "expected_codes": ("codes", Fields.text),
+    "http_version": ("http_version", _http_version),
+    "domain_name": ("domain", Fields.text),
+}
+
+BALANCER_FIXED: Final[Mapping[str, object]] = {
+    "additional_vips": [],
+    "availability_zone": None,
+    "flavor_id": None,
+    "vip_qos_policy_id": None,
+    "vip_vnic_type": "normal",
+}
+"""What is not offered, as it is shown. A request may repeat these values, or send an empty one."""
+_TLS_FIXED: Final = dict.fromkeys(("alpn_protocols", "tls_ciphers", "tls_versions"))
+LISTENER_FIXED: Final[Mapping[str, object]] = {
+    **_TLS_FIXED,
+    **dict.fromkeys(("client_ca_tls_container_ref", "client_crl_container_ref", "hsts_max_age")),
+    "client_authentication": "NONE",
+    "hsts_include_subdomains": False,
+    "hsts_preload": False,
+    "l7policies": [],
+    "timeout_tcp_inspect": 0,
+}
+POOL_FIXED: Final[Mapping[str, object]] = {
+    **_TLS_FIXED,
+    **dict.fromkeys(("tls_container_ref", "ca_tls_container_ref", "crl_container_ref")),
+    "tls_enabled": False,
+}
+
+
+def _given(body: Fields, record: type[Common], table: Table, fixed: Mapping[str, object], *more: str) -> dict[str, Any]:
+    """The settings that the body has. A field outside `table`, `fixed` and `more` is refused."""
+    empty = (name for name in fixed if not body.values.get(name))
+    body.only("name", *table, *more, *empty, **fixed)
+    defaults = {each.name: each.default for each in fields(record)}
+    return {"new_name": given_text(body, "name")} | {
+        field: defaults[field] if body.values[name] is None else read(body, name)
+        for name, (field, read) in table.items()
+        if name in body
+    }
+
+
+def balancer_settings(body: Fields, *more: str) -> Settings:
+    """`more` are the other fields that the body may have, as in the functions below."""
+    return Settings(**_given(body, Common, COMMON, BALANCER_FIXED, "vip_sg_ids", *more))
+
+
+def listener_settings(body: Fields, *more: str) -> ListenerSettings:
+    """Of an update."""
+    references = ("default_pool_id", "default_tls_container_ref", "sni_container_refs")
+    return ListenerSettings(
+        **_given(body, ListenerRecord, LISTENER, LISTENER_FIXED, *references, *more),
+        member_pool=given_text(body, "default_pool_id"),
+        certificate=given_text(body, "default_tls_container_ref"),
+        sni_certificates=body.texts("sni_container_refs") if "sni_container_refs" in body else None,
+    )
+
+
+def new_listener(body: Fields, *more: str) -> NewListener:
+    """A `default_pool` that has only a name refers to another pool of the request."""
+    settings = listener_settings(body, "protocol", "protocol_port", "default_pool", *OWNER, *more)
+    pool, inner = None, body.part("default_pool", required=False)
+    if inner.values.keys() == {"name"}:
+        settings = replace(settings, member_pool=inner.text("name"))
+    elif inner.values:
+        pool = new_pool(inner)
+    return NewListener(_port(body), _word(body, "protocol"), pool, settings)
+
+
+def pool_settings(body: Fields, *more: str) -> PoolSettings:
+    """Of an update."""
+    settings = PoolSettings(**_given(body, MemberPoolRecord, POOL, POOL_FIXED, "session_persistence", *more))
+    if "session_persistence" not in body:
+        return settings
+    inner = body.part("session_persistence", required=False).only("type", "cookie_name")
+    return replace(settings, persistence=inner.text("type", ""), cookie=inner.text("cookie_name", ""))
+
+
+def new_pool(body: Fields, *more: str) -> NewPool:
+    """With its members and monitor."""
+    settings = pool_settings(body, "protocol", "members", "healthmonitor", *OWNER, *more)
+    _word(body, "lb_algorithm")
+    members, monitor = tuple(map(new_member, body.parts("members"))), body.part("healthmonitor", required=False)
+    return NewPool(_word(body, "protocol"), members, new_monitor(monitor) if monitor.values else None, settings)
+
+
+def member_settings(body: Fields, *more: str) -> MemberSettings:
+    """Of an update."""
+    return MemberSettings(**_given(body, MemberRecord, MEMBER, {"request_sriov": False}, *more))
+
+
+def new_member(body: Fields) -> NewMember:
+    """In a batch it may be one that exists, whose weight and switches Octavia then resets unless they are given."""
+    settings = member_settings(body, "address", "protocol_port", "subnet_id", *OWNER)
+    reset = _given(Fields(dict.fromkeys(("weight", "backup", "admin_state_up"))), MemberRecord, MEMBER, {})
+    settings = replace(settings, **{name: value for name, value in reset.items() if getattr(settings, name) is None})
+    return NewMember(_word(body, "address"), _port(body), subnet_id=body.text("subnet_id", ""), settings=settings)
+
+
+def monitor_settings(body: Fields, *more: str) -> MonitorSettings:
+    """Of an update."""
+    return MonitorSettings(**_given(body, MonitorRecord, MONITOR, {}, *more))
+
+
+def new_monitor(body: Fields, *more: str) -> NewMonitor:
+    """Octavia requires its three numbers."""
+    for name in ("delay", "timeout", "max_retries"):
+        body.integer(name)
+    return NewMonitor(_word(body, "type"), monitor_settings(body, "type", *OWNER, *more))
+
+
+def _word(body: Fields, name: str) -> str:
+    """The service would take an empty text for "the usual one"."""
+    if not (text := body.text(name)):
+        raise body.wrong(name, "is required")
+    return text
+
+
+def _port(body: Fields) -> int:
+    return body.integer("protocol_port", minimum=1, maximum=65535)

@@ -1,0 +1,115 @@
+"""The Key Manager API, for certificates only.
+
+Octavia's listeners name certificates by Barbican's URLs, and cloud-provider-openstack asks Barbican whether one exists. So a
+secret here is a certificate with its key. It is stored in one request, and its payload can't be read back.
+"""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+from typing import Final
+
+from ringstead.api.balancer.views import time_text
+from ringstead.api.core.call import BODY_BYTES_MAX, Call, Json
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.lists import filtered, ordered, page
+from ringstead.api.core.routes import Api, Routes, Rule
+from ringstead.api.network.collection import scope
+from scheduler.lifecycle.display_names import displayed
+from scheduler.records.balancers import CertificateRecord
+from scheduler.service.certificates import CreateCertificate, DeleteCertificate, ListCertificates
+
+_LABELS: Final = ("algorithm", "bit_length", "mode", "secret_type", "payload_content_type")
+"""Barbican stores these without acting on them, and its client always sends some."""
+
+routes = Routes()
+
+
+def barbican_body(error: ApiError) -> Json:
+    """As Barbican writes it."""
+    return {"code": error.status, "title": HTTPStatus(error.status).phrase, "description": str(error)}
+
+
+@routes.get("/v1", Rule.PUBLIC)
+@routes.get("/v1/", Rule.PUBLIC)
+async def version(call: Call) -> Json:
+    """Without microversions."""
+    return {
+        "version": {"id": "v1", "status": "stable", "links": [{"rel": "self", "href": f"{call.url}/keymanager/v1/"}]}
+    }
+
+
+@routes.get("/", Rule.PUBLIC, 300)
+async def versions(call: Call) -> Json:
+    """One."""
+    return {"versions": {"values": [(await version(call))["version"]]}}
+
+
+def _secret(call: Call, record: CertificateRecord) -> Json:
+    return {
+        **dict.fromkeys(("algorithm", "bit_length", "mode", "creator_id")),
+        **dict.fromkeys(("created", "updated"), time_text(record.created_s)),
+        "secret_ref": f"{call.url}/keymanager/v1/secrets/{record.id}",
+        "name": displayed(record),
+        "status": "ACTIVE",
+        "secret_type": "opaque",
+        "content_types": {"default": "application/octet-stream"},
+        "expiration": time_text(record.expires_s),
+    }
+
+
+async def _find(call: Call) -> CertificateRecord:
+    for each in await call.ask(ListCertificates(scope(call))):
+        if each.record.id == call.path("secret"):
+            return each.record
+    raise ApiError(404, f"there is no secret {call.path('secret')}")
+
+
+@routes.get("/v1/secrets", Rule.READER)
+async def list_secrets(call: Call) -> Json:
+    """Those of the caller's project."""
+    listed = await call.ask(ListCertificates(call.project))
+    items = [{"id": each.record.id, **_secret(call, each.record)} for each in listed]
+    matching = ordered(call, filtered(call, items, "name", "secret_type"))
+    found = page(call, matching)
+    secrets = [{name: value for name, value in each.items() if name != "id"} for each in found.items]
+    return {"secrets": secrets, "total": len(matching), **({"next": call.url + found.next} if found.next else {})}
+
+
+@routes.post("/v1/secrets", Rule.MEMBER, 201)
+async def create_secret(call: Call) -> Json:
+    """The payload is PEM, or PKCS#12 without a passphrase in Base64."""
+    body = (await call.body()).only("name", "payload", "payload_content_encoding", *_LABELS)
+    if not body.values.get("payload"):
+        raise body.wrong(
+            "payload", "is required: a secret here is a TLS certificate with its key, stored in one request"
+        )
+    if body.choice("payload_content_encoding", ("base64",), ""):
+        content = body.binary("payload", BODY_BYTES_MAX)
+    else:
+        content = body.text("payload", chars_max=BODY_BYTES_MAX).encode()
+    record = await call.ask(CreateCertificate(body.text("name", ""), call.project, content, any_name=True))
+    return {"secret_ref": _secret(call, record)["secret_ref"]}
+
+
+@routes.get("/v1/secrets/{secret}", Rule.READER)
+async def show_secret(call: Call) -> Json:
+    """Without its payload."""
+    return _secret(call, await _find(call))
+
+
+@routes.get("/v1/secrets/{secret}/payload", Rule.READER)
+async def refuse_payload(call: Call) -> None:
+    """For everybody."""
+    await _find(call)
+    raise ApiError(403, "a certificate's private key can't be read back")
+
+
+@routes.delete("/v1/secrets/{secret}", Rule.MEMBER, 204)
+async def delete_secret(call: Call) -> None:
+    """One that no listener uses."""
+    record = await _find(call)
+    await call.ask(DeleteCertificate(record.id, record.project))
+
+
+API: Final = Api("keymanager", [routes], barbican_body)

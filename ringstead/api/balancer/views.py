@@ -1,0 +1,162 @@
+"""Load balancers and their parts as Octavia shows them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from ringstead.api.balancer import bodies
+from ringstead.api.core.call import Json, time_z
+from ringstead.api.network.collection import owned_by
+from scheduler.lifecycle.display_names import displayed
+from scheduler.networks.balancers.rules import HTTP_CHECKS
+from scheduler.networks.balancers.status import COUNTERS
+from scheduler.records.balancers import (
+    BalancerRecord,
+    Common,
+    ListenerRecord,
+    MemberPoolRecord,
+    MemberRecord,
+    MonitorRecord,
+)
+from scheduler.service.balancers import BalancerDetails
+
+
+def time_text(time_s: float) -> str | None:
+    """2026-12-17T00:00:00, as Octavia and Barbican have it; None for never."""
+    return time_z(time_s).removesuffix("Z") if time_s else None
+
+
+def _status(details: BalancerDetails, record: Common) -> Json:
+    return {
+        "id": record.id,
+        "name": displayed(record) if isinstance(record, BalancerRecord) else record.name,
+        "provisioning_status": details.provisioning.value,
+        "operating_status": details.states[record.id].value,
+    }
+
+
+def _common(details: BalancerDetails, record: Common, table: bodies.Table) -> Json:
+    values = {name: getattr(record, field) for name, (field, _) in table.items()}
+    return {
+        **_status(details, record),
+        **{name: list(value) if isinstance(value, tuple) else value for name, value in values.items()},
+        **owned_by(details.record.project),
+        "created_at": time_text(record.created_s),
+        "updated_at": time_text(record.updated_s),
+    }
+
+
+def _ids(records: Iterable[Common]) -> list[Json]:
+    return [{"id": each.id} for each in records]
+
+
+def balancer(details: BalancerDetails, record: BalancerRecord) -> Json:
+    """Its parts by their IDs."""
+    return {
+        **_common(details, record, bodies.COMMON),
+        **bodies.BALANCER_FIXED,
+        "provider": record.provider,
+        "vip_address": record.address,
+        "vip_network_id": record.network_id,
+        "vip_subnet_id": record.subnet_id,
+        "vip_port_id": record.port_id,
+        "vip_sg_ids": list(details.group_ids),
+        "listeners": _ids(details.configuration.listeners),
+        "pools": _ids(details.configuration.pools),
+    }
+
+
+def whole_balancer(details: BalancerDetails) -> Json:
+    """With its parts in full, as the answer to its creation has them."""
+    configuration, pools = details.configuration, []
+    for each in configuration.pools:
+        check = configuration.monitor_of(each.id)
+        members = [member(details, one) for one in configuration.members_of(each.id)]
+        pools.append({**pool(details, each), "members": members, "healthmonitor": check and monitor(details, check)})
+    listeners = [listener(details, each) for each in configuration.listeners]
+    return {**balancer(details, details.record), "listeners": listeners, "pools": pools}
+
+
+def listener(details: BalancerDetails, record: ListenerRecord) -> Json:
+    """References to certificates read as they were written."""
+    references = [written for _, written in record.certificates]
+    return {
+        **_common(details, record, bodies.LISTENER),
+        **bodies.LISTENER_FIXED,
+        "loadbalancers": _ids([details.record]),
+        "protocol": record.protocol,
+        "protocol_port": record.port,
+        "default_pool_id": record.pool_id or None,
+        "allowed_cidrs": list(record.allowed_cidrs) or None,
+        "insert_headers": dict.fromkeys(record.headers, "true"),
+        "default_tls_container_ref": references[0] if references else None,
+        "sni_container_refs": references[1:],
+    }
+
+
+def pool(details: BalancerDetails, record: MemberPoolRecord) -> Json:
+    """Its members by their IDs."""
+    configuration = details.configuration
+    check = configuration.monitor_of(record.id)
+    persistence = {"type": record.persistence, "cookie_name": record.cookie or None}
+    persistence |= dict.fromkeys(("persistence_timeout", "persistence_granularity"))
+    return {
+        **_common(details, record, bodies.POOL),
+        **bodies.POOL_FIXED,
+        "loadbalancers": _ids([details.record]),
+        "listeners": _ids(configuration.listeners_of(record.id)),
+        "members": _ids(configuration.members_of(record.id)),
+        "healthmonitor_id": check and check.id,
+        "protocol": record.protocol,
+        "session_persistence": persistence if record.persistence else None,
+    }
+
+
+def member(details: BalancerDetails, record: MemberRecord) -> Json:
+    """What is not set is null."""
+    return {
+        **_common(details, record, bodies.MEMBER),
+        "address": record.address,
+        "protocol_port": record.port,
+        "subnet_id": record.subnet_id or None,
+        "monitor_address": record.monitor_address or None,
+        "monitor_port": record.monitor_port or None,
+        "vnic_type": "normal",
+    }
+
+
+def monitor(details: BalancerDetails, record: MonitorRecord) -> Json:
+    """Only an HTTP or HTTPS check shows a request."""
+    return {
+        **_common(details, record, bodies.MONITOR),
+        **dict.fromkeys(() if record.kind in HTTP_CHECKS else ("http_method", "url_path", "expected_codes")),
+        "type": record.kind,
+        "pools": [{"id": record.pool_id}],
+        "http_version": float(record.http_version) if record.http_version else None,
+        "domain_name": record.domain or None,
+    }
+
+
+def status_tree(details: BalancerDetails) -> Json:
+    """From the load balancer through its listeners to their members."""
+    configuration = details.configuration
+
+    def of_pool(record: MemberPoolRecord) -> Json:
+        check, members = configuration.monitor_of(record.id), configuration.members_of(record.id)
+        return {
+            **_status(details, record),
+            **({"health_monitor": {**_status(details, check), "type": check.kind}} if check else {}),
+            "members": [{**_status(details, m), "address": m.address, "protocol_port": m.port} for m in members],
+        }
+
+    listeners = [
+        {**_status(details, each), "pools": [of_pool(used)] if (used := configuration.pool_of(each)) else []}
+        for each in configuration.listeners
+    ]
+    return {**_status(details, details.record), "listeners": listeners}
+
+
+def statistics(details: BalancerDetails, listeners: Iterable[ListenerRecord]) -> Json:
+    """The sums over these listeners."""
+    counters = [details.counters[each.id] for each in listeners]
+    return {name: sum(each[name] for each in counters) for name in COUNTERS}
