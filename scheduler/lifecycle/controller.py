@@ -103,6 +103,7 @@ class Controller:
         self._connect = connect
         self._settings = settings or ControllerSettings()
         self.self_service = self._settings.self_service
+        self.network_settings = self._settings.networks
         self.executor = Executor(tools, name, self._settings.executor)
         self.refresher = Refresher(
             tools.database,
@@ -226,7 +227,7 @@ class Controller:
         scope = self._scopes[record.id] = trio.CancelScope()
         self._nursery.start_soon(self._follow, scope, record, hypervisor)
         self._nursery.start_soon(
-            keeper.keep, self.tools, record.id, self._settings.look_s, self._settings.networks, self._secrets
+            keeper.keep, self.tools, record.id, self._settings.look_s, self.network_settings, self._secrets
         )
 
     async def unlink(self, pool_id: str) -> None:

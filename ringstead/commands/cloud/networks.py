@@ -24,6 +24,7 @@ from ringstead.commands.cloud.client import (
     show_pairs,
     table,
 )
+from ringstead.commands.cloud.trace import trace
 from ringstead.errors import UsageError
 
 if TYPE_CHECKING:
@@ -132,6 +133,9 @@ def extend(data: Path, config: Path | None, as_json: bool, wait: bool, **which: 
 
 def _scope(found: dict[str, Any]) -> str:
     return ", ".join(word for word in ("shared", "external") if found[word]) or "private"
+
+
+network.add_command(trace)
 
 
 @network.command(name="list")

@@ -129,6 +129,7 @@ FILLED: dict[str, dict[str, Any]] = {
     "MoveVolume": {"name": "bob-spare", "zone": "z2"},
     "UpdateRouter.gateway.second_address.subnet_id": {"gateway.network": "public"},
     "UpdateListener": {"listener": "80"},
+    "TraceConnection": {"target": "10.0.0.1"},
     "UpdateRouter.gateway.address.subnet_id": {"gateway.network": "public"},
     **{
         f"{request}{field}": filled
