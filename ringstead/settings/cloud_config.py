@@ -152,7 +152,7 @@ class ControllerConfig(ServiceConfig):
     )
     router_image: str = setting(
         "",
-        "The public image, or else the pools' template, for routers that name none. Empty: the Network API creates none.",
+        "The public image, or else the pools' template, for router VMs that name none. Empty: the Network API creates none.",
     )
     router_flavor: str = setting("small", "The flavor of those routers.")
     dns_domain: str = setting(

@@ -359,7 +359,8 @@ def floating_show(address: str, project: str | None, data: Path, config: Path | 
 @click.argument("address")
 @click.argument("protocol", type=click.Choice(["tcp", "udp"]))
 @click.argument("external", metavar="PORTS", callback=_port_range)
-@click.argument("server")
+@click.argument("server", required=False)
+@click.option("--port", metavar="PORT", help="To this network port, instead of a server.")
 @click.option("--to", "internal", metavar="PORTS", callback=_port_range, help="One port, or as many.  [the same]")
 @click.option("--fixed-address", metavar="ADDRESS", help="To this address of the server.  [the first behind a router]")
 @owner_option
@@ -400,17 +401,23 @@ def unforward(
 
 @floating_ip.command()
 @click.argument("address")
-@click.argument("server")
+@click.argument("server", required=False)
+@click.option("--port", metavar="PORT", help="To this network port, instead of a server.")
 @click.option("--fixed-address", metavar="ADDRESS", help="To this address of the server.  [the first behind a router]")
 @owner_option
 @cloud_command
-def attach(address: str, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+def attach(
+    address: str, server: str | None, port: str | None, data: Path, config: Path | None, as_json: bool, **wanted: Any
+) -> None:
     """Forward an address to a server. This takes it from the server that has it."""
-    from scheduler.service.routers import AttachFloatingIp
+    from scheduler.service.routers import AttachFloatingIp, UpdateFloatingIp
 
-    answer = Controller(data, config).send(AttachFloatingIp(address, **given(**wanted)))
-    text = "{address} is attached to {server}; `ringstead floating-ip list` shows when it is active"
-    say(answer, text.format(address=address, **wanted), as_json=as_json)
+    if (server is None) == (not port):
+        raise UsageError("name a server, or a port with --port")
+    request = UpdateFloatingIp if port else AttachFloatingIp
+    answer = Controller(data, config).send(request(address, **given(server=server, port=port or None, **wanted)))
+    text = f"{address} is attached to {server or port}; `ringstead floating-ip list` shows when it is active"
+    say(answer, text, as_json=as_json)
 
 
 @floating_ip.command()

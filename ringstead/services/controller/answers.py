@@ -423,7 +423,7 @@ WRITERS: Final[Writers] = {
     routers.ListRouters: _many("routers", _router),
     routers.ShowRouter: _one("router", _router),
     **_all(_one("floating_ip"), routers.CreateFloatingIp, routers.DeleteFloatingIp),
-    **_all(_one("floating_ip"), routers.AttachFloatingIp, routers.DetachFloatingIp),
+    **_all(_one("floating_ip"), routers.AttachFloatingIp, routers.DetachFloatingIp, routers.UpdateFloatingIp),
     routers.ListFloatingIps: _many("floating_ips", _floating),
     # Pools, hosts and zones.
     **_all(_one("pool", pool), pools.AddPool, pools.SetPool, pools.RemovePool),
