@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from functools import cache, partial
 from ipaddress import IPv4Network, collapse_addresses, ip_address, ip_interface
 from typing import Any, Final
 
@@ -24,6 +25,8 @@ from scheduler.drivers.network_plan import Interface, Router, version_of
 from scheduler.libvirt.network.local import port_device
 
 TABLE: Final = "inet router"
+SINGLE_PORTS_MAX: Final = 16
+"""Each costs a run of `conntrack`. Beyond it, a server's other forwarded connections are rebuilt from their next packet."""
 _FAMILIES: Final = {4: "ip", 6: "ip6"}
 
 
@@ -193,26 +196,32 @@ def parse_connections(listing: str) -> Iterator[Connection]:
 def outdated(router: Router, connections: Iterable[Connection]) -> set[tuple[str, ...]]:
     """The filters of `conntrack -D` for the connections whose translation the router would no longer make."""
     whole = {each.floating: each.fixed for each in router.translations if not each.protocol}
-    senders = {(each.fixed, each.floating) for each in router.translations}
+    pairs = {(each.floating, each.fixed) for each in router.translations}
     forwarded, own, behind = _forwarded(router), _own_address(router), _behind(router, 4)
+    is_behind = cache(partial(_is_in, behind))
+    inward: dict[tuple[str, str], set[tuple[str, int]]] = {}
     found: set[tuple[str, ...]] = set()
     for each in connections:
         has_dnat = each.destination != each.new_destination
         target = forwarded.get((each.destination, each.protocol, each.port))
         is_mapped = whole.get(each.destination) == each.new_destination
         if has_dnat and not is_mapped and target != (each.new_destination, each.new_port):
-            # Other forwardings to the same server may remain.
-            remains = (each.new_destination, each.destination) in senders and each.protocol in ("tcp", "udp")
-            port = ("-p", each.protocol, "--dport", str(each.port)) if remains else ()
-            found.add(("-d", each.destination, "-r", each.new_destination, *port))
+            inward.setdefault((each.destination, each.new_destination), set()).add((each.protocol, each.port))
         if each.source != each.new_source:
             shares = each.new_source == own and (router.snat or has_dnat)
-            if not shares and (each.source, each.new_source) not in senders:
+            if not shares and (each.new_source, each.source) not in pairs:
                 found.add(("-s", each.source, "-q", each.new_source))
-        elif router.snat and not has_dnat and _is_in(behind, each.source) and not _is_in(behind, each.destination):
+        elif router.snat and not has_dnat and is_behind(each.source) and not is_behind(each.destination):
             found.add(("-s", each.source, "-q", each.source))
+    for (floating, fixed), ports in inward.items():
+        ends = ("-d", floating, "-r", fixed)
+        if (floating, fixed) in pairs and len(ports) <= SINGLE_PORTS_MAX and all(p in ("tcp", "udp") for p, _ in ports):
+            found |= {(*ends, "-p", protocol, "--dport", str(port)) for protocol, port in ports}
+        else:
+            found.add(ends)
     return found
 
 
-def _is_in(blocks: Iterable[IPv4Network], address: str) -> bool:
-    return any(ip_address(address) in each for each in blocks)
+def _is_in(blocks: Iterable[IPv4Network], text: str) -> bool:
+    address = ip_address(text)
+    return any(address in each for each in blocks)

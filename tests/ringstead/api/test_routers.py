@@ -125,7 +125,10 @@ async def test_a_problem_on_its_host_is_shown_in_full_only_to_administrators(api
 async def test_the_gateway_changes_and_only_administrators_switch_source_nat_off(api, hosts):
     """The switch holds for one external network. A floating address keeps the router on its network and on IPv4."""
     neutron, router, network, _ = await edge(api)
-    admin, other = Neutron(await api.user("admin", "root", admin=True)), await add_external(api.cloud, "b", "192.0.2.0/24")
+    admin, other = (
+        Neutron(await api.user("admin", "root", admin=True)),
+        await add_external(api.cloud, "b", "192.0.2.0/24"),
+    )
 
     def gateway(network_id, *addresses, **more):
         fixed = {"external_fixed_ips": [{"ip_address": each} for each in addresses]} if addresses else {}
@@ -216,7 +219,9 @@ async def test_ports_of_a_floating_address_are_forwarded(api, hosts, monkeypatch
         return await neutron.send("POST", path, status, body)
 
     ssh = (await forward(external_port=2222, internal_port=22))["port_forwarding"]
-    await forward(external_port_range="2220:2229", internal_port_range="20:29", protocol="udp", internal_port_id=b["id"])
+    await forward(
+        external_port_range="2220:2229", internal_port_range="20:29", protocol="udp", internal_port_id=b["id"]
+    )
     await neutron.send("PUT", f"{path}/{ssh['id']}", body={"port_forwarding": {"external_port_range": "2200:2222"}})
     assert planned(hosts).translations == (
         Translation(address, "10.1.0.8", "tcp", 2200, 22, 23, to_one_port=True),
