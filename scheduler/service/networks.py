@@ -326,6 +326,7 @@ class ShowNetwork(Request[NetworkDetails]):
 def _users(connection: Connection, network: NetworkRecord) -> list[NetworkUser]:
     names = {server.id: server.name for server in store.all_of(connection, ServerRecord)}
     names |= {each.id: f"load balancer {each.name}" for each in store.all_of(connection, BalancerRecord)}
+    names |= {router.id: router.name for router in store.all_of(connection, RouterRecord)}
     found = [NetworkUser(f.name, f.project) for f in store.all_of(connection, FloatingIpRecord, network_id=network.id)]
     for port in store.all_of(connection, PortRecord, network_id=network.id):
         addresses = [each.address for each in store.all_of(connection, AddressRecord, owner_id=port.id)]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import ClassVar
 
@@ -13,6 +13,7 @@ from scheduler import references
 from scheduler.drivers.networking import GuestFacts
 from scheduler.errors import RequestError
 from scheduler.lifecycle.networking import keeper, port_security, qos, security_groups
+from scheduler.lifecycle.networking.fabric import fabric_status
 from scheduler.lifecycle.networking.notes import Notes, annotate, changed, check_text
 from scheduler.lifecycle.networking.status import guests_of
 from scheduler.lifecycle.operations import InUse, TransactionContext
@@ -53,7 +54,7 @@ class PortDetails:
 
 
 def _details(
-    connection: Connection, records: Sequence[PortRecord], guests: Mapping[str, GuestFacts]
+    connection: Connection, records: Sequence[PortRecord], guests: Mapping[str, GuestFacts], running: Container[str]
 ) -> tuple[PortDetails, ...]:
     networks = {each.id: each for each in store.all_of(connection, NetworkRecord)}
     routers = {each.id: each for each in store.all_of(connection, RouterRecord)}
@@ -68,7 +69,8 @@ def _details(
             port,
             networks[port.network_id],
             tuple(sorted(addresses[port.id], key=lambda each: ":" in each.address)),
-            any(card.plugged and card.mac == port.mac for card in guests.get(port.server_id, GuestFacts()).cards),
+            port.server_id in running
+            or any(card.plugged and card.mac == port.mac for card in guests.get(port.server_id, GuestFacts()).cards),
             routers.get(port.server_id),
             owners.get(port.server_id, ""),
             protection_of(port, networks[port.network_id]) if port.server_id not in routers else Protection.NONE,
@@ -91,11 +93,13 @@ class ListPorts(Request[tuple[PortDetails, ...]]):
         where = {key: value for key, value in vars(self).items() if value}
         if not all(value.isprintable() for value in where.values()):
             return ()
-        guests = guests_of(context.controller.tools.pools)
+        pools = context.controller.tools.pools
+        guests, running = guests_of(pools), fabric_status(pools).active
 
         def read(connection: Connection) -> tuple[PortDetails, ...]:
             ports.lock(connection)
-            return _details(connection, context.visible("port", store.all_of(connection, PortRecord, **where)), guests)
+            visible = context.visible("port", store.all_of(connection, PortRecord, **where))
+            return _details(connection, visible, guests, running)
 
         return await context.controller.read(read)
 

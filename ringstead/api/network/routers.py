@@ -130,10 +130,8 @@ async def update_router(call: Call) -> Json:
     """An empty or null gateway is none."""
     item, body = await ROUTERS.change(call, "name", "routes", GATEWAY)
     gateway = _gateway(body) if GATEWAY in body and not _is_present(_gateway(body), item[GATEWAY]) else None
-    # Clients repeat the whole gateway when they change a part of it.
-    snat = None if gateway is None and item[GATEWAY] and _snat(body) == item[GATEWAY]["enable_snat"] else _snat(body)
     static = _routes(body) if "routes" in body else None
-    update = routers.UpdateRouter(*key_of(item), given_text(body, "name"), gateway, notes_of(body), snat, static)
+    update = routers.UpdateRouter(*key_of(item), given_text(body, "name"), gateway, notes_of(body), _snat(body), static)
     if gateway is not None:
         await _await_boot(call)
     for task_id in await in_turn(call, update):

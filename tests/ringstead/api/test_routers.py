@@ -17,6 +17,7 @@ from scheduler.drivers.network_plan import Route, Router, Translation
 from scheduler.lifecycle.networking import keeper, port_forwarding
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.lifecycle.self_service import SelfService
+from scheduler.networks.ports import WantedAddress
 from scheduler.records import store
 from scheduler.records.types import PoolRecord
 from scheduler.service import networks, ports, routers, servers
@@ -299,7 +300,7 @@ async def test_the_commands(api, hosts, monkeypatch):
     monkeypatch.delenv("RINGSTEAD_PROJECT", raising=False)
     for name, number in (("lan", 1), ("dmz", 2)):
         await run(f"network create {name} --subnet 10.{number}.0.0/24")
-        wanted = (ports.WantedAddress(address=f"10.{number}.0.50"),)
+        wanted = (WantedAddress(address=f"10.{number}.0.50"),)
         await api.cloud.ask(ports.CreatePort(f"{name}-port", "default", name, wanted))
     assert "needs an XCP-ng pool" in await run("router create edge --vm", 1)
     assert await run("router create r --external public --subnet lan --image x --wait") == "router r: active on h1\n"
@@ -309,9 +310,8 @@ async def test_the_commands(api, hosts, monkeypatch):
     address = (await run("floating-ip create public")).strip()
     forwarded = await run(f"floating-ip forward {address} tcp 2222 --port lan-port --to 22")
     assert forwarded == f"{address} forwards tcp 2222 to 10.1.0.50:22 (port lan-port)\n"
-    shown = [await run(line) for line in ("router show edge", "router list", f"floating-ip show {address}")]
-    print(*shown, await run("floating-ip list"), sep="\n")
-    for part in ("source NAT  no", "172.16.0.0/24 via 10.2.0.9", "dmz: 10.2.0.50 in 10.2.0.0/24", "tcp 2222 to"):
+    shown = [await run(line) for line in ("router show edge", "floating-ip list", f"floating-ip show {address}")]
+    for part in ("source NAT   no", "172.16.0.0/24 via 10.2.0.9", "dmz: 10.2.0.50 in 10.2.0.0/24", "tcp 2222 to"):
         assert part in "".join(shown)
     assert "like 8000-8010" in await run(f"floating-ip forward {address} tcp ssh web", 2)
     assert "has no forwarding of udp 2222" in await run(f"floating-ip unforward {address} udp 2222", 1)
@@ -329,9 +329,9 @@ async def test_the_commands(api, hosts, monkeypatch):
 async def test_a_cluster_with_both_kinds_of_pool(hosts, tmp_path):
     """A router is a VM where that can work. Each kind says why it cannot join the other's network."""
     async with served_cloud(tmp_path) as cloud:
-        xen_pool, cloud.sim.xen_pool = cloud.sim.xen_pool, lambda index: xen_pool(index) if index >= 0 else hosts.pool()
         record = PoolRecord("hosts", "hosts", "libvirt://cluster", "", "cluster-key", 0, 0, 0.0)
         await cloud.controller.request(lambda transaction: store.add(transaction.connection, record))
+        cloud.controller.link(record, hosts.pool())
         await cloud.controller.refresher.look()
         await cloud.ask(networks.CreateNetwork("lan", "demo", NewNetwork(overlay=True), NewSubnet("10.1.0.0/24")))
 

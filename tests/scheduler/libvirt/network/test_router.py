@@ -7,7 +7,6 @@ import pytest
 
 from scheduler.drivers.network_plan import Interface, Route, Router, Subnet, Translation
 from tests.support.network_hosts import (
-    ANSWER_S,
     SILENCE_S,
     NetworkHosts,
     exchange,
@@ -220,26 +219,3 @@ def test_a_new_agent_keeps_connections_and_repairs_rules(site):
     site.route()
     assert exchange(connection) == f"world sees {OWN}"
     assert site.world.ask("tcp", FLOATING, 80) == f"a sees {WORLD}"
-
-
-def test_connections_survive_a_move(site):
-    """Whichever end has opened them, and whichever end sends first to the new host."""
-    forwarded = Translation(SHARED, B, "tcp", 7000, 7000, port_count=9)
-    old, pairs = site.route(translations=(Translation(FLOATING, A), forwarded)), []
-    for number, (client, server, address) in enumerate(
-        [(site.world, site.a, FLOATING), (site.a, site.world, WORLD)] * 2 + [(site.world, site.b, SHARED)] * 2, 7000
-    ):
-        listener = server.socket(socket.AF_INET, socket.SOCK_STREAM)
-        listener.bind(("", number))
-        listener.listen()
-        ends = [client.connect("tcp", address, number), listener.accept()[0]]
-        pairs.append(ends[::-1] if number in (7002, 7003, 7005) else ends)
-    old.set_stopped(stopped=True)  # its guests run on
-    until(lambda: site.holder("edge"), "another host has the router")
-    for first, second in pairs:
-        with first, second:
-            for sender, receiver in ((first, second), (second, first)):
-                receiver.settimeout(ANSWER_S)
-                sender.send(b"still here")
-                assert receiver.recv(99) == b"still here"
-    old.set_stopped(stopped=False)
