@@ -69,7 +69,7 @@ async def _create_form(visit: Visit) -> Form:
         select("zone", "Zone", await things.zone_choices(visit), advanced=True),
         Field("address", "External address", advanced=True),
     ]
-    return Form(fields, "On XCP-ng pools a router is a small server of this project.")
+    return Form(fields, "Image, flavor and zone apply only if the router runs as a server.")
 
 
 @routes.action(f"{_ROUTERS}/create", "Create router", cloud("router.create"), form=_create_form)
@@ -137,8 +137,10 @@ async def floating_ips(visit: Visit) -> Page:
             "Address": lambda one: Code(one.record.name, copy=True),
             **things.project_column(visit),
             "Network": lambda one: one.network,
-            "Server": lambda one: Link(
-                one.server, "/servers/show", {"name": one.server, "project": one.record.project}
+            "Server": lambda one: (
+                Link(one.server, "/servers/show", {"name": one.server, "project": one.record.project})
+                if one.server_id
+                else one.server
             ),
             "Fixed address": lambda one: Code(one.fixed_address),
             "Router": lambda one: (one.router, one.problem),
@@ -146,7 +148,7 @@ async def floating_ips(visit: Visit) -> Page:
         empty="No floating IPs. One makes a server behind a router reachable from outside.",
         key=lambda one: key_of(one.record),
         actions=[f"{_FLOATING}/{verb}" for verb in ("attach", "detach", "delete")],
-        offers=lambda one, path: not path.endswith("/delete" if one.record.port_id else "/detach"),
+        offers=lambda one, path: not path.endswith("/delete" if one.record.router_id else "/detach"),
     )
     return Page("Networks", [table], buttons=things.list_buttons(visit, f"{_FLOATING}/create"), tabs=TABS)
 
