@@ -34,6 +34,8 @@ from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.networks import NetworkRecord, PortRecord, Protection, SubnetRecord
 from scheduler.records.types import Firmware, ServerRecord, SnapshotRecord, TaskData, VolumeRecord
 
+_ON_THE_BRIDGE: Final = "nothing protects it directly on the bridge; replace it with `ringstead server nic`"
+
 
 async def tag_vm(job: Job) -> Outcome:
     """Mark the VM and its disks as ours."""
@@ -69,6 +71,7 @@ async def adopt_cards(job: Job) -> Outcome:
     networks = {facts.uuid: each for each in known for facts in hosts.candidates(link, each.pool_network)}
     ours = [(mac, networks[uuid]) for mac, uuid in cards if uuid in networks]
     unfit = {each.id: (await hosts.unfit_hosts(job.tools.pools, [each])).get(server.host_id) for _, each in ours}
+    unfit |= {each.id: _ON_THE_BRIDGE for _, each in ours if hosts.is_switched(link, each)}
 
     def record(connection: Connection) -> list[str]:
         job.fenced(connection)
