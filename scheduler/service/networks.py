@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from ipaddress import ip_address
-from typing import ClassVar, Literal
+from typing import ClassVar, Literal, TypeVar
 
 from sqlalchemy import Connection
 
@@ -41,6 +41,8 @@ from scheduler.records.types import ServerRecord, ServerState
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.server_details import ServerDetails, server_details
 from scheduler.service.service import Context, InProject, Request
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -411,7 +413,14 @@ class CreateSubnet(InProject[SubnetDetails]):
             subnet = annotate(transaction.connection, subnet, self.notes)
             return _subnet(transaction.connection, network, subnet)
 
-        return await context.request(create)
+        return await _change_subnet(context, create)
+
+
+async def _change_subnet(context: Context, change: Callable[[TransactionContext], T]) -> T:
+    """libvirt hosts serve DHCP and DNS for subnets, so the answer waits for them."""
+    answer = await context.request(change)
+    await keeper.apply_for(context.controller.tools)
+    return answer
 
 
 @dataclass(frozen=True)
@@ -445,7 +454,7 @@ class UpdateSubnet(InProject[SubnetRecord]):
             )
             return annotate(connection, subnets.change_subnet(connection, subnet, self.change), self.notes)
 
-        return await context.request(update)
+        return await _change_subnet(context, update)
 
 
 @dataclass(frozen=True)
@@ -455,7 +464,7 @@ class DeleteSubnet(InProject[SubnetRecord]):
     action: ClassVar[str] = "subnet.delete"
 
     async def perform(self, context: Context) -> SubnetRecord:
-        return await context.request(lambda t: subnets.delete_subnet(t.connection, self.name, self.project))
+        return await _change_subnet(context, lambda t: subnets.delete_subnet(t.connection, self.name, self.project))
 
 
 # ----------------------------------------------------------------------------------------------------------------- cards

@@ -36,6 +36,8 @@ from scheduler.libvirt.wanted_plan import WantedPlan
 
 GRACE_S: Final = 2.0
 """How long a call to a host may hold up a request that does not concern that host."""
+STATUS_S_MAX: Final = 10.0
+"""The same for placement, which otherwise takes the host for unfit."""
 CALL_S_MAX: Final = 120.0
 QUIET_POLL_S: Final = 20.0
 """Between two reads of a host's status while there is no router, load balancer or problem to follow."""
@@ -100,10 +102,7 @@ class HostFabric(Fabric):
             return
         if group_id:
             owner_ids = {*owner_ids, *self._wanted.owners_in(group_id)}
-        view, active = self._hosts.view, self.status().active
-        guests = (view.vms[each] for each in owner_ids if each in view.vms)
-        needed = {each.host for each in guests if each.report.power is not PowerState.HALTED and is_switched(each.vm)}
-        needed |= {active[each] for each in owner_ids if each in active}
+        needed = self._hosts_of(owner_ids)
         demanded_at = await self._demand(group_id)
         for each in list(self._recipients.values()):
             await self._await_attempt(each, demanded_at, math.inf if each.uuid in needed else GRACE_S)
@@ -111,6 +110,15 @@ class HostFabric(Fabric):
             if each.uuid in needed and not self._hosts.view.is_dead(each.uuid):
                 self._require_done(each, demanded_at)
                 self._require_no_problem(each, owner_ids)
+
+    def _hosts_of(self, owner_ids: Collection[str]) -> set[str]:
+        """A halted server on a live host counts, since it may be starting. So does the target of a migration."""
+        view, active = self._hosts.view, self.status().active
+        found = {active[each] for each in owner_ids if each in active}
+        for guest in (view.vms[each] for each in owner_ids if each in view.vms and is_switched(view.vms[each].vm)):
+            if guest.report.power is not PowerState.HALTED or view.is_live(guest.host):
+                found |= {guest.host, guest.vm.move.target} if guest.vm.move else {guest.host}
+        return found
 
     async def confirm(self, host: str) -> None:
         """Return when this host has the current plan, so that it can plug ports in. Raises Unreachable, TryAgain."""
@@ -308,10 +316,14 @@ class HostFabric(Fabric):
         return FabricStatus({key: tuple(sorted(each)) for key, each in problems.items()}, active, balancers)
 
     async def _statuses(self) -> dict[str, NetworkStatus]:
-        """The last of each host. Just after the controller's start, it waits for the first."""
+        """The last of each host. A live host that has given none, or failed last time, is asked first."""
         self._follow_members()
-        for each in list(self._recipients.values()):
-            await self._await_attempt(each, 1, math.inf if self._hosts.view.is_live(each.uuid) else 0)
+        view, asked_at = self._hosts.view, self._wanted.moment()
+        unsure = [r for r in self._recipients.values() if view.is_live(r.uuid) and (r.problem or not r.tried_at)]
+        for each in unsure:
+            each.wake.set()
+        for each in unsure:
+            await self._await_attempt(each, asked_at, STATUS_S_MAX)
         return {uuid: each.status for uuid, each in self._recipients.items() if each.status}
 
     async def largest_mtus(self, device: str = "") -> Mapping[str, int]:
