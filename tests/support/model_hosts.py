@@ -1,4 +1,4 @@
-"""libvirt hosts that only keep a plan, behind the real driver and controller. No process, socket or packet is involved.
+"""libvirt hosts that only keep a plan, behind the real driver and controller. They need no process or socket.
 
 They answer at once or when a test lets them, so a test can choose the order of events and run on a mock clock.
 """
@@ -22,7 +22,7 @@ from scheduler.drivers.network_plan import Plan
 from scheduler.drivers.notes import MemoryNotes
 from scheduler.libvirt.calls.host import AwaitChange, Describe
 from scheduler.libvirt.calls.marks import ReadMarks, WriteMarks
-from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, NetworkStatus
+from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, Identity, NetworkStatus
 from scheduler.libvirt.driver import LibvirtPool
 from scheduler.libvirt.hosts import Member
 from scheduler.libvirt.model import Nic, Report, Vm, VmReport
@@ -40,11 +40,13 @@ from tests.scheduler.lifecycle.world import Shelf
 from tests.scheduler.served import ServedCloud
 
 OWNER = "cluster"
+_NOWHERE = "unix:/nonexistent/"
+_REAL_CALL = Agent.call
 
 
 @dataclass
 class ModelHost:
-    """Its name is also its uuid. `calls` has all but the reads of reports and marks, with the plan that each one met."""
+    """Its name is also its uuid. `calls` has all but those about reports and marks, with the plan that each one met."""
 
     name: str
     address: str
@@ -56,6 +58,8 @@ class ModelHost:
     vms: tuple[VmReport, ...] = ()
     boot: str = "first"
     is_silent: bool = False
+    network_agent: Agent | None = None
+    """A real one, which then gets the plan."""
     calls: list[tuple[Call, Plan]] = field(default_factory=list)
 
     @property
@@ -88,6 +92,8 @@ class ModelHost:
             case ReadMarks() | WriteMarks():
                 return ()
         self.calls.append((call, self.plan))
+        if self.network_agent is not None:
+            return await _REAL_CALL(self.network_agent, replace(call, identity=Identity(self.name, bytes(32))))
         return self._apply(unpack(pack(call), ApplyPlan)) if isinstance(call, ApplyPlan) else None
 
     def _apply(self, call: ApplyPlan) -> NetworkStatus:
@@ -107,17 +113,19 @@ class ModelHosts(list[ModelHost]):
         """A new driver, as each controller has one."""
 
         def members() -> list[Member]:
-            return [Member(each.name, f"unix:/nonexistent/{each.name}") for each in self]
+            return [Member(each.name, _NOWHERE + each.name) for each in self]
 
         return LibvirtPool("hosts", OWNER, Access(b""), members, notes or MemoryNotes())
 
 
 @contextmanager
 def model_hosts(count: int) -> Iterator[ModelHosts]:
-    """They are called h1, h2 and so on. Until the block ends, all calls to agents go to them."""
+    """They are called h1, h2 and so on. They answer until the block ends."""
     hosts = ModelHosts(ModelHost(f"h{number}", f"192.0.2.{number}") for number in range(1, count + 1))
 
     async def call(agent: Agent, call: Call, *_):
+        if not agent.address.startswith(_NOWHERE):
+            return await _REAL_CALL(agent, call)
         for host in hosts:
             if host.name == agent.name:
                 return await host.answer(call)

@@ -150,9 +150,8 @@ def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -
         found,
         {
             "ID": lambda each: short(each["id"]),
-            "NAME": "name",
+            "NAME": lambda each: each["name"] + ("" if each["state"] == "active" else f" ({each['state']})"),
             "PROJECT": "project",
-            "STATE": "state",
             "SCOPE": _scope,
             "KIND": lambda each: each.get("kind", ""),
             "MTU": lambda each: str(each.get("mtu") or ""),

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import json
+import re
 from dataclasses import replace
 from functools import partial
 
 import pytest
+import trio
 
+from ringstead.commands.cloud.client import Controller
+from ringstead.processes.control import serve_control
+from ringstead.services.controller.control_api import control_operations
 from scheduler.libvirt.calls.networks import SWITCHED
 from scheduler.lifecycle.actions.servers import network_of
 from scheduler.lifecycle.networking import keeper
@@ -18,6 +24,7 @@ from scheduler.service import networks, ports
 from scheduler.service.errors import ServiceError
 from scheduler.service.network_quotas import SetNetworkQuota
 from tests.ringstead.api.support import served_api
+from tests.ringstead.api.test_front_ends import ringstead
 from tests.scheduler.served import served_cloud
 from tests.support.model_hosts import model_cloud, model_hosts
 
@@ -211,6 +218,28 @@ async def test_a_damaged_record_is_left_out_alone_and_reported(hosts, cloud_of):
     assert len(plan.groups[good.group_ids[0]].rules) == rule_count
     assert problems["lan"] == (f"port {bad.id} is not in effect: 'no MAC' is not a MAC address",)
     assert "MTU 1 is outside" in problems["broken"][0]
+
+
+async def test_commands_create_overlays_and_show_the_hosts_problems(hosts, cloud_of, memory_path, monkeypatch):
+    """A protection that is named stays, also if it is the default elsewhere."""
+    monkeypatch.setattr(Controller, "_find", lambda _: memory_path / "controller")
+    async with cloud_of() as cloud, trio.open_nursery() as nursery:
+        await nursery.start(serve_control, memory_path / "controller", control_operations(cloud.service))
+        lan = json.loads(await ringstead("network create lan --overlay --subnet 10.0.0.0/24 --json"))["network"]
+        await ringstead("network create small --mtu 1300 --protection anti-spoofing")
+        await ringstead("network create office --pool-network br0 --protection none --shared")
+        hosts[1].status = replace(hosts[1].status, problems={lan["id"]: "nft failed"})
+        await keeper.apply_for(cloud.controller.tools)
+        listed, shown = await ringstead("network list"), await ringstead("network show lan")
+        nursery.cancel_scope.cancel()
+    for row in (
+        "lan .* overlay +1450 +security-groups",
+        "small .* overlay +1300 +anti-spoofing",
+        "office .* flat .*none",
+    ):
+        assert re.search(row, listed), listed
+    assert "Problem with network lan: host h2: nft failed" in listed
+    assert re.search(rf"(?s)overlay, VNI {lan['vni']}.*MTU +1450.*problem +host h2: nft failed", shown), shown
 
 
 def test_a_vni_that_is_taken_is_passed_over():
