@@ -42,9 +42,29 @@ def _gateway(context: click.Context, parameter: click.Parameter, value: str | No
     return "" if value is not None and value.lower() == "none" else value
 
 
+def _routes(context: click.Context, parameter: click.Parameter, values: tuple[str, ...]) -> tuple[tuple[str, str], ...]:
+    if any(value.count("=") != 1 for value in values):
+        raise click.BadParameter("write it like 192.168.0.0/16=10.0.0.9")
+    return tuple((value.partition("=")[0], value.partition("=")[2]) for value in values)
+
+
+_dns_option = click.option("--dns", multiple=True, metavar="ADDRESS", help="DNS server; may be repeated.")
+_route_option = click.option(
+    "--route", "routes", multiple=True, callback=_routes, metavar="CIDR=NEXT_HOP", help="For guests; may be repeated."
+)
+
+
 def _subnet_options(function: Any) -> Any:
     for option in (
-        click.option("--dns", multiple=True, metavar="ADDRESS", help="DNS server; may be repeated."),
+        click.option(
+            "--ipv6-mode",
+            type=click.Choice(["dhcpv6-stateful", "dhcpv6-stateless", "slaac"]),
+            metavar="MODE",
+            help="dhcpv6-stateful, dhcpv6-stateless or slaac.  [dhcpv6-stateful]",
+        ),
+        click.option("--dhcp/--no-dhcp", default=None, help="Serve DHCP, DNS and metadata.  [on overlays]"),
+        _route_option,
+        _dns_option,
         click.option("--range", callback=_range, metavar="FIRST-LAST", help="Allocate only these addresses.  [all]"),
         click.option("--gateway", callback=_gateway, metavar="ADDRESS", help="Or `none`.  [the first address]"),
     ):
@@ -57,7 +77,19 @@ def _new_subnet(cidr: str, options: Mapping[str, Any]) -> NewSubnet:
     from scheduler.lifecycle.networking.subnets import NewSubnet
 
     start, end = options["range"] or ("", "")
-    return NewSubnet(cidr, options["gateway"], start, end, options["dns"])
+    dhcp, mode = options["dhcp"], options["ipv6_mode"] or ""
+    return NewSubnet(
+        cidr,
+        options["gateway"],
+        start,
+        end,
+        options["dns"],
+        dhcp,
+        dhcp_required=bool(dhcp),
+        routes=options["routes"],
+        ipv6_address_mode=mode,
+        ipv6_ra_mode=mode,
+    )
 
 
 _wait_option = click.option("--wait/--no-wait", default=True, help="Stay until it is done.  [wait]")
@@ -105,6 +137,8 @@ def create(
 
     if cidr is None and (wanted["gateway"] is not None or wanted["range"] or wanted["dns"]):
         raise UsageError("--gateway, --range and --dns describe a subnet: give --subnet too")
+    if cidr is None and (wanted["dhcp"] is not None or wanted["routes"] or wanted["ipv6_mode"]):
+        raise UsageError("--dhcp, --route and --ipv6-mode describe a subnet: give --subnet too")
     fields = {
         option: wanted[option] for option in ("pool_network", "vlan", "device", "shared", "external", "overlay", "mtu")
     }
@@ -186,6 +220,8 @@ def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
             ("in pools", found["pool_network"]),
             ("device", found["device"]),
             *(("subnet", f"{each['name']}: {each['cidr']}, {each['free_count']:,} free") for each in found["subnets"]),
+            ("DHCP, DNS", ", ".join(filter(None, (each.get("service_address") for each in found["subnets"])))),
+            *(("route", f"{to} via {by}") for each in found["subnets"] for to, by in each.get("routes", ())),
             *(("unavailable", each) for each in found["obstacles"]),
             *(("problem", each) for each in found.get("problems", ())),
         ]
@@ -235,6 +271,30 @@ def subnet_create(
     say(answer, "subnet {name}: {cidr}, {free_count:,} free".format(**answer["subnet"]), as_json=as_json)
 
 
+@subnet.command(name="set")
+@click.argument("name")
+@click.option("--dhcp/--no-dhcp", default=None, help="Serve DHCP, DNS and metadata.")
+@_dns_option
+@click.option("--no-dns", is_flag=True, help="Remove its DNS servers.")
+@_route_option
+@click.option("--no-routes", is_flag=True, help="Remove its routes.")
+@owner_option
+@cloud_command
+def subnet_set(name: str, project: str, data: Path, config: Path | None, as_json: bool, **wanted: Any) -> None:
+    """Switch DHCP on or off, or replace a subnet's DNS servers or routes."""
+    from scheduler.lifecycle.networking.subnets import SubnetChange
+    from scheduler.service.networks import UpdateSubnet
+
+    if any(wanted[key] and wanted[f"no_{key}"] for key in ("dns", "routes")):
+        raise UsageError("--no-dns and --no-routes leave none: don't name new ones too")
+    dns, routes = (() if wanted[f"no_{key}"] else wanted[key] or None for key in ("dns", "routes"))
+    change = SubnetChange(dns=dns, dhcp_asked=wanted["dhcp"], dhcp_required=bool(wanted["dhcp"]), routes=routes)
+    if change == SubnetChange():
+        raise UsageError("say what to change: --dhcp, --no-dhcp, --dns, --no-dns, --route or --no-routes")
+    answer = Controller(data, config).send(UpdateSubnet(name, project, change=change))
+    say(answer, f"subnet {name} is changed", as_json=as_json)
+
+
 @subnet.command(name="list")
 @project_option
 @cloud_command
@@ -250,6 +310,7 @@ def subnet_list(project: str | None, data: Path, config: Path | None, as_json: b
             "NETWORK": "network",
             "CIDR": "cidr",
             "GATEWAY": "gateway",
+            "DHCP": lambda each: each.get("service_address", ""),
             "DNS": lambda each: ", ".join(each["dns"]),
             "USED": "used_count",
             "FREE": "free_count",

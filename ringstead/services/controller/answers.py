@@ -410,6 +410,7 @@ WRITERS: Final[Writers] = {
     networks.ShowNetwork: _one("network", _network),
     networks.CreateSubnet: _one("subnet", _flat),
     networks.ListSubnets: _many("subnets", _flat),
+    networks.UpdateSubnet: _one("subnet"),
     networks.DeleteSubnet: _one("subnet"),
     **_all(_card_work, networks.AddCard, networks.RemoveCard),
     **_all(_one("security_group"), security_groups.CreateSecurityGroup, security_groups.DeleteSecurityGroup),

@@ -8,12 +8,13 @@ dnsmasq reads leases, options and names again on SIGHUP. Only a change of subnet
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Final
 
-from scheduler.drivers.network_plan import DHCP6_PREFIX_MIN, Interface, Network, Port, Route, Subnet, version_of
+from scheduler.drivers.network_plan import DHCP6_PREFIX_MIN, Interface, Network, Port, Subnet, version_of
 from scheduler.libvirt.network.local import BRIDGE, SERVICE_MAC, LocalNetwork, port_device
 
 RELAY: Final = ("127.0.0.1", 5300)
@@ -22,6 +23,8 @@ LEASE_TIMES: Final = {4: "12h", 6: "1h"}
 """A DHCPv6 lease belongs to a DUID. A rebuilt guest has a new DUID, and gets its address only after the old lease ends."""
 ADVERTISE_S: Final = 200
 ROUTER_LIFETIME_S: Final = 1800
+_LEASE_KEYWORD: Final = re.compile(r"ignore|infinite|[0-9]*[smhdw]?")
+"""In a lease, dnsmasq would read such a host name as an order or a lease time."""
 
 
 def served_subnets(network: Network) -> list[Subnet]:
@@ -101,7 +104,8 @@ def _tag(subnet: Subnet) -> str:
 
 
 def _lease(port: Port) -> str:
-    return ",".join([port.mac, *map(_written, port.addresses), *filter(None, [port.hostname])])
+    name = "" if _LEASE_KEYWORD.fullmatch(port.hostname) else port.hostname
+    return ",".join([port.mac, *map(_written, port.addresses), *filter(None, [name])])
 
 
 def _name(network: Network, port: Port, address: str) -> str:
@@ -122,16 +126,16 @@ def _options(network: Network, subnet: Subnet, metadata: str) -> Iterator[str]:
         yield ",".join([f"{space}:router", *filter(None, [subnet.gateway])])
         yield f"{space}:mtu,{network.mtu}"
         if routes := _classless_routes(subnet, metadata):
-            yield ",".join([f"{space}:classless-static-route", *(f"{r.destination},{r.next_hop}" for r in routes)])
+            yield ",".join([f"{space}:classless-static-route", *map(",".join, routes.items())])
 
 
-def _classless_routes(subnet: Subnet, metadata: str) -> list[Route]:
-    """A client that gets any ignores the router option (RFC 3442), so the default route is among them."""
-    routes = list(subnet.routes)
+def _classless_routes(subnet: Subnet, metadata: str) -> dict[str, str]:
+    """Next hops by destination. A client that gets any ignores the router option (RFC 3442), so the default is included."""
+    routes = {route.destination: route.next_hop for route in subnet.routes}
     if metadata and ip_address(metadata) not in ip_network(subnet.cidr, strict=False):
-        routes.append(Route(f"{metadata}/32", subnet.service_address))
-    if routes and subnet.gateway and all(route.destination != "0.0.0.0/0" for route in routes):
-        routes.append(Route("0.0.0.0/0", subnet.gateway))
+        routes.setdefault(f"{metadata}/32", subnet.service_address)
+    if routes and subnet.gateway:
+        routes.setdefault("0.0.0.0/0", subnet.gateway)
     return routes
 
 

@@ -17,6 +17,8 @@ from scheduler.networks.plan.refusals import Refusals
 from scheduler.networks.plan.servers import ServedServer
 from scheduler.records.guest_services import GuestServicesRecord
 
+METADATA_BYTES_MAX: Final = 32 << 20
+"""Half of what a call to a host can carry, so that user data cannot keep the plan from the hosts."""
 _RESERVED: Final = frozenset({"localhost", "wpad"})
 """Other guests would take a server called `wpad` for their web proxy."""
 
@@ -34,7 +36,7 @@ def host_names(ports: Sequence[Port], servers: Mapping[str, ServedServer]) -> di
 
 
 def metadata_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iterable[Metadata]:
-    """None without a metadata service."""
+    """None without a metadata service. If they are too large together, the largest are left out."""
 
     def part(server: ServedServer) -> Metadata:
         ports = tuple(records.layout.ports.get(server.id, ()))
@@ -45,10 +47,22 @@ def metadata_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iter
         return Metadata(server.id, {**documents, USER_DATA: server.user_data} if server.user_data else documents)
 
     services = records.services
-    return refusals.each("", "server", records.servers.values() if services.settings.metadata_address else (), part)
+    parts = refusals.each("", "server", records.servers.values() if services.settings.metadata_address else (), part)
+    room_bytes = METADATA_BYTES_MAX
+    for each in sorted(parts, key=_size_bytes):
+        if (room_bytes := room_bytes - _size_bytes(each)) >= 0:
+            yield each
+            continue
+        problem = f"server {each.id} gets no metadata: that of all servers exceeds {METADATA_BYTES_MAX >> 20} MiB"
+        for network_id in {port.network.id for port in records.layout.ports.get(each.id, ())}:
+            refusals.problems[network_id] = (*refusals.problems.get(network_id, ()), problem)
 
 
-@lru_cache(maxsize=1 << 12)
+def _size_bytes(part: Metadata) -> int:
+    return sum(len(path) + len(data) for path, data in part.documents.items())
+
+
+@lru_cache(maxsize=1 << 14)
 def _documents(
     server: ServedServer, ports: tuple[Port, ...], settings: GuestServicesRecord, addresses: tuple[tuple[str, str], ...]
 ) -> Mapping[str, bytes]:

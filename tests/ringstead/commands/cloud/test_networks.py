@@ -31,6 +31,7 @@ def test_from_networks_to_a_floating_address_and_back(own_cloud: Cloud) -> None:
     run("network create public --vlan 102 --external --subnet 203.0.113.0/24 --range 203.0.113.10-203.0.113.99")
     run("network extend lan")
     run("subnet create lan6 fd00:1::/64 --network lan --gateway none")
+    run("subnet set dmz --route 192.168.0.0/16=10.0.1.9 --dns 192.0.2.54 --no-dhcp")
     run("security-group create web")
     rule = json.loads(run("security-group allow web TCP 22-23 --remote 10.0.0.0/8 --json"))["rule"]["id"]
     run(f"server create web {SMALL} --network lan")
@@ -45,6 +46,7 @@ def test_from_networks_to_a_floating_address_and_back(own_cloud: Cloud) -> None:
         "server show web": r"(?s)on lan, 10.0.0.2/30, fd00:1::1/64, floating 203.*groups: web.*xvda.*8\.4\.0.*uptime +0:",
         "network list": r"public .* external",
         "network show lan": r"10\.0\.0\.1 +edge",
+        "network show dmz": r"route +192\.168\.0\.0/16 via 10\.0\.1\.9",
         "subnet list": r"10\.0\.0\.0/30 .* 2 +0",
         "security-group list": r"web +default +1 +web",
         "security-group show web": "ingress tcp 22-23 from 10.0.0.0/8",
@@ -62,6 +64,10 @@ def test_from_networks_to_a_floating_address_and_back(own_cloud: Cloud) -> None:
         "network create two --vlan 100": "already",
         "network create two --vlan 7 --device eth9": "no interface eth9",
         "network create two --vlan 7 --dns 192.0.2.53": "give --subnet",
+        "subnet set lan --dhcp": "XCP-ng hosts serve no DHCP",
+        "subnet set lan --route 192.168.0.0/16": "write it like",
+        "subnet set lan": "say what to change",
+        "subnet create two fd00:2::/64 --network lan --ipv6-mode slaac": "XCP-ng hosts serve no DHCP",
         "security-group allow web tcp 22 --remote ''": "empty",
         "security-group allow web tcp ssh": "one port",
         "server nic remove edge lan": "is a router",

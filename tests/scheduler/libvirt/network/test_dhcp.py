@@ -88,9 +88,9 @@ def test_a_guest_gets_its_fixed_lease_with_routes_and_mtu(hosts: NetworkHosts) -
 
 
 def test_each_subnet_has_its_own_options(hosts: NetworkHosts) -> None:
-    """A subnet without a gateway names no router, and a subnet's own DNS servers go to the guest."""
+    """A subnet without a gateway names no router, and a subnet's own DNS servers go to the guest. No name is a keyword."""
     other = Subnet("10.0.5.0/24", "", "10.0.5.1", dns=("10.0.5.53", "fd00::53"))
-    network = lan(WEB, port("far", "10.0.5.2"), subnets=(V4, V6, other))
+    network = lan(WEB, port("far", "10.0.5.2", hostname="ignore"), subnets=(V4, V6, other))
     hosts.apply(hosts.plan(network))
     lease = lease_of(hosts[0].guest(network, "far", configured=False))
     assert (lease["ip_address"], lease["domain_name_servers"]) == ("10.0.5.2", "10.0.5.53")
