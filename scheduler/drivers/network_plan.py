@@ -91,6 +91,12 @@ class Peer:
 
     id: str
     address: str
+    draining: bool = False
+    """It is disabled, and runs a router or load balancer only if no other host can."""
+    fenced: bool = False
+    """It is known to be off, so leases don't need its vote."""
+    fenced_boot: str = ""
+    """The boot in which it was last fenced. When this changes, the host knows that the others have gone on without it."""
 
     def __post_init__(self) -> None:
         check_ids(self.id)

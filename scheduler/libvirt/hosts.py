@@ -64,6 +64,7 @@ class Note:
 
     report: Report
     dead: bool = False
+    fenced_boot: str = ""
 
 
 @dataclass
@@ -78,6 +79,8 @@ class Link:
     """Whether its agent answered the last call, even if only with an error."""
     dead: bool = False
     """It was declared dead, and has not answered since."""
+    fenced_boot: str = ""
+    """The boot in which it was last declared dead."""
     is_death_checked: bool = False
     """This process has declared it dead, or has found its machine silent after reading the note."""
     missed: Mapping[str, Missed] = field(default_factory=dict)
@@ -210,7 +213,7 @@ class Hosts:
 
     async def _hand_over(self, old: Link, new: Link) -> None:
         """Move what is known of a host to another link. A crash leaves it in both, and the next report repeats this."""
-        new.report, new.dead = new.report or old.report, old.dead
+        new.report, new.dead, new.fenced_boot = new.report or old.report, old.dead, old.fenced_boot
         await self.note(new)
         for vm_uuid, missed in old.missed.items():
             await self.note_missed(new, vm_uuid, missed)
@@ -218,7 +221,7 @@ class Hosts:
             await self.note_missed(old, vm_uuid, None)
         async with old.noting:
             await self.notes.write(_NOTE + old.agent.name, None)
-            old.report, old.dead, old.noted = None, False, None
+            old.report, old.dead, old.fenced_boot, old.noted = None, False, "", None
         self.changed()
 
     async def _follow(self, link: Link, scope: trio.CancelScope) -> None:
@@ -274,8 +277,9 @@ class Hosts:
                 lasting = (link.dead, report.host.uuid, report.boot, report.vms, [sr.disks for sr in report.srs])
                 settings = (report.definitions, report.bridges, report.host.address)
                 if (lasting, settings) != link.noted:
-                    await self.notes.write(_NOTE + link.agent.name, zlib.compress(pack(Note(report, link.dead)), 1))
-                    link.noted = (lasting, settings)
+                    note = Note(report, link.dead, report.boot if link.dead else link.fenced_boot)
+                    await self.notes.write(_NOTE + link.agent.name, zlib.compress(pack(note), 1))
+                    link.noted, link.fenced_boot = (lasting, settings), note.fenced_boot
 
     async def note_dead(self, link: Link) -> None:
         """Take a silent host for dead, durably. Raises TryAgain."""
@@ -319,7 +323,7 @@ class Hosts:
                     stored = _restored(Link(link.agent), notes)
                     is_dead = stored.dead and stored.report is not None and stored.report.boot == link.report.boot
                     if (is_dead, stored.missed) != (link.dead, link.missed):
-                        link.dead, link.missed = is_dead, stored.missed
+                        link.dead, link.missed, link.fenced_boot = is_dead, stored.missed, stored.fenced_boot
                         self.changed()
 
     @asynccontextmanager
@@ -459,7 +463,7 @@ def _restored(link: Link, notes: Mapping[str, bytes]) -> Link:
     """The link, given what the notes say of its host."""
     if stored := notes.get(_NOTE + link.agent.name):
         note = unpack(zlib.decompress(stored), Note)
-        link.report, link.dead = note.report, note.dead
+        link.report, link.dead, link.fenced_boot = note.report, note.dead, note.fenced_boot
     prefix = f"{_MISSED}{link.agent.name}/"
     link.missed = {key[len(prefix) :]: unpack(each, Missed) for key, each in notes.items() if key.startswith(prefix)}
     return link

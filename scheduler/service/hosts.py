@@ -143,7 +143,7 @@ class SwitchedHost:
 
 @dataclass(frozen=True)
 class DisableHost(Request[SwitchedHost]):
-    """Nothing new comes to it; what runs there stays."""
+    """Nothing new comes to it, and its servers stay. A libvirt host hands its routers and load balancers to others."""
 
     action: ClassVar[str] = "host.disable"
     name: str

@@ -57,7 +57,7 @@ from scheduler.libvirt.calls.networks import ApplyPlan, Identity, NetworkStatus,
 from scheduler.libvirt.network.namespaces import Namespace
 from scheduler.libvirt.network.sites import namespace_of
 from scheduler.libvirt.wire import Access, Agent, Call
-from tests.support.waiting import TIMEOUT_S
+from tests.support.waiting import TIMEOUT_S, until
 
 PROGRAMS = ("ip", "tc", "nft", "dnsmasq", "haproxy", "conntrack")
 LEASE_KEY = b"k" * 32
@@ -386,11 +386,28 @@ class NetworkHosts:
         return Plan(replace(self.cluster, **cluster), **kinds)
 
     def apply(self, plan: Plan, *, check: bool = True, to: Sequence[NetworkHost] | None = None) -> list[NetworkStatus]:
-        """Send the plan to these hosts, or to all that run. With `check`, none may have a problem."""
+        """Send the plan to these hosts, or to all that run. With `check`, none may have a problem.
+
+        If all hosts get it, this waits until each router and load balancer runs. `holder` says where.
+        """
         self._serial += 1
         statuses = [host.apply(plan, self._serial) for host in to or self.hosts if host.is_running]
+        if check and len(statuses) == len(self.hosts) and (leased := {*plan.routers, *plan.balancers}):
+            until(lambda: leased <= self.holders().keys(), self.holders)
+            statuses = [host.status() for host in self.hosts]
         assert not check or not any(each.problems for each in statuses), [each.problems for each in statuses]
         return statuses
+
+    def holders(self) -> dict[str, NetworkHost]:
+        """By the id of each router and load balancer that a running agent reports."""
+        return {key: host for host in self.hosts if host.is_running for key in host.status().active}
+
+    def holder(self, key: str) -> NetworkHost:
+        """The host that runs this router or load balancer. Waits until there is one."""
+        found: list[NetworkHost | None] = []
+        until(lambda: found.append(self.holders().get(key)) or found[-1], f"a host runs {key}")
+        assert found[-1] is not None
+        return found[-1]
 
     def outsider(self, name: str, *addresses: str) -> Machine:
         """A machine at the switch. Its addresses have their prefix lengths."""

@@ -1,7 +1,11 @@
-"""`python -m scheduler.libvirt.network STATE_FOLDER SOCKET [GROUP]` prints `ready` when it listens."""
+"""`python -m scheduler.libvirt.network STATE_FOLDER SOCKET [GROUP]` prints `ready` when it listens.
+
+SIGTERM ends it for a restart, and its routers and load balancers stay. SIGINT makes it hand them to other hosts first.
+"""
 
 from __future__ import annotations
 
+import signal
 import sys
 from functools import partial
 from pathlib import Path
@@ -16,9 +20,12 @@ from scheduler.libvirt.wire import first_error
 
 async def _run(state_folder: str, socket_path: str, group: str = "") -> None:
     async with trio.open_nursery() as nursery:
-        await nursery.start(serve, Path(state_folder), Path(socket_path), group)
-        sys.stdout.write("ready\n")
-        sys.stdout.flush()
+        agent = await nursery.start(serve, Path(state_folder), Path(socket_path), group)
+        with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
+            sys.stdout.write("ready\n")
+            sys.stdout.flush()
+            await agent.leases.leave(hand_over=await anext(signals) == signal.SIGINT)
+        nursery.cancel_scope.cancel()
 
 
 if __name__ == "__main__":

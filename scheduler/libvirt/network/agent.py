@@ -28,6 +28,7 @@ from scheduler.libvirt.network import machine, taps, tunnel_check
 from scheduler.libvirt.network.balancers.balancer import LoadBalancer
 from scheduler.libvirt.network.converge import COMPARE_S, Switch
 from scheduler.libvirt.network.firewall import connections
+from scheduler.libvirt.network.leases.runner import LeaseRunner
 from scheduler.libvirt.network.namespaces import Namespace
 from scheduler.libvirt.network.store import Head, PlanStore
 from scheduler.libvirt.wire import Access, Call
@@ -36,12 +37,13 @@ from scheduler.libvirt.wire import Access, Call
 class NetworkAgent:
     """Created once in the agent's process."""
 
-    def __init__(self, store: PlanStore, head: Head, switch: Switch, runtime_folder: Path) -> None:
+    def __init__(self, store: PlanStore, head: Head, switch: Switch, leases: LeaseRunner, runtime_folder: Path) -> None:
         self.name = socket.gethostname()
         self.access = Access(b"")
         """Whoever may open the socket is admitted."""
         self.head = head
         self.switch = switch
+        self.leases = leases
         self.confirmed = runtime_folder / "confirmed"
         """It exists if a controller has confirmed the plan since the host booted."""
         self.makes_vlans = False
@@ -60,10 +62,12 @@ class NetworkAgent:
     async def watch_devices(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Keep what the status says of the host's devices current."""
         self.makes_vlans, self._mtus = await machine.makes_vlans(), await machine.read_devices()
+        self.update_leases()
         task_status.started()
         while True:
             await trio.sleep(COMPARE_S)
             self._mtus = await machine.read_devices()
+            self.update_leases()
 
     async def take(self, call: ApplyPlan) -> bool:
         """Store the call's change, if it is for the present plan. Raises OSError."""
@@ -82,13 +86,14 @@ class NetworkAgent:
                 await trio.to_thread.run_sync(self._store.write, head, change)
                 self.head, self.switch.host_id, self.switch.plan = head, head.identity.host_id, change.applied_to(old)
             self.confirmed.touch()
+            self.update_leases()
             return True
 
-    def choose_leased(self) -> None:
-        """The first host runs all routers and load balancers."""
-        plan = self.switch.plan
-        is_first = plan.cluster.hosts[:1] == (self.switch.own,)
-        self.switch.leased = {*plan.routers, *plan.balancers} if is_first else ()
+    def update_leases(self) -> None:
+        """After a change of the plan or of the host's devices."""
+        is_confirmed = self.confirmed.exists()
+        self.leases.configure(self.head, self._mtus[0], makes_vlans=self.makes_vlans, is_confirmed=is_confirmed)
+        self.leases.tick()
 
     def status(self, *, accepted: bool = True) -> NetworkStatus:
         """As it is now."""
@@ -96,8 +101,8 @@ class NetworkAgent:
         return NetworkStatus(
             self.head.serial,
             accepted,
-            dict(switch.problems),
-            tuple(key for key in switch.leased if key in switch.sites),
+            {**self.leases.problems, **switch.problems},
+            self.leases.active,
             {key: site.part(LoadBalancer).status for key, site in switch.sites.items() if site.has(LoadBalancer)},
             underlay_mtu=by_address.get(switch.own.address, 0) if switch.own else 0,
             devices=by_name,
@@ -111,7 +116,6 @@ async def apply_plan(agent: NetworkAgent, call: ApplyPlan, channel: Channel) -> 
     if not await agent.take(call):
         return agent.status(accepted=False)
     head = agent.head
-    agent.choose_leased()
     await agent.switch.converge()
     return replace(agent.status(), serial=head.serial, digest=head.digest)
 

@@ -54,6 +54,8 @@ class Switch:
         """The server of each tap, by MAC."""
         self.leased: Collection[str] = ()
         """The ids of the routers and load balancers to set up here."""
+        self.after_guards: Callable[[str], Awaitable[None]] | None = None
+        """Called with the id of a router or load balancer when its gate is there."""
         self.sites: dict[str, Site[Any]] = {}
         """By the id of their network, router or load balancer."""
         self.problems: dict[str, str] = {}
@@ -125,6 +127,8 @@ class Switch:
             await self._open(key, names[key], leased.get(key))
             if key in leased:
                 await self.sites[key].apply_guards(leased[key])
+                if self.after_guards is not None:
+                    await self.after_guards(key)
 
         async def set_up_network(key: str) -> None:
             local = networks[key]

@@ -21,6 +21,7 @@ from scheduler.libvirt.agent.sockets import listen_at
 from scheduler.libvirt.network import taps
 from scheduler.libvirt.network.agent import HANDLERS, NetworkAgent
 from scheduler.libvirt.network.converge import Switch
+from scheduler.libvirt.network.leases.runner import LeaseRunner
 from scheduler.libvirt.network.store import PlanStore
 
 RUNTIME_FOLDER: Final = Path("/run/ringstead-network")
@@ -46,9 +47,9 @@ async def serve(
         head, plan = store.read()
         async with trio.open_nursery() as nursery:
             switch = Switch(RUNTIME_FOLDER, nursery, head.identity.host_id, plan, await taps.read_taps())
-            agent = NetworkAgent(store, head, switch, RUNTIME_FOLDER)
+            agent = NetworkAgent(store, head, switch, LeaseRunner(switch, state_folder, RUNTIME_FOLDER), RUNTIME_FOLDER)
             await nursery.start(agent.watch_devices)
-            agent.choose_leased()
+            nursery.start_soon(agent.leases.run)
             nursery.start_soon(switch.converge)
             nursery.start_soon(switch.keep)
             listener = await _listen(socket_path, group)

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 import structlog
@@ -91,8 +91,12 @@ class HostFabric(Fabric):
     def _members(self) -> tuple[Peer, ...]:
         view = self._hosts.view
         if self._peers[0] is not view:
-            reports = (link.report for link in self._hosts.links.values() if link.report and not link.has_left)
-            self._peers = view, tuple(sorted({*filter(None, map(peer_of, reports))}, key=lambda each: each.id))
+            peers = {
+                peer.id: replace(peer, fenced=link.dead, fenced_boot=link.fenced_boot)
+                for link in self._hosts.links.values()
+                if link.report and not link.has_left and (peer := peer_of(link.report))
+            }
+            self._peers = view, tuple(peers[key] for key in sorted(peers))
         return self._peers[1]
 
     # -------------------------------------------------------------------------------------------------------- requests
@@ -208,6 +212,8 @@ class HostFabric(Fabric):
     async def _read(self, since: int) -> None:
         if self._running is None:
             raise TryAgain("the connection to the libvirt hosts is being replaced")
+        if any(link.dead and not link.is_death_checked for link in self._hosts.links.values()):
+            await self._hosts.check_deaths()  # a running host that loses its vote could keep its routers
         if await self._wanted.read_whole(self._running[0], self._members, since):
             self._renumber()
 

@@ -7,6 +7,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 
+from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
 from scheduler.database import Database
@@ -22,6 +23,7 @@ from scheduler.networks.plan.refusals import Refusals
 from scheduler.records import store
 from scheduler.records.networks import RuleRecord
 from scheduler.records.secrets import PoolSecrets, SecretUnreadable
+from scheduler.records.types import HostRecord
 
 
 @contextmanager
@@ -30,6 +32,10 @@ def _database_errors() -> Iterator[None]:
         yield
     except DBAPIError as error:
         raise TryAgain(f"the database cannot be read: {error.orig}") from error
+
+
+def _disabled_hosts(connection: Connection) -> frozenset[str]:
+    return frozenset(each.id for each in store.all_of(connection, HostRecord) if each.maintenance or not each.enabled)
 
 
 @dataclass
@@ -46,8 +52,10 @@ class RecordedPlan:
         """Built anew only if something has changed. Before the pool's bridges are known, it would lack their networks."""
         if self.link.inventory is None:
             self.link.inventory = await self.link.hypervisor.inventory()
-        site = Site(replace(self.settings, hosts=tuple(hosts)), bridges_of(self.link))
         with _database_errors():
+            disabled = await self.database.read_cached(_disabled_hosts)
+            peers = tuple(replace(each, draining=each.id in disabled) for each in hosts)
+            site = Site(replace(self.settings, hosts=peers), bridges_of(self.link))
             records = await self.database.read_cached(read_records)
             site = replace(site, certificates=await self._certificates(records))
         if self._last is not None and self._last[:2] == (records, site):

@@ -22,6 +22,7 @@ from scheduler.records import store
 from scheduler.records.networks import NetworkRecord, PortRecord, Protection, RuleRecord
 from scheduler.service import networks, ports
 from scheduler.service.errors import ServiceError
+from scheduler.service.hosts import DisableHost
 from scheduler.service.network_quotas import SetNetworkQuota
 from tests.ringstead.api.support import served_api
 from tests.ringstead.api.test_front_ends import ringstead
@@ -246,3 +247,11 @@ def test_a_vni_that_is_taken_is_passed_over():
     """The same id otherwise gives the same one."""
     first = free_vni("id", ())
     assert free_vni("id", {first, first + 1}) == first + 2 != free_vni("other", ())
+
+
+async def test_a_disabled_host_is_told_to_hand_its_routers_over(hosts, cloud_of):
+    """All hosts get this in the plan."""
+    async with cloud_of() as cloud:
+        await cloud.ask(DisableHost("h2"))
+        await create(cloud)
+    assert [[each.draining for each in host.plan.cluster.hosts] for host in hosts] == [[False, True]] * 2

@@ -285,3 +285,20 @@ async def test_the_status_says_where_routers_and_balancers_run(autojump_clock, h
         assert pool.fabric.status().active["edge"] == "h2"
         await trio.sleep(SETTLED_S)
         assert pool.fabric.status().active == {"edge": "h2"}
+
+
+async def test_a_fenced_host_has_no_vote_and_learns_of_its_fencing(autojump_clock, hosts, records):
+    """Also from another controller than the one that fenced it."""
+    notes = MemoryNotes()
+    async with controller(hosts, Source(records), notes) as pool:
+        hosts[2].is_silent = True
+        await pool.declare_dead("h3")
+        await trio.sleep(SETTLED_S)
+    assert [each.fenced for each in hosts[0].plan.cluster.hosts] == [False, False, True]
+    hosts[2].is_silent, hosts[2].boot = False, "second"
+    async with controller(hosts, Source(records), notes):
+        await trio.sleep(SETTLED_S)
+    assert [(each.fenced, each.fenced_boot) for each in hosts[2].plan.cluster.hosts][1:] == [
+        (False, ""),
+        (False, "first"),
+    ]

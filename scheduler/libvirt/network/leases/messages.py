@@ -1,0 +1,103 @@
+"""The two datagrams that hosts exchange, and their signatures. Pure.
+
+No message has a time in it. Hosts of neighbouring versions exchange them, so a new field needs a default.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import zlib
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import IntEnum
+from typing import Final
+
+from cattrs.errors import BaseValidationError
+
+from scheduler.libvirt.wire import pack, unpack
+
+_MAGIC: Final = b"RSL1"
+_HEAD_BYTES: Final = len(_MAGIC) + hashlib.sha256().digest_size
+
+
+class Fitness(IntEnum):
+    """How well a host is suited to a lease. The lowest is the best."""
+
+    READY = 0
+    DRAINING = 1
+    FAILING = 2
+    """It lacks a device or a program, or its set-up has failed."""
+    UNABLE = 3
+    """It can take no lease now."""
+
+
+@dataclass(frozen=True, slots=True)
+class Ask:
+    """One round of a host's requests. It releases each lease of its session that it does not name."""
+
+    host: str
+    session: int
+    """Random for each run of the agent."""
+    round: int
+    token: int
+    """From a recent vote of the recipient. Without it, the message may be a replay."""
+    serial: int
+    """Of the host's plan."""
+    wanted: Mapping[str, int]
+    """The version of each router and load balancer in that plan, by id."""
+    ending: frozenset[str] = frozenset()
+    """Leases that it neither renews nor releases yet."""
+    fitness: Fitness = Fitness.UNABLE
+    failing: frozenset[str] = frozenset()
+    is_settled: bool = False
+    """See `Voters.is_settled`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Vote:
+    """The answer to the Ask with that session and round."""
+
+    host: str
+    session: int
+    round: int
+    token: int
+    serial: int
+    granted: frozenset[str] | None = None
+    """None if the host does not vote: it has just booted, or the token was old, or it does not know the asker."""
+    outdated: frozenset[str] = frozenset()
+    """Wanted leases that its newer plan has changed or deleted."""
+    agreed: int | None = None
+    """The digest of the voters in its plan, once none of its leases and promises is older than they are."""
+    groups: tuple[frozenset[str], ...] = ()
+    """See `Voters.groups`. Only an asker that is not settled gets them."""
+    is_informed: bool = False
+    """Whether a new host may rely on these groups."""
+
+
+def digest(data: bytes) -> int:
+    """Short enough to send many."""
+    return int.from_bytes(hashlib.blake2b(data, digest_size=7).digest())
+
+
+def seal(message: Ask | Vote, key: bytes) -> bytes:
+    """As a datagram."""
+    body = zlib.compress((b"A" if isinstance(message, Ask) else b"V") + pack(message), 1)
+    return _head(body, key) + body
+
+
+def unseal(datagram: bytes, key: bytes) -> Ask | Vote | None:
+    """None unless a host with this key made it, and this version understands it. Nothing unsigned is parsed."""
+    body = datagram[_HEAD_BYTES:]
+    if not key or not hmac.compare_digest(datagram[:_HEAD_BYTES], _head(body, key)):
+        return None
+    try:
+        plain = zlib.decompress(body)
+        message: Ask | Vote = unpack(plain[1:], {b"A": Ask, b"V": Vote}[plain[:1]])
+    except (zlib.error, KeyError, ValueError, BaseValidationError):
+        return None
+    return message
+
+
+def _head(body: bytes, key: bytes) -> bytes:
+    return _MAGIC + hmac.digest(key, _MAGIC + body, hashlib.sha256)

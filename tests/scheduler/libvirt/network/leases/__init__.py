@@ -1,0 +1,1 @@
+"""Tests of the leases of routers and load balancers."""
