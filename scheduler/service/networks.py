@@ -127,8 +127,9 @@ class CreateNetwork(InProject[NetworkDetails]):
     """That of projects' networks, instead of the one in `wanted`."""
     any_name: bool = False
     qos_policy: str = ""
-    usual_on_libvirt: bool = False
-    """As `usual_protection`, but only in a cluster that has only libvirt hosts."""
+    usual_on_libvirt: bool = field(default=False, compare=False)
+    """As `usual_protection`, but only in a cluster that has only libvirt hosts. Controllers of earlier releases have none,
+    so the request's old message means the same without it."""
 
     async def perform(self, context: Context) -> NetworkDetails:
         wanted, offer = self.wanted, context.controller.self_service

@@ -12,7 +12,6 @@ import click
 
 from ringstead.commands.cloud.client import (
     Controller,
-    OldController,
     cloud_command,
     finish,
     given,
@@ -145,10 +144,7 @@ def create(
     new = NewNetwork(**given(**fields, protection=protection and Protection(protection)))
     request = CreateNetwork(name, project, new, None if cidr is None else _new_subnet(cidr, wanted))
     controller = Controller(data, config)
-    try:
-        answer = controller.send(replace(request, usual_on_libvirt=protection is None))
-    except OldController:  # it has no libvirt hosts
-        answer = controller.send(request)
+    answer = controller.send(replace(request, usual_on_libvirt=protection is None))
     finish(controller, answer, "network", wait=wait, as_json=as_json)
 
 
