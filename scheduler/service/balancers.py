@@ -16,11 +16,11 @@ from typing import ClassVar, TypeVar
 from sqlalchemy import Connection
 
 from scheduler import references
-from scheduler.drivers.fabric import BalancerStatus, FabricStatus, fabric_of
+from scheduler.drivers.fabric import BalancerStatus, FabricStatus
 from scheduler.drivers.hypervisor import Unreachable
-from scheduler.lifecycle.networking import balancers, keeper
+from scheduler.lifecycle.networking import balancers, keeper, router_kinds
 from scheduler.lifecycle.networking.balancer_parts import Editor, with_settings
-from scheduler.lifecycle.networking.fabric import bridges_of, fabric_status
+from scheduler.lifecycle.networking.fabric import cluster_fabric, fabric_status
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.pools import Pools
 from scheduler.networks import ports, quotas
@@ -40,7 +40,6 @@ from scheduler.networks.balancers.wanted import (
     Vip,
 )
 from scheduler.networks.errors import Unenforceable
-from scheduler.networks.plan.networks import uplink_of
 from scheduler.records import store
 from scheduler.records.balancers import BalancerRecord, ListenerRecord
 from scheduler.records.networks import FloatingIpRecord, NetworkRecord, PortRecord, SubnetRecord
@@ -146,15 +145,11 @@ class ShowBalancer(Request[BalancerDetails]):
         return await context.controller.read(read)
 
 
-def _require_carried(pools: Pools, network: NetworkRecord) -> None:
-    links = [link for link in pools.links.values() if fabric_of(link.hypervisor)]
-    if not links:
+async def _require_carried(pools: Pools, network: NetworkRecord) -> None:
+    if cluster_fabric(pools) is None:
         raise Unenforceable("load balancers run on libvirt hosts, and this cluster has none")
-    if not (network.vni or uplink_of(network, bridges_of(links[0]))[0]):
-        raise Unenforceable(
-            f"load balancers run on libvirt hosts, and those do not carry network {network.name}:"
-            " use an overlay, a VLAN or a bridge of theirs"
-        )
+    if reason := await router_kinds.obstacle(pools, [network], on_hosts=True):
+        raise Unenforceable(f"load balancers run on libvirt hosts, and none of them reaches that network: {reason}")
 
 
 async def _change(context: Context, work: Callable[[TransactionContext], tuple[BalancerRecord, T]]) -> T:
@@ -198,6 +193,8 @@ class CreateBalancer(InProject[BalancerRecord]):
     async def perform(self, context: Context) -> BalancerRecord:
         provider = self.provider or rules.PROVIDERS[0]
         rules.check_choice("provider", provider, rules.PROVIDERS)
+        wanted = await context.controller.read(lambda c: balancers.network_of(c, self.vip, self.project))
+        await _require_carried(context.controller.tools.pools, wanted)
 
         def create(transaction: TransactionContext) -> tuple[BalancerRecord, BalancerRecord]:
             connection = transaction.connection
@@ -216,7 +213,6 @@ class CreateBalancer(InProject[BalancerRecord]):
             for listener in self.listeners:
                 editor.add_listener(listener)
             editor.commit()
-            _require_carried(context.controller.tools.pools, network)
             return record, record
 
         return await _change(context, create)

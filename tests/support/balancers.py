@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+import trio
 import trustme
 
 from scheduler.drivers.fabric import BalancerStatus, FabricStatus
@@ -11,7 +12,7 @@ from scheduler.service import balancers
 
 def allow_balancers(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let any network have them."""
-    monkeypatch.setattr(balancers, "_require_carried", lambda *_: None)
+    monkeypatch.setattr(balancers, "_require_carried", lambda *_: trio.lowlevel.checkpoint())
 
 
 def report(monkeypatch: pytest.MonkeyPatch, balancer_id: str, status: BalancerStatus, problem: str = "") -> None:

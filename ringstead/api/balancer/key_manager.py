@@ -77,6 +77,7 @@ async def list_secrets(call: Call) -> Json:
 
 
 @routes.post("/v1/secrets", Rule.MEMBER, 201)
+@routes.post("/v1/secrets/", Rule.MEMBER, 201)  # as python-barbicanclient asks
 async def create_secret(call: Call) -> Json:
     """The payload is PEM, or PKCS#12 without a passphrase in Base64."""
     body = (await call.body()).only("name", "payload", "payload_content_encoding", *_LABELS)

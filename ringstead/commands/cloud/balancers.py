@@ -229,7 +229,7 @@ def load_balancer() -> None:
 @wait_option
 @_common
 def create(name: str, project: str, subnet: str, address: str | None, groups: tuple[str, ...], **options: Any) -> None:
-    """Create a load balancer with one listener, its members and a health check.
+    """Create one with a listener, members and a health check.
 
     \b
       ringstead load-balancer create web --subnet lan --port 80 \\
@@ -263,7 +263,7 @@ def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -
 @project_option
 @cloud_command
 def show(name: str, project: str | None, data: Path, config: Path | None, as_json: bool) -> None:
-    """Show a load balancer's listeners, and the state of each member."""
+    """Show its listeners, and the state of each member."""
     details = _show(Controller(data, config), name, project or "")
     if as_json:
         click.echo(json.dumps(_as_json(details)))
@@ -280,7 +280,7 @@ def show(name: str, project: str | None, data: Path, config: Path | None, as_jso
 def set_(
     name: str, project: str, new_name: str | None, enabled: bool | None, groups: tuple[str, ...], **options: Any
 ) -> None:
-    """Rename, enable or disable a load balancer, or give it a floating address."""
+    """Change its name, state, floating address or groups."""
     from scheduler.networks.balancers.wanted import Settings
     from scheduler.service.balancers import UpdateBalancer
 
@@ -323,7 +323,7 @@ def set_listener(name: str, project: str, port: str, **options: Any) -> None:
 @_common
 @click.argument("port")
 def remove_listener(name: str, project: str, port: str, **options: Any) -> None:
-    """Remove a listener, and its members unless another listener has them."""
+    """Remove a listener. Its members go too, unless another listener has them."""
     from scheduler.service.balancers import RemoveListener
 
     _change(RemoveListener(name, project, port, with_pool=True), options)

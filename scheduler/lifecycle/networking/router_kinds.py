@@ -18,7 +18,7 @@ def hosts_for(pools: Pools, *, on_hosts: bool) -> list[str]:
     return [host.uuid for link in links if link.inventory for host in link.inventory.hosts]
 
 
-async def _obstacle(pools: Pools, networks: Iterable[NetworkRecord], *, on_hosts: bool) -> str:
+async def obstacle(pools: Pools, networks: Iterable[NetworkRecord], *, on_hosts: bool) -> str:
     """Why no host can run this kind on all of these networks; empty if one can."""
     unfit, able = await hosts.unfit_hosts(pools, networks), hosts_for(pools, on_hosts=on_hosts)
     return unfit[able[0]] if able and all(each in unfit for each in able) else ""
@@ -30,11 +30,11 @@ async def require_reach(pools: Pools, networks: Collection[NetworkRecord], *, on
         if on_hosts:
             raise Unenforceable("this cluster has no libvirt hosts to run the router; create it as a VM")
     elif on_hosts:
-        if reason := await _obstacle(pools, networks, on_hosts=True):
+        if reason := await obstacle(pools, networks, on_hosts=True):
             raise Unenforceable(f"a router on the libvirt hosts cannot reach that network: {reason}")
     elif is_libvirt_only(pools):
         raise Unenforceable("a router VM needs an XCP-ng pool, and this cluster has none; let the hosts run the router")
-    elif reason := await _obstacle(pools, networks, on_hosts=False):
+    elif reason := await obstacle(pools, networks, on_hosts=False):
         raise Unenforceable(
             f"a router VM cannot reach that network: {reason}. Use a router on the libvirt hosts:"
             " `ringstead router create --on-hosts` or `openstack router create --ha`"
@@ -47,6 +47,4 @@ async def runs_on_hosts(pools: Pools, networks: Collection[NetworkRecord], *, ha
         return False
     if is_libvirt_only(pools) or not has_image:
         return True
-    return bool(await _obstacle(pools, networks, on_hosts=False)) and not await _obstacle(
-        pools, networks, on_hosts=True
-    )
+    return bool(await obstacle(pools, networks, on_hosts=False)) and not await obstacle(pools, networks, on_hosts=True)

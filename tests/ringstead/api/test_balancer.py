@@ -43,7 +43,7 @@ async def test_what_cloud_provider_openstack_sends(cloud, monkeypatch):
     assert (await send("GET", "/balancer/", 200))["versions"][-1]["id"] == "v2.13"
     [subnet] = (await send("GET", "/network/v2.0/subnets", 200))["subnets"]
     payload = {"payload": base64.b64encode(certificate_pem()).decode(), "payload_content_encoding": "base64"}
-    secret = (await send("POST", "/keymanager/v1/secrets", 201, name="www", **payload))["secret_ref"]
+    secret = (await send("POST", "/keymanager/v1/secrets/", 201, name="www", **payload))["secret_ref"]
     assert (await send("GET", secret.removeprefix(cloud.url), 200))["status"] == "ACTIVE"
     await send("GET", secret.removeprefix(cloud.url) + "/payload", 403)
 
