@@ -33,7 +33,7 @@ ATTEMPT_S: Final = 1.0
 """How long a host asks for a free lease before it lets others try."""
 DEFER_S: Final = 2.0
 """How long a free lease is left to the host that should take it."""
-GATHER_S: Final = 0.5
+GATHER_S: Final = ROUND_S + 2 * TICK_S
 """How long a host that has become able to take leases waits for the others, so that it does not take all."""
 LEASES_MAX: Final = 1000
 """On one host. A round must fit in a datagram."""
@@ -212,8 +212,12 @@ class Leases:
         free = unheld - self.elsewhere - trying.keys() - self.gates.keys()
         self._free_since_s = {key: self._free_since_s.get(key, now_s) for key in free}
         self._trying_until_s = trying
-        gather_s = GATHER_S if len(self.voters.members) > 1 else 0
-        if own.fitness is Fitness.UNABLE or now_s < max(self._pause_until_s, self._able_since_s + gather_s):
+        ready_count = sum(each.fitness is not Fitness.UNABLE for each in peers.values())
+        gather_s = GATHER_S if ready_count < len(self.voters.members) - 1 else 0
+        if own.fitness is Fitness.UNABLE or now_s < self._able_since_s + gather_s:
+            self._free_since_s = {}
+            return
+        if now_s < self._pause_until_s:
             return
         for key, host in spread(free, {**peers, self.host: own}).items():
             # The chosen host may lack this plan, or see other hosts than this one does.

@@ -80,6 +80,20 @@ def test_routers_spread_evenly_and_do_not_move_back() -> None:
     assert world.holders() == after
 
 
+@pytest.mark.parametrize("seed", range(5))
+def test_the_first_host_to_be_ready_does_not_take_all_routers(seed: int) -> None:
+    """The hosts of a new cluster start one after the other."""
+    world = World(seed, 3, 30)
+    for host in world.hosts.values():
+        host.agent = None
+    for host in world.hosts.values():
+        world.run(world.random.uniform(0.3, 1.5))
+        world.start(host)
+    world.run(6)
+    assert sorted(Counter(world.holders().values()).values())[-1] <= 13
+    assert len(world.holders()) == 30
+
+
 def test_an_idle_host_sends_one_request_to_each_other_host_every_two_seconds() -> None:
     """However many routers there are."""
     world, _, _ = running(3, 50)
@@ -138,7 +152,7 @@ def test_a_voter_that_has_rebooted_waits_for_its_forgotten_promises() -> None:
     world.isolate(holder.name)
     world.power_cut(voter)
     world.start(voter)
-    world.run(12)
+    world.run(14)
     assert world.holders() == {ROUTER: rival.name}
 
 
@@ -152,7 +166,7 @@ def test_routers_return_after_a_power_failure_that_one_host_does_not_survive() -
     world.run(20)
     assert not world.holders()
     world.send_plan()
-    world.run(3)
+    world.run(4)
     assert ROUTER in world.holders()
 
 
