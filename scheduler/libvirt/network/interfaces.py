@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from ipaddress import ip_interface, ip_network
 
 from scheduler.drivers.network_plan import Interface, Route, version_of
 from scheduler.libvirt.network.devices import GROUP
 from scheduler.libvirt.network.local import port_device
-from scheduler.libvirt.network.namespaces import Namespace
+from scheduler.libvirt.network.namespaces import Namespace, ProgramFailed
 
 
 async def connect(network: Namespace, inside: Namespace, mac: str, mtu: int) -> None:
@@ -36,6 +37,14 @@ async def set_addresses(namespace: Namespace, interfaces: Sequence[Interface]) -
     await namespace.batch("ip", *(f"address delete {each} dev {name}" for name, each in surplus), check=False)
     missing = wanted if surplus else wanted - present  # an address can take others of its subnet with it
     await namespace.batch("ip", *(f"address replace {each} dev {name}" for name, each in missing))
+
+
+async def announce(namespace: Namespace, interfaces: Sequence[Interface]) -> None:
+    """When a MAC is set, the kernel sends a gratuitous ARP or a neighbour advertisement for each address of the device."""
+    with suppress(ProgramFailed, OSError):  # the namespace may be gone
+        namespace.sysctl({"ipv4/conf/all/arp_notify": 1, "ipv6/conf/all/ndisc_notify": 1})
+        lines = (f"link set dev {port_device(each.mac)} address {each.mac}" for each in interfaces)
+        await namespace.batch("ip", *lines, check=False)
 
 
 async def set_routes(namespace: Namespace, routes: Sequence[Route]) -> None:

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Final
 
 import trio
 
 from scheduler.drivers.network_plan import Interface, Router
-from scheduler.libvirt.network import router_rules
+from scheduler.libvirt.network import interfaces, router_rules
 from scheduler.libvirt.network.local import port_device
-from scheduler.libvirt.network.namespaces import ProgramFailed
 from scheduler.libvirt.network.parts import Place
 
 REANNOUNCE_S: Final = (1.0, 2.0)
@@ -19,7 +17,6 @@ _SETTINGS: Final = {
     # The outside network must not get answers for inside addresses, which other machines there may have.
     "ipv4/conf/all/arp_ignore": 1,
     "ipv4/conf/all/arp_announce": 2,
-    "ipv4/conf/all/arp_notify": 1,
     "ipv4/conf/all/send_redirects": 0,
     "ipv4/conf/default/send_redirects": 0,
     # The rules check sources. A namespace inherits these from its host.
@@ -27,7 +24,6 @@ _SETTINGS: Final = {
     "ipv4/conf/default/rp_filter": 0,
     "ipv4/conf/all/proxy_arp": 0,
     "ipv4/conf/default/proxy_arp": 0,
-    "ipv6/conf/all/ndisc_notify": 1,
     # After a move, connections are picked up in the middle, with unknown windows.
     "netfilter/nf_conntrack_tcp_loose": 1,
     "netfilter/nf_conntrack_tcp_be_liberal": 1,
@@ -72,7 +68,7 @@ class FloatingAddresses:
         if (outside := wanted.outside) is not None:
             has_more = await self._set_floating(outside, router_rules.floating_addresses(wanted))
             if has_more or before is None or before.outside != outside:
-                await self._announce(outside)
+                await interfaces.announce(self._namespace, [outside])
                 self._repeating.cancel()
                 self._repeating = trio.CancelScope()
                 self._nursery.start_soon(self._repeat, outside, self._repeating)
@@ -92,12 +88,8 @@ class FloatingAddresses:
         await self._namespace.batch("ip", *removed, *added)
         return bool(added)
 
-    async def _announce(self, outside: Interface) -> None:
-        """With `arp_notify`, setting a MAC makes the kernel send a gratuitous ARP for each address of the device."""
-        await self._namespace.batch("ip", f"link set {port_device(outside.mac)} address {outside.mac}")
-
     async def _repeat(self, outside: Interface, scope: trio.CancelScope) -> None:
-        with scope, suppress(ProgramFailed, OSError):  # the interface may be gone
+        with scope:
             for pause_s in REANNOUNCE_S:
                 await trio.sleep(pause_s)
-                await self._announce(outside)
+                await interfaces.announce(self._namespace, [outside])

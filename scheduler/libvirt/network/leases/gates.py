@@ -8,23 +8,21 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Collection, Mapping
-from contextlib import suppress
 from itertools import islice
 from typing import Final
 
 import trio
 
+from scheduler.libvirt.network import interfaces
 from scheduler.libvirt.network.converge import Switch
 from scheduler.libvirt.network.gate import CLOSED, set_gates
-from scheduler.libvirt.network.local import port_device
-from scheduler.libvirt.network.namespaces import FOLDER, Namespace, ProgramFailed
-from scheduler.libvirt.network.sites import Leased, namespace_of
+from scheduler.libvirt.network.namespaces import FOLDER, Namespace
+from scheduler.libvirt.network.sites import namespace_of
 
 BATCH_COUNT: Final = 32
 """Gates that are set in one go. Each needs a file descriptor."""
 ANNOUNCE_AFTER_S: Final = (0.0, 1.0, 3.0)
 """An announcement is a broadcast, and may be lost."""
-_NOTIFY: Final = {"ipv4/conf/all/arp_notify": 1, "ipv6/conf/all/ndisc_notify": 1}
 
 
 class Gates:
@@ -97,12 +95,4 @@ class Gates:
                 del times_s[0]
                 if not times_s:
                     self._announcements.pop(key, None)
-                await _announce(site.namespace, thing)
-
-
-async def _announce(namespace: Namespace, thing: Leased) -> None:
-    """When a MAC is set, the kernel sends a gratuitous ARP or a neighbour advertisement for each address of the device."""
-    with suppress(ProgramFailed, OSError):  # the namespace may be gone
-        namespace.sysctl(_NOTIFY)
-        lines = (f"link set dev {port_device(each.mac)} address {each.mac}" for each in thing.interfaces)
-        await namespace.batch("ip", *lines, check=False)
+                await interfaces.announce(site.namespace, thing.interfaces)

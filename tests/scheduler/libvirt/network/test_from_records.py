@@ -9,14 +9,16 @@ import trio
 
 from scheduler.lifecycle.networking import keeper
 from scheduler.lifecycle.networking.security_groups import NewRule
-from scheduler.lifecycle.networking.subnets import NewSubnet
+from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.records import store
-from scheduler.records.networks import PortRecord
+from scheduler.records.networks import PortRecord, Protection
 from scheduler.service.networks import CreateNetwork
 from scheduler.service.ports import CreatePort
+from scheduler.service.routers import CreateFloatingIp, CreateRouter, DetachFloatingIp, ShowRouter
 from scheduler.service.security_groups import AddRule, CreateSecurityGroup, RemoveRule
 from tests.support.model_hosts import ModelHost, model_cloud, model_hosts
 from tests.support.network_hosts import SILENCE_S, NetworkHosts, needs_network_hosts
+from tests.support.waiting import TIMEOUT_S
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, needs_network_hosts]
 
@@ -72,3 +74,34 @@ async def test_a_rule_is_in_force_when_its_request_returns(real, tmp_path):
     assert {(each.serial, each.digest) for each in statuses} == {
         (models[0].changes[-1].serial, models[0].changes[-1].digest)
     }
+
+
+async def test_a_floating_address_works_when_its_request_returns(real, tmp_path):
+    """Through a router that the hosts have agreed on, on a plain bridge, and within the server's security group."""
+    with model_hosts(0) as models:
+        models += [ModelHost(each.name, each.address, network_agent=each.agent) for each in real.hosts]
+        async with model_cloud(models, tmp_path) as cloud:
+            public = NewNetwork("br0", protection=Protection.NONE, external=True)
+            await cloud.ask(CreateNetwork("public", "admin", public, NewSubnet("203.0.113.0/24", dhcp_asked=False)))
+            subnet = NewSubnet("10.0.0.0/24", dhcp_asked=False)
+            await cloud.ask(CreateNetwork("lan", "red", subnet=subnet, usual_on_libvirt=True))
+            await cloud.ask(CreateSecurityGroup("web", "red"))
+            await cloud.ask(AddRule("web", "red", NewRule(ports=(80, 80))))
+            server = await add_guest(cloud, real[1], models[1], "red", "shop")
+            server.serve("tcp", 80, 81)
+            world = await trio.to_thread.run_sync(real.outsider, "world", "203.0.113.1/24")
+            await cloud.ask(CreateRouter("edge", "red", "public", "", "", ("lan",)))
+            with trio.fail_after(
+                TIMEOUT_S
+            ):  # on a slow machine, the hosts agree after the request has given up waiting
+                while (await cloud.ask(ShowRouter("edge"))).problem:
+                    await trio.sleep(0.1)
+            address = (await cloud.ask(CreateFloatingIp("", "red", "public", port=server.port.id))).name
+
+            async def answer(number, **more):
+                return await trio.to_thread.run_sync(partial(world.ask, "tcp", address, number, **more))
+
+            assert (await answer(80)).endswith("sees 203.0.113.1")
+            assert await answer(81, timeout_s=SILENCE_S) == ""
+            await cloud.ask(DetachFloatingIp(address, "red"))
+            assert await answer(80, timeout_s=SILENCE_S) == ""

@@ -7,6 +7,7 @@ import pytest
 
 from scheduler.drivers.network_plan import Interface, Route, Router, Subnet, Translation
 from tests.support.network_hosts import (
+    ANSWER_S,
     SILENCE_S,
     NetworkHosts,
     exchange,
@@ -78,13 +79,8 @@ class Site:
 
     def route(self, *others, **changes):
         """Return when the routers run; the host of `edge`."""
-        routers = (replace(EDGE, **changes), *others)
-        self.hosts.apply(self.hosts.plan(PUBLIC, LAN, *routers))
-        until(lambda: all(self.holder(each.id) for each in routers), "the routers run")
-        return self.holder("edge")
-
-    def holder(self, router_id):
-        return next((host for host in self.hosts.hosts if host.is_running and router_id in host.status().active), None)
+        self.hosts.apply(self.hosts.plan(PUBLIC, LAN, replace(EDGE, **changes), *others))
+        return self.hosts.holder("edge")
 
 
 @pytest.fixture(scope="module")
@@ -219,3 +215,26 @@ def test_a_new_agent_keeps_connections_and_repairs_rules(site):
     site.route()
     assert exchange(connection) == f"world sees {OWN}"
     assert site.world.ask("tcp", FLOATING, 80) == f"a sees {WORLD}"
+
+
+def test_connections_survive_a_move(site):
+    """Whichever end has opened them, and whichever end sends first to the new host."""
+    forwarded = Translation(SHARED, B, "tcp", 7000, 7000, port_count=9)
+    old, pairs = site.route(translations=(Translation(FLOATING, A), forwarded)), []
+    for number, (client, server, address) in enumerate(
+        [(site.world, site.a, FLOATING), (site.a, site.world, WORLD)] * 2 + [(site.world, site.b, SHARED)] * 2, 7000
+    ):
+        listener = server.socket(socket.AF_INET, socket.SOCK_STREAM)
+        listener.bind(("", number))
+        listener.listen()
+        ends = [client.connect("tcp", address, number), listener.accept()[0]]
+        pairs.append(ends[::-1] if number in (7002, 7003, 7005) else ends)
+    old.kill_agent()  # its guests run on
+    assert site.hosts.holder("edge") is not old
+    for first, second in pairs:
+        with first, second:
+            for sender, receiver in ((first, second), (second, first)):
+                receiver.settimeout(ANSWER_S)
+                sender.send(b"still here")
+                assert receiver.recv(99) == b"still here"
+    old.start_agent()
