@@ -106,6 +106,9 @@ build/demo.qcow2: $(wildcard scheduler/images/demo/*.py scheduler/images/demo/gu
 build/xen/root.raw: tests/guests/xen/build.py | $(DEV_STAMP)
 	$(BIN)/python -m tests.guests.xen.build $(@D)
 
+build/kernel/initrd: tests/networks/debian_kernel.py | $(DEV_STAMP)
+	$(BIN)/python -m tests.networks.debian_kernel $(@D)
+
 build/debian/.complete:
 	command -v debootstrap >/dev/null || apt-get install -y -qq --no-install-recommends debootstrap
 	sh tests/scheduler/first_boot/debootstrap.sh $(@D)
@@ -132,7 +135,7 @@ ceph:
 # The whole tree for every client, 5 GiB for the large object, every crash point, 10,000 steps beside an operator of the pools:
 # more than two hours on two cores.
 long: $(DEV_STAMP) libvirt ceph ipmitool build/demo.qcow2 build/xen/root.raw build/debian/.complete \
-		build/bmc/installed build/horizon/installed build/ansible/installed
+		build/kernel/initrd build/bmc/installed build/horizon/installed build/ansible/installed
 	RINGSTEAD_HORIZON=$(CURDIR)/build/horizon RINGSTEAD_ANSIBLE=$(CURDIR)/build/ansible \
 		RINGSTEAD_TREE_FILES=5000 RINGSTEAD_LARGE_OBJECT_MIB=5120 RINGSTEAD_FAULT_TESTS=all RINGSTEAD_CRASH_POINTS=all \
 		RINGSTEAD_ALL_CLIENTS=1 RINGSTEAD_BACKUP_TESTS=all RINGSTEAD_EXERCISE_TESTS=all RINGSTEAD_POLICY_CASES=20000 RINGSTEAD_NODE_TESTS=all \

@@ -142,3 +142,23 @@ def test_after_a_boot_no_guest_starts_with_old_rules(hosts):
     assert "UP" in devices_of(hosts[0])[tap_name(mac_of("a"))]["flags"]
     hosts[0].call(PlugPorts("a", ()))
     assert tap_name(mac_of("a")) not in devices_of(hosts[0])
+
+
+def test_a_vlan_carries_its_network_between_hosts_and_to_the_switch(hosts):
+    """Another tag with the same addresses stays apart. The host's own device is as it was afterwards."""
+    if not hosts[0].status().makes_vlans:
+        pytest.skip("this kernel has no VLAN devices")
+    before = devices_of(hosts[0])
+    one = provider("one", port("a", "10.0.0.2"), port("b", "10.0.0.3"), vlan=100)
+    other = provider("other", port("c", "10.0.0.4"), vlan=101)
+    hosts.apply(hosts.plan(one, other))
+    a, b, c = hosts[0].guest(one, "a"), hosts[1].guest(one, "b"), hosts[1].guest(other, "c")
+    printer = hosts.outsider("printer")
+    printer.ip("link add link eth0 name tagged up type vlan id 100", "address add 10.0.0.9/24 dev tagged")
+    for machine in (b, c, printer):
+        machine.serve("tcp", 80)
+    assert a.ask("tcp", "10.0.0.3", 80) == "b sees 10.0.0.2"
+    assert a.ask("tcp", "10.0.0.9", 80) == "printer sees 10.0.0.2"
+    assert a.ask("tcp", "10.0.0.4", 80, timeout_s=SILENCE_S) == ""
+    hosts.clear()
+    assert devices_of(hosts[0]) == before
