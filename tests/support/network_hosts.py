@@ -307,7 +307,8 @@ class NetworkHost:
         """SIGSTOP or SIGCONT for its agent."""
         assert self._process is not None
         os.kill(child_of(self._process.pid), signal.SIGSTOP if stopped else signal.SIGCONT)
-        self._process.send_signal(signal.SIGCONT)
+        if not stopped:  # nsenter has stopped itself, and would pass this on to a child that should stay stopped
+            self._process.send_signal(signal.SIGCONT)
         self.is_stopped = stopped
 
     def call(self, call: Call[Any]) -> Any:
