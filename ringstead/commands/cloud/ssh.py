@@ -1,7 +1,8 @@
 """`ringstead server ssh`: wait until a guest's SSH server answers, then become the system's ssh.
 
 On a cluster of `ringstead up`, the cluster's own key and list of host keys are used. Its guests are reached from inside the
-switch's namespace, or through a forwarded port. Elsewhere ssh goes to the server's address, with the user's own settings.
+switch's namespace, from their network's namespace on their host, or through a forwarded port. Elsewhere ssh goes to the
+server's address, with the user's own settings.
 
 Invariant: what a guest or an image says of itself never becomes an option of ssh.
 """
@@ -41,11 +42,13 @@ _USER: Final = re.compile(r"[A-Za-z0-9_][A-Za-z0-9_.@-]{0,63}")
 
 @dataclass(frozen=True)
 class Way:
-    """Where a guest's SSH server may be. `switch` is the folder of the switch that the address is behind."""
+    """Where a guest's SSH server may be. `switch` is the folder of the switch or host that the address is behind."""
 
     address: str
     port: int = SSH_PORT
     switch: Path | None = None
+    namespace: str = ""
+    """On that host."""
 
 
 def ways_to(server: ServerDetails, switch: Path | None) -> Iterator[Way]:
@@ -59,7 +62,23 @@ def ways_to(server: ServerDetails, switch: Path | None) -> Iterator[Way]:
                 address = ipaddress.ip_address(text.partition("/")[0])
                 plain = getattr(address, "ipv4_mapped", None) or address
                 if "%" not in text and not (plain.is_loopback or plain.is_link_local or plain.is_unspecified):
-                    yield Way(str(address), switch=switch)
+                    if switch is None or card.floating or not card.network_id or address in _switch_network():
+                        yield Way(str(address), switch=switch)
+                    elif server.host:
+                        yield _through_host(str(address), switch.with_name(server.host), card.network_id)
+
+
+def _switch_network() -> ipaddress.IPv4Network:
+    from ringstead.one_machine.hosts.switch import ADDRESS, PREFIX_BITS
+
+    return ipaddress.IPv4Network((ADDRESS, PREFIX_BITS), strict=False)
+
+
+def _through_host(address: str, host: Path, network_id: str) -> Way:
+    """From the address of the subnet's DHCP server. The connection ends when the server leaves the host."""
+    from scheduler.libvirt.network.sites import namespace_of
+
+    return Way(address, switch=host, namespace=namespace_of("network", network_id).name)
 
 
 def _answers(way: Way) -> bool:
@@ -70,7 +89,7 @@ def _answers(way: Way) -> bool:
         if way.switch is None:
             connection = socket.create_connection((way.address, way.port), GREETING_S)
         else:
-            connection = connect_inside(way.switch, way.address, way.port)
+            connection = connect_inside(way.switch, way.address, way.port, way.namespace)
         with connection:
             connection.settimeout(GREETING_S)
             return bool(connection.recv(1))
@@ -148,7 +167,8 @@ def options_of_up(folder: HostsFolder, server: ServerDetails, way: Way) -> list[
     if way.switch is None:
         return [*options, "ProxyCommand=none"]
     entering = [sys.executable, "-m", "ringstead.one_machine.hosts.entering", str(way.switch)]
-    return [*options, f"ProxyCommand={shlex.join(entering).replace('%', '%%')} %h %p", "ProxyUseFdpass=yes"]
+    proxy = f"{shlex.join(entering).replace('%', '%%')} %h %p {way.namespace}".rstrip()
+    return [*options, f"ProxyCommand={proxy}", "ProxyUseFdpass=yes"]
 
 
 def _hosts_of_up(data: Path, config: Path | None, server: ServerDetails) -> HostsFolder | None:

@@ -3,8 +3,8 @@
 Their owner writes the pid of their process 1 into a file, with its start time. A pid alone may be another process's by now,
 and an agent that entered the machine's own namespaces would drive the machine's own libvirt.
 
-As a program, `python -m ringstead.one_machine.hosts.entering FOLDER ADDRESS PORT` is a ProxyCommand for ssh: it connects
-from inside, and hands the socket over (ProxyUseFdpass).
+As a program, `python -m ringstead.one_machine.hosts.entering FOLDER ADDRESS PORT [NAMESPACE]` is a ProxyCommand for ssh: it
+connects from inside, and hands the socket over (ProxyUseFdpass).
 """
 
 from __future__ import annotations
@@ -47,9 +47,9 @@ def _set_namespace(descriptor: int) -> None:
 
 
 @contextmanager
-def _inside(pid: int, kind: str) -> Iterator[None]:
+def _inside(path: str, kind: str) -> Iterator[None]:
     """Only this thread, and only within the block."""
-    with open(f"/proc/thread-self/ns/{kind}", "rb") as own, open(f"/proc/{pid}/ns/{kind}", "rb") as other:
+    with open(f"/proc/thread-self/ns/{kind}", "rb") as own, open(path, "rb") as other:
         _set_namespace(other.fileno())
         try:
             yield
@@ -64,19 +64,20 @@ def children_inside(folder: Path) -> Iterator[list[str]]:
     It stays a direct child: `nsenter --pid` would fork, and then signals and exit codes would be those of `nsenter`.
     """
     pid = noted_pid(folder)
-    with _inside(pid, "pid"):
+    with _inside(f"/proc/{pid}/ns/pid", "pid"):
         yield ["nsenter", f"--target={pid}", "--net", "--mount", "--uts", "--"]
 
 
-def connect_inside(folder: Path, address: str, port: int) -> socket.socket:
-    """A TCP connection from inside. Raises OSError."""
-    with _inside(noted_pid(folder), "net"):
+def connect_inside(folder: Path, address: str, port: int, namespace: str = "") -> socket.socket:
+    """A TCP connection from inside, or from a named network namespace there. Raises OSError."""
+    path = f"root/run/netns/{namespace}" if namespace else "ns/net"
+    with _inside(f"/proc/{noted_pid(folder)}/{path}", "net"):
         return socket.create_connection((address, port), CONNECT_S)
 
 
 if __name__ == "__main__":
     try:
-        connection = connect_inside(Path(sys.argv[1]), sys.argv[2], int(sys.argv[3]))
+        connection = connect_inside(Path(sys.argv[1]), sys.argv[2], int(sys.argv[3]), *sys.argv[4:])
     except OSError as error:
         sys.exit(f"ringstead: cannot connect to {sys.argv[2]}: {error.strerror or error}")
     socket.send_fds(socket.socket(fileno=1), [b"\0"], [connection.fileno()])

@@ -18,6 +18,20 @@ def server_with(card: CardStatus) -> ServerDetails:
     return ServerDetails(record, "", "", "", "", "", (), None, status=ServerStatus((card,)), instance_id="id-1")
 
 
+def test_on_up_an_overlay_is_entered_on_the_host_unless_there_is_a_floating_address(tmp_path):
+    """An address of the switch's own network is reached through the switch."""
+
+    def ways(**changes):
+        server = replace(server_with(replace(CARD, network_id="lan", **changes)), host="host-2")
+        return list(ways_to(server, tmp_path / "switch"))
+
+    assert ways(addresses=("10.0.0.3/24",)) == [Way("10.0.0.3", 22, tmp_path / "host-2", "ringstead-network-lan")]
+    assert ways(addresses=("10.231.128.3/16",)) == [Way("10.231.128.3", 22, tmp_path / "switch")]
+    assert ways(addresses=("10.0.0.3/24",), floating=("10.231.200.1",))[0] == Way(
+        "10.231.200.1", 22, tmp_path / "switch"
+    )
+
+
 def test_allocated_addresses_come_before_what_the_guest_says() -> None:
     """The floating one is first, and a forwarded port replaces them all."""
     card = replace(CARD, reported=("192.0.2.9",), addresses=("192.0.2.5/24",), floating=("198.51.100.5",))
