@@ -123,8 +123,11 @@ build/%/installed:
 	$(@D)/bin/pip install --quiet $(WANTED)
 	@touch $@
 
-# Only `make long` tests with Ceph and IPMI, so `.ci/install` leaves them out.
-.PHONY: ceph ipmitool
+# Only `make long` tests with Ceph, IPMI and iperf3, so `.ci/install` leaves them out.
+.PHONY: ceph ipmitool iperf3
+iperf3:
+	@command -v iperf3 >/dev/null || DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends iperf3
+
 ipmitool:
 	@command -v ipmitool >/dev/null || apt-get install -y --no-install-recommends ipmitool
 
@@ -134,7 +137,7 @@ ceph:
 
 # The whole tree for every client, 5 GiB for the large object, every crash point, 10,000 steps beside an operator of the pools:
 # more than two hours on two cores.
-long: $(DEV_STAMP) libvirt ceph ipmitool build/demo.qcow2 build/xen/root.raw build/debian/.complete \
+long: $(DEV_STAMP) libvirt ceph ipmitool iperf3 build/demo.qcow2 build/xen/root.raw build/debian/.complete \
 		build/kernel/initrd build/bmc/installed build/horizon/installed build/ansible/installed
 	RINGSTEAD_HORIZON=$(CURDIR)/build/horizon RINGSTEAD_ANSIBLE=$(CURDIR)/build/ansible \
 		RINGSTEAD_TREE_FILES=5000 RINGSTEAD_LARGE_OBJECT_MIB=5120 RINGSTEAD_FAULT_TESTS=all RINGSTEAD_CRASH_POINTS=all \

@@ -63,3 +63,16 @@ def test_the_first_server() -> None:
     done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
     assert len(re.findall(r"running after \d+ ms", done.stdout)) == 3, done.stderr
     assert re.search(r"^idle agent with 3 guests: [0-9.]+% of a core, \d+ MB resident$", done.stdout, re.MULTILINE)
+
+
+@pytest.mark.slow
+@pytest.mark.cluster
+@needs_hosts
+@long_libvirt
+def test_project_networks() -> None:
+    """Both paths carry traffic, and a rule decides what arrives. A busy machine may miss a target."""
+    options = ["--ports", "5", "--unrelated", "2", "--rounds", "1", "--seconds", "1"]
+    command = [sys.executable, "-m", "bench.networks", *options]
+    done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=ROOT)
+    assert len(re.findall(r"^TCP.*: \d+ % .* hand-made [0-9.]+ Gbit/s", done.stdout, re.MULTILINE)) == 2, done.stderr
+    assert re.findall(r"beside (\d) unrelated networks: allow \d+ ms", done.stdout) == ["0", "2"], done.stderr

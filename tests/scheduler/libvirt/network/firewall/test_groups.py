@@ -204,3 +204,20 @@ def test_an_icmp_rule_does_not_revive_a_connection(hosts: NetworkHosts):
     hosts.apply(hosts.plan(lan, Group("g", (ping,))))
     error = icmp("10.0.0.2", "10.0.0.3", 3, 3, udp("10.0.0.3", 8 << 8, "10.0.0.2", 5)[2:])
     assert not delivered(a, b, {"error": ethernet(A, B, error)} | request)
+
+
+def test_the_kernel_takes_every_kind_of_rule(hosts: NetworkHosts):
+    """A table that fails to load would keep the old rules of a whole network, so no protocol or member may break it."""
+    kinds = [allow("ingress", number) for number in range(256)]
+    kinds += [allow("egress", n, *ports) for n in (6, 17, 33, 132, 136) for ports in ((0, 65535), (1,), (65535,))]
+    kinds += [
+        allow("egress", n, icmp_type=kind, icmp_code=code) for n in (1, 58) for kind, code in ((0, 0), (255, 255))
+    ]
+    rules = tuple(replace(rule, ip_version=version, remote_group_id="0") for rule in kinds for version in (4, 6))
+    cidrs = ("0.0.0.0/0", "10.0.0.2/32", "10.0.0.3/31", "255.255.255.255/32", "::/0", "fd00:0::2/128", "::ffff:0:0/96")
+    a = port("a", "10.0.0.2", "fd00::2", group_ids=("0",), pairs=tuple(AddressPair(A, each) for each in cidrs))
+    lan = overlay("lan", a, port("b", "10.0.0.3", "fd00::3"))
+    hosts.apply(hosts.plan(lan, Group("0", rules)))
+    _, b = hosts[0].guest(lan, "a"), hosts[0].guest(lan, "b")
+    assert pings(b, "10.0.0.2")
+    assert pings(b, "fd00::2")

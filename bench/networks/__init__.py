@@ -1,0 +1,1 @@
+"""Project networks on libvirt hosts: their throughput, and how fast a rule change takes effect."""
