@@ -30,7 +30,7 @@ class TraceConnection(Request[Trace]):
     It reads the records and sends no packet. It ends at what the caller may not see.
     """
 
-    action: ClassVar[str] = "network.trace-show"
+    action: ClassVar[str] = "network.trace"
     server: str
     target: str
     project: str = ""

@@ -20,7 +20,7 @@ from proxy.identity.users import User
 from proxy.store.settings import ContainerSettings
 from scheduler.service.service import Caller, Resource
 
-_READS: Final = (".list", "-list", ".show", "-show", ".status", ".download")
+_READS: Final = (".list", "-list", ".show", "-show", ".status", ".download", ".trace")
 _FOR_ADMINS: Final = frozenset(("quota.set", "zone.show"))
 _SHARED: Final = frozenset(("flavor", "image", "template", "volume-type", "zone"))
 """Every project may read those of these that belong to none."""
