@@ -38,6 +38,8 @@ class BuiltPlan:
 
     plan: Plan
     problems: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    projects: Mapping[tuple[str, str], str] = field(default_factory=dict)
+    """Whose each part is, by its kind and id. Metadata is missing: it has a limit of its own."""
 
 
 class PlanSource(Protocol):

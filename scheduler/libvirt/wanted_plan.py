@@ -18,6 +18,7 @@ import trio
 
 from scheduler.drivers.fabric import PlanSource
 from scheduler.drivers.network_plan import KINDS, Change, Group, Peer, Plan, difference
+from scheduler.libvirt.plan_size import PlanSize
 from scheduler.libvirt.wire import pack
 
 log = structlog.get_logger("scheduler.networks")
@@ -41,6 +42,7 @@ class WantedPlan:
         self._moments = itertools.count(1)
         self._groups: dict[str, tuple[int, Group]] = {}
         self._reading = trio.Lock()
+        self._size = PlanSize()
         self._owners: tuple[object, dict[str, set[str]]] = None, {}
 
     def moment(self) -> int:
@@ -63,7 +65,7 @@ class WantedPlan:
             if self.read_at > since:
                 return False
             began_at = self.moment()
-            built = await source.whole(hosts())
+            built = self._size.fit(await source.whole(hosts()))
             self._groups = {key: each for key, each in self._groups.items() if each[0] > began_at}
             plan = built.plan
             if newer := {key: group for key, (_, group) in self._groups.items() if key in plan.groups}:

@@ -150,12 +150,11 @@ async def model_cloud(hosts: ModelHosts, folder: Path, may=lambda *question: Tru
     chooser = RingChooser(claims, time.monotonic)
     database, tracked = Database(engine, in_threads=False), TrackedClaims(claims, chooser.apply)
     tools = Tools(database, tracked, Pools(connect), chooser, shelf, time.time, lambda: str(uuid.uuid4()))
-    controller = Controller("one", tools, chooser, connect, ControllerSettings())
+    secrets = PoolSecrets(bytes(32))
+    controller = Controller("one", tools, chooser, connect, ControllerSettings(), secrets=secrets)
     async with trio.open_nursery() as nursery:
         await nursery.start(controller.run)
         await controller.refresher.look()
-        yield ServedCloud(
-            None, controller, CloudService(controller, shelf, PoolSecrets(bytes(32)), connect, may), shelf
-        )
+        yield ServedCloud(None, controller, CloudService(controller, shelf, secrets, connect, may), shelf)
         nursery.cancel_scope.cancel()
     engine.dispose()

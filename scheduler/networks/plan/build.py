@@ -32,4 +32,13 @@ def build_plan(records: PlanRecords, site: Site) -> BuiltPlan:
     parts = {kind: {part.id: part for part in build(records, site, refusals)} for kind, build in BUILDERS.items()}
     settings = records.services.settings
     cluster = replace(site.cluster, metadata_address=settings.metadata_address, dns_forwarders=settings.dns_forwarders)
-    return BuiltPlan(Plan(cluster, **parts), refusals.problems)
+    return BuiltPlan(Plan(cluster, **parts), refusals.problems, _projects(records))
+
+
+def _projects(records: PlanRecords) -> dict[tuple[str, str], str]:
+    return {
+        **{("networks", each.id): each.project for each in records.networks},
+        **{("groups", each.id): each.project for port in records.layout.all_ports() for each in port.groups},
+        **{("routers", key): each.project for key, each in records.layout.routers.items()},
+        **{("balancers", key): each.record.project for key, each in records.balancers.items()},
+    }
