@@ -53,6 +53,8 @@ from scheduler.references import find_network, joinable_network
 
 CARDS_MAX: Final = 7
 """What a pool gives one VM."""
+GROUPS_MAX: Final = 100
+"""Of one port, in a cluster with libvirt hosts. It bounds what a project adds to a shared network's part of the plan."""
 ADVISORY_LOCK: Final = 0x4E455453
 """`NETS`."""
 DEFAULT_GROUP: Final = "default"
@@ -192,8 +194,15 @@ def checked_groups(
         raise Unenforceable(
             "security groups need a card on a network that was created with --protection security-groups"
         )
+    check_group_count(connection, ids)
     check_groups(connection, ids)
     return ids
+
+
+def check_group_count(connection: Connection, group_ids: Sequence[str]) -> None:
+    """RequestError if they are too many for one port."""
+    if len(group_ids) > GROUPS_MAX and xcp_limits.pool_kinds(connection).has_libvirt:
+        raise RequestError(f"a port is in at most {GROUPS_MAX} security groups; merge their rules")
 
 
 def check_groups(connection: Connection, group_ids: Iterable[str]) -> None:

@@ -20,7 +20,7 @@ from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
 from scheduler.networks import quotas, xcp_limits
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.layout import read_own_layout
-from scheduler.networks.ports import DEFAULT_GROUP, checked_groups, lock
+from scheduler.networks.ports import DEFAULT_GROUP, check_group_count, checked_groups, lock
 from scheduler.networks.rules import NewRule as NewRule
 from scheduler.networks.rules import default_rules, meaning, new_rule
 from scheduler.records import store
@@ -145,6 +145,8 @@ def change_groups(connection: Connection, server: ServerRecord, add: Sequence[st
             raise RequestError(f"server {server.name} is not in security group {group.name}")
     for port in ports:
         ids = tuple(dict.fromkeys((*(group.id for group in port.groups if group not in removed), *added)))
+        if added:
+            check_group_count(connection, ids)
         store.change(connection, PortRecord, port.record.id, group_ids=ids)
         xcp_limits.check_ports(connection, [replace(port.record, group_ids=ids)])
 

@@ -21,6 +21,8 @@ from scheduler.records import store
 from scheduler.records.networks import PortRecord, Protection
 from scheduler.records.types import ServerRecord, ServerState
 from scheduler.service import networks
+from scheduler.service.errors import ServiceError
+from scheduler.service.security_groups import ChangeServerGroups
 from tests.ringstead.api.identity.openstack import openstack
 from tests.ringstead.api.support import PASSWORD, served_api
 from tests.ringstead.api.test_ec2 import ec2_of
@@ -395,3 +397,15 @@ async def test_commands(api, hosts, alice, tmp_path_factory):
         await run(f"port set {port} --no-port-security --no-security-group --no-allowed-address")
         assert (planned_port(hosts).egress, planned_port(hosts).anti_spoofing) == (Bandwidth(), False)
         nursery.cancel_scope.cancel()
+
+
+async def test_a_port_is_in_a_limited_number_of_groups(api, hosts, alice, monkeypatch):
+    """Whether they come at once or one after the other."""
+    monkeypatch.setattr("scheduler.networks.ports.GROUPS_MAX", 2)
+    network, _ = await alice.lan()
+    groups = [(await alice.create("security_group", name=name))["id"] for name in "abc"]
+    await alice.create("port", 400, network_id=network, security_groups=groups)
+    port = await alice.create("port", network_id=network, security_groups=groups[:2])
+    await plug(api, hosts, port["id"])
+    with pytest.raises(ServiceError, match="at most 2 security groups"):
+        await api.cloud.ask(ChangeServerGroups("web", "demo", add=("c",)))
