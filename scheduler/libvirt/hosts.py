@@ -81,6 +81,8 @@ class Link:
     """It was declared dead, and has not answered since."""
     fenced_boot: str = ""
     """The boot in which it was last declared dead."""
+    was_away: bool = False
+    """It has been silent or has rebooted, and another controller may have fenced it meanwhile."""
     is_death_checked: bool = False
     """This process has declared it dead, or has found its machine silent after reading the note."""
     missed: Mapping[str, Missed] = field(default_factory=dict)
@@ -259,6 +261,7 @@ class Hosts:
             return
         if problem and not link.problem:
             log.warning("a host cannot be used", host=name, reason=problem)
+        link.was_away |= report is None or (link.report is not None and link.report.boot != report.boot)
         if report is not None:
             link.expected = {key: each for key, each in link.expected.items() if each[1] > order}
             link.report, link.order = _with_expected(_with_last_disks(report, link.report), link), order
@@ -273,6 +276,11 @@ class Hosts:
     async def note(self, link: Link) -> None:
         """Store what is known of a host, unless only its figures have changed. Raises TryAgain."""
         async with link.noting:
+            if link.was_away and not link.problem:
+                # Controllers that differ in this would undo each other's network plans for good.
+                stored = _restored(Link(link.agent), await self.notes.read())
+                link.was_away, link.fenced_boot = False, stored.fenced_boot or link.fenced_boot
+                self.changed()
             if (report := link.report) is not None:
                 lasting = (link.dead, report.host.uuid, report.boot, report.vms, [sr.disks for sr in report.srs])
                 settings = (report.definitions, report.bridges, report.host.address)

@@ -302,3 +302,17 @@ async def test_a_fenced_host_has_no_vote_and_learns_of_its_fencing(autojump_cloc
         (False, ""),
         (False, "first"),
     ]
+
+
+async def test_two_controllers_agree_on_a_fencing_that_one_of_them_missed(autojump_clock, hosts, records):
+    """Otherwise they would undo each other's plans for good, and the host would forget its voters each time."""
+    notes, records.plan = MemoryNotes(), replace(records.plan, routers={"edge": Router("edge")})
+    async with controller(hosts, Source(records), notes) as pool, controller(hosts, Source(records), notes):
+        hosts[2].is_silent = True
+        await pool.declare_dead("h3")
+        hosts[2].is_silent, hosts[2].boot = False, "second"
+        await trio.sleep(SETTLED_S)
+        hosts[2].calls.clear()
+        await trio.sleep(SETTLED_S)
+    assert hosts[2].changes == []
+    assert hosts[2].plan.cluster.hosts[2].fenced_boot == "first"
