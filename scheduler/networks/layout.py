@@ -206,6 +206,12 @@ def read_layout(connection: Connection) -> Layout:
     addresses = grouped(in_use, lambda each: each.owner_id)
     floating_by_id = {each.id: each for each in store.all_of(connection, FloatingIpRecord)}
     floating = grouped(floating_by_id.values(), lambda each: each.port_id)
+    records = {each.id: each for each in store.all_of(connection, PortRecord)}
+    forwardings = [
+        (floating_by_id[each.floating_id], each)
+        for each in store.all_of(connection, PortForwardingRecord)
+        if each.floating_id in floating_by_id and each.port_id in records  # release 0.2 deletes these without knowing
+    ]
     ports = (
         Port(
             record,
@@ -214,13 +220,13 @@ def read_layout(connection: Connection) -> Layout:
             tuple(groups[each] for each in record.group_ids),
             tuple(floating.get(record.id, ())),
         )
-        for record in sorted(store.all_of(connection, PortRecord), key=lambda each: each.position)
+        for record in sorted(records.values(), key=lambda each: each.position)
     )
     return Layout(
         grouped(ports, lambda port: port.record.server_id),
         grouped(store.all_of(connection, RuleRecord), lambda rule: rule.group_id),
         {each.id: each for each in store.all_of(connection, RouterRecord)},
-        [(floating_by_id[each.floating_id], each) for each in store.all_of(connection, PortForwardingRecord)],
+        forwardings,
     )
 
 

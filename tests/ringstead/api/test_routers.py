@@ -17,8 +17,9 @@ from scheduler.drivers.network_plan import Route, Router, Translation
 from scheduler.lifecycle.networking import keeper, port_forwarding
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.lifecycle.self_service import SelfService
-from scheduler.networks.ports import WantedAddress
+from scheduler.networks.ports import WantedAddress, release_addresses
 from scheduler.records import store
+from scheduler.records.networks import FloatingIpRecord, PortRecord
 from scheduler.records.types import PoolRecord
 from scheduler.service import networks, ports, routers, servers
 from scheduler.service.errors import ServiceError
@@ -353,3 +354,23 @@ async def test_a_cluster_with_both_kinds_of_pool(hosts, tmp_path):
         ):
             with pytest.raises(ServiceError, match=why):
                 await cloud.ask(request)
+
+
+@pytest.mark.parametrize("kind", [FloatingIpRecord, PortRecord])
+async def test_a_forwarding_that_release_0_2_left_behind_stops_nothing(api, hosts, kind):
+    """A controller of that release deletes a floating address or a port without knowing its forwardings."""
+    neutron, router, network, _ = await edge(api)
+    port = await neutron.create("port", network_id=network)
+    floating = await neutron.create("floatingip", floating_network_id=api.public)
+    wanted = {"internal_port_id": port["id"], "external_port": 22, "internal_port": 22}
+    await neutron.send("POST", f"floatingips/{floating['id']}/port_forwardings", 201, {"port_forwarding": wanted})
+    gone, tools = (port if kind is PortRecord else floating)["id"], api.cloud.controller.tools
+
+    def delete(connection):
+        release_addresses(connection, gone)
+        store.remove(connection, kind, gone)
+
+    await tools.database.transact(delete)
+    await keeper.apply_for(tools)
+    assert (planned(hosts).id, planned(hosts).translations) == (router, ())
+    assert not any(each["port_forwardings"] for each in (await neutron.send("GET", "floatingips"))["floatingips"])
