@@ -44,6 +44,7 @@ from scheduler.records import store
 from scheduler.records.balancers import BalancerRecord, ListenerRecord
 from scheduler.records.networks import FloatingIpRecord, NetworkRecord, PortRecord, SubnetRecord
 from scheduler.records.types import HostRecord
+from scheduler.service.routers import HOST_PROBLEM
 from scheduler.service.service import Context, InProject, Request
 
 T = TypeVar("T")
@@ -86,6 +87,8 @@ def _details(
     provisioning, problem = Provisioning.ACTIVE, ""
     if problems := fabric.problems.get(record.id):
         provisioning, problem = Provisioning.ERROR, problems[0]
+        if problem.startswith("host ") and not context.sees("host", ""):
+            problem = HOST_PROBLEM
     elif not host_id:
         provisioning = Provisioning.PENDING_UPDATE if record.updated_s else Provisioning.PENDING_CREATE
         problem = "no host runs it"

@@ -39,6 +39,7 @@ from scheduler.service.service import Context, InProject, Request
 from scheduler.service.tasks import await_claim
 
 NOT_RUNNING: Final = "no host runs it"
+HOST_PROBLEM: Final = "a host cannot set it up; an administrator sees why"
 START_S_MAX: Final = 10.0
 """How long a request waits for the hosts to agree which of them runs a router."""
 _POLL_S: Final = 0.1
@@ -149,7 +150,7 @@ async def router_details(context: Context) -> dict[str, RouterDetails]:
         host = host_names.get(status.active.get(key, ""), "")
         problem = "; ".join(_problems_on_hosts(own, key, host, status))
         if not context.sees("host", ""):
-            host, problem = "", problem and "a host cannot set it up; an administrator sees why"
+            host, problem = "", problem and HOST_PROBLEM
         return replace(details, host=host, problem=problem or (NOT_RUNNING if own and key not in status.active else ""))
 
     def of_vm(connection: Connection, layout: Layout, details: RouterDetails) -> RouterDetails:

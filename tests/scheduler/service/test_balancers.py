@@ -35,6 +35,7 @@ from scheduler.records.secrets import PoolSecrets
 from scheduler.service import balancers, certificates, networks, ports
 from scheduler.service.network_quotas import SetNetworkQuota
 from scheduler.service.projects import ClearProject
+from scheduler.service.service import Caller
 from tests.scheduler.site import Site, running_site
 from tests.support.balancers import allow_balancers, certificate_pem, report
 
@@ -271,3 +272,11 @@ async def test_status_follows_the_hosts_report_and_the_switches(site, monkeypatc
         assert (len(balancer.listeners), sum(len(each.members) for each in balancer.pools)) == size
     report(monkeypatch, key, BalancerStatus(), "haproxy is not installed")
     assert (await states()).startswith("ERROR")
+
+
+async def test_only_administrators_read_what_a_host_says_about_its_problem(site, monkeypatch):
+    """It names the host, and quotes its programs."""
+    report(monkeypatch, await create(site), BalancerStatus(), "host h1: no device br0")
+    shown = await site.service.ask(Caller("alice", "demo"), balancers.ShowBalancer(*WEB))
+    assert (shown.provisioning.value, shown.problem) == ("ERROR", "a host cannot set it up; an administrator sees why")
+    assert (await site.ask(balancers.ShowBalancer(*WEB))).problem == "host h1: no device br0"
