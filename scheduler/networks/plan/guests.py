@@ -11,7 +11,7 @@ from scheduler.drivers.network_plan import Metadata
 from scheduler.first_boot.guest import Guest
 from scheduler.first_boot.metadata import USER_DATA, metadata_documents
 from scheduler.networks.guest_services import GuestServices
-from scheduler.networks.layout import Port
+from scheduler.networks.layout import Port, grouped
 from scheduler.networks.plan.records import PlanRecords, Site
 from scheduler.networks.plan.refusals import Refusals
 from scheduler.networks.plan.servers import ServedServer
@@ -27,12 +27,15 @@ def host_names(ports: Sequence[Port], servers: Mapping[str, ServedServer]) -> di
     """The DNS name of each server with one of a network's ports, by its id. Of two with one name, the older has it.
 
     It is the first label of the host name. A whole name such as `deb.debian.org` would hide the real one from all guests.
+    Nobody has a name that several projects use: it would lead one project's connections to another's server.
     """
-    here = [servers[port.record.server_id] for port in ports if port.record.server_id in servers]
-    owners: dict[str, str] = {}
-    for server in sorted(here, key=lambda each: (each.created_s, each.id)):
-        owners.setdefault(server.hostname.partition(".")[0], server.id)
-    return {key: name for name, key in owners.items() if name not in _RESERVED and not name.isdigit()}
+    here = (port.record for port in ports if port.record.server_id in servers)
+    by_name = grouped(here, lambda port: servers[port.server_id].hostname.partition(".")[0])
+    return {
+        min((servers[port.server_id].created_s, port.server_id) for port in named)[1]: name
+        for name, named in by_name.items()
+        if len({port.project for port in named}) == 1 and name not in _RESERVED and not name.isdigit()
+    }
 
 
 def metadata_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iterable[Metadata]:

@@ -68,11 +68,11 @@ async def create(cloud, name="lan", subnet=None, **wanted):
     return made
 
 
-async def add_server(cloud, key, name, created_s=0.0, **first_boot):
+async def add_server(cloud, key, name, created_s=0.0, project="demo", **first_boot):
     """Only its records, with a port on `lan`."""
 
     def add(connection):
-        server = ServerRecord(key, name, "demo", ServerState.STOPPED, 1, 1, 1, f"{key}-disk", "small", created_s)
+        server = ServerRecord(key, name, project, ServerState.STOPPED, 1, 1, 1, f"{key}-disk", "small", created_s)
         store.add(connection, server)
         record_first_boot(connection, server, FirstBoot(**first_boot))
         ports.add_cards(connection, lambda: f"{key}-port", server, [ports.NewCard("lan")], [])
@@ -206,6 +206,16 @@ async def test_the_older_server_keeps_a_name_and_no_server_gets_a_foreign_one(cl
         "c": "",
     }
     assert (plan.networks[network.id].domain, plan.metadata) == ("cloud.internal", {})
+
+
+async def test_a_name_that_two_projects_use_on_a_shared_network_leads_nowhere(cloud, hosts):
+    """One project's connections to its own server would otherwise reach the other's."""
+    network = (await create(cloud, shared=True)).record
+    await add_server(cloud, "a", "db", 1.0, "other")
+    await add_server(cloud, "b", "db", 2.0)
+    await add_server(cloud, "c", "web", 3.0)
+    planned = (await plan_of(cloud, hosts)).networks[network.id].ports
+    assert {port.owner_id: port.hostname for port in planned} == {"a": "", "b": "", "c": "web"}
 
 
 async def test_metadata_follows_the_records_and_user_data_is_read_once(cloud, hosts):
