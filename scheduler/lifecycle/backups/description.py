@@ -21,6 +21,7 @@ from scheduler.backups.manifest import Manifest
 from scheduler.disk_ids import Companion, is_companion
 from scheduler.drivers.boot_settings import firmware_of as firmware_of
 from scheduler.drivers.hypervisor import Gone, PoolInventory, VmFacts
+from scheduler.drivers.network_plan import autoconfigured
 from scheduler.errors import RequestError
 from scheduler.first_boot.guest import hostname_for
 from scheduler.first_boot.servers import first_boot_of
@@ -32,7 +33,7 @@ from scheduler.networks.layout import read_ports
 from scheduler.networks.ports import NewCard
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
-from scheduler.records.networks import PortRecord
+from scheduler.records.networks import NetworkRecord, PortRecord
 from scheduler.records.types import (
     PoolRecord,
     Restart,
@@ -196,9 +197,15 @@ def _add_port(desk: TransactionContext, server: ServerRecord, card: SavedCard, *
     if same:
         try:
             with connection.begin_nested():
-                wanted = NewCard(card.network, tuple(card.addresses))
+                # An address that is made from the MAC (SLAAC) can be had only once the port has the old MAC.
+                chosen = [each for each in card.addresses if ":" not in each or each != autoconfigured(each, card.mac)]
+                wanted = NewCard(card.network, tuple(chosen))
                 (port,) = ports.add_cards(connection, desk.new_id, server, [wanted], card.groups)
                 store.change(connection, PortRecord, port.id, mac=card.mac)
+                ports.release_addresses(connection, port.id)
+                ports.allocate(
+                    connection, store.get(connection, NetworkRecord, port.network_id), port.id, card.addresses
+                )
             return ""
         except (AddressTaken, RequestError) as error:
             notice = f"the server has a new address on network {card.network}: {error}"

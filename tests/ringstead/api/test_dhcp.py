@@ -12,10 +12,12 @@ from sqlalchemy import event
 from scheduler.drivers.network_plan import Route, autoconfigured
 from scheduler.first_boot import keys
 from scheduler.first_boot.servers import FirstBoot, put_first_boot, record_first_boot, record_pending
+from scheduler.lifecycle.backups import description
 from scheduler.lifecycle.networking import keeper
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet, SubnetChange
 from scheduler.networks import ports
 from scheduler.networks.guest_services import store_settings
+from scheduler.networks.layout import read_ports
 from scheduler.networks.plan import guests
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
@@ -262,3 +264,18 @@ async def test_too_much_user_data_does_not_stop_the_plan(cloud, hosts, monkeypat
     await add_server(cloud, "b", "small")
     assert list((await plan_of(cloud, hosts)).metadata) == ["b"]
     assert "server a gets no metadata" in (await cloud.ask(networks.ShowNetwork("lan"))).problems[0]
+
+
+async def test_a_restored_server_gets_its_old_addresses_on_a_network_with_slaac(cloud):
+    """Its IPv6 address follows from its old MAC, and not from the one that a new port begins with."""
+    await create(cloud)
+    await cloud.ask(networks.CreateSubnet("six", "demo", "lan", NewSubnet("fd00::/64", ipv6_address_mode="slaac")))
+    mac = "02:00:00:00:00:07"
+    card = description.SavedCard(mac, "lan", True, ["10.0.0.77", autoconfigured("fd00::/64", mac)])
+    server = ServerRecord("a", "web", "demo", ServerState.BUILDING, 1, 1, 1, "a-disk", "small", 0.0)
+
+    def restore(desk):
+        return description._add_port(desk, server, card, same=True), read_ports(desk.connection, server.id)
+
+    notice, [port] = await cloud.controller.request(restore)
+    assert (notice, port.record.mac, [each.address for each in port.fixed]) == ("", mac, card.addresses)
