@@ -15,6 +15,15 @@ def words(inputs: Inputs, name: str) -> tuple[str, ...]:
     return tuple(filter(None, map(str.strip, re.split(r"[,\n]", inputs.text(name, "")))))
 
 
+def port_range(inputs: Inputs, name: str) -> tuple[int, int] | None:
+    """The first and last port of `443` or `8000-8010`; None if the field is empty."""
+    if not (text := inputs.text(name, "")):
+        return None
+    if span := re.fullmatch(r"([0-9]{1,5})(?:\s*[-:]\s*([0-9]{1,5}))?", text):
+        return int(span[1]), int(span[2] or span[1])
+    raise Refused("Enter one port, or a range such as 8000-8010.", field=name)
+
+
 def pairs_field(name: str, label: str, shown: Mapping[str, str], *, advanced: bool = False) -> Field:
     """The field that `pairs` reads."""
     text = "\n".join(f"{key} = {value}" for key, value in shown.items())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ipaddress import ip_network
-from typing import Final
+from typing import Final, Literal
 
 from ringstead.api.console.cloud import things
 from ringstead.api.console.cloud.things import key_of, select, target
@@ -28,6 +28,7 @@ from ringstead.api.console.frame.view import (
 from ringstead.api.console.frame.visit import Visit
 from ringstead.api.console.text_lists import words
 from scheduler.lifecycle.display_names import displayed
+from scheduler.lifecycle.networking.fabric import is_libvirt_only
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet, SubnetChange
 from scheduler.records.networks import NetworkRecord, Protection
 from scheduler.service import networks, ports
@@ -36,9 +37,12 @@ routes = Routes()
 
 TABS: Final = (
     Link("Networks", "/networks"),
+    Link("Diagram", "/networks/diagram"),
     Link("Routers", "/networks/routers"),
     Link("Floating IPs", "/networks/floating-ips"),
     Link("Security groups", "/networks/security-groups"),
+    Link("Load balancers", "/networks/load-balancers"),
+    Link("Certificates", "/networks/certificates"),
 )
 _ACTIONS: Final = ("/networks/subnet/create", "/networks/edit", "/networks/extend", "/networks/delete")
 _PROTECTIONS: Final = {
@@ -46,6 +50,8 @@ _PROTECTIONS: Final = {
     "security-groups": "Security groups: only allowed traffic passes",
     "none": "None",
 }
+_KINDS: Final[dict[str, Literal["", "overlay", "vlan"]]] = {"": "", "overlay": "overlay", "vlan": "vlan"}
+_DHCP: Final = {"": "On an overlay only", "on": "On", "off": "Off"}
 _PLENTY: Final = 1 << 32
 
 
@@ -53,9 +59,19 @@ def _offers(visit: Visit, network: NetworkRecord, path: str = "") -> bool:
     return (visit.admin or network.project == visit.project) and (path != "/networks/extend" or bool(network.vlan))
 
 
+def kind_text(network: NetworkRecord) -> str:
+    """`overlay`, `VLAN 12` or `flat`."""
+    return f"VLAN {network.vlan}" if network.vlan else network.kind
+
+
 def _properties(network: NetworkRecord) -> tuple[Cell, ...]:
-    marks = {f"VLAN {network.vlan}": network.vlan, "shared": network.shared, "external": network.external}
-    return tuple(Badge(mark) for mark, on in marks.items() if on)
+    marks = {f"MTU {network.mtu}": network.mtu, "shared": network.shared, "external": network.external}
+    return Badge(kind_text(network)), *(Badge(mark) for mark, on in marks.items() if on)
+
+
+def network_state(network: networks.NetworkDetails) -> Badge:
+    """A network that a host has failed to set up must not look healthy."""
+    return Badge("problem", "warn") if network.problems else things.state_badge(network.record.state)
 
 
 @routes.page("/networks", "Networks", cloud("network.list"), menu=Menu("Compute", "globe-alt", 35))
@@ -65,7 +81,7 @@ async def all_networks(visit: Visit) -> Page:
         {
             "Name": lambda one: Link(displayed(one.record), "/networks/show", {"name": one.record.id}),
             **things.project_column(visit),
-            "State": lambda one: things.state_badge(one.record.state),
+            "State": network_state,
             "Subnets": lambda one: tuple(Code(subnet.record.cidr) for subnet in one.subnets),
             "Protection": lambda one: one.record.protection.value,
             "Properties": lambda one: _properties(one.record),
@@ -83,6 +99,19 @@ def _use(subnet: networks.SubnetDetails) -> Cell:
     return Meter(subnet.used_count / max(1, count), f"{subnet.used_count:,}" + f" of {count:,}" * (count < _PLENTY))
 
 
+def _dhcp(subnet: networks.SubnetDetails) -> Cell:
+    return ("on, at", Code(subnet.service_address)) if subnet.service_address else "off"
+
+
+def _holder(user: networks.NetworkUser, port: ports.PortDetails | None) -> Cell:
+    if port is None or not port.record.server_id:
+        return user.server or "floating IP"
+    query = {"name": port.record.server_id}
+    if port.router:
+        return Link(f"router {port.owner}", "/networks/routers/show", query)
+    return Link(user.server, "/networks/load-balancers/show" if port.is_vip else "/servers/show", query)
+
+
 @routes.page("/networks/show", "Network", cloud("network.show"))
 async def show(visit: Visit) -> Page:
     network = await visit.ask(networks.ShowNetwork(*things.shown(visit)))
@@ -94,37 +123,36 @@ async def show(visit: Visit) -> Page:
             "Addresses": lambda one: Code(one.record.cidr),
             "Gateway": lambda one: Code(one.record.gateway),
             "DNS servers": lambda one: tuple(map(Code, one.record.dns)),
+            **({"DHCP": _dhcp} if things.has_libvirt(visit) else {}),
             "In use": _use,
         },
         title="Subnets",
-        empty="No subnets: guests need your DHCP server.",
+        empty="No subnets: " + ("guests get no addresses." if record.vni else "guests need your DHCP server."),
         key=lambda one: key_of(one.record),
         actions=["/networks/subnet/edit", "/networks/subnet/delete"] if _offers(visit, record) else [],
         name="subnet-",
     )
     found = await visit.ask(ports.ListPorts("" if visit.admin else visit.project))
-    by_mac = {one.record.mac: one.record for one in found}
-
-    def holder(user: networks.NetworkUser) -> Cell:
-        port = by_mac.get(user.mac)
-        if port is None or not port.server_id:
-            return user.server or "floating IP"
-        return Link(user.server, "/servers/show", {"name": port.server_id})
-
+    by_mac = {one.record.mac: one for one in found}
     users = Table(
         network.users,
-        {"Address": lambda one: Code(one.address or one.mac), "Used by": holder, "MAC": lambda one: Code(one.mac)},
+        {
+            "Address": lambda one: Code(one.address or one.mac),
+            "Used by": lambda one: _holder(one, by_mac.get(one.mac)),
+            "MAC": lambda one: Code(one.mac),
+        },
         title="Addresses in use",
         empty="Nothing is on this network.",
-        key=lambda one: key_of(by_mac[one.mac]) if one.mac in by_mac else {},
+        key=lambda one: key_of(by_mac[one.mac].record) if one.mac in by_mac else {},
         actions=["/networks/port/delete"],
-        offers=lambda one, _: one.mac in by_mac and not by_mac[one.mac].server_id,
+        offers=lambda one, _: one.mac in by_mac and not by_mac[one.mac].record.server_id,
     )
-    notices: list[Block] = [Notice("Some hosts can't use it", "warn", network.obstacles)] if network.obstacles else []
+    troubles = {"Some hosts can't use it": network.obstacles, "Some hosts have failed to set it up": network.problems}
+    notices: list[Block] = [Notice(text, "warn", details) for text, details in troubles.items() if details]
     return Page(
         displayed(record),
         [*notices, subnets, users],
-        subtitle=(things.state_badge(record.state), *_properties(record), f"Protection: {record.protection.value}"),
+        subtitle=(network_state(network), *_properties(record), f"Protection: {record.protection.value}"),
         buttons=[Button(path, key_of(record)) for path in _ACTIONS if _offers(visit, record, path)],
         crumbs=[Link("Networks", "/networks")],
     )
@@ -137,6 +165,7 @@ async def _subnet_fields(visit: Visit) -> list[Field]:
     return [
         Field("cidr", "Subnet", value=free, help="IPv4 or IPv6, in CIDR notation."),
         Field("dns", "DNS servers", help="Separated by commas."),
+        *[select("dhcp", "DHCP", _DHCP, advanced=True)] * things.has_libvirt(visit),
         Field("gateway", "Gateway", help="Empty means the first address. Write none for no gateway.", advanced=True),
         Field("range_start", "First address to allocate", advanced=True),
         Field("range_end", "Last address to allocate", advanced=True),
@@ -146,7 +175,19 @@ async def _subnet_fields(visit: Visit) -> list[Field]:
 def _new_subnet(visit: Visit) -> NewSubnet:
     gateway = visit.text("gateway", "").lower()
     ends = (visit.text("range_start", ""), visit.text("range_end", ""))
-    return NewSubnet(visit.text("cidr"), "" if gateway == "none" else gateway or None, *ends, words(visit, "dns"))
+    dhcp = {"on": True, "off": False}.get(visit.choice("dhcp", _DHCP, ""))
+    return NewSubnet(
+        visit.text("cidr"), "" if gateway == "none" else gateway or None, *ends, words(visit, "dns"), dhcp, bool(dhcp)
+    )
+
+
+def _mtu_field(mtu: int = 0) -> Field:
+    advice = (
+        "It can change only while nothing is on the network."
+        if mtu
+        else "Empty means the largest that all hosts can carry."
+    )
+    return Field("mtu", "MTU", "number", value=str(mtu or ""), help=advice, advanced=True)
 
 
 def _sharing_fields(shared: bool = False, external: bool = False) -> list[Field]:
@@ -159,10 +200,16 @@ def _sharing_fields(shared: bool = False, external: bool = False) -> list[Field]
 async def _create_form(visit: Visit) -> Form:
     taken = (await things.network_choices(visit)).values()
     fields = [things.name_field(things.free_name("network", taken)), *await _subnet_fields(visit)]
+    only_libvirt = is_libvirt_only(things.pools_of(visit))
+    if things.has_libvirt(visit):
+        usual = f"The cloud's default: {'an overlay' if only_libvirt else 'a VLAN'}"
+        kinds = {"": usual, "overlay": "Overlay: on libvirt hosts, without any switch configuration", "vlan": "VLAN"}
+        fields = [fields[0], select("kind", "Kind", kinds), *fields[1:], _mtu_field()]
     if not visit.admin:
         return Form(fields)
+    vlan_advice = "Your switches must carry it. Empty takes one of the projects' VLANs, unless it is an overlay."
     physical = [
-        Field("vlan", "VLAN", "number", help="Your switches must carry it. Empty takes one of the projects' VLANs."),
+        Field("vlan", "VLAN", "number", help=vlan_advice, advanced=only_libvirt),
         Field("pool_network", "Or an existing network of the pools", advanced=True),
         Field("device", "Interface of the VLAN", help="Such as eth1.", advanced=True),
         select("protection", "Protection", {"": "The cloud's default"} | _PROTECTIONS),
@@ -176,30 +223,34 @@ async def create(visit: Visit) -> Done:
     vlan = visit.integer("vlan") if visit.text("vlan", "") else None
     pool_network, device, protection = (visit.text(field, "") for field in ("pool_network", "device", "protection"))
     sharing = (visit.flag("shared"), visit.flag("external"))
-    if vlan is not None or pool_network:
-        wanted = NewNetwork(pool_network, vlan, device, things.member_of(visit, "protection", Protection), *sharing)
+    kind, mtu = _KINDS[visit.choice("kind", _KINDS, "")], visit.integer("mtu", 0)
+    is_overlay = kind == "overlay" or (not kind and is_libvirt_only(things.pools_of(visit)))
+    if vlan is not None or pool_network or (is_overlay and (protection or device)):
+        chosen = things.member_of(visit, "protection", Protection)
+        wanted = NewNetwork(pool_network, vlan, device, chosen, *sharing, overlay=kind == "overlay", mtu=mtu)
         made = await visit.ask(
             networks.CreateNetwork(name, visit.project, wanted, subnet, usual_protection=not protection)
         )
     elif device or protection not in ("", "none"):
         raise Refused("To choose the interface or the protection, also name the VLAN.", field="vlan")
     else:
-        made = await visit.ask(networks.CreateProjectNetwork(name, visit.project, subnet, not protection, *sharing))
+        made = await visit.ask(
+            networks.CreateProjectNetwork(name, visit.project, subnet, not protection, *sharing, kind=kind, mtu=mtu)
+        )
     return Done(f"Create network {name}", task_id=made.task_id)
 
 
 async def _edit_form(visit: Visit) -> Form:
     record = (await visit.ask(networks.ShowNetwork(*target(visit)))).record
-    return Form(
-        [things.name_field(displayed(record)), *_sharing_fields(record.shared, record.external) * visit.admin],
-        submit="Save",
-    )
+    sharing, mtu = _sharing_fields(record.shared, record.external) * visit.admin, [_mtu_field(record.mtu)]
+    return Form([things.name_field(displayed(record)), *sharing, *mtu * bool(record.mtu)], submit="Save")
 
 
 @routes.action("/networks/edit", "Edit", cloud("network.update"), form=_edit_form)
 async def edit(visit: Visit) -> Done:
     shared, external = (visit.flag(name) if visit.admin else None for name in ("shared", "external"))
-    record = await visit.ask(networks.UpdateNetwork(*target(visit), visit.text("new_name"), shared, external))
+    name, mtu = visit.text("new_name"), visit.integer("mtu", 0) or None
+    record = await visit.ask(networks.UpdateNetwork(*target(visit), name, shared, external, mtu=mtu))
     return Done(f"Saved network {record.name}")
 
 
@@ -226,24 +277,31 @@ async def create_subnet(visit: Visit) -> Done:
     return Done(f"Added subnet {made.record.cidr}")
 
 
+async def _subnet(visit: Visit) -> networks.SubnetDetails:
+    found = {one.record.id: one for one in await visit.ask(networks.ListSubnets(things.project_of(visit)))}
+    return found[things.the_named(visit, [one.record for one in found.values()]).id]
+
+
 async def _subnet_edit_form(visit: Visit) -> Form:
-    subnet = things.the_named(
-        visit, [one.record for one in await visit.ask(networks.ListSubnets(things.project_of(visit)))]
-    )
+    details = await _subnet(visit)
+    subnet, has_dhcp = details.record, bool(details.service_address)
     fields = [
         things.name_field(displayed(subnet)),
         Field("dns", "DNS servers", value=", ".join(subnet.dns)),
         Field("gateway", "Gateway", value=subnet.gateway),
         Field("range_start", "First address to allocate", value=subnet.range_start),
         Field("range_end", "Last address to allocate", value=subnet.range_end),
+        *[Field("dhcp", "DHCP", "checkbox", value=has_dhcp)] * things.has_libvirt(visit),
     ]
-    return Form(fields, "Existing guests keep what they were told at their first boot.", submit="Save")
+    until = "until they renew their DHCP lease" if has_dhcp else "at their first boot"
+    return Form(fields, f"Existing guests keep what they were told {until}.", submit="Save")
 
 
 @routes.action("/networks/subnet/edit", "Edit subnet", cloud("subnet.update"), form=_subnet_edit_form)
 async def edit_subnet(visit: Visit) -> Done:
     gateway, start, end = (visit.text(name, "") for name in ("gateway", "range_start", "range_end"))
-    change = SubnetChange(gateway, start, end, words(visit, "dns"))
+    dhcp = None if visit.flag("dhcp") == bool((await _subnet(visit)).service_address) else visit.flag("dhcp")
+    change = SubnetChange(gateway, start, end, words(visit, "dns"), dhcp, dhcp_required=bool(dhcp))
     subnet = await visit.ask(networks.UpdateSubnet(*target(visit), visit.text("new_name"), change))
     return Done(f"Saved subnet {subnet.cidr}")
 

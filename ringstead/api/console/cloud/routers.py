@@ -1,29 +1,56 @@
-"""Routers and floating IP addresses."""
+"""Routers with their static routes, and floating IP addresses with their port forwardings."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from ringstead.api.console.cloud import things
 from ringstead.api.console.cloud.networks import TABS
 from ringstead.api.console.cloud.things import key_of, select, target
 from ringstead.api.console.frame.routes import Routes, cloud
-from ringstead.api.console.frame.view import Badge, Cell, Code, Done, Field, Form, Link, Page, Table
+from ringstead.api.console.frame.view import (
+    Badge,
+    Block,
+    Button,
+    Cell,
+    Code,
+    Done,
+    Facts,
+    Field,
+    Form,
+    Link,
+    Notice,
+    Page,
+    Refused,
+    Table,
+    url,
+)
 from ringstead.api.console.frame.visit import Visit
+from ringstead.api.console.text_lists import port_range
 from scheduler.lifecycle.display_names import displayed
-from scheduler.service import routers
+from scheduler.lifecycle.networking.fabric import is_libvirt_only
+from scheduler.lifecycle.networking.port_forwarding import Forwarding
+from scheduler.records.networks import FloatingIpRecord, PortForwardingRecord
+from scheduler.service import host_routers, routers
 from scheduler.service.networks import ListSubnets
 
 routes = Routes()
 
 _ROUTERS: Final = "/networks/routers"
 _FLOATING: Final = "/networks/floating-ips"
+_ACTIONS: Final = tuple(f"{_ROUTERS}/{verb}" for verb in ("add-subnet", "remove-subnet", "edit", "delete"))
 
 
-def _state(router: routers.RouterDetails) -> Cell:
+def router_state(router: routers.RouterDetails) -> Badge:
+    """It is active only if its host or its agent has said so."""
     if router.starting:
         return Badge("starting", "busy")
-    return (Badge("not ready", "warn"), router.problem) if router.problem else Badge("active", "good")
+    return Badge("not ready", "warn") if router.problem else Badge("active", "good")
+
+
+def _offers(router: routers.RouterDetails, path: str) -> bool:
+    return bool(router.subnets) or not path.endswith("remove-subnet")
 
 
 @routes.page(_ROUTERS, "Routers", cloud("router.list"))
@@ -31,20 +58,75 @@ async def all_routers(visit: Visit) -> Page:
     table = Table(
         await visit.ask(routers.ListRouters(things.scope(visit))),
         {
-            "Name": lambda one: (
-                displayed(one.record) if one.record.on_hosts else things.link(one.record, "/servers/show")
-            ),
+            "Name": lambda one: things.link(one.record, f"{_ROUTERS}/show"),
             **things.project_column(visit),
-            "State": _state,
+            "State": lambda one: (router_state(one), "" if one.starting else one.problem),
             "External network": lambda one: (one.network, Code(one.address)),
             "Subnets": lambda one: tuple(Code(subnet.cidr) for subnet in one.subnets),
         },
         empty="No routers. A router connects subnets to an external network.",
         key=lambda one: key_of(one.record),
-        actions=[f"{_ROUTERS}/{verb}" for verb in ("add-subnet", "remove-subnet", "edit", "delete")],
-        offers=lambda one, path: bool(one.subnets) or not path.endswith("remove-subnet"),
+        actions=_ACTIONS,
+        offers=_offers,
     )
     return Page("Networks", [table], buttons=things.list_buttons(visit, f"{_ROUTERS}/create"), tabs=TABS)
+
+
+@routes.page(f"{_ROUTERS}/show", "Router", cloud("router.show"))
+async def show(visit: Visit) -> Page:
+    router = await visit.ask(routers.ShowRouter(*things.shown(visit)))
+    record, key = router.record, key_of(router.record)
+    own = {each.subnet_id: each.address for each in router.inside}
+    subnets = Table(
+        router.subnets,
+        {
+            "Name": lambda one: Link(displayed(one), "/networks/show", {"name": one.network_id}),
+            "Addresses": lambda one: Code(one.cidr),
+            "The router's address": lambda one: Code(own[one.id]),
+        },
+        title="Subnets",
+        empty="It is connected to no subnet.",
+        name="subnet-",
+    )
+    blocks: list[Block] = [Notice("It is not ready", "warn", [router.problem])] if router.problem else []
+    blocks += [_facts(router), subnets]
+    if record.on_hosts:
+        floating = await visit.ask(routers.ListFloatingIps(record.project))
+        blocks += [_static_routes(router), _forwardings([one for one in floating if one.record.router_id == record.id])]
+    return Page(
+        displayed(record),
+        blocks,
+        subtitle=(router_state(router), record.description),
+        buttons=[Button(path, key) for path in _ACTIONS if _offers(router, path)],
+        crumbs=[Link("Routers", _ROUTERS)],
+    )
+
+
+def _facts(router: routers.RouterDetails) -> Block:
+    record = router.record
+    on_hosts = f"host {router.host}" if router.host else "the libvirt hosts"
+    facts: dict[str, Cell] = {
+        "Runs on": on_hosts if record.on_hosts else ("the server", things.link(record, "/servers/show")),
+        "External network": router.network and Link(router.network, "/networks/show", {"name": record.network_id}),
+        "External addresses": tuple(Code(each.address, copy=True) for each in router.outside),
+        "Source NAT": router.network and ("on" if record.snat else "off"),
+        "ID": Code(record.id),
+    }
+    return Facts("", facts)
+
+
+def _static_routes(router: routers.RouterDetails) -> Block:
+    key = key_of(router.record)
+    return Table(
+        router.record.routes,
+        {"Destination": lambda one: Code(one[0]), "Next hop": lambda one: Code(one[1])},
+        title="Static routes",
+        empty="No static routes.",
+        key=lambda one: {**key, "destination": one[0], "next_hop": one[1]},
+        actions=[f"{_ROUTERS}/route/remove"],
+        buttons=[Button(f"{_ROUTERS}/route/add", key)],
+        name="route-",
+    )
 
 
 async def _subnet_choices(visit: Visit, router_id: str = "") -> things.Choices:
@@ -64,10 +146,14 @@ async def _create_form(visit: Visit) -> Form:
         things.name_field("router"),
         select("external", "External network", external | {"": "None"}, next(iter(external), "")),
         Field("subnets", "Subnets", "checkboxes", choices=await _subnet_choices(visit)),
+        Field("address", "External address", advanced=True),
+    ]
+    if is_libvirt_only(things.pools_of(visit)):
+        return Form(fields)
+    fields += [
         select("image", "Image", default | await things.image_choices(visit), advanced=True),
         select("flavor", "Flavor", default | await things.flavor_choices(visit), advanced=True),
         select("zone", "Zone", await things.zone_choices(visit), advanced=True),
-        Field("address", "External address", advanced=True),
     ]
     return Form(fields, "Image, flavor and zone apply only if the router runs as a server.")
 
@@ -123,34 +209,103 @@ async def edit(visit: Visit) -> Done:
 @routes.action(f"{_ROUTERS}/delete", "Delete", cloud("router.delete"), danger=True, bulk=True)
 async def delete(visit: Visit) -> Done:
     work = await visit.ask(routers.DeleteRouter(*target(visit)))
-    return Done(f"Delete router {work.record.name}", task_id=work.task_id)
+    return Done(f"Delete router {work.record.name}", task_id=work.task_id, go=url(_ROUTERS))
+
+
+_ROUTE: Final = Form(
+    [
+        Field("destination", "Destination", required=True, help="Such as 192.168.7.0/24."),
+        Field("next_hop", "Next hop", required=True, help="An address in one of the router's subnets."),
+    ]
+)
+
+
+@routes.action(f"{_ROUTERS}/route/add", "Add route", cloud("router.routes"), form=_ROUTE)
+async def add_route(visit: Visit) -> Done:
+    route = (visit.text("destination"), visit.text("next_hop"))
+    await visit.ask(host_routers.ChangeRoutes(*target(visit), added=(route,)))
+    return Done(f"Added the route to {route[0]}")
+
+
+@routes.action(f"{_ROUTERS}/route/remove", "Remove route", cloud("router.routes"), danger=True, bulk=True)
+async def remove_route(visit: Visit) -> Done:
+    route = (visit.text("destination"), visit.text("next_hop"))
+    await visit.ask(host_routers.ChangeRoutes(*target(visit), removed=(route,)))
+    return Done(f"Removed the route to {route[0]}")
 
 
 # --------------------------------------------------------------------------------------------------------- floating IPs
 
 
+def _leads_to(floating: routers.FloatingIpDetails) -> Cell:
+    if floating.server_id:
+        return Link(floating.server, "/servers/show", {"name": floating.server_id, "project": floating.record.project})
+    return "port forwarding" if floating.forwardings else floating.server
+
+
+def _ports_text(first: int, last: int) -> str:
+    return str(first) if first == last else f"{first}-{last}"
+
+
+def _forwardings(
+    floating: Sequence[routers.FloatingIpDetails],
+) -> Table[tuple[FloatingIpRecord, routers.ForwardingDetails]]:
+    def outside(address: FloatingIpRecord, one: PortForwardingRecord) -> Cell:
+        return Code(f"{address.name}:{_ports_text(one.external_min, one.external_max)}")
+
+    def inside(one: routers.ForwardingDetails) -> Cell:
+        return Code(f"{one.fixed_address}:{_ports_text(one.record.internal_min, one.record.internal_max)}")
+
+    return Table(
+        [(each.record, one) for each in floating for one in each.forwardings],
+        {
+            "From": lambda pair: outside(pair[0], pair[1].record),
+            "Protocol": lambda pair: pair[1].record.protocol.upper(),
+            "To": lambda pair: inside(pair[1]),
+            "Server": lambda pair: pair[1].server,
+        },
+        title="Port forwarding",
+        empty="No ports are forwarded. Choose Forward ports in the menu of a floating IP.",
+        key=lambda pair: {**key_of(pair[0]), "forwarding": pair[1].record.id},
+        actions=[f"{_FLOATING}/unforward"],
+        name="forwarding-",
+    )
+
+
 @routes.page(_FLOATING, "Floating IPs", cloud("floating-ip.list"))
 async def floating_ips(visit: Visit) -> Page:
+    def offers(one: routers.FloatingIpDetails, path: str) -> bool:
+        applies = {
+            "attach": not one.forwardings,
+            "forward": not one.record.port_id and things.has_libvirt(visit),
+            "detach": bool(one.record.port_id),
+            "delete": not one.record.router_id,
+        }
+        return applies[path.rpartition("/")[2]]
+
+    found = await visit.ask(routers.ListFloatingIps(things.scope(visit)))
     table = Table(
-        await visit.ask(routers.ListFloatingIps(things.scope(visit))),
+        found,
         {
             "Address": lambda one: Code(one.record.name, copy=True),
             **things.project_column(visit),
             "Network": lambda one: one.network,
-            "Server": lambda one: (
-                Link(one.server, "/servers/show", {"name": one.server, "project": one.record.project})
-                if one.server_id
-                else one.server
-            ),
+            "Leads to": _leads_to,
             "Fixed address": lambda one: Code(one.fixed_address),
             "Router": lambda one: (one.router, one.problem),
         },
         empty="No floating IPs. One makes a server behind a router reachable from outside.",
         key=lambda one: key_of(one.record),
-        actions=[f"{_FLOATING}/{verb}" for verb in ("attach", "detach", "delete")],
-        offers=lambda one, path: not path.endswith("/delete" if one.record.router_id else "/detach"),
+        actions=[f"{_FLOATING}/{verb}" for verb in ("attach", "forward", "detach", "delete")],
+        offers=offers,
     )
-    return Page("Networks", [table], buttons=things.list_buttons(visit, f"{_FLOATING}/create"), tabs=TABS)
+    forwardings = _forwardings(found)
+    return Page(
+        "Networks",
+        [table, forwardings] if forwardings.items else [table],
+        buttons=things.list_buttons(visit, f"{_FLOATING}/create"),
+        tabs=TABS,
+    )
 
 
 async def _allocate_form(visit: Visit) -> Form:
@@ -173,6 +328,32 @@ async def _attach_form(visit: Visit) -> Form:
 async def attach(visit: Visit) -> Done:
     record = await visit.ask(routers.AttachFloatingIp(*target(visit), visit.text("server"), visit.text("fixed", "")))
     return Done(f"Attached {record.name}")
+
+
+async def _forward_form(visit: Visit) -> Form:
+    fields = [
+        select("protocol", "Protocol", {"tcp": "TCP", "udp": "UDP"}),
+        Field("external", "Ports of the floating IP", required=True, help="Such as 2222, or 8000-8010."),
+        *(await _attach_form(visit)).fields,
+        Field("internal", "Ports of the server", help="One, or as many. Empty means the same ports."),
+    ]
+    return Form(fields, "The server's security groups must admit the connections.")
+
+
+@routes.action(f"{_FLOATING}/forward", "Forward ports", cloud("floating-ip.forward"), form=_forward_form)
+async def forward(visit: Visit) -> Done:
+    if (external := port_range(visit, "external")) is None:
+        raise Refused("Enter the ports to forward.", field="external")
+    internal, server, fixed = port_range(visit, "internal"), visit.text("server"), visit.text("fixed", "")
+    wanted = Forwarding(visit.text("protocol"), external, internal, server=server, fixed_address=fixed)
+    await visit.ask(host_routers.AddPortForwarding(*target(visit), wanted))
+    return Done(f"Forwarded {wanted.protocol.upper()} {_ports_text(*external)}")
+
+
+@routes.action(f"{_FLOATING}/unforward", "Stop forwarding", cloud("floating-ip.unforward"), danger=True, bulk=True)
+async def unforward(visit: Visit) -> Done:
+    record = await visit.ask(host_routers.RemovePortForwarding(*target(visit), visit.exact("forwarding")))
+    return Done(f"Removed a port forwarding of {record.name}")
 
 
 @routes.action(f"{_FLOATING}/detach", "Detach", cloud("floating-ip.detach"), bulk=True)

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-import re
 from typing import Final
 
 from ringstead.api.console.cloud import things
 from ringstead.api.console.cloud.networks import TABS
 from ringstead.api.console.cloud.things import key_of, select, target
 from ringstead.api.console.frame.routes import Routes, cloud
-from ringstead.api.console.frame.view import Button, Done, Field, Form, Link, Page, Refused, Table, url
+from ringstead.api.console.frame.view import Button, Done, Field, Form, Link, Page, Table, url
 from ringstead.api.console.frame.visit import Visit
-from scheduler.networks.rules import NewRule, traffic_text
+from ringstead.api.console.text_lists import port_range
+from scheduler.drivers.network_plan import ANY
+from scheduler.networks.rules import EVERYWHERE, NewRule, traffic_text
 from scheduler.records.networks import Direction, RuleRecord
 from scheduler.service import security_groups as groups
 
@@ -21,11 +22,21 @@ _PATH: Final = "/networks/security-groups"
 _ACTIONS: Final = (f"{_PATH}/allow", f"{_PATH}/rename", f"{_PATH}/delete")
 _DIRECTIONS: Final = {"ingress": "Incoming", "egress": "Outgoing"}
 _SERVICES: Final = {"22": "SSH", "80": "HTTP", "443": "HTTPS", "53": "DNS", "3389": "RDP"}
+_PROTOCOLS: Final = {"tcp": "TCP", "udp": "UDP", "icmp": "ICMP", "any": "Any"}
+_OTHER_PROTOCOLS: Final = {"sctp": "SCTP", "gre": "GRE", "esp": "IPsec ESP", "ipip": "IP in IP", "vrrp": "VRRP"}
+_VERSIONS: Final = {"": "That of the remote addresses, or else IPv4", "4": "IPv4", "6": "IPv6"}
 _NAME: Final = Form([things.name_field()])
 
 
 def _traffic(rule: RuleRecord) -> str:
-    return traffic_text(rule).replace(rule.protocol, "All traffic" if rule.protocol == "any" else rule.protocol.upper())
+    text = traffic_text(rule).removeprefix("IPv6 ")
+    return "All traffic" if rule.protocol == "any" else text.replace(rule.protocol, rule.protocol.upper(), 1)
+
+
+def _remote_end(rule: groups.RuleDetails) -> str:
+    if rule.remote_group:
+        return f"group {rule.remote_group}"
+    return "anywhere" if rule.record.remote_cidr in ("", *EVERYWHERE.values()) else rule.record.remote_cidr
 
 
 @routes.page(_PATH, "Security groups", cloud("security-group.list"))
@@ -54,9 +65,8 @@ async def show(visit: Visit) -> Page:
         {
             "Allows": lambda one: _traffic(one.record),
             "Direction": lambda one: _DIRECTIONS[one.record.direction.value],
-            "Remote end": lambda one: (
-                f"group {one.remote_group}" if one.remote_group else one.record.remote_cidr or "anywhere"
-            ),
+            "IP version": lambda one: f"IPv{one.record.ip_version}",
+            "Remote end": _remote_end,
         },
         title="Rules",
         empty="This group allows nothing, not even outgoing traffic.",
@@ -71,7 +81,10 @@ async def show(visit: Visit) -> Page:
         name="server-",
     )
     buttons = [Button(path, key, primary=path == _ACTIONS[0]) for path in _ACTIONS]
-    return Page(group.record.name, [rules, members], buttons=buttons, crumbs=[Link("Security groups", _PATH)])
+    subtitle = "Replies to an allowed connection always pass." if group.stateful else ""
+    return Page(
+        group.record.name, [rules, members], subtitle=subtitle, buttons=buttons, crumbs=[Link("Security groups", _PATH)]
+    )
 
 
 @routes.action(f"{_PATH}/create", "Create group", cloud("security-group.create"), form=_NAME)
@@ -96,24 +109,39 @@ async def _rule_form(visit: Visit) -> Form:
     return Form(
         [
             select("direction", "Direction", _DIRECTIONS),
-            select("protocol", "Protocol", {"tcp": "TCP", "udp": "UDP", "icmp": "ICMP", "any": "Any"}),
-            Field("ports", "Ports", choices=_SERVICES, help="For TCP and UDP: such as 443, or 8000-8010."),
-            Field("cidr", "Remote addresses", help="Such as 192.0.2.0/24. Empty means anywhere."),
+            select("protocol", "Protocol", _PROTOCOLS),
+            Field(
+                "ports",
+                "Ports",
+                choices=_SERVICES,
+                help="For TCP and UDP: such as 443, or 30000-32767. Empty means all.",
+            ),
+            Field("cidr", "Remote addresses", help="Such as 192.0.2.0/24 or 2001:db8::/32. Empty means anywhere."),
             select(
                 "group", "Or the servers of a group", {"": "No"} | {one.record.id: one.record.name for one in found}
             ),
+            select("version", "IP version", _VERSIONS),
+            Field("other", "Another protocol", choices=_OTHER_PROTOCOLS, help="Its name or number.", advanced=True),
+            Field(
+                "icmp_type", "ICMP type", "number", help="Empty means all. A ping is 8, or 128 in IPv6.", advanced=True
+            ),
+            Field("icmp_code", "ICMP code", "number", help="Empty means all.", advanced=True),
         ]
     )
 
 
 @routes.action(f"{_PATH}/allow", "Add rule", cloud("security-group.allow"), form=_rule_form, bulk=True)
 async def allow(visit: Visit) -> Done:
-    span = re.fullmatch(r"([0-9]{1,5})(?:\s*[-:]\s*([0-9]{1,5}))?", visit.text("ports", ""))
-    if span is None and visit.text("ports", ""):
-        raise Refused("Enter one port, or a range such as 8000-8010.", field="ports")
-    ports = (int(span[1]), int(span[2] or span[1])) if span else None
-    direction = things.member_of(visit, "direction", Direction)
-    wanted = NewRule(direction, visit.text("protocol"), ports, visit.text("cidr", ""), visit.text("group", ""))
+    wanted = NewRule(
+        things.member_of(visit, "direction", Direction),
+        visit.text("other", "") or visit.text("protocol"),
+        port_range(visit, "ports"),
+        visit.text("cidr", ""),
+        visit.text("group", ""),
+        ip_version=visit.integer("version", 0),
+        icmp_type=visit.integer("icmp_type", ANY, most=255),
+        icmp_code=visit.integer("icmp_code", ANY, most=255),
+    )
     return Done(f"Added the rule: {_traffic((await visit.ask(groups.AddRule(*target(visit), wanted))).record)}")
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from ringstead.api.console.cloud import things
@@ -32,10 +32,13 @@ from ringstead.api.console.frame.view import (
 from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.figures import age_text
 from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.networking.status import ServerStatus
+from scheduler.lifecycle.networking.status import CardStatus, ServerStatus
 from scheduler.lifecycle.summaries import ServerSummary
-from scheduler.records.networks import Protection
+from scheduler.networks.protection import policy_of
+from scheduler.records.networks import Direction, Protection
 from scheduler.records.types import ServerRecord
+from scheduler.service.ports import ListPorts
+from scheduler.service.qos_policies import ListQosPolicies, QosPolicyDetails
 from scheduler.service.server_details import ServerDetails, silence_of
 from scheduler.service.servers import CreateGroup, DeleteGroup, ListGroups, ShowServer, SummarizeServers
 
@@ -69,7 +72,7 @@ _POLICIES: Final = {
 }
 
 
-def _state(record: ServerRecord, silence: str) -> Badge:
+def server_state(record: ServerRecord, silence: str) -> Badge:
     """A server that can't be seen must not look healthy."""
     words = {"dead": "host down", "silent": "host silent", "fenced": "host fenced"}
     return Badge(words.get(silence, silence), "bad") if silence else state_badge(record.state)
@@ -82,14 +85,16 @@ def list_page(table: Block, buttons: Sequence[Button]) -> Page:
 
 @routes.page("/servers", "Servers", cloud("server.list"), menu=Menu("Compute", "server", 10))
 async def servers(visit: Visit) -> Page:
-    assert visit.backend.cloud is not None
-    admin, pools = visit.admin, visit.backend.cloud.tools.pools.links
+    admin, pools = visit.admin, things.pools_of(visit).links
 
     def state(one: ServerSummary) -> Cell:
         if one.work:
             return Meter(one.progress, things.work_text(one.work), progress=True)
         marks = {"locked": one.record.locked_by, "rescue": one.record.rescue_image}
-        return (_state(one.record, silence_of(one.record, pools)), *(Badge(mark) for mark, on in marks.items() if on))
+        return (
+            server_state(one.record, silence_of(one.record, pools)),
+            *(Badge(mark) for mark, on in marks.items() if on),
+        )
 
     found = await visit.ask(SummarizeServers(things.scope(visit)))
     elsewhere = admin and not found and bool(await visit.ask(SummarizeServers()))
@@ -119,7 +124,7 @@ def server_page(visit: Visit, server: ServerDetails, blocks: Sequence[Block]) ->
     return Page(
         displayed(record),
         [*_notices(server), *blocks],
-        subtitle=(_state(record, server.silence), record.description),
+        subtitle=(server_state(record, server.silence), record.description),
         buttons=[
             Button(path, {**key, "leave": "1" * path.endswith("delete")})
             for path in paths
@@ -164,13 +169,18 @@ async def show(visit: Visit) -> Page:
                 for address in (*(card.addresses or card.reported), *card.floating)
             ),
             "MAC": lambda card: Code(card.mac),
-            "Protection": lambda card: ", ".join(card.security_groups) or card.protection,
+            **await _port_columns(visit, record),
         },
         title="Network cards",
         empty="No network cards.",
         key=lambda card: {**key, "card": card.mac},
         actions=["/servers/card/remove"],
-        buttons=[*[Button("/servers/security-groups", key)] * filtered, Button("/servers/card/add", key)],
+        buttons=[
+            *[Button("/networks/trace", key)]
+            * (things.has_libvirt(visit) and any(card.port_id for card in status.cards)),
+            *[Button("/servers/security-groups", key)] * filtered,
+            Button("/servers/card/add", key),
+        ],
         name="card-",
     )
     volumes = Table(
@@ -191,6 +201,35 @@ async def show(visit: Visit) -> Page:
     return server_page(
         visit, server, [_facts(visit, server, status), cards, volumes, await things.history(visit, record)]
     )
+
+
+async def _port_columns(visit: Visit, server: ServerRecord) -> dict[str, Callable[[CardStatus], Cell]]:
+    """Each card's protection, and its address pairs and bandwidth limits if any card has some."""
+    ports = await visit.ask(ListPorts(server.project, server.id))
+    unguarded = {port.record.id for port in ports if not port.record.port_security}
+    pairs = {port.record.id: tuple(Code(address) for _, address in port.record.address_pairs) for port in ports}
+    policy_ids = {port.record.id: policy_of(port.record, port.network) for port in ports}
+
+    def protection(card: CardStatus) -> Cell:
+        if card.port_id in unguarded:
+            return Badge("port security off", "warn")
+        return ", ".join(card.security_groups) or card.protection
+
+    columns: dict[str, Callable[[CardStatus], Cell]] = {"Protection": protection}
+    if any(pairs.values()):
+        columns["May also send from"] = lambda card: pairs.get(card.port_id, ())
+    if any(policy_ids.values()):
+        texts = {"": "none"} | {
+            one.record.id: _limits_text(one) for one in await visit.ask(ListQosPolicies(server.project))
+        }
+        columns["Bandwidth limit"] = lambda card: texts.get(policy_ids.get(card.port_id, ""), "set by an administrator")
+    return columns
+
+
+def _limits_text(policy: QosPolicyDetails) -> str:
+    ways = {Direction.INGRESS: "in", Direction.EGRESS: "out"}
+    limits = [f"{each.rate_kbps / 1000:,g} Mbit/s {ways[each.direction]}" for each in policy.limits if each.rate_kbps]
+    return ", ".join(limits) or "none"
 
 
 def _facts(visit: Visit, server: ServerDetails, status: ServerStatus) -> Block:

@@ -15,6 +15,8 @@ from ringstead.api.console.frame.visit import Visit
 from ringstead.settings.sizes import size_text
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.holds import is_held
+from scheduler.lifecycle.networking.fabric import cluster_fabric
+from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.task_data import power_action
 from scheduler.records.types import Firmware, ImageState, TaskRecord, TaskState, VolumeState
 from scheduler.service.hosts import ListZones
@@ -89,6 +91,17 @@ def the_named(visit: Visit, records: Iterable[R]) -> R:
 def scope(visit: Visit) -> str:
     """The project that a list is of; empty for all."""
     return "" if visit.admin and visit.flag("all") else visit.project
+
+
+def pools_of(visit: Visit) -> Pools:
+    """Those of the cloud, which a route with a `cloud` rule has."""
+    assert visit.backend.cloud is not None
+    return visit.backend.cloud.tools.pools
+
+
+def has_libvirt(visit: Visit) -> bool:
+    """Whether the cloud has the hosts that overlays, DHCP, load balancers and traces need."""
+    return cluster_fabric(pools_of(visit)) is not None
 
 
 def list_buttons(visit: Visit, first: str, *others: str) -> list[Button]:
