@@ -2,6 +2,10 @@
 
 from ringstead.api.console.cloud import (
     backups,
+    balancer_actions,
+    balancers,
+    certificates,
+    diagram,
     flavors,
     images,
     key_pairs,
@@ -13,6 +17,7 @@ from ringstead.api.console.cloud import (
     security_groups,
     server_actions,
     servers,
+    trace,
     volumes,
 )
 
@@ -28,6 +33,11 @@ routes = (
     *networks.routes,
     *routers.routes,
     *security_groups.routes,
+    *balancers.routes,
+    *balancer_actions.routes,
+    *certificates.routes,
+    *diagram.routes,
+    *trace.routes,
     *backups.routes,
     *schedules.routes,
 )

@@ -53,12 +53,17 @@ def text_of(cell: Cell) -> str:
     return "" if isinstance(cell, Size | Time | Button) else cell.text
 
 
+def natural(text: str) -> str:
+    """A sort key by which web-2 comes before web-10."""
+    return _DIGITS.sub(lambda digits: digits[0].zfill(20), text.casefold())
+
+
 def _rank(cell: Cell) -> tuple[float, str]:
-    """Figures by value, and text so that web-2 comes before web-10."""
+    """Figures by value, and text in natural order."""
     match cell:
         case int() | float():
             return cell, ""
         case Size(value) | Time(value) | Meter(value):
             return value, ""
         case _:
-            return -1, _DIGITS.sub(lambda digits: digits[0].zfill(20), text_of(cell).casefold())
+            return -1, natural(text_of(cell))

@@ -31,7 +31,7 @@ _LAYOUT_FAULTS = """
     && getComputedStyle(e).display !== "inline";
   if (document.documentElement.scrollWidth > innerWidth) faults.push("the page scrolls sideways");
   for (const e of [...document.querySelectorAll("main, main *, dialog, dialog *")].filter(laidOut)) {
-    if (e.scrollWidth > e.clientWidth + 1 && !e.matches("input, select, textarea, pre, td.more, td.select"))
+    if (e.scrollWidth > e.clientWidth + 1 && !e.matches("input, select, textarea, pre, td.more, td.select, .clipped"))
       faults.push(`cut off: ${name(e)}`);
     const boxes = [...e.children].filter((c) => laidOut(c) && getComputedStyle(c).position !== "absolute")
       .map((c) => c.getBoundingClientRect());

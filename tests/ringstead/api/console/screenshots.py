@@ -1,6 +1,7 @@
 """Screenshots of the console, from a cluster that is started for them.
 
-    python -m tests.ringstead.api.console.screenshots docs             the five in docs/images
+    python -m tests.ringstead.api.console.screenshots docs             those in docs/images
+    python -m tests.ringstead.api.console.screenshots diagram          only that of the networks
     python -m tests.ringstead.api.console.screenshots matrix FOLDER    every page, and the console's speed
     python -m tests.ringstead.api.console.screenshots speed            the speed alone
 
@@ -28,6 +29,7 @@ from PIL import Image
 from ringstead.api.console.cluster.survey import FRESH_S
 from tests.ringstead.api.console import sample_data
 from tests.ringstead.api.console.browser import CHROMIUM, TIMEOUT_MS, Tab, chromium
+from tests.ringstead.api.console.network_sample import Sample, sample_for_browser
 from tests.support.cluster import TestCluster
 
 IMAGES = Path(__file__).parents[4] / "docs" / "images"
@@ -83,6 +85,21 @@ def take_five(tab: Tab) -> None:
     tab.submit(zone="4")
     tab.page.wait_for_url("**/ring")
     save("ring", "/ring")
+
+
+def take_diagram() -> None:
+    """It needs libvirt hosts, so it has a cloud of its own."""
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        sample_for_browser(Path(folder), Sample.add_shop) as cluster,
+        chromium() as browser,
+    ):
+        tab = Tab(browser, cluster)
+        tab.sign_in()
+        tab.open("/networks/diagram")
+        picture = Image.open(io.BytesIO(tab.page.locator(".diagram").screenshot()))
+        picture.save(IMAGES / "console-diagram.png", optimize=True)
+        click.echo(IMAGES / "console-diagram.png")
 
 
 def pages(tab: Tab) -> Iterator[str]:
@@ -162,10 +179,17 @@ def main() -> None:
 
 @main.command()
 def docs() -> None:
-    """Write the five screenshots of the documentation."""
+    """Write the screenshots of the documentation."""
     with new_console() as tab:
         sample_data.add_ten(tab.cluster)
         take_five(tab)
+    take_diagram()
+
+
+@main.command()
+def diagram() -> None:
+    """Write the screenshot of the network diagram."""
+    take_diagram()
 
 
 @main.command()

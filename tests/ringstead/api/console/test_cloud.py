@@ -132,6 +132,8 @@ def test_a_router_is_built_with_the_defaults(member):
     member.press("/networks", "Create network")
     member.press("/networks/routers", "Create router", subnets=["network-1"])
     member.press("/networks/routers", "Edit", new_name="edge")
+    assert "the server" in member.page("/networks/routers/show", {"name": "edge"})
+    assert 'data-kind="Router"' in member.page("/networks/diagram", {})
     for label in ("Disconnect subnet", "Connect subnet", "Disconnect subnet"):
         member.press("/networks/routers", label)
     member.press("/networks/routers", "Delete", "edge")

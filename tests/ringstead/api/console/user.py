@@ -22,7 +22,7 @@ def wait_until(condition, what: str):
     return found[-1]
 
 
-class _Defaults(HTMLParser):
+class FormDefaults(HTMLParser):
     """What a browser would send for a form as it opens."""
 
     def __init__(self, text: str) -> None:
@@ -90,7 +90,7 @@ class Console:
         address = html.unescape(wait_until(offered, f"{label} on {page}")[1])
         form = self.client.get(address, headers={"Accept": "application/json"}).json()
         assert "html" in form, form
-        values = _Defaults(form["html"]).values
+        values = FormDefaults(form["html"]).values
         assert changes.keys() <= values.keys()
         done = self.client.post(address, data=values | changes).json()
         assert "error" not in done, (label, done)
