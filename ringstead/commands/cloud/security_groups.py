@@ -38,6 +38,17 @@ def _not_empty(context: click.Context, parameter: click.Parameter, value: str | 
     return value
 
 
+def _protocol(context: click.Context, parameter: click.Parameter, value: str) -> str:
+    from scheduler.errors import RequestError
+    from scheduler.networks.rules import parse_protocol
+
+    try:
+        parse_protocol(value.lower())
+    except RequestError as error:
+        raise click.BadParameter(str(error)) from None
+    return value.lower()
+
+
 def _rule_text(rule: dict[str, Any]) -> str:
     from scheduler.networks.rules import traffic_text
     from scheduler.records.networks import RuleRecord
@@ -111,7 +122,7 @@ def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
 
 @security_group.command()
 @click.argument("name")
-@click.argument("protocol", type=str.lower)
+@click.argument("protocol", callback=_protocol)
 @click.argument("ports", required=False, callback=_ports)
 @click.option(
     "--remote", "remote_cidr", callback=_not_empty, metavar="CIDR", help="Only these remote addresses.  [all]"
