@@ -17,13 +17,14 @@ from typing import Any
 import pytest
 
 from ringstead.one_machine.hosts.mounts import QEMU_ID
+from ringstead.settings.config import NETWORK_SOCKET
 from tests.nodes.site import DEADLINE_S, QUICK, tokens_in, until
 from tests.nodes.test_upgrade import LAST_RELEASE, source_of
 from tests.support import bmcs
 from tests.support.guest import demo_image, idle_disk
 from tests.support.hosts import BRIDGE, TestHost, TestHosts, needs_hosts
 from tests.support.long_libvirt import long_libvirt
-from tests.support.service_user import add_service_user
+from tests.support.service_user import STRANGER, add_service_user
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, long_libvirt, needs_hosts, pytest.mark.timeout(3600)]
 
@@ -211,3 +212,25 @@ def test_a_node_of_the_last_release_admits_a_host(tmp_path: Path) -> None:
         run(one, "node", "stop", source=old)
         run(one, "node", "start")
         until(lambda: states(one) == {"n2": "up"})
+
+
+def test_unprivileged_hosts_carry_an_overlay_through_their_network_agents() -> None:
+    """Until its agent runs, a host is named by the pool check. No other user can call that agent."""
+    with TestHosts(3, agents=False) as hosts:
+        form_cluster(hosts)
+        one, two, _ = hosts.hosts
+        assert "run-network" in run(one, "pool", "check", "hosts")
+        for host in hosts.hosts:
+            agent = [sys.executable, "-m", "ringstead", "node", "run-network"]
+            host.local.namespaces.start(agent, host.agent_log, dict(os.environ))
+        until(lambda: "between 3 hosts" in run(one, "pool", "check", "hosts", code=None), 3.0)
+        assert two.run(*STRANGER, "test", "-w", NETWORK_SOCKET, check=False).returncode == 1
+        (disk := hosts.folder / "idle.raw").write_bytes(idle_disk())
+        run(one, "image", "create", "idle", disk, "--format", "raw")
+        run(one, "flavor", "create", "idle", "--memory", "64M", "--vcpus", "1", "--disk", "16M")
+        run(one, "network", "create", "lan", "--subnet", "10.0.0.0/24")
+        run(one, "server", "create", "web", "--flavor", "idle", "--image", "idle", "--network", "lan", "--wait")
+        target = next(name for name in ("n1", "n2") if name != shown(one, "server", "show", "web")["host"])
+        run(one, "server", "migrate", "web", "--host", target, "--wait")
+        has_network = ["ringstead-network-" in host.run("ip", "netns").stdout for host in hosts.hosts]
+        assert has_network == [name == target for name in ("n1", "n2", "n3")]
