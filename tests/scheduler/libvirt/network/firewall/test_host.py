@@ -102,9 +102,11 @@ def test_a_guest_cannot_send_vxlan_as_a_host(hosts: NetworkHosts, way: str):
         "forged": packet(hosts[2].address, 3),
         "one tag": tagged(0, packet(hosts[2].address, 4)),
         "two tags": tagged(0, tagged(0, packet(hosts[2].address, 5))),
+        "three tags": tagged(0, tagged(0, tagged(0, packet(hosts[2].address, 6)))),
+        "own behind two tags": tagged(5, tagged(6, packet("10.231.9.8", 7))),
     }
     frames = {name: ethernet(mac_of("guest"), mac_of("nobody"), each) for name, each in contents.items()}
-    assert delivered(guest, hosts.outsider("outsider"), frames) == {"own", "own in a VLAN"}
+    assert delivered(guest, hosts.outsider("outsider"), frames) == {name for name in frames if name.startswith("own")}
 
 
 def test_masquerading_does_not_make_a_guest_a_host(hosts: NetworkHosts, request: pytest.FixtureRequest):
