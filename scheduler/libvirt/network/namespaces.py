@@ -20,6 +20,8 @@ from scheduler.libvirt.network_needs import PATH
 FOLDER: Final = Path("/run/netns")
 ENVIRONMENT: Final = {"PATH": PATH, "LC_ALL": "C"}
 PROGRAM_S_MAX: Final = 60.0
+_OWN: Final = Path("/proc/thread-self/ns/net")
+"""The host's, outside `Namespace.entered`."""
 _CLONE_NEWNET: Final = 0x4000_0000
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
@@ -41,13 +43,13 @@ class Namespace:
 
     @property
     def path(self) -> Path:
-        """Where it is mounted."""
-        return FOLDER / self.name if self.name else Path("/proc/self/ns/net")
+        """Where it is mounted. /proc/self would name the main thread's namespace, and that thread enters others."""
+        return FOLDER / self.name if self.name else _OWN
 
     @contextmanager
     def entered(self) -> Iterator[None]:
         """Put this thread inside. Sockets and processes that it makes stay there. Don't await in this block."""
-        with Path("/proc/thread-self/ns/net").open("rb") as before, self.path.open("rb") as inside:
+        with _OWN.open("rb") as before, self.path.open("rb") as inside:
             _enter(inside.fileno())
             try:
                 yield
@@ -58,10 +60,13 @@ class Namespace:
         """The output of a program that gets `text` as its input. Cancelling waits for it."""
 
         def run() -> subprocess.CompletedProcess[str]:
-            with self.entered():
+            # A pipe would end early if the agent is killed, and the program would carry out half of its input.
+            with os.fdopen(os.memfd_create("input"), "w+b") as whole, self.entered():
+                whole.write(text.encode())
+                whole.seek(0)
                 return subprocess.run(
                     arguments,
-                    input=text,
+                    stdin=whole,
                     env=ENVIRONMENT,
                     capture_output=True,
                     text=True,
