@@ -36,7 +36,7 @@ async def set_addresses(namespace: Namespace, interfaces: Sequence[Interface]) -
     surplus = [(name, each) for name, each in present - wanted if each.network.num_addresses > 1]
     await namespace.batch("ip", *(f"address delete {each} dev {name}" for name, each in surplus), check=False)
     missing = wanted if surplus else wanted - present  # an address can take others of its subnet with it
-    await namespace.batch("ip", *(f"address replace {each} dev {name}" for name, each in missing))
+    await _try_all(namespace, [f"address replace {each} dev {name}" for name, each in missing])
 
 
 async def announce(namespace: Namespace, interfaces: Sequence[Interface]) -> None:
@@ -49,18 +49,24 @@ async def announce(namespace: Namespace, interfaces: Sequence[Interface]) -> Non
 
 async def set_routes(namespace: Namespace, routes: Sequence[Route]) -> None:
     """Of several routes to one destination, the last counts. A route that is refused does not hold up the others."""
+    lines: list[str] = []
     for version, anywhere in ((4, "0.0.0.0/0"), (6, "::/0")):
         wanted = {ip_network(r.destination, False): r.next_hop for r in routes if version_of(r.destination) == version}
         present = {
             ip_network(anywhere if each["dst"] == "default" else each["dst"]): each.get("gateway")
             for each in await namespace.show(f"-{version}", "route", "show", "proto", "static")
         }
-        lines = [f"route delete {each} proto static metric 100" for each in present if each not in wanted]
+        lines += [f"route delete {each} proto static metric 100" for each in present if each not in wanted]
         # With a metric, it can't replace the route of an interface's own subnet.
         lines += [
             f"route replace {each} via {next_hop} proto static metric 100"
             for each, next_hop in wanted.items()
             if present.get(each) != next_hop
         ]
-        if lines:
-            await namespace.run("ip", "-force", "-batch", "-", text="\n".join(lines))
+    await _try_all(namespace, lines)
+
+
+async def _try_all(namespace: Namespace, lines: Sequence[str]) -> None:
+    """Commands of `ip`. A failure is raised after the last."""
+    if lines:
+        await namespace.run("ip", "-force", "-batch", "-", text="\n".join(lines))

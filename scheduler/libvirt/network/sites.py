@@ -6,7 +6,8 @@ Invariant: a namespace's guards are in force before a device in it is set up.
 from __future__ import annotations
 
 import shutil
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
@@ -76,14 +77,7 @@ class Site(Generic[W]):
 
     async def apply_parts(self, wanted: object) -> None:
         """One that fails does not hold up the others."""
-        errors = []
-        for part in self.parts:
-            try:
-                await part.apply(wanted)
-            except (HypervisorError, OSError) as error:
-                errors.append(error)
-        if errors:
-            raise errors[0]
+        await _try_all(*(partial(part.apply, wanted) for part in self.parts))
 
 
 async def open_place(nursery: trio.Nursery, namespace: Namespace, folder: Path) -> Place:
@@ -135,9 +129,21 @@ def _is_connected(links: devices.Links, name: str, mtu: int) -> bool:
 
 
 async def set_up_leased(site: Site[Any], wanted: Leased) -> None:
-    """After its networks, which make its interfaces."""
-    await interfaces.set_addresses(site.namespace, wanted.interfaces)
-    try:
-        await interfaces.set_routes(site.namespace, wanted.routes)
-    finally:
-        await site.apply_parts(wanted)
+    """After its networks, which make its interfaces. One that is missing does not hold up the others."""
+    await _try_all(
+        partial(interfaces.set_addresses, site.namespace, wanted.interfaces),
+        partial(interfaces.set_routes, site.namespace, wanted.routes),
+        partial(site.apply_parts, wanted),
+    )
+
+
+async def _try_all(*steps: Callable[[], Awaitable[None]]) -> None:
+    """The first failure is raised after the last step."""
+    errors = []
+    for step in steps:
+        try:
+            await step()
+        except (HypervisorError, OSError) as error:
+            errors.append(error)
+    if errors:
+        raise errors[0]

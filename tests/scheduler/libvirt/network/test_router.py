@@ -238,3 +238,13 @@ def test_connections_survive_a_move(site):
                 sender.send(b"still here")
                 assert receiver.recv(99) == b"still here"
     old.start_agent()
+
+
+def test_a_router_serves_its_other_networks_if_one_is_missing(hosts):
+    """The plan lacks a provider network whose bridge no host offers any more."""
+    gone = tuple(Interface("gone", mac_of(f"gone{n}"), (f"10.9.{n}.1/24",)) for n in range(20))
+    hosts.apply(hosts.plan(LAN))
+    a, c = hosts[0].guest(LAN, "a"), hosts[1].guest(LAN, "c")
+    c.serve("tcp", 80)
+    hosts.apply(hosts.plan(LAN, replace(EDGE, inside=(*gone, *EDGE.inside))), check=False)
+    until(lambda: a.ask("tcp", C, 80, timeout_s=1), hosts.holders)
