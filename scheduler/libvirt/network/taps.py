@@ -59,6 +59,7 @@ async def connect(namespace: Namespace, macs: Collection[str], mtu: int) -> None
             f"link add name {veth_name(mac)} type veth peer name {port_device(mac)} netns {namespace.name} group {GROUP}"
             for mac in macs
         ),
+        *(f"link set dev {tap} down mtu 1500" for tap, _ in pairs),  # below 1280 a device has no settings for IPv6
         *(f"link set dev {name} down addrgenmode none" for name, _ in both_ways),
     )
     await HOST.batch("tc", *(f"qdisc del dev {tap} ingress" for tap, _ in pairs), check=False)

@@ -66,7 +66,8 @@ class LoadBalancer:
         """See `Part`."""
         async with self._changing:
             self._wanted, self._script = wanted, ""
-            self._place.namespace.sysctl(checks.sysctls(port_device(wanted.interface.mac)))
+            version = version_of(haproxy.address_of(wanted))
+            self._place.namespace.sysctl(checks.sysctls(port_device(wanted.interface.mac), version))
             self._watch_members(wanted)
             await self._read_statistics()
             await self._load_rules(wanted)

@@ -55,6 +55,8 @@ def files(balancer: Balancer, down: Collection[str], folder: Path, jail: Path) -
     if not listeners and not pools:
         return {}, ""
     found = {_pem(each, index): text for each in listeners for index, text in enumerate(each.certificates)}
+    for each in (each for each in listeners if each.certificates):  # a line of the configuration has at most 64 words
+        found[_pem_list(each)] = "".join(f"{folder / _pem(each, index)}\n" for index in range(len(each.certificates)))
     lines = ["defaults", "  option redispatch", "  retries 3", "peers local", "  peer local abns@peers"]
     for listener in listeners:
         lines += _section(f"frontend {listener.id}", _frontend(balancer, listener, pools, folder))
@@ -71,6 +73,10 @@ def _section(head: str, lines: Iterator[str]) -> list[str]:
 
 def _pem(listener: Listener, index: int) -> str:
     return f"{listener.id}-{index}.pem"
+
+
+def _pem_list(listener: Listener) -> str:
+    return f"{listener.id}.list"
 
 
 def _is_checked(pool: Pool) -> bool:
@@ -90,8 +96,8 @@ def _global(description: str, jail: Path) -> Iterator[str]:
 
 def _frontend(balancer: Balancer, listener: Listener, pools: Collection[Pool], folder: Path) -> Iterator[str]:
     is_tls = listener.protocol == "TERMINATED_HTTPS"
-    certificates = "".join(f" crt {folder / _pem(listener, index)}" for index in range(len(listener.certificates)))
-    yield f"bind {address_of(balancer)}:{listener.port}" + f" ssl{certificates} alpn h2,http/1.1" * is_tls
+    tls = f" ssl crt-list {folder / _pem_list(listener)} alpn h2,http/1.1"
+    yield f"bind {address_of(balancer)}:{listener.port}" + tls * is_tls
     yield f"mode {'http' if listener.protocol in _HTTP else 'tcp'}"
     if listener.client_timeout_ms:
         yield f"timeout client {listener.client_timeout_ms}"
@@ -152,7 +158,8 @@ def _server(pool: Pool, member: Member, *, is_http: bool, is_down: bool) -> Iter
     if (check := pool.check) is not None and _is_checked(pool):
         yield f"check inter {check.delay_s}s rise {check.rise} fall {check.fall}"
         if member.monitor_address or member.monitor_port:
-            yield f"addr {member.monitor_address or member.address} port {member.monitor_port or member.port}"
+            port = member.monitor_port or member.port
+            yield f"addr {member.monitor_address or member.address}:{port} port {port}"  # the last colon ends an address
         if check.kind in ("HTTPS", "TLS-HELLO"):  # the PROXY header would be left out without the last option
             is_proxied = pool.protocol.startswith("PROXY") and not (member.monitor_address or member.monitor_port)
             yield "check-ssl verify none" + " check-send-proxy" * is_proxied
@@ -161,7 +168,7 @@ def _server(pool: Pool, member: Member, *, is_http: bool, is_down: bool) -> Iter
 def parse_statistics(text: str) -> BalancerStatus:
     """From `show stat`. Members that it has not checked yet, or does not check, are left out."""
     members, listeners = {}, {}
-    for row in csv.DictReader(text.removeprefix("# ").splitlines()):
+    for row in csv.DictReader(text.removeprefix("# ").split("\n")):  # a row has a member's own status line
         if row["svname"] == "FRONTEND":
             listeners[row["pxname"]] = {name: int(row[column] or 0) for name, column in _COUNTERS.items()}
         elif row["check_status"].removeprefix("* ") not in ("", "INI", "UNK"):

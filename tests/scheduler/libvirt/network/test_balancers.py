@@ -35,6 +35,7 @@ class WebServer(ThreadingHTTPServer):
     """It answers with its name and the request's forwarding headers. `/health` has the status `health`."""
 
     health = 200
+    reason = None
 
     def __init__(self, guest):
         super().__init__(("", 0), self.Handler, bind_and_activate=False)
@@ -46,7 +47,7 @@ class WebServer(ThreadingHTTPServer):
 
     class Handler(BaseHTTPRequestHandler):
         def do_GET(self):
-            self.send_response(self.server.health if self.path == "/health?a=%20;b" else 200)
+            self.send_response(self.server.health if self.path == "/health?a=%20;b" else 200, self.server.reason)
             self.send_header("Set-Cookie", f"session={self.server.name}1")
             self.end_headers()
             forwarded = (self.headers.get_all(f"X-Forwarded-{each}", []) for each in ("For", "Port", "Proto"))
@@ -167,6 +168,26 @@ def test_http_is_checked_by_path_and_status(scene):
     scene.web["b"].health = 404
     scene.await_members(a=False, b=False)
     assert scene.get()[0].status == 503
+
+
+def test_a_members_status_line_may_have_any_characters(scene):
+    """HAProxy's statistics quote it, and Python would take some characters for the end of a line."""
+    scene.web["a"].health, scene.web["a"].reason = 500, "a\x0cb\xc2\x85c\xc2\x85d"
+    scene.balance(listener("HTTP"), web_pool(check=replace(QUICK, kind="HTTP", path="/health?a=%20;b")))
+    scene.await_members(a=False, b=True)
+
+
+def test_a_network_without_room_for_ipv6_works(hosts):
+    """Below an MTU of 1280, devices have no IPv6 settings. A guest's tap can be connected again, and a balancer runs."""
+    small = replace(LAN, mtu=1000, ports=(port("a", "10.0.0.3"), port("lb", VIP, anti_spoofing=False)))
+    hosts.apply(hosts.plan(small))
+    a = hosts[0].guest(small, "a")
+    a.serve("tcp", 80)
+    hosts.apply(hosts.plan())
+    interface = Interface("lan", mac_of("lb"), (f"{VIP}/24",))
+    balancer = Balancer("lb", interface, (), (listener("TCP"),), (Pool("back", "TCP", members=(A,)),))
+    hosts.apply(hosts.plan(small, balancer))
+    assert a.ask("tcp", VIP, 90) == f"a sees {VIP}"
 
 
 def test_tls_ends_at_the_balancer(scene):
