@@ -117,7 +117,8 @@ class Switch:
             wanted[key] = (thing, joined)
 
         await self._guard_host(plan, names, "" in again)
-        stale = {k for k, each in wanted.items() if k in again or k not in self.sites or self.sites[k].applied != each}
+        sound = {key: site.applied for key, site in self.sites.items() if not site.place.has_ended}
+        stale = {key for key, each in wanted.items() if key in again or sound.get(key) != each}
         if "" in self.problems:
             stale &= self.sites.keys()  # rules may still be tightened
         stale |= {each.network_id for key in stale & leased.keys() for each in leased[key].interfaces} & networks.keys()
@@ -176,8 +177,8 @@ class Switch:
         if leased is None:
             await machine.load_bridge_filter()
         is_new = not await devices.make_namespace(namespace, devices.NETWORK_SYSCTLS if leased is None else {})
-        if is_new and (old := self.sites.pop(key, None)):
-            old.place.nursery.cancel_scope.cancel()
+        if key in self.sites and (is_new or self.sites[key].place.has_ended):
+            self.sites.pop(key).place.nursery.cancel_scope.cancel()
         if key not in self.sites:
             place = await sites.open_place(self._nursery, namespace, self._folder / namespace.name)
             if leased is None:

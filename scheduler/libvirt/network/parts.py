@@ -21,6 +21,11 @@ class Place:
     folder: Path
     nursery: trio.Nursery
 
+    @property
+    def has_ended(self) -> bool:
+        """Whether its tasks were cancelled, as they are when one of them fails."""
+        return self.nursery.cancel_scope.cancel_called
+
 
 class Part(Protocol[W_contra]):
     """One subject in one namespace, such as its firewall. It is made from a Place, once in each run of the agent.

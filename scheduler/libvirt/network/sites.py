@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
+import structlog
 import trio
 
 from scheduler.drivers.hypervisor import HypervisorError
@@ -44,6 +45,8 @@ ROUTER_PARTS: Final[Parts[Router]] = (FloatingAddresses, Advertiser)
 BALANCER_PARTS: Final[Parts[Balancer]] = (LoadBalancer,)
 
 PREFIX: Final = "ringstead-"
+
+log = structlog.get_logger("scheduler.network")
 
 
 def namespace_of(kind: str, key: str) -> Namespace:
@@ -81,12 +84,15 @@ class Site(Generic[W]):
 
 
 async def open_place(nursery: trio.Nursery, namespace: Namespace, folder: Path) -> Place:
-    """Its tasks run in `nursery` until `Place.nursery` is cancelled."""
+    """Its tasks run in `nursery` until `Place.nursery` is cancelled, or one of them fails."""
 
     async def hold(task_status: trio.TaskStatus[trio.Nursery]) -> None:
-        async with trio.open_nursery() as inner:
-            task_status.started(inner)
-            await trio.sleep_forever()
+        try:
+            async with trio.open_nursery() as inner:
+                task_status.started(inner)
+                await trio.sleep_forever()
+        except Exception:  # a defect that one project brings out must not end the agent, and with it the host's leases
+            log.exception("a task of a namespace failed unforeseen", namespace=namespace.name)
 
     await trio.Path(folder).mkdir(parents=True, exist_ok=True)
     return Place(namespace, folder, await nursery.start(hold))
