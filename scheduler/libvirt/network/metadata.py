@@ -106,6 +106,11 @@ class MetadataService:
         self._connections: Counter[str] = Counter()
         self._listens = False
 
+    def forget_departed(self, wanted: LocalNetwork) -> None:
+        """Call it before the firewall lets an address's next port use it."""
+        owners = {address: port.owner_id for port in wanted.ports for address in port.addresses}
+        self._servers = {address: each for address, each in self._servers.items() if owners.get(address) == each.id}
+
     async def apply(self, wanted: LocalNetwork) -> None:
         """As `Part.apply`. Once the service is switched off, it knows no guest and closes every connection."""
         is_on = bool(wanted.cluster.metadata_address and served_subnets(wanted.network))

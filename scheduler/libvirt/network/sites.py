@@ -113,6 +113,7 @@ async def set_up_network(
     macs = {port_device(port.mac): port.mac for port in local.ports}
     done = {name for name in macs if _is_connected(links, name, mtu)}
     await devices.remove_devices(namespace, [n for n in links if _is_port(links, n) and n not in done])
+    site.part(MetadataService).forget_departed(local)
     await site.apply_guards(local)
     await devices.make_bridge(namespace, links, mtu)
     new = [mac for name, mac in macs.items() if name not in done]

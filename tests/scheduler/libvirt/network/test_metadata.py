@@ -18,6 +18,7 @@ from scheduler.first_boot.guest import Guest, GuestAddress, GuestInterface
 from scheduler.first_boot.metadata import Instance, metadata_documents
 from scheduler.images.demo.build import GUEST_FILES
 from scheduler.libvirt.network.metadata import CONNECTIONS_MAX, REQUEST_BYTES_MAX, answer
+from scheduler.libvirt.network.taps import veth_name
 from tests.scheduler.first_boot.test_drive import KEY, OTHER_KEY, needs_cloud_init
 from tests.support.network_hosts import SILENCE_S, Machine, NetworkHosts, mac_of, needs_network_hosts, overlay, port
 from tests.support.waiting import until
@@ -155,3 +156,15 @@ def test_paths(method: str, path: str, status: int, body: bytes | None) -> None:
     """Folders are listed, every known version has the same documents, and a token request needs its lifetime."""
     given = answer(metadata_of("web", b"data").documents, method, path)
     assert (given.status, given.body) == (status, body)
+
+
+def test_an_address_that_changes_hands_never_gives_the_earlier_metadata(hosts: NetworkHosts) -> None:
+    """The firewall follows the plan first, and the set-up can then fail before it reaches the metadata service."""
+    serve(hosts)
+    _, db, bare = (hosts[0].guest(LAN, each.id) for each in PORTS)
+    bare.ip("link delete eth0")
+    hosts[0].run("ip", "link", "delete", veth_name(mac_of("bare")))
+    taken = replace(LAN, ports=(port("db", "10.0.0.3"), PORTS[2]))
+    hosts.apply(hosts.plan(taken, metadata_of("db"), metadata_address=ADDRESS), check=False)
+    db.ip("address flush dev eth0", "address add 10.0.0.3/24 dev eth0")
+    assert get(db, NAME)[1] != b"web"
