@@ -117,6 +117,8 @@ async def apply_plan(agent: NetworkAgent, call: ApplyPlan, channel: Channel) -> 
         return agent.status(accepted=False)
     head = agent.head
     await agent.switch.converge()
+    if call.change is not None:
+        await agent.switch.await_finished([*call.change.changed.routers, *call.change.changed.balancers])
     return replace(agent.status(), serial=head.serial, digest=head.digest)
 
 

@@ -4,14 +4,16 @@ Problem: the plan has thousands of ports, a change must take effect at once, and
 
 Idea: each pass computes what every namespace should be, and sets up those that differ from their last success. A failure is
 tried again within seconds. Twice a minute each namespace is compared with the kernel anyway, one at a time.
+What is inside a router or load balancer is finished in the background, because a project can make that slow.
 
 Invariant: a tap is connected only while the plan has a port with its MAC and its server.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -31,6 +33,8 @@ RETRY_S: Final = 3.0
 COMPARE_S: Final = 30.0
 AT_ONCE_MAX: Final = 4
 """Namespaces that are set up at the same time."""
+FINISHING_MAX: Final = 16
+"""Routers and load balancers that are finished at the same time."""
 
 log = structlog.get_logger("scheduler.network")
 
@@ -42,6 +46,15 @@ class Index:
         self.networks = networks
         self.ports = {port.mac: (network, port) for network in networks.values() for port in network.ports}
         self.members = group_members(networks.values())
+
+
+@dataclass(frozen=True, slots=True)
+class _Finishing:
+    """The last attempt to finish a router or load balancer."""
+
+    wanted: object
+    scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    done: trio.Event = field(default_factory=trio.Event)
 
 
 class Switch:
@@ -61,12 +74,14 @@ class Switch:
         self.problems: dict[str, str] = {}
         """As `NetworkStatus.problems`."""
         self.lock = trio.Lock()
-        """Held while the kernel is changed."""
+        """Held while namespaces and devices are changed."""
         self._folder = folder
         self._nursery = nursery
         self._host: Site[Plan] = Site(Place(HOST, folder, nursery), sites.HOST_GUARDS, ())
         self._index = Index(plan.networks)
         self._limiter = trio.CapacityLimiter(AT_ONCE_MAX)
+        self._finishing: dict[str, _Finishing] = {}
+        self._finishing_limiter = trio.CapacityLimiter(FINISHING_MAX)
 
     @property
     def own(self) -> Peer | None:
@@ -91,6 +106,12 @@ class Switch:
             if self.host_id:  # a lost plan is no reason to take down what runs
                 with trio.CancelScope(shield=True):
                     await self._converge(again)
+
+    async def await_finished(self, keys: Iterable[str]) -> None:
+        """After `converge`: until these routers and load balancers are set up, or have failed."""
+        for key in keys:
+            while (last := self._finishing.get(key)) and not last.done.is_set():
+                await last.done.wait()
 
     async def keep(self) -> None:
         """Repair and retry until cancelled."""
@@ -117,14 +138,19 @@ class Switch:
             wanted[key] = (thing, joined)
 
         await self._guard_host(plan, names, "" in again)
+        busy = {key: last.wanted for key, last in self._finishing.items() if not last.done.is_set()}
         sound = {key: site.applied for key, site in self.sites.items() if not site.place.has_ended}
         stale = {key for key, each in wanted.items() if key in again or sound.get(key) != each}
+        stale = (stale - busy.keys()) | {key for key in busy.keys() & wanted.keys() if busy[key] != wanted[key]}
         if "" in self.problems:
             stale &= self.sites.keys()  # rules may still be tightened
         stale |= {each.network_id for key in stale & leased.keys() for each in leased[key].interfaces} & networks.keys()
         failed: dict[str, str] = {}
 
         async def prepare(key: str) -> None:
+            if last := self._finishing.get(key):
+                last.scope.cancel()
+                await last.done.wait()
             await self._open(key, names[key], leased.get(key))
             if key in leased:
                 await self.sites[key].apply_guards(leased[key])
@@ -140,11 +166,29 @@ class Switch:
 
         await self._each(stale, prepare, failed)
         await self._each(stale & networks.keys(), set_up_network, failed)
-        await self._each(stale & leased.keys(), lambda key: sites.set_up_leased(self.sites[key], leased[key]), failed)
         for key in stale:
-            self._note(key, failed.get(key, ""))
-            if key in self.sites:
-                self.sites[key].applied = None if key in failed else wanted[key]
+            if key in leased and key not in failed and not self.sites[key].place.has_ended:
+                self._finishing[key] = attempt = _Finishing(wanted[key])
+                self.sites[key].place.nursery.start_soon(self._finish, self.sites[key], leased[key], attempt)
+            else:
+                self._conclude(key, wanted[key], failed)
+
+    async def _finish(self, site: Site[Any], thing: Leased, attempt: _Finishing) -> None:
+        failed: dict[str, str] = {}
+        try:
+            with attempt.scope:
+                async with self._finishing_limiter:
+                    with _noting(failed, thing.id):
+                        await sites.set_up_leased(site, thing)
+                if not site.place.has_ended:
+                    self._conclude(thing.id, attempt.wanted, failed)
+        finally:
+            attempt.done.set()
+
+    def _conclude(self, key: str, wanted: object, failed: Mapping[str, str]) -> None:
+        self._note(key, failed.get(key, ""))
+        if key in self.sites:
+            self.sites[key].applied = None if key in failed else wanted
 
     def _local_networks(self, owners: Mapping[str, str]) -> dict[str, LocalNetwork]:
         macs: dict[str, set[str]] = {}
@@ -160,6 +204,7 @@ class Switch:
         with _noting(failed, ""):
             for key in (self.sites.keys() | self.problems.keys()) - names.keys() - {""}:
                 self.problems.pop(key, None)
+                self._finishing.pop(key, None)
                 if site := self.sites.pop(key, None):
                     site.place.nursery.cancel_scope.cancel()
             present = {Namespace(path.name) for path in FOLDER.glob(f"{sites.PREFIX}*")}

@@ -43,6 +43,8 @@ class LoadBalancer:
         self._wanted: Balancer | None = None
         self._changing = trio.Lock()
         self._script = ""
+        self._description = ""
+        """Of the configuration that HAProxy is known to have. A busy HAProxy may not answer in time to say so again."""
         self._targets: set[tuple[str, int, int]] = set()
         """Address, port and listener's port of each member that may have UDP flows."""
         self._seen = BalancerStatus()
@@ -133,7 +135,8 @@ class LoadBalancer:
             await self._daemon.apply(None)
             return
         await trio.Path(jail).mkdir(exist_ok=True)
-        is_new = description not in await self._ask("show info")
+        is_known, self._description = description == self._description and self._daemon.runs, ""
+        is_new = not is_known and description not in await self._ask("show info")
         arguments = ("haproxy", "-W", "-db", "-q", "-p", str(pid_file), "-f", str(folder / haproxy.CONFIG_FILE))
         await self._daemon.apply(Program(arguments, pid_file, reloaded=files, reload_signal=signal.SIGUSR2))
         if is_new:
@@ -141,6 +144,7 @@ class LoadBalancer:
             for key, counters in self._seen.listeners.items():
                 self._earlier.setdefault(key, Counter()).update({**counters, "active_connections": 0})
             self._seen = BalancerStatus(self._seen.members)
+        self._description = description
 
     async def _await_worker(self, description: str) -> None:
         """HAProxy keeps its old configuration without a word if it refuses the new one, or is busy with a reload."""

@@ -4,6 +4,7 @@ import socket
 import ssl
 import threading
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import replace
 from http.client import HTTPConnection
@@ -188,6 +189,31 @@ def test_a_network_without_room_for_ipv6_works(hosts):
     balancer = Balancer("lb", interface, (), (listener("TCP"),), (Pool("back", "TCP", members=(A,)),))
     hosts.apply(hosts.plan(small, balancer))
     assert a.ask("tcp", VIP, 90) == f"a sees {VIP}"
+
+
+def test_a_stalled_haproxy_holds_up_nothing_else(scene):
+    """A change that leaves its files alone needs no answer from it. While another change waits, a guest is plugged in."""
+    hosts, other = scene.hosts, overlay("other", port("c", "10.0.0.2"))
+    scene.balance(listener("TCP"), Pool("back", "TCP", members=(A,)))
+    host = scene.host
+
+    def apply(member):
+        pool, front = Pool("back", "TCP", members=(member,)), listener("TCP", allowed_cidrs=("10.0.0.0/24",))
+        balancer = Balancer("lb", Interface("lan", mac_of("lb"), (f"{VIP}/24",)), (), (front,), (pool,))
+        return hosts.apply(hosts.plan(LAN, other, balancer), check=False, to=[host])[0]
+
+    pids = host.run("ps", "-C", "haproxy", "-o", "pid=").stdout.split()
+    host.run("kill", "-STOP", *pids)
+    with ThreadPoolExecutor(1) as threads:
+        try:
+            assert apply(A).problems == {}
+            change = threads.submit(apply, B)
+            until(lambda: "server b" in host.run("sh", "-c", "cat /run/*/*-lb/haproxy/*.cfg").stdout, "no new file")
+            host.guest(other, "c")
+            assert not change.done()
+        finally:
+            host.run("kill", "-CONT", *pids)
+    until(lambda: scene.answers("tcp", 1) == {"b": 1}, host.status)
 
 
 def test_tls_ends_at_the_balancer(scene):
