@@ -75,12 +75,11 @@ class Scene:
     def balance(self, listener, pool, address=f"{VIP}/24"):
         interface = Interface("lan", mac_of("lb"), (address,))
         self.hosts.apply(self.hosts.plan(LAN, Balancer("lb", interface, (), (listener,), (pool,))))
-        until(lambda: self.host, "no host runs the balancer")
         until(lambda: "lb" in self.host.status().balancers and not self.host.status().problems, self.host.status)
 
     @property
     def host(self):
-        return next((host for host in self.hosts.hosts if "lb" in host.status().active), None)
+        return self.hosts.holder("lb")
 
     def await_members(self, **states):
         until(lambda: self.host.status().balancers["lb"].members == states, self.host.status)
@@ -251,6 +250,18 @@ def test_a_change_keeps_connections_and_counters(scene):
         return scene.host.status().balancers["lb"].listeners.get("front", {}).get("total_connections")
 
     until(lambda: counted() == 4, counted)
+
+
+def test_another_host_takes_over_a_balancer(scene):
+    """Its host's agent dies and leaves HAProxy running. Clients are then served by the new host alone."""
+    scene.balance(listener("TCP"), Pool("back", "TCP", members=(A, B), check=QUICK))
+    assert scene.answers("tcp", 2) == {"a": 1, "b": 1}
+    (first := scene.host).kill_agent()
+    assert scene.host is not first
+    until(lambda: scene.client.ask("tcp", VIP, 90, timeout_s=1), "the balancer does not answer")
+    scene.await_members(a=True, b=True)
+    assert scene.answers("tcp", 4) == {"a": 2, "b": 2}
+    until(lambda: scene.host.status().balancers["lb"].listeners["front"]["total_connections"] >= 5, scene.host.status)
 
 
 def test_haproxy_is_unprivileged_and_ends_with_its_balancer(scene):
