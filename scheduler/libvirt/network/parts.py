@@ -37,5 +37,6 @@ class Part(Protocol[W_contra]):
         """Bring it about, from any state that a killed agent has left. Raises HypervisorError and OSError.
 
         It is called after each change and after a failure, and twice a minute otherwise. A call with nothing to do is cheap.
+        Work that a project can make long belongs in a thread: the event loop renews the host's leases.
         """
         ...

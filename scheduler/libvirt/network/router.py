@@ -47,7 +47,7 @@ class RouterRules:
         ):
             return
         self._applied = None
-        await namespace.nft(router_rules.ruleset(wanted))
+        await namespace.nft(await trio.to_thread.run_sync(router_rules.ruleset, wanted))
         namespace.sysctl(_SETTINGS)
         self._applied = wanted
 

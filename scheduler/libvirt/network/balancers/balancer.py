@@ -42,7 +42,8 @@ class LoadBalancer:
         self._daemon = Daemon(place, "haproxy")
         self._wanted: Balancer | None = None
         self._changing = trio.Lock()
-        self._script = ""
+        self._loaded_for: set[str] | None = None
+        """The members of UDP pools that were down when the rules were loaded."""
         self._description = ""
         """Of the configuration that HAProxy is known to have. A busy HAProxy may not answer in time to say so again."""
         self._targets: set[tuple[str, int, int]] = set()
@@ -67,7 +68,7 @@ class LoadBalancer:
     async def apply(self, wanted: Balancer) -> None:
         """See `Part`."""
         async with self._changing:
-            self._wanted, self._script = wanted, ""
+            self._wanted, self._loaded_for = wanted, None
             version = version_of(haproxy.address_of(wanted))
             self._place.namespace.sysctl(checks.sysctls(port_device(wanted.interface.mac), version))
             self._watch_members(wanted)
@@ -112,10 +113,12 @@ class LoadBalancer:
             self._place.nursery.start_soon(watch, self._watching[key], *key)
 
     async def _load_rules(self, wanted: Balancer) -> None:
-        down, namespace = _down(dict(self.status.members)), self._place.namespace
-        if (script := rules.script(wanted, down)) != self._script:
-            await namespace.nft(script)
-            self._script = script
+        namespace, members = self._place.namespace, self.status.members
+        udp = (member.id for pool in wanted.pools if pool.protocol == "UDP" for member in pool.members)
+        if (down := {key for key in udp if not members.get(key, True)}) == self._loaded_for:
+            return
+        self._loaded_for = None
+        await namespace.nft(await trio.to_thread.run_sync(rules.script, wanted, down))
         targets = {
             (member.address, member.port, listener.port)
             for listener, pool in rules.udp_pools(wanted)
@@ -126,7 +129,7 @@ class LoadBalancer:
         for address, port, listener_port in self._targets - targets:
             flows = f"-f ipv{version_of(address)} -p udp --dport {listener_port} -r {address} --reply-port-src {port}"
             await namespace.run("conntrack", "-D", *flows.split(), check=False)
-        self._targets = targets
+        self._targets, self._loaded_for = targets, down
 
     async def _load_haproxy(self, wanted: Balancer) -> None:
         folder, jail, pid_file = self._daemon.folder, self._place.folder / "empty", self._place.folder / "haproxy.pid"

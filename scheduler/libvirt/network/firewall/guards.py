@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+import trio
+
 from scheduler.drivers.network_plan import Plan
 from scheduler.libvirt.network.firewall.frames import frames_table
 from scheduler.libvirt.network.firewall.groups import groups_table, number_policies
@@ -29,9 +31,9 @@ class NetworkFirewall:
     async def apply(self, wanted: LocalNetwork) -> None:
         """See `Part`."""
         numbers = number_policies(wanted)
-        await self._loader.load(
-            {"bridge ringstead": frames_table(wanted, numbers), "inet ringstead": groups_table(wanted, numbers)}
-        )
+        frames = await trio.to_thread.run_sync(frames_table, wanted, numbers)
+        groups = await trio.to_thread.run_sync(groups_table, wanted, numbers)
+        await self._loader.load({"bridge ringstead": frames, "inet ringstead": groups})
         if numbers:  # the rules have loaded the kernel's module
             self._namespace.sysctl(_CONNTRACK)
 

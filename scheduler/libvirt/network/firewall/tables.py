@@ -16,6 +16,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+import trio
+
 from scheduler.libvirt.network.namespaces import Namespace
 
 _SETS: Final = re.compile(r"^\t(set|map) (\S+) \{", re.MULTILINE)
@@ -93,7 +95,8 @@ class Loader:
                 self._loaded[name] = (None, "")
             elif self._loaded.get(name) != (table, listing):
                 old, listed = self._loaded.pop(name, (None, ""))
-                scripts[name] = replacement(name, table, listing, old if listed == listing else None)
+                known = old if listed == listing else None
+                scripts[name] = await trio.to_thread.run_sync(replacement, name, table, listing, known)
         if scripts:
             await self._namespace.nft("".join(scripts.values()))
         for name in scripts:
