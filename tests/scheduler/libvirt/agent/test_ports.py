@@ -15,6 +15,7 @@ from scheduler.libvirt.calls.checks import Inspect, NetworkInspection
 from scheduler.libvirt.calls.host import Describe
 from scheduler.libvirt.calls.networks import SWITCHED, ApplyPlan, CheckTunnels, TunnelFaults, tap_name
 from scheduler.libvirt.calls.nics import SetNics
+from scheduler.libvirt.network.local import UPLINK
 from tests.scheduler.libvirt.idle import idle_spec, place_of, until
 from tests.support.hosts import TestHosts, needs_hosts
 from tests.support.waiting import TIMEOUT_S
@@ -95,7 +96,7 @@ async def test_other_hosts_learn_where_a_silent_guest_has_gone(hosts, pool):
     uuid, sr = await place_of(pool, hosts[1])
     await pool.migrate("s1", Migration(uuid, {"s1-root": sr}))
     show = ("bridge", "-netns", "ringstead-network-lan", "fdb", "show")
-    entry = f"{FIRST} dev uplink dst {hosts[1].address}"
+    entry = f"{FIRST} dev {UPLINK} dst {hosts[1].address}"
     await until(lambda: trio.to_thread.run_sync(lambda: entry in hosts[0].run(*show).stdout))
     await pool.destroy_server("s2")
 
