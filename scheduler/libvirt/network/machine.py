@@ -17,11 +17,11 @@ async def load_bridge_filter() -> None:
     """Loading br_netfilter would also put the host's own bridges behind its firewall, so that is switched off again."""
     if _has_bridge_filter():
         return
-    try:
-        await HOST.run("modprobe", "br_netfilter")
+    keys = (*FILTER_BRIDGED, "bridge/bridge-nf-call-arptables")
+    try:  # in one program, which ends its work if the agent is killed: the next agent would find the module loaded
+        await HOST.run("sh", "-ec", "\n".join(("modprobe br_netfilter", *(f"echo 0 >/proc/sys/net/{k}" for k in keys))))
     except ProgramFailed as error:
         raise Refused(f"security groups need the kernel module br_netfilter: {error}") from error
-    HOST.sysctl(dict.fromkeys((*FILTER_BRIDGED, "bridge/bridge-nf-call-arptables"), 0))
 
 
 def _has_bridge_filter() -> bool:
