@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -66,7 +67,8 @@ class NetworkAgent:
         task_status.started()
         while True:
             await trio.sleep(COMPARE_S)
-            self._mtus = await machine.read_devices()
+            with suppress(HypervisorError, OSError):  # a host that is short of memory must not lose its leases too
+                self._mtus = await machine.read_devices()
             self.update_leases()
 
     async def take(self, call: ApplyPlan) -> bool:
