@@ -65,6 +65,7 @@ def replacement(name: str, table: Table | None, listing: str, old: Table | None)
     }
     chains = [each for each in _CHAINS.findall(listing) if each not in kept_chains]
     lines = [
+        *(() if listing else (f"create table {name}",)),  # it fails if the table is there, and only the listing failed
         *(f"flush chain {name} {each}" for each in chains),
         *(f"delete {kind} {name} {each}" for kind, each in _SETS.findall(listing) if each not in kept_sets),
         *(f"delete chain {name} {each}" for each in chains if each not in table.chains),

@@ -9,6 +9,7 @@ import pytest
 
 from scheduler.drivers.network_plan import AddressPair, Group, Rule
 from scheduler.libvirt.calls.networks import PlugPorts
+from scheduler.libvirt.network.firewall.tables import Table, replacement
 from tests.support.frames import delivered, ethernet, udp
 from tests.support.network_hosts import NetworkHosts, exchange, mac_of, needs_network_hosts, overlay, port
 
@@ -94,3 +95,10 @@ def test_a_series_of_changes_ends_as_a_fresh_load_does(hosts: NetworkHosts):
     hosts[0].call(PlugPorts("b", (b.mac,)))
     assert any("10.0.0.4" in each for each in stepwise)
     assert blocks() == stepwise
+
+
+def test_a_table_that_could_not_be_listed_is_not_added_to(hosts: NetworkHosts):
+    """If `nft list` has failed, new rules would land behind the old ones, and a revoked rule would stay in force."""
+    machine, script = hosts.outsider("other"), replacement("inet t", Table((), {"c": ["accept"]}), "", None)
+    machine.run("nft", "-f", "-", text=script)
+    assert "File exists" in machine.run("nft", "-f", "-", text=script, check=False).stderr
