@@ -38,8 +38,8 @@ async def read_taps() -> dict[str, str]:
 
 
 async def add_taps(server_id: str, macs: Collection[str]) -> None:
-    """They stay down until `connect`. One that exists is kept."""
-    await HOST.batch("ip", *(f"tuntap add dev {tap_name(mac)} mode tap vnet_hdr" for mac in macs), check=False)
+    """They stay down until `connect`. One that exists is kept. Without an owner, any local user could open them."""
+    await HOST.batch("ip", *(f"tuntap add dev {tap_name(mac)} mode tap user 0 vnet_hdr" for mac in macs), check=False)
     await HOST.batch("ip", *(f'link set dev {tap_name(mac)} alias "server {server_id}"' for mac in macs))
 
 
