@@ -140,7 +140,7 @@ def test_after_a_boot_no_guest_starts_with_old_rules(hosts):
     hosts.apply(hosts.plan(LAN))
     hosts[0].call(PlugPorts("a", (mac_of("a"),)))
     assert "UP" in devices_of(hosts[0])[tap_name(mac_of("a"))]["flags"]
-    assert " user 0" in hosts[0].run("ip", "tuntap").stdout
+    assert " user root" in hosts[0].run("ip", "-details", "link", "show", tap_name(mac_of("a"))).stdout
     hosts[0].call(PlugPorts("a", ()))
     assert tap_name(mac_of("a")) not in devices_of(hosts[0])
 
