@@ -269,7 +269,7 @@ def preflight(requested: bytes) -> object:
 
 
 def filter_no_networks(query: bytes) -> None:
-    network_lists._matching(SimpleNamespace(request=SimpleNamespace(query_params=QueryParams(query))), [])
+    network_lists._matching(SimpleNamespace(request=SimpleNamespace(query_params=QueryParams(query))), [], ())
 
 
 NESTED_LISTS = "[" * (DEPTH_MAX - 2) + "]" * (DEPTH_MAX - 2) + ","

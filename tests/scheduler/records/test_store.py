@@ -44,9 +44,9 @@ RECORDS = [
 
 
 def test_columns_are_the_fields() -> None:
-    """Each record type has the fields that its table has columns, in the same order."""
+    """Each record type has the fields that its table has columns. Rows are read by name, so the order is free."""
     for kind, table in store.TABLES.items():
-        assert [field.name for field in dataclasses.fields(kind)] == [column.name for column in table.columns]
+        assert {field.name for field in dataclasses.fields(kind)} == {column.name for column in table.columns}
 
 
 @pytest.mark.parametrize("record", RECORDS, ids=lambda record: type(record).__name__)
