@@ -148,10 +148,11 @@ def named_network(connection: Connection, name: str, project: str, *, pools_too:
 
 
 def find_subnet(connection: Connection, name: str, project: str) -> SubnetRecord:
-    """The project's own subnet of that name or id, or else one of a shared network. NoSuchRecord, AmbiguousName."""
+    """The project's own subnet of that name or id, or else one that all projects see. NoSuchRecord, AmbiguousName."""
     matches = store.matching(connection, SubnetRecord, name)
-    named = (each for each in matches if name in (each.name, each.id))
-    shared = [each for each in named if store.get(connection, NetworkRecord, each.network_id).shared]
+    named = [each for each in matches if name in (each.name, each.id)]
+    networks = (store.get(connection, NetworkRecord, each.network_id) for each in named)
+    shared = [each for each, network in zip(named, networks, strict=True) if network.shared or network.external]
     if by_id := [each for each in shared if each.id == name]:
         return by_id[0]
     if not shared or any(each.project == project for each in matches):

@@ -39,7 +39,7 @@ from scheduler.service.service import Context, InProject, Request
 class PortDetails:
     """A port. An IPv4 address comes first; `active` says that its card is plugged in; `router` is its owner, if any.
 
-    `owner` is the name of its server, router or load balancer, and `protection` what hosts enforce on a server's port.
+    `owner` is the name of its server, router or load balancer, and `protection` what hosts enforce on the port.
     """
 
     record: PortRecord
@@ -64,6 +64,13 @@ def _details(
     addresses = defaultdict(list)
     for each in store.all_of(connection, AddressRecord, **({"owner_id": records[0].id} if len(records) == 1 else {})):
         addresses[each.owner_id].append(each)
+
+    def protection(port: PortRecord) -> Protection:
+        usual = protection_of(port, networks[port.network_id])
+        if usual is Protection.SECURITY_GROUPS and port.server_id in balancers and not port.group_ids:
+            return Protection.ANTI_SPOOFING
+        return Protection.NONE if port.server_id in routers else usual
+
     return tuple(
         PortDetails(
             port,
@@ -73,7 +80,7 @@ def _details(
             or any(card.plugged and card.mac == port.mac for card in guests.get(port.server_id, GuestFacts()).cards),
             routers.get(port.server_id),
             owners.get(port.server_id, ""),
-            protection_of(port, networks[port.network_id]) if port.server_id not in routers else Protection.NONE,
+            protection(port),
             port.server_id in balancers,
         )
         for port in sorted(records, key=lambda port: (port.server_id, port.position))
@@ -245,8 +252,10 @@ class DeletePort(InProject[PortRecord]):
             port = references.owned(transaction.connection, PortRecord, self.name, self.project)
             if balancer := store.find(transaction.connection, BalancerRecord, port.server_id):
                 raise InUse(f"load balancer {balancer.name} listens on this port; delete that first")
+            if router := store.find(transaction.connection, RouterRecord, port.server_id):
+                raise InUse(f"router {router.name} has this port; remove its subnet or gateway from the router instead")
             if port.server_id:
-                raise InUse(f"port {port.name or port.id} is in server or router {port.server_id}; detach it first")
+                raise InUse(f"port {port.name or port.id} is in server {port.server_id}; detach it first")
             ports.remove_port(transaction.connection, port.id)
             return port
 

@@ -210,7 +210,7 @@ async def require_reach(context: Context, router: RouterRecord, network: Network
 
 
 def _network_of(connection: Connection, subnet: str, project: str) -> NetworkRecord:
-    return store.get(connection, NetworkRecord, references.owned(connection, SubnetRecord, subnet, project).network_id)
+    return store.get(connection, NetworkRecord, references.find_subnet(connection, subnet, project).network_id)
 
 
 def _set_snat(context: Context, connection: Connection, router: RouterRecord, snat: bool | None) -> None:

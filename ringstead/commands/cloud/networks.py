@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -45,6 +46,12 @@ def _routes(context: click.Context, parameter: click.Parameter, values: tuple[st
     if any(value.count("=") != 1 for value in values):
         raise click.BadParameter("write it like 192.168.0.0/16=10.0.0.9")
     return tuple((value.partition("=")[0], value.partition("=")[2]) for value in values)
+
+
+def _free(block: Mapping[str, Any]) -> str:
+    """The count of free addresses. An IPv6 subnet's has 20 digits or more, so it is rounded to a power of two."""
+    count = block["free_count"]
+    return f"{count:,}" if count < 1 << 32 else f"2^{round(math.log2(count))}"
 
 
 _dns_option = click.option("--dns", multiple=True, metavar="ADDRESS", help="DNS server; may be repeated.")
@@ -215,7 +222,7 @@ def show(data: Path, config: Path | None, as_json: bool, **which: Any) -> None:
             ("MTU", str(found.get("mtu") or "")),
             ("in pools", found["pool_network"]),
             ("device", found["device"]),
-            *(("subnet", f"{each['name']}: {each['cidr']}, {each['free_count']:,} free") for each in found["subnets"]),
+            *(("subnet", f"{each['name']}: {each['cidr']}, {_free(each)} free") for each in found["subnets"]),
             ("DHCP, DNS", ", ".join(filter(None, (each.get("service_address") for each in found["subnets"])))),
             *(("route", f"{to} via {by}") for each in found["subnets"] for to, by in each.get("routes", ())),
             *(("unavailable", each) for each in found["obstacles"]),
@@ -264,7 +271,8 @@ def subnet_create(
     from scheduler.service.networks import CreateSubnet
 
     answer = Controller(data, config).send(CreateSubnet(name, project, network, _new_subnet(cidr, wanted)))
-    say(answer, "subnet {name}: {cidr}, {free_count:,} free".format(**answer["subnet"]), as_json=as_json)
+    made = answer["subnet"]
+    say(answer, f"subnet {made['name']}: {made['cidr']}, {_free(made)} free", as_json=as_json)
 
 
 @subnet.command(name="set")
@@ -309,7 +317,7 @@ def subnet_list(project: str | None, data: Path, config: Path | None, as_json: b
             "DHCP": lambda each: each.get("service_address", ""),
             "DNS": lambda each: ", ".join(each["dns"]),
             "USED": "used_count",
-            "FREE": "free_count",
+            "FREE": lambda each: _free(each).replace(",", ""),
         },
         right=["USED", "FREE"],
         as_json=as_json,

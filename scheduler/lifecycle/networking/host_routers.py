@@ -119,7 +119,7 @@ def _inner_network(connection: Connection, router: RouterRecord, network_id: str
 def add_subnet(transaction: TransactionContext, router: RouterRecord, name: str) -> None:
     """Give the router a port with the subnet's gateway address. RequestError, InUse."""
     connection = transaction.connection
-    subnet = references.owned(connection, SubnetRecord, name, router.project)
+    subnet = references.find_subnet(connection, name, router.project)
     if not subnet.gateway:
         raise RequestError(f"subnet {subnet.name} has no gateway address: give it one, or connect the router by a port")
     port = _new_port(transaction, router, _inner_network(connection, router, subnet.network_id))

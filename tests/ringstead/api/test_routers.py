@@ -205,6 +205,10 @@ async def test_a_second_router_joins_a_subnet_by_a_port(api, hosts):
     assert "another project's" in message(await connect(neutron, second, status=400, port_id=foreign["id"]))
     _, overlapping = await neutron.lan("203.0.113.0/25")
     assert "overlaps" in message(await connect(neutron, second, status=409, subnet_id=overlapping))
+    for name, reason in {"public0": "make it the router's external gateway", "shared": "another project's"}.items():
+        [visible] = (await neutron.send("GET", f"subnets?name={name}", 200))["subnets"]
+        assert reason in message(await connect(neutron, second, status=400, subnet_id=visible["id"]))
+    assert "from the router instead" in message(await neutron.send("DELETE", f"ports/{port['id']}", 409))
     await connect(neutron, second, "remove", port_id=port["id"])
     await neutron.send("GET", f"ports/{port['id']}", 404)
 

@@ -123,9 +123,14 @@ async def test_its_port_is_its_own_and_is_filtered_only_with_groups(site):
         [network] = (await built(site)).plan.networks.values()
         return next((each.anti_spoofing, each.filtered) for each in network.ports if each.id == given.id)
 
+    async def shown() -> Protection:
+        return next(each.protection for each in await site.ask(ports.ListPorts()) if each.record.id == given.id)
+
     assert await protection() == (True, False)
+    assert await shown() is Protection.ANTI_SPOOFING
     await site.ask(ports.UpdatePort("vip", "demo", security_groups=("default",)))
     assert await protection() == (True, True)
+    assert await shown() is Protection.SECURITY_GROUPS
     await site.ask(balancers.UpdateBalancer(*WEB, security_groups=()))
     assert await protection() == (True, False)
     assert "web listens on this port" in await site.refused(ports.DeletePort("vip", "demo"))
@@ -133,6 +138,12 @@ async def test_its_port_is_its_own_and_is_filtered_only_with_groups(site):
     assert "name a free port" in await site.refused(balancers.CreateBalancer("two", "demo", Vip(port="vip")))
     await site.ask(balancers.DeleteBalancer(*WEB))
     assert site.records(PortRecord, id=given.id) == [given]
+
+
+async def test_the_operators_external_subnet_is_refused_with_the_reason(site):
+    """The project sees that subnet in its lists, so it must not be told that there is none."""
+    await site.do(networks.CreateNetwork("out", "admin", NewNetwork(vlan=2, external=True), NewSubnet("192.0.2.0/24")))
+    assert "a router and a floating address" in await site.refused(balancers.CreateBalancer(*WEB, Vip("out")))
 
 
 async def test_members_are_never_the_clouds_own_addresses(site):

@@ -30,7 +30,7 @@ def test_from_networks_to_a_floating_address_and_back(own_cloud: Cloud) -> None:
     run("network create dmz --vlan 101 --subnet 10.0.1.0/24 --protection security-groups")
     run("network create public --vlan 102 --external --subnet 203.0.113.0/24 --range 203.0.113.10-203.0.113.99")
     run("network extend lan")
-    run("subnet create lan6 fd00:1::/64 --network lan --gateway none")
+    assert "2^64 free" in run("subnet create lan6 fd00:1::/64 --network lan --gateway none")
     run("subnet set dmz --route 192.168.0.0/16=10.0.1.9 --dns 192.0.2.54 --no-dhcp")
     run("security-group create web")
     rule = json.loads(run("security-group allow web TCP 22-23 --remote 10.0.0.0/8 --json"))["rule"]["id"]
