@@ -40,12 +40,12 @@ def _spread(values: Sequence[float], unit: str, digits: int) -> str:
 def compare_throughput(cloud: Cloud, ours: Sequence[Guest], rounds: int, seconds: int) -> bool:
     """Print each case; whether the first meets its target. The two take turns at going first."""
     ways, shares = {"ours": ours, "hand-made": throughput.hand_made(cloud)}, []
-    for case, packet_bytes in throughput.CASES.items():
+    for case, (packet_bytes, link_gbps) in throughput.CASES.items():
         say(f"{case}: {rounds} rounds, after one that is not counted")
         rates: dict[str, list[float]] = {name: [] for name in ways}
         for number in range(rounds + 1):
             for name in sorted(ways, reverse=bool(number % 2)):
-                rates[name].append(throughput.gigabits_per_s(ways[name], packet_bytes, seconds))
+                rates[name].append(throughput.gigabits_per_s(ways[name], packet_bytes, link_gbps, seconds))
         ratios = [100 * own / other for own, other in zip(rates["ours"][1:], rates["hand-made"][1:], strict=True)]
         each = "; ".join(f"{name} {_spread(found[1:], 'Gbit/s', 2)}" for name, found in rates.items())
         print(f"{case}: {_spread(ratios, '%', 0)}; {each}")

@@ -59,11 +59,12 @@ class Guest:
 
     namespaces: Namespaces
     address: str
+    host_pid: int
 
-    def plug(self, host_pid: int, device: str, mac: str) -> None:
-        """Join it to a host, where its veth is `device`."""
+    def plug(self, device: str, mac: str) -> None:
+        """Join it to its host, where its veth is `device`."""
         self.namespaces.ip(
-            f"link add eth0 address {mac} mtu {MTU} type veth peer name {device} mtu {MTU} netns {host_pid}",
+            f"link add eth0 address {mac} mtu {MTU} type veth peer name {device} mtu {MTU} netns {self.host_pid}",
             f"address add {self.address}/{PREFIX_BITS} dev eth0",
             "link set eth0 up",
         )
@@ -128,9 +129,10 @@ class Cloud:
         self._add_server(name, host_number, [GROUP])
         [port] = (each for each in self.controller.call(ListPorts()) if each.owner == name)
         mac, pid = port.record.mac, noted_pid(self._hosts.host(host_number))
-        trio.run(network_of(pid).batch, "ip", *(f"link delete {device(mac)}" for device in (tap_name, veth_name)))
-        guest = Guest(self.namespaces(), port.addresses[0].address)
-        guest.plug(pid, tap_name(mac), mac)
+        aside = f"link set {tap_name(mac)} down", f"link set {tap_name(mac)} name unused"  # QEMU spins if it is deleted
+        trio.run(network_of(pid).batch, "ip", *aside, f"link delete {veth_name(mac)}")
+        guest = Guest(self.namespaces(), port.addresses[0].address, pid)
+        guest.plug(tap_name(mac), mac)
         agent = Agent(name, f"{UNIX}/proc/{pid}/root{NETWORK_SOCKET}", Access(b""))
         trio.run(agent.call, PlugPorts(port.record.server_id, (mac,)))
         return guest

@@ -6,9 +6,12 @@ import json
 import os
 import subprocess
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
-from bench.networks.cloud import MTU, Cloud, Guest, bridge_unfiltered
+import trio
+
+from bench.networks.cloud import MTU, Cloud, Guest, bridge_unfiltered, network_of
 from bench.systems.base import SystemFailed
 from ringstead.one_machine.hosts import switch
 
@@ -25,8 +28,8 @@ def hand_made(cloud: Cloud) -> list[Guest]:
             f"link add host{number} type veth peer name eth0 netns {host.pid}",
             f"link set host{number} master {switch.BRIDGE} up",
         )
-        guests.append(guest := Guest(cloud.namespaces(), f"10.0.0.{number}"))
-        guest.plug(host.pid, "guest", f"02:00:00:00:00:{number:02x}")
+        guests.append(guest := Guest(cloud.namespaces(), f"10.0.0.{number}", host.pid))
+        guest.plug("guest", f"02:00:00:00:00:{number:02x}")
         host.ip(
             *switch.bridge_commands(number, own),
             f"link set eth0 master {switch.BRIDGE} up",
@@ -38,14 +41,23 @@ def hand_made(cloud: Cloud) -> list[Guest]:
     return guests
 
 
-CASES: Final = {"TCP": 65536, "TCP, one frame at a time": MTU}
-"""The most that the sender hands to its NIC at once. Guests with virtio's usual offloads are the first case."""
+CASES: Final = {
+    "TCP": (65536, 0),
+    "TCP, over a link of 10 Gbit/s": (65536, 10),
+    "TCP, over a link of 1 Gbit/s": (65536, 1),
+    "TCP, one frame at a time": (MTU, 0),
+}
+"""The most bytes that the sender hands to its NIC at once, and the Gbit/s of its host's link, if that has a limit."""
 
 
-def gigabits_per_s(guests: Sequence[Guest], packet_bytes: int, seconds: int) -> float:
+def gigabits_per_s(guests: Sequence[Guest], packet_bytes: int, link_gbps: int, seconds: int) -> float:
     """Of one connection from the first guest to the second, each on a processor of its own."""
     sender, receiver = guests
     sender.namespaces.ip(f"link set eth0 gso_max_segs {packet_bytes // MTU}")
+    link = network_of(sender.host_pid)
+    trio.run(partial(link.batch, "tc", "qdisc del dev eth0 root", check=False))
+    if link_gbps:
+        trio.run(link.batch, "tc", f"qdisc add dev eth0 root tbf rate {link_gbps}gbit burst 1mb latency 10ms")
     processors = sorted(os.sched_getaffinity(0))
     serving = receiver.namespaces.command("iperf3", "--server", "--one-off", "--forceflush", f"-A{processors[-1]}")
     with subprocess.Popen(serving, stdout=subprocess.PIPE, text=True) as server:
