@@ -85,7 +85,8 @@ def _entering() -> dict[str, list[str]]:
             "iifname != @guarded accept",
             "iifname . ether saddr != @macs drop",
             *(f"ether type {ip} iifname . ether saddr . {ip} saddr @prefixes{v} accept" for v, ip in IP.items()),
-            f"{_ARP} iifname . arp saddr ether . arp saddr ip @sources4 accept",
+            # Linux 6.1 looks a key up in a map only if the value is used.
+            f"{_ARP} meta mark set iifname . arp saddr ether . arp saddr ip map @sources4 accept",
             f"{_ARP} iifname . arp saddr ether . arp saddr ip @prefixes4 accept",
             # Before a guest has an address, it asks for one and checks that nobody else has it.
             f"{_FIRST_DHCP} accept",
