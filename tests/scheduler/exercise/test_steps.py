@@ -40,6 +40,8 @@ NOT_ON_POOLS = {
     "ImageSource": "the caller implements it",
     "SerialVerbs": "the simulator's pools lack it; `tests.scheduler.libvirt.test_cloud` exercises it",
     "Notes": "the caller implements it",
+    "PlanSource": "the caller implements it",
+    "Fabric": "the simulator's pools lack it; `tests.networks` exercises it",
     "InstantVerbs": "the simulator's pools lack it",
     "LimitVerbs": "the simulator's pools lack it",
     "RevertVerbs": "the simulator's pools lack it",
