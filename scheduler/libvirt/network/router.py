@@ -8,6 +8,7 @@ import trio
 
 from scheduler.drivers.network_plan import Interface, Router
 from scheduler.libvirt.network import interfaces, router_rules
+from scheduler.libvirt.network.firewall.tables import Loader, Table
 from scheduler.libvirt.network.local import port_device
 from scheduler.libvirt.network.parts import Place
 
@@ -37,19 +38,15 @@ class RouterRules:
 
     def __init__(self, place: Place) -> None:
         self._namespace = place.namespace
-        self._applied: Router | None = None
+        self._loader = Loader(place.namespace)
+        self._written: tuple[Router, Table] | None = None
 
     async def apply(self, wanted: Router) -> None:
         """As `Part.apply`."""
-        namespace = self._namespace
-        if wanted == self._applied and await namespace.run(
-            "nft", "list", "chain", router_rules.TABLE, "forward", check=False
-        ):
-            return
-        self._applied = None
-        await namespace.nft(await trio.to_thread.run_sync(router_rules.ruleset, wanted))
-        namespace.sysctl(_SETTINGS)
-        self._applied = wanted
+        if self._written is None or self._written[0] != wanted:
+            self._written = wanted, await trio.to_thread.run_sync(router_rules.table, wanted)
+        await self._loader.load({router_rules.TABLE: self._written[1]})
+        self._namespace.sysctl(_SETTINGS)
 
 
 class FloatingAddresses:

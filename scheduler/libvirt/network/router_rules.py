@@ -22,6 +22,7 @@ from ipaddress import IPv4Network, collapse_addresses, ip_address, ip_interface
 from typing import Any, Final
 
 from scheduler.drivers.network_plan import Interface, Router, version_of
+from scheduler.libvirt.network.firewall.tables import Table, named_set
 from scheduler.libvirt.network.local import port_device
 
 TABLE: Final = "inet router"
@@ -68,9 +69,7 @@ def _forwarded(router: Router) -> dict[tuple[str, str, int], tuple[str, int]]:
 
 
 def _set(name: str, declaration: str, elements: Iterable[object]) -> str:
-    listed = ", ".join(map(str, elements))
-    body = f"type {declaration};" + (f" elements = {{ {listed} }}" if listed else "")
-    return f"{'map' if ':' in declaration else 'set'} {name} {{ {body} }}"
+    return named_set(name, f"type {declaration}", map(str, elements))
 
 
 def _sets(router: Router) -> Iterator[str]:
@@ -161,12 +160,9 @@ def _chains(router: Router) -> dict[str, list[str]]:
     }
 
 
-def ruleset(router: Router) -> str:
-    """A script that replaces the router's table in one transaction."""
-    lines = [f"add table {TABLE}", f"delete table {TABLE}", f"table {TABLE} {{", *_sets(router)]
-    for name, rules in _chains(router).items():
-        lines += [f"chain {name} {{", *rules, "}"]
-    return "\n".join([*lines, "}", ""])
+def table(router: Router) -> Table:
+    """The contents of TABLE."""
+    return Table(list(_sets(router)), _chains(router))
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,6 +21,7 @@ from scheduler.drivers.hypervisor import HypervisorError
 from scheduler.drivers.network_plan import Balancer, HealthCheck, Member, version_of
 from scheduler.libvirt.network.balancers import checks, haproxy, rules
 from scheduler.libvirt.network.daemons import Daemon, Program
+from scheduler.libvirt.network.firewall.tables import Loader
 from scheduler.libvirt.network.local import port_device
 from scheduler.libvirt.network.namespaces import ProgramFailed
 from scheduler.libvirt.network.parts import Place
@@ -40,6 +41,7 @@ class LoadBalancer:
     def __init__(self, place: Place) -> None:
         self._place = place
         self._daemon = Daemon(place, "haproxy")
+        self._loader = Loader(place.namespace)
         self._wanted: Balancer | None = None
         self._changing = trio.Lock()
         self._loaded_for: set[str] | None = None
@@ -118,7 +120,7 @@ class LoadBalancer:
         if (down := {key for key in udp if not members.get(key, True)}) == self._loaded_for:
             return
         self._loaded_for = None
-        await namespace.nft(await trio.to_thread.run_sync(rules.script, wanted, down))
+        await self._loader.load({rules.TABLE: await trio.to_thread.run_sync(rules.table, wanted, down)})
         targets = {
             (member.address, member.port, listener.port)
             for listener, pool in rules.udp_pools(wanted)

@@ -9,9 +9,13 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from ipaddress import ip_network
+from typing import Final
 
 from scheduler.drivers.network_plan import Balancer, Listener, Member, Pool, version_of
 from scheduler.libvirt.network.balancers.haproxy import address_of
+from scheduler.libvirt.network.firewall.tables import Table
+
+TABLE: Final = "inet balancer"
 
 
 def usable_members(pool: Pool, down: Collection[str], version: int) -> list[Member]:
@@ -26,8 +30,8 @@ def udp_pools(balancer: Balancer) -> list[tuple[Listener, Pool]]:
     return [(k, pools[k.pool_id]) for k in balancer.listeners if k.protocol == "UDP" and k.pool_id in pools]
 
 
-def script(balancer: Balancer, down: Collection[str]) -> str:
-    """It replaces the table at once. `down` are the members that have failed their check."""
+def table(balancer: Balancer, down: Collection[str]) -> Table:
+    """The contents of TABLE. `down` are the members that have failed their check."""
     address = address_of(balancer)
     version = version_of(address)
     family = "ip" if version == 4 else "ip6"
@@ -53,10 +57,7 @@ def script(balancer: Balancer, down: Collection[str]) -> str:
         for member in members:
             target = member.address if version == 4 else f"[{member.address}]"
             chains[f"member-{member.id}"] = [f"meta l4proto udp dnat {family} to {target}:{member.port}"]
-    lines = ["add table inet balancer", "delete table inet balancer", "table inet balancer {"]
-    for name, rules in chains.items():
-        lines += [f"  chain {name} {{", *(f"    {rule}" for rule in rules), "  }"]
-    return "\n".join([*lines, "}", ""])
+    return Table((), chains)
 
 
 def _allowed(listener: Listener, family: str, version: int) -> Iterator[str]:

@@ -7,7 +7,18 @@ from dataclasses import replace
 
 import pytest
 
-from scheduler.drivers.network_plan import AddressPair, Group, Rule
+from scheduler.drivers.network_plan import (
+    AddressPair,
+    Balancer,
+    Group,
+    Interface,
+    Listener,
+    Member,
+    Pool,
+    Router,
+    Rule,
+    Translation,
+)
 from scheduler.libvirt.calls.networks import PlugPorts
 from scheduler.libvirt.network.firewall.tables import Table, replacement
 from tests.support.frames import delivered, ethernet, udp
@@ -95,6 +106,34 @@ def test_a_series_of_changes_ends_as_a_fresh_load_does(hosts: NetworkHosts):
     hosts[0].call(PlugPorts("b", (b.mac,)))
     assert any("10.0.0.4" in each for each in stepwise)
     assert blocks() == stepwise
+
+
+def router(number: int) -> Router:
+    outside, address = Interface("lan", mac_of("it"), ("10.0.0.9/24",)), f"10.0.0.{number}"
+    translations = (Translation(address, "10.1.0.2"), Translation("10.0.0.99", f"10.1.0.{number}", "tcp", 80, 80))
+    return Router("it", outside, snat=number % 2 == 0, translations=translations)
+
+
+def balancer(number: int) -> Balancer:
+    pool = Pool("back", "UDP", members=(Member(f"m{number}", f"10.0.0.{number}", 53),))
+    listener = Listener("front", "UDP", number, "back", allowed_cidrs=("10.0.0.0/24",))
+    return Balancer("it", Interface("lan", mac_of("it"), ("10.0.0.9/24",)), (), (listener,), (pool,))
+
+
+@pytest.mark.parametrize("make", [router, balancer])
+def test_routers_and_balancers_keep_their_hooks_through_a_change(hosts: NetworkHosts, make):
+    """The table and its base chains stay the same objects, so every packet meets the old rules or the new ones."""
+    kind, lan = make.__name__, overlay("lan", port("it", "10.0.0.9", anti_spoofing=False))
+
+    def listing(number: int) -> str:
+        hosts.apply(hosts.plan(lan, make(number)))
+        return hosts.holder("it").run_in(kind, "it", "nft", "-a", "list", "table", "inet", kind)
+
+    before, after = listing(10), listing(11)
+    hooks = [re.findall(r"^table .*|chain .*(?=\n.* hook )", each, re.MULTILINE) for each in (before, after)]
+    assert hooks[0] == hooks[1]
+    assert len(hooks[0]) > 1
+    assert ("10.0.0.10" in after, "10.0.0.11" in after) == (False, True)
 
 
 def test_a_table_that_could_not_be_listed_is_not_added_to(hosts: NetworkHosts):
