@@ -319,14 +319,18 @@ class NetworkHost:
         """Without confirming its plan."""
         return self.call(ApplyPlan(base=-1))
 
-    def apply(self, plan: Plan, serial: int) -> NetworkStatus:
-        """Send it the plan, as a difference if it still has the last one."""
+    def apply(self, plan: Plan, serial: int, *, wait: bool = True) -> NetworkStatus:
+        """Send it the plan, as a difference if it still has the last one. `wait` is for changed routers and balancers."""
         base = self.status().serial
         known = self._sent[1] if self._sent is not None and self._sent[0] == base else None
         change = difference(known or Plan(), plan)
         status = self.call(ApplyPlan(change, base, serial, known is None, Identity(self.name, LEASE_KEY)))
         assert status.accepted
         self._sent = status.serial, plan
+        changed = {*change.changed.routers, *change.changed.balancers}
+        if wait and changed.intersection(status.pending):
+            until(lambda: changed.isdisjoint(self.status().pending), self.status, poll_s=0.02)
+            return self.status()
         return status
 
     def run(self, *arguments: str | Path, check: bool = True, text: str = "") -> subprocess.CompletedProcess[str]:
@@ -386,13 +390,15 @@ class NetworkHosts:
         kinds = {name: {part.id: part for part in parts if type(part) is kind} for kind, name in _KINDS.items()}
         return Plan(replace(self.cluster, **cluster), **kinds)
 
-    def apply(self, plan: Plan, *, check: bool = True, to: Sequence[NetworkHost] | None = None) -> list[NetworkStatus]:
+    def apply(
+        self, plan: Plan, *, check: bool = True, wait: bool = True, to: Sequence[NetworkHost] | None = None
+    ) -> list[NetworkStatus]:
         """Send the plan to these hosts, or to all that run. With `check`, none may have a problem.
 
         If all hosts get it, this waits until each router and load balancer runs. `holder` says where.
         """
         self._serial += 1
-        statuses = [host.apply(plan, self._serial) for host in to or self.hosts if host.is_running]
+        statuses = [host.apply(plan, self._serial, wait=wait) for host in to or self.hosts if host.is_running]
         if check and len(statuses) == len(self.hosts) and (leased := {*plan.routers, *plan.balancers}):
             until(lambda: leased <= self.holders().keys(), self.holders)
             statuses = [host.status() for host in self.hosts]

@@ -43,11 +43,15 @@ class NetworkStatus:
     """Whether its kernel has VLAN devices."""
     digest: int = 0
     """That of the last accepted change."""
+    pending: tuple[str, ...] = ()
+    """The routers and load balancers that it is still setting up or changing. Their problems are not known yet."""
 
 
 @dataclass(frozen=True)
 class ApplyPlan(Call[NetworkStatus]):
-    """Change the host's plan if its serial is `base`, and answer when the host has acted on the plan.
+    """Change the host's plan if its serial is `base`, and answer when its networks and firewall rules follow the plan.
+
+    Routers and load balancers can take longer; see `NetworkStatus.pending`.
 
     The caller must have learnt `base` before it read the records. A caller that stalls then can't undo another's change.
     With `whole`, the change is from the empty plan. A change that leaves the plan as it is also leaves its serial. Any call

@@ -110,6 +110,7 @@ class NetworkAgent:
             devices=by_name,
             makes_vlans=self.makes_vlans,
             digest=self.head.digest,
+            pending=switch.pending,
         )
 
 
@@ -119,8 +120,6 @@ async def apply_plan(agent: NetworkAgent, call: ApplyPlan, channel: Channel) -> 
         return agent.status(accepted=False)
     head = agent.head
     await agent.switch.converge()
-    if call.change is not None:
-        await agent.switch.await_finished([*call.change.changed.routers, *call.change.changed.balancers])
     return replace(agent.status(), serial=head.serial, digest=head.digest)
 
 

@@ -4,14 +4,15 @@ Problem: the plan has thousands of ports, a change must take effect at once, and
 
 Idea: each pass computes what every namespace should be, and sets up those that differ from their last success. A failure is
 tried again within seconds. Twice a minute each namespace is compared with the kernel anyway, one at a time.
-What is inside a router or load balancer is finished in the background, because a project can make that slow.
+What is inside a router or load balancer is finished in the background, because a project can make that slow. No pass
+waits for it.
 
 Invariant: a tap is connected only while the plan has a port with its MAC and its server.
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -22,7 +23,7 @@ import structlog
 import trio
 
 from scheduler.drivers.hypervisor import HypervisorError
-from scheduler.drivers.network_plan import Network, Peer, Plan, Port, Router, group_members
+from scheduler.drivers.network_plan import Balancer, Network, Peer, Plan, Port, Router, group_members
 from scheduler.libvirt.network import devices, machine, sites
 from scheduler.libvirt.network.local import LocalNetwork, local_network
 from scheduler.libvirt.network.namespaces import FOLDER, HOST, Namespace
@@ -34,7 +35,7 @@ COMPARE_S: Final = 30.0
 AT_ONCE_MAX: Final = 4
 """Namespaces that are set up at the same time."""
 FINISHING_MAX: Final = 16
-"""Routers and load balancers that are finished at the same time."""
+"""Routers that are finished at the same time, and as many load balancers. Stalled HAProxies thus hold up no router."""
 
 log = structlog.get_logger("scheduler.network")
 
@@ -81,7 +82,7 @@ class Switch:
         self._index = Index(plan.networks)
         self._limiter = trio.CapacityLimiter(AT_ONCE_MAX)
         self._finishing: dict[str, _Finishing] = {}
-        self._finishing_limiter = trio.CapacityLimiter(FINISHING_MAX)
+        self._finishing_limiters = {kind: trio.CapacityLimiter(FINISHING_MAX) for kind in (Router, Balancer)}
 
     @property
     def own(self) -> Peer | None:
@@ -95,6 +96,16 @@ class Switch:
             self._index = Index(self.plan.networks)
         return self._index
 
+    @property
+    def pending(self) -> tuple[str, ...]:
+        """The routers and load balancers that `converge` has begun, and that have neither finished nor failed."""
+        return tuple(
+            key
+            for key, last in sorted(self._finishing.items())
+            # A cancelled attempt is about to be followed by another.
+            if not last.done.is_set() or (last.scope.cancel_called and key not in self.problems)
+        )
+
     def port_of(self, mac: str, owner_id: str) -> tuple[Network, Port] | None:
         """The port with that MAC, if it is that owner's."""
         found = self.index.ports.get(mac)
@@ -106,12 +117,6 @@ class Switch:
             if self.host_id:  # a lost plan is no reason to take down what runs
                 with trio.CancelScope(shield=True):
                     await self._converge(again)
-
-    async def await_finished(self, keys: Iterable[str]) -> None:
-        """After `converge`: until these routers and load balancers are set up, or have failed."""
-        for key in keys:
-            while (last := self._finishing.get(key)) and not last.done.is_set():
-                await last.done.wait()
 
     async def keep(self) -> None:
         """Repair and retry until cancelled."""
@@ -150,7 +155,6 @@ class Switch:
         async def prepare(key: str) -> None:
             if last := self._finishing.get(key):
                 last.scope.cancel()
-                await last.done.wait()
             await self._open(key, names[key], leased.get(key))
             if key in leased:
                 await self.sites[key].apply_guards(leased[key])
@@ -168,19 +172,22 @@ class Switch:
         await self._each(stale & networks.keys(), set_up_network, failed)
         for key in stale:
             if key in leased and key not in failed and not self.sites[key].place.has_ended:
+                site, last = self.sites[key], self._finishing.get(key)
                 self._finishing[key] = attempt = _Finishing(wanted[key])
-                self.sites[key].place.nursery.start_soon(self._finish, self.sites[key], leased[key], attempt)
+                site.place.nursery.start_soon(self._finish, site, leased[key], attempt, last)
             else:
                 self._conclude(key, wanted[key], failed)
 
-    async def _finish(self, site: Site[Any], thing: Leased, attempt: _Finishing) -> None:
+    async def _finish(self, site: Site[Any], thing: Leased, attempt: _Finishing, last: _Finishing | None) -> None:
         failed: dict[str, str] = {}
         try:
+            if last is not None:  # it is cancelled, but a program that it has started runs to its end
+                await last.done.wait()
             with attempt.scope:
-                async with self._finishing_limiter:
+                async with self._finishing_limiters[type(thing)]:
                     with _noting(failed, thing.id):
                         await sites.set_up_leased(site, thing)
-                if not site.place.has_ended:
+                if not site.place.has_ended and not attempt.scope.cancel_called:
                     self._conclude(thing.id, attempt.wanted, failed)
         finally:
             attempt.done.set()

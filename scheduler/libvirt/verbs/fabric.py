@@ -11,7 +11,7 @@ Invariants:
 - What is sent on top of a serial was read after that serial was learnt, or after all changes since were this process's own.
   So old records never overwrite newer ones.
 - A request sends to each host even if nothing differs. The new serial voids what a stalled caller still holds.
-- No host's task waits for another host.
+- No host's task waits for another host, or for a router or load balancer. Only the requests that name those do.
 """
 
 from __future__ import annotations
@@ -41,6 +41,9 @@ STATUS_S_MAX: Final = 10.0
 CALL_S_MAX: Final = 120.0
 QUIET_POLL_S: Final = 20.0
 """Between two reads of a host's status while there is no router, load balancer or problem to follow."""
+PENDING_POLL_S: Final = 0.05
+PENDING_POLL_S_MAX: Final = 0.5
+"""The first and the longest pause between two reads of a host's status, for a request whose change is pending there."""
 BUSY_SHARE_MAX: Final = 0.05
 """Of the time, for the periodic comparison. A large cloud is compared less often, and leaves the database to requests."""
 MISMATCHES_MAX: Final = 5
@@ -70,6 +73,10 @@ class _Recipient:
     calling_since_s: float = math.inf
     wake: trio.Event = field(default_factory=trio.Event)
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+
+    def is_pending(self, owner_ids: Collection[str]) -> bool:
+        """Whether it last said that one of these routers or load balancers is not finished."""
+        return self.status is not None and any(key in owner_ids for key in self.status.pending)
 
 
 class HostFabric(Fabric):
@@ -110,9 +117,13 @@ class HostFabric(Fabric):
         demanded_at = await self._demand(group_id)
         for each in list(self._recipients.values()):
             await self._await_attempt(each, demanded_at, math.inf if each.uuid in needed else GRACE_S)
+        for each in list(self._recipients.values()):
+            with trio.move_on_after(math.inf if each.uuid in needed else GRACE_S):
+                await self._await_pending(each, demanded_at, owner_ids)
         for each in self._recipients.values():
             if each.uuid in needed and not self._hosts.view.is_dead(each.uuid):
                 self._require_done(each, demanded_at)
+                self._require_finished(each, owner_ids)
                 self._require_no_problem(each, owner_ids)
 
     def _hosts_of(self, owner_ids: Collection[str]) -> set[str]:
@@ -153,6 +164,21 @@ class HostFabric(Fabric):
                 await self._attempt_ended.wait()
             if waiting.cancelled_caught:
                 return
+
+    async def _await_pending(self, recipient: _Recipient, since: int, owner_ids: Collection[str]) -> None:
+        """Until a host that has got the plan has finished these routers and load balancers, or stops answering."""
+        pause_s = PENDING_POLL_S
+        while recipient.done_at >= since and recipient.is_pending(owner_ids) and not recipient.problem:
+            await trio.sleep(pause_s)
+            if recipient.scope.cancel_called:
+                return
+            asked_at, pause_s = self._wanted.moment(), min(2 * pause_s, PENDING_POLL_S_MAX)
+            recipient.wake.set()
+            await self._await_attempt(recipient, asked_at, math.inf)
+
+    def _require_finished(self, recipient: _Recipient, owner_ids: Collection[str]) -> None:
+        if recipient.problem and recipient.is_pending(owner_ids):
+            raise Unreachable(recipient.problem)
 
     def _require_done(self, recipient: _Recipient, since: int) -> None:
         if recipient.done_at < since:

@@ -210,6 +210,30 @@ async def test_a_request_fails_if_the_host_cannot_set_up_its_servers_network(aut
         await pool.fabric.apply(["other"])
 
 
+@pytest.mark.parametrize("end", ["done", "failed", "silent"])
+async def test_only_its_own_request_waits_for_a_pending_router(autojump_clock, hosts, records, end):
+    """A rule change on the same host is answered at once, and the router's request gets the outcome of its change."""
+    records.plan = replace(records.plan, routers={"edge": Router("edge")})
+    hosts[0].status, outcomes = replace(hosts[0].status, active=("edge",), pending=("edge",)), []
+
+    async def change_router():
+        try:
+            outcomes.append(await pool.fabric.apply(["edge"]))
+        except Unreachable as error:
+            outcomes.append(str(error))
+
+    async with controller(hosts, Source(records)) as pool, trio.open_nursery() as tasks:
+        tasks.start_soon(change_router)
+        await trio.sleep(10)
+        records.allow(2)
+        with trio.fail_after(0.01):
+            await pool.fabric.apply(["web"], group_id="g")
+        assert (allowed(hosts[0]), outcomes) == (2, [])
+        hosts[0].is_silent = end == "silent"
+        hosts[0].status = replace(hosts[0].status, pending=(), problems={"edge": "no"} if end == "failed" else {})
+    assert outcomes == [{"done": None, "failed": "host h1: no", "silent": "host h1 does not answer"}[end]]
+
+
 async def test_a_restarted_controller_keeps_a_silent_host_as_a_peer(autojump_clock, hosts, records):
     """It knows that host from its notes. Otherwise the others would drop that host's packets."""
     notes = MemoryNotes()

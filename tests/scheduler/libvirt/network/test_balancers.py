@@ -1,5 +1,6 @@
 """Load balancers with real HAProxy and nftables, between guests on three hosts."""
 
+import shutil
 import socket
 import ssl
 import threading
@@ -13,8 +14,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 import pytest
 import trustme
 
-from scheduler.drivers.network_plan import Balancer, HealthCheck, Interface, Listener, Member, Pool
+from scheduler.drivers.network_plan import Balancer, Group, HealthCheck, Interface, Listener, Member, Pool, Rule
 from scheduler.libvirt.network.balancers.checks import Health, after
+from scheduler.libvirt.network_needs import PATH
 from tests.support.network_hosts import SILENCE_S, exchange, mac_of, needs_network_hosts, overlay, port
 from tests.support.waiting import until
 
@@ -213,6 +215,41 @@ def test_a_stalled_haproxy_holds_up_nothing_else(scene):
         finally:
             host.run("kill", "-CONT", *pids)
     until(lambda: scene.answers("tcp", 1) == {"b": 1}, host.status)
+
+
+def test_a_rule_change_does_not_wait_for_a_load_balancers_program(scene):
+    """While a program of one change hangs, the host takes the next change and puts a security group's rule in force."""
+    hosts, other = scene.hosts, overlay("other", port("c", "10.0.0.2"), port("d", "10.0.0.3", group_ids=("g",)))
+    scene.balance(listener("TCP"), Pool("back", "TCP", members=(A,)))
+    host, program = scene.host, shutil.which("haproxy", path=PATH)
+
+    def apply(member, *rules):
+        pools = (Pool("back", "TCP", members=(member,)),)
+        balancer = Balancer("lb", Interface("lan", mac_of("lb"), (f"{VIP}/24",)), (), (listener("TCP"),), pools)
+        return hosts.apply(hosts.plan(LAN, other, balancer, Group("g", rules)), wait=False, check=False)
+
+    apply(A)
+    c, d = host.guest(other, "c"), host.guest(other, "d")
+    d.serve("tcp", 80)
+    # The agent checks the files of an HAProxy that does not reload. On this host, that check waits for a line.
+    script = "#!/bin/sh\ntouch /run/checking; read -r line </run/go\n"
+    host.run("sh", "-ec", "mkfifo /run/go; cat >/run/slow; chmod +x /run/slow", text=script)
+    pids = host.run("ps", "-C", "haproxy", "-o", "pid=").stdout.split()
+    host.run("kill", "-STOP", *pids)
+    host.run("mount", "--bind", "/run/slow", program)
+    try:
+        apply(B)
+        until(lambda: not host.run("test", "-e", "/run/checking", check=False).returncode, "the check begins")
+        apply(replace(B, weight=2), Rule("web", "ingress", 4, 6, 80, 80))
+        assert c.ask("tcp", "10.0.0.3", 80) == "d sees 10.0.0.2"
+        assert host.status().pending == ("lb",)
+        assert host.run("ps", "-C", "haproxy", "-o", "args=").stdout.count(" -c ") == 1
+    finally:
+        host.run("umount", "--lazy", program)
+        host.run("kill", "-CONT", *pids)
+        host.run("sh", "-c", "echo 1<>/run/go; rm -f /run/go /run/checking")
+    until(lambda: not host.status().pending, host.status)
+    assert scene.answers("tcp", 1) == {"b": 1}
 
 
 def test_tls_ends_at_the_balancer(scene):
