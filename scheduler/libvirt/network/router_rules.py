@@ -133,7 +133,7 @@ def _chains(router: Router) -> dict[str, list[str]]:
             'iifname "lo" accept',
             "ct state established,related accept",
             "icmp type echo-request accept",
-            "icmpv6 type { echo-request, nd-neighbor-solicit, nd-neighbor-advert } accept",
+            "icmpv6 type { echo-request, nd-router-solicit, nd-neighbor-solicit, nd-neighbor-advert } accept",
         ],
         "outward": [
             "type nat hook postrouting priority srcnat;",

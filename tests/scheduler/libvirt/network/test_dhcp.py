@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import socket
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
@@ -11,6 +13,7 @@ from scheduler.drivers.network_plan import Interface, Network, Port, Route, Rout
 from scheduler.libvirt.network.dns_relay import name_servers
 from scheduler.libvirt.network.sites import namespace_of
 from scheduler.networks.addresses import link_local
+from tests.support.frames import packet_socket, waiting_frames
 from tests.support.network_hosts import (
     Guest,
     Machine,
@@ -139,6 +142,25 @@ def test_an_ipv6_guest_learns_prefix_and_mtu_and_takes_only_a_router_for_its_def
     until(lambda: routes().get("default") == link_local(mac_of("edge")), routes)
     assert lease_of(web, 6)["ip6_address"] == "fd00::3"
     assert not web.run("ip", "-6", "address", "show", "scope", "global").stdout
+
+
+def test_a_router_answers_a_solicitation(hosts: NetworkHosts) -> None:
+    """A guest that boots need not wait minutes for the advertisement that goes to all."""
+    network = lan(WEB, port("edge", "fd00::1", anti_spoofing=False))
+    inside = Interface("lan", mac_of("edge"), ("fd00::1/64",), advertised=(V6,))
+    hosts.apply(hosts.plan(network, Router("edge", inside=(inside,))))
+    web = hosts[0].guest(network, "web", configured=False)
+    frames, raw = packet_socket(web), web.socket(socket.AF_INET6, socket.SOCK_RAW, socket.IPPROTO_ICMPV6)
+    raw.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"eth0")
+    raw.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 255)
+    ends = bytes.fromhex((mac_of("web") + mac_of("edge")).replace(":", ""))
+
+    def is_answered() -> bool:
+        with suppress(OSError):  # the guest may have no link-local address yet
+            raw.sendto(b"\x85".ljust(8, b"\0"), ("ff02::2", 0))
+        return any(each.startswith(ends) and each[54:55] == b"\x86" for each in waiting_frames(frames))
+
+    until(is_answered, "an advertisement for this guest arrives", timeout_s=60)
 
 
 def test_a_guest_makes_its_own_address_by_slaac(hosts: NetworkHosts) -> None:
