@@ -10,6 +10,7 @@ from scheduler.drivers.checks import Finding, Status
 from scheduler.libvirt.calls.checks import Inspection, NetworkInspection
 from scheduler.libvirt.calls.networks import SWITCHED, TunnelFaults
 from scheduler.libvirt.model import Report
+from scheduler.libvirt.network_needs import NEIGHBOURS
 from scheduler.records.types import Firmware
 
 AREAS: Final = ("hypervisors", "versions", "permissions", "firmware", "storage", "networks")
@@ -43,6 +44,10 @@ def of_host(report: Report, seen: Inspection) -> Iterator[Finding]:
         yield Finding("networks", f"{bridge} on {name}", Status.FAILURE, "there is no such interface", remedy)
     if seen.network is not None:
         yield _network_agent(name, seen.network, is_used=SWITCHED in report.bridges)
+        if 0 < (size := seen.network.neighbour_table_size) < NEIGHBOURS:
+            text = f"room for {size:,} entries: many guests or routers can cut the host off from new neighbours"
+            remedy = f"Set net.ipv4.neigh.default.gc_thresh3 and the same for ipv6 to {NEIGHBOURS} in /etc/sysctl.d."
+            yield Finding("networks", f"neighbour table of {name}", Status.WARNING, text, remedy)
 
 
 def _network_agent(name: str, seen: NetworkInspection, *, is_used: bool) -> Finding:

@@ -19,6 +19,10 @@ PROGRAMS: Final = {
 }
 """With the names of Debian's packages."""
 MODULES: Final = ("br_netfilter", "vxlan", "veth", "nf_tables", "act_mirred")
+DEFAULT_NEIGHBOURS: Final = 1024
+"""The size of the kernel's neighbour tables, unless it is set."""
+NEIGHBOURS: Final = 262_144
+"""With this size, the most routers that a host can hold cannot fill them. The Debian package sets it."""
 
 
 def missing_packages() -> list[str]:
@@ -37,3 +41,12 @@ def missing_modules(root: Path = Path("/")) -> list[str]:
         known = {line.partition(".ko")[0].rpartition("/")[2].replace("-", "_") for line in lines}
         return [name for name in MODULES if name not in known]
     return []
+
+
+def neighbour_table_size(root: Path = Path("/")) -> int:
+    """Of the smaller of the tables for ARP and ND. 0 in a container, where the kernel does not show it."""
+    sizes = []
+    for version in ("ipv4", "ipv6"):
+        with suppress(OSError):
+            sizes.append(int((root / "proc/sys/net" / version / "neigh/default/gc_thresh3").read_text()))
+    return min(sizes, default=0)

@@ -61,7 +61,11 @@ async def _inspect_network(host: Host, channel: Channel) -> NetworkInspection | 
     if host.settings.network_socket is None or (await host.machine()).is_xen:
         return None
     found = await trio.to_thread.run_sync(
-        lambda: NetworkInspection(tuple(network_needs.missing_packages()), tuple(network_needs.missing_modules()))
+        lambda: NetworkInspection(
+            tuple(network_needs.missing_packages()),
+            tuple(network_needs.missing_modules()),
+            neighbour_table_size=network_needs.neighbour_table_size(),
+        )
     )
     try:
         status = await apply_plan(host, ApplyPlan(), channel)

@@ -17,6 +17,8 @@ class NetworkInspection:
     problems: tuple[str, ...] = ()
     """What that agent cannot set up."""
     underlay_mtu: int = 0
+    neighbour_table_size: int = 0
+    """0 if it is not known."""
 
 
 @dataclass(frozen=True)

@@ -27,8 +27,11 @@ from scheduler.drivers.network_plan import Balancer, Network, Peer, Plan, Port, 
 from scheduler.libvirt.network import devices, machine, sites
 from scheduler.libvirt.network.local import LocalNetwork, local_network
 from scheduler.libvirt.network.namespaces import FOLDER, HOST, Namespace
+from scheduler.libvirt.network.neighbour_rules import stranger_limit, surroundings
+from scheduler.libvirt.network.neighbours import Neighbours
 from scheduler.libvirt.network.parts import Place
 from scheduler.libvirt.network.sites import Leased, Site
+from scheduler.libvirt.network_needs import DEFAULT_NEIGHBOURS, neighbour_table_size
 
 RETRY_S: Final = 3.0
 COMPARE_S: Final = 30.0
@@ -83,6 +86,7 @@ class Switch:
         self._limiter = trio.CapacityLimiter(AT_ONCE_MAX)
         self._finishing: dict[str, _Finishing] = {}
         self._finishing_limiters = {kind: trio.CapacityLimiter(FINISHING_MAX) for kind in (Router, Balancer)}
+        self._neighbours_limiter = trio.CapacityLimiter(AT_ONCE_MAX)
 
     @property
     def own(self) -> Peer | None:
@@ -150,6 +154,8 @@ class Switch:
         if "" in self.problems:
             stale &= self.sites.keys()  # rules may still be tightened
         stale |= {each.network_id for key in stale & leased.keys() for each in leased[key].interfaces} & networks.keys()
+        limit = stranger_limit(neighbour_table_size() or DEFAULT_NEIGHBOURS, len(leased))
+        around = {key: surroundings(thing, plan.networks, limit) for key, thing in leased.items()}
         failed: dict[str, str] = {}
 
         async def prepare(key: str) -> None:
@@ -157,6 +163,7 @@ class Switch:
                 last.scope.cancel()
             await self._open(key, names[key], leased.get(key))
             if key in leased:
+                self.sites[key].part(Neighbours).around = around[key]
                 await self.sites[key].apply_guards(leased[key])
                 if self.after_guards is not None:
                     await self.after_guards(key)
@@ -177,6 +184,19 @@ class Switch:
                 site.place.nursery.start_soon(self._finish, site, leased[key], attempt, last)
             else:
                 self._conclude(key, wanted[key], failed)
+        for key in around.keys() & self.sites.keys():
+            site = self.sites[key]
+            if site.part(Neighbours).around != around[key] and not site.place.has_ended:
+                site.part(Neighbours).around = around[key]
+                site.place.nursery.start_soon(self._follow_neighbours, site)
+
+    async def _follow_neighbours(self, site: Site[Any]) -> None:
+        """A change of a network's ports needs no whole set-up of each router and load balancer on it."""
+        async with self._neighbours_limiter:
+            try:
+                await site.part(Neighbours).catch_up()
+            except (HypervisorError, OSError):
+                site.applied = None  # the next pass tries again, and reports the failure
 
     async def _finish(self, site: Site[Any], thing: Leased, attempt: _Finishing, last: _Finishing | None) -> None:
         failed: dict[str, str] = {}

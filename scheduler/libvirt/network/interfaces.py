@@ -7,9 +7,11 @@ from contextlib import suppress
 from ipaddress import ip_interface, ip_network
 
 from scheduler.drivers.network_plan import Interface, Route, version_of
+from scheduler.libvirt.network import neighbours
 from scheduler.libvirt.network.devices import GROUP
 from scheduler.libvirt.network.local import port_device
 from scheduler.libvirt.network.namespaces import Namespace, ProgramFailed
+from scheduler.libvirt.network.parts import Place
 
 
 async def connect(network: Namespace, inside: Namespace, mac: str, mtu: int) -> None:
@@ -39,12 +41,16 @@ async def set_addresses(namespace: Namespace, interfaces: Sequence[Interface]) -
     await _try_all(namespace, [f"address replace {each} dev {name}" for name, each in missing])
 
 
-async def announce(namespace: Namespace, interfaces: Sequence[Interface]) -> None:
-    """When a MAC is set, the kernel sends a gratuitous ARP or a neighbour advertisement for each address of the device."""
+async def announce(place: Place, interfaces: Sequence[Interface]) -> None:
+    """When a MAC is set, the kernel sends a gratuitous ARP or a neighbour advertisement for each address of the device.
+
+    It also forgets the device's neighbours.
+    """
     with suppress(ProgramFailed, OSError):  # the namespace may be gone
-        namespace.sysctl({"ipv4/conf/all/arp_notify": 1, "ipv6/conf/all/ndisc_notify": 1})
+        place.namespace.sysctl({"ipv4/conf/all/arp_notify": 1, "ipv6/conf/all/ndisc_notify": 1})
         lines = (f"link set dev {port_device(each.mac)} address {each.mac}" for each in interfaces)
-        await namespace.batch("ip", *lines, check=False)
+        restoring = neighbours.restoring(place, {port_device(each.mac) for each in interfaces})
+        await place.namespace.batch("ip", *lines, *restoring, check=False)
 
 
 async def set_routes(namespace: Namespace, routes: Sequence[Route]) -> None:

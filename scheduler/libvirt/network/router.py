@@ -54,7 +54,7 @@ class FloatingAddresses:
 
     def __init__(self, place: Place) -> None:
         self._namespace = place.namespace
-        self._nursery = place.nursery
+        self._place = place
         self._applied: Router | None = None
         self._repeating = trio.CancelScope()
 
@@ -65,10 +65,10 @@ class FloatingAddresses:
         if (outside := wanted.outside) is not None:
             has_more = await self._set_floating(outside, router_rules.floating_addresses(wanted))
             if has_more or before is None or before.outside != outside:
-                await interfaces.announce(self._namespace, [outside])
+                await interfaces.announce(self._place, [outside])
                 self._repeating.cancel()
                 self._repeating = trio.CancelScope()
-                self._nursery.start_soon(self._repeat, outside, self._repeating)
+                self._place.nursery.start_soon(self._repeat, outside, self._repeating)
         if wanted != before:
             tracked = router_rules.parse_connections(await namespace.run("conntrack", "-L", "-f", "ipv4"))
             for each in await trio.to_thread.run_sync(router_rules.outdated, wanted, tracked):
@@ -89,4 +89,4 @@ class FloatingAddresses:
         with scope:
             for pause_s in REANNOUNCE_S:
                 await trio.sleep(pause_s)
-                await interfaces.announce(self._namespace, [outside])
+                await interfaces.announce(self._place, [outside])

@@ -27,6 +27,7 @@ from scheduler.libvirt.network.gate import Gate
 from scheduler.libvirt.network.local import BRIDGE, UPLINK, LocalNetwork, port_device
 from scheduler.libvirt.network.metadata import MetadataService
 from scheduler.libvirt.network.namespaces import Namespace
+from scheduler.libvirt.network.neighbours import Neighbours
 from scheduler.libvirt.network.parts import Part, Place
 from scheduler.libvirt.network.router import FloatingAddresses, RouterRules
 
@@ -39,7 +40,7 @@ HOST_GUARDS: Final[Parts[Plan]] = (HostFirewall,)
 """In the host's namespace. No network is set up while one of them fails."""
 NETWORK_GUARDS: Final[Parts[LocalNetwork]] = (NetworkFirewall, DepartedAddresses)
 NETWORK_PARTS: Final[Parts[LocalNetwork]] = (BandwidthLimits, ServiceAddresses, DnsRelay, MetadataService, Dnsmasq)
-LEASED_GUARDS: Final[Parts[Leased]] = (Gate,)
+LEASED_GUARDS: Final[Parts[Leased]] = (Gate, Neighbours)
 ROUTER_GUARDS: Final[Parts[Router]] = (RouterRules,)
 ROUTER_PARTS: Final[Parts[Router]] = (FloatingAddresses, Advertiser)
 BALANCER_PARTS: Final[Parts[Balancer]] = (LoadBalancer,)
@@ -139,6 +140,7 @@ async def set_up_leased(site: Site[Any], wanted: Leased) -> None:
     """After its networks, which make its interfaces. One that is missing does not hold up the others."""
     await _try_all(
         partial(interfaces.set_addresses, site.namespace, wanted.interfaces),
+        site.part(Neighbours).set_entries,
         partial(interfaces.set_routes, site.namespace, wanted.routes),
         partial(site.apply_parts, wanted),
     )

@@ -25,6 +25,19 @@ def test_missing_modules_are_read_from_the_kernels_lists(tmp_path):
     assert network_needs.missing_modules(tmp_path) == ["vxlan", "nf_tables", "act_mirred"]
 
 
+def test_the_package_sets_the_size_of_neighbour_tables_that_the_check_asks_for(tmp_path):
+    """The smaller of the two tables counts."""
+    assert network_needs.neighbour_table_size(tmp_path) == 0
+    for key, value in re.findall(
+        r"^-?(net\S+) = (\d+)$", (ROOT / "packaging/deb/sysctl.conf").read_text(), re.MULTILINE
+    ):
+        (path := tmp_path / "proc/sys" / key.replace(".", "/")).parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(value)
+    assert network_needs.neighbour_table_size(tmp_path) == network_needs.NEIGHBOURS
+    (tmp_path / "proc/sys/net/ipv6/neigh/default/gc_thresh3").write_text("1024\n")
+    assert network_needs.neighbour_table_size(tmp_path) == 1024
+
+
 def test_the_command_names_what_it_lacks(monkeypatch, tmp_path):
     """Root first, then the packages."""
     monkeypatch.delattr(os, "execv")

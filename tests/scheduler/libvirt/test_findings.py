@@ -54,6 +54,13 @@ def test_a_network_agents_faults_are_failures_once_it_has_run():
     assert troubles(findings.of_pool([REPORT, switched])) == {("networks", "project networks"): Status.WARNING}
 
 
+def test_a_small_neighbour_table_is_a_warning():
+    """One of the package's size, or of an unknown size, is none."""
+    for size, expected in ((1024, {("networks", "neighbour table of one"): Status.WARNING}), (262_144, {}), (0, {})):
+        seen = replace(SEEN, network=NetworkInspection(neighbour_table_size=size))
+        assert troubles(findings.of_host(REPORT, seen)) == expected
+
+
 def test_broken_tunnels_are_named_by_the_host_that_misses_packets():
     """A host that took no part is not blamed."""
     names = {"a": "one", "b": "two"}

@@ -95,4 +95,4 @@ class Gates:
                 del times_s[0]
                 if not times_s:
                     self._announcements.pop(key, None)
-                await interfaces.announce(site.namespace, thing.interfaces)
+                await interfaces.announce(site.place, thing.interfaces)
