@@ -73,6 +73,8 @@ class Vote:
     """See `Voters.groups`. Only an asker that is not settled gets them."""
     is_informed: bool = False
     """Whether a new host may rely on these groups."""
+    is_removed: bool = False
+    """Whether the asker is no voter in this host's plan. If that plan is newer, all of the asker's leases are outdated."""
 
 
 def digest(data: bytes) -> int:

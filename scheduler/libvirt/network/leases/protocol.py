@@ -238,7 +238,8 @@ class Leases:
             self.voters.hear(vote)
         if vote.serial > self._situation.serial:
             serial, known = self._outdated.get(vote.host, (0, frozenset()))
-            self._outdated[vote.host] = (vote.serial, vote.outdated | known if serial == vote.serial else vote.outdated)
+            outdated = frozenset(self._situation.versions) if vote.is_removed else vote.outdated
+            self._outdated[vote.host] = (vote.serial, outdated | known if serial == vote.serial else outdated)
         if vote.granted is None:
             return
         self._voted_s[vote.host] = max(asked.started_s, self._voted_s.get(vote.host, -math.inf))
@@ -267,6 +268,8 @@ class Leases:
                 acceptable -= self.held.keys() | self.gates.keys()  # an endless lease outlasts its promise
                 self._note_peer(ask, now_s)
             granted = self._promises.grant(ask, acceptable, now_s)
+        elif not is_member and self._promises.is_fresh(ask):
+            self._promises.grant(ask, frozenset(), now_s)  # removed hosts can renew without this one: keep its promises
         is_endless = len(situation.members) > 1 and math.inf in (*self.held.values(), *self.gates.values())
         return Vote(
             self.host,
@@ -279,6 +282,7 @@ class Leases:
             agreed=self.voters.digest if now_s >= self._agrees_from_s and not is_endless else None,
             groups=() if ask.is_settled else tuple(self.voters.groups),
             is_informed=is_member and situation.is_confirmed and self.voters.history.is_informed and not ask.is_settled,
+            is_removed=not is_member,
         )
 
     def _note_peer(self, ask: Ask, now_s: float) -> None:

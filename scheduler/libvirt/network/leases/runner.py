@@ -103,9 +103,11 @@ class LeaseRunner:
         addresses = {host.id: (host.address, cluster.lease_port) for host in cluster.hosts if not host.fenced}
         self._problem = ""
         try:
-            self._datagrams.bind(addresses.get(switch.host_id) if len(addresses) > 1 else None)
+            self._datagrams.bind(addresses.get(switch.host_id))  # the only voter too: a removed host may still ask
         except OSError as error:
-            self._problem = f"it cannot use UDP port {cluster.lease_port} for the leases of routers: {error.strerror}"
+            if len(addresses) > 1:
+                port = cluster.lease_port
+                self._problem = f"it cannot use UDP port {port} for the leases of routers: {error.strerror}"
         now_s = time.monotonic()
         situation = Situation(
             frozenset(addresses),

@@ -144,6 +144,19 @@ def test_fenced_hosts_that_return_together_do_not_outvote_the_survivor() -> None
     assert world.holders() == {ROUTER: holder.name}
 
 
+@pytest.mark.parametrize(("host_count", "removed_count"), [(2, 1), (3, 1), (3, 2), (4, 2), (5, 3)])
+def test_removed_hosts_that_run_on_give_way(host_count: int, removed_count: int) -> None:
+    """They get no plan, and could renew or take leases among themselves. The others tell them, and wait for them."""
+    for seed in range(8):
+        world = World(seed, host_count, 6)
+        world.run(10 + seed / 4)
+        world.left = set(sorted(world.hosts)[:removed_count])
+        world.send_plan()
+        world.run(30)
+        assert world.holders().keys() == world.versions.keys()
+        assert world.left.isdisjoint(world.holders().values())
+
+
 def test_a_voter_that_has_rebooted_waits_for_its_forgotten_promises() -> None:
     """It is the only link between the holder and a third host."""
     world, holder, (voter, rival) = running(3)

@@ -10,7 +10,7 @@ from dataclasses import replace
 
 import pytest
 
-from scheduler.drivers.network_plan import Interface, Router
+from scheduler.drivers.network_plan import Interface, Peer, Router
 from tests.support.long_libvirt import long_libvirt
 from tests.support.network_hosts import Guest, NetworkHosts, mac_of, needs_network_hosts, overlay, port, provider
 from tests.support.waiting import until
@@ -118,6 +118,17 @@ def test_a_restart_of_the_agent_keeps_the_router(hosts: NetworkHosts, host_count
         near.host.start_agent()
         assert used.holder("edge") is near.host
         assert "marked" in near.host.run_in("router", "edge", "ip", "link", "show", "lo")
+
+
+def test_the_last_voter_tells_a_removed_host_to_give_way() -> None:
+    """The removed host has the old plan, in which its own vote renews its lease."""
+    with NetworkHosts(2) as pair:
+        pair.apply(pair.plan(LAN, EDGE))
+        removed = pair.holder("edge")
+        [last] = (each for each in pair.hosts if each is not removed)
+        pair.apply(pair.plan(LAN, EDGE, hosts=(Peer(last.name, last.address),)), to=[last])
+        until(lambda: last.status().active, "the last voter runs the router")
+        assert not removed.status().active
 
 
 def test_a_host_that_is_drained_or_shuts_down_hands_the_router_over(hosts: NetworkHosts) -> None:
