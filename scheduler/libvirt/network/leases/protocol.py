@@ -100,6 +100,8 @@ class Leases:
         self._peers: dict[str, tuple[float, Candidate]] = {}
         self._outdated: dict[str, tuple[int, frozenset[str]]] = {}
         """By voter: the serial of its plan, and the leases that it has changed."""
+        self._unknown: frozenset[str] = frozenset()
+        """Leases that others want and that only their newer plans have. Nobody must give them up in this host's favour."""
         self._able_since_s = math.inf
         self._free_since_s: dict[str, float] = {}
         self._trying_until_s: dict[str, float] = {}
@@ -141,7 +143,7 @@ class Leases:
 
     def _follow(self, situation: Situation, now_s: float) -> None:
         if situation.serial != self._situation.serial:
-            self._outdated = {}
+            self._outdated, self._unknown = {}, frozenset()
         self._situation = situation
         if self.voters.change(situation.members, situation.fenced_boot):
             # Leases from before the change must be over or renewed. A host's own matter only to other members.
@@ -176,7 +178,7 @@ class Leases:
         situation = self._situation
         outdated = frozenset[str]().union(*(ids for _, ids in self._outdated.values()))
         peers = {host: each for host, (at_s, each) in self._peers.items() if at_s + HEARD_S > now_s}
-        own = Candidate(len(self._last.wanted), self._fitness(now_s), situation.failing | outdated)
+        own = Candidate(len(self._last.wanted), self._fitness(now_s), situation.failing | outdated | self._unknown)
         # A host that has lost its majority still keeps what it can.
         holder = Candidate(0, situation.fitness, situation.failing)
         self.held = {
@@ -288,4 +290,6 @@ class Leases:
     def _note_peer(self, ask: Ask, now_s: float) -> None:
         if self._voted_s.get(ask.host, -math.inf) + HEARD_S <= now_s and ask.host not in self._peers:
             self.hurry()
+        if ask.serial > self._situation.serial:
+            self._unknown |= ask.wanted.keys() - self._situation.versions.keys()
         self._peers[ask.host] = (now_s, Candidate(len(ask.wanted), ask.fitness, ask.failing))

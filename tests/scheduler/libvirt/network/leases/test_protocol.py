@@ -224,6 +224,20 @@ def test_a_draining_host_hands_over_unless_the_others_cannot_run_the_router() ->
     assert world.holders() == {ROUTER: other.name}
 
 
+def test_a_draining_host_keeps_a_router_that_the_others_plan_lacks() -> None:
+    """It hands the router over when the plan arrives."""
+    world, holder, (other,) = running(2)
+    world.fitness[holder.name], world.versions["new"] = Fitness.DRAINING, 0
+    world.send_plan(holder)
+    world.run(12)
+    for _ in range(20):
+        world.run(0.5)
+        assert world.holders().get("new") == holder.name
+    world.send_plan()
+    world.run(3)
+    assert world.holders()["new"] == other.name
+
+
 def test_replayed_requests_do_not_keep_a_dead_hosts_lease() -> None:
     """All that it ever sent comes again and again."""
     world, holder, _ = running(3)
