@@ -110,6 +110,11 @@ class Switch:
             if not last.done.is_set() or (last.scope.cancel_called and key not in self.problems)
         )
 
+    def is_set_up(self, key: str) -> bool:
+        """Whether this router or load balancer is finished here, as the present plan has it."""
+        site, thing = self.sites.get(key), self.plan.routers.get(key) or self.plan.balancers.get(key)
+        return site is not None and site.applied is not None and site.applied[0] == thing
+
     def port_of(self, mac: str, owner_id: str) -> tuple[Network, Port] | None:
         """The port with that MAC, if it is that owner's."""
         found = self.index.ports.get(mac)

@@ -60,6 +60,10 @@ class Gates:
     async def follow(self) -> None:
         """Renew and close gates as `leases` say. A failure is noted in `problems`."""
         async with self._lock:
+            # A lease can end and return before its namespace is removed. No set-up then adopts the gate.
+            for key in self.leases.keys() - self._namespaces.keys():
+                if self._switch.is_set_up(key):
+                    self._namespaces[key] = self._switch.sites[key].namespace
             due = (key for key in list(self._namespaces) if self._set_s.get(key) != self.leases.get(key, CLOSED))
             while batch := list(islice(due, BATCH_COUNT)):
                 await self._set(batch)

@@ -4,15 +4,20 @@ import math
 import socket
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 import trio
 
+from scheduler.drivers.network_plan import Plan, Router
 from scheduler.libvirt.network import gate
+from scheduler.libvirt.network.converge import Switch
 from scheduler.libvirt.network.gate import CLOSED, Gate, set_gates
+from scheduler.libvirt.network.leases.gates import Gates
 from scheduler.libvirt.network.namespaces import Namespace
 from scheduler.libvirt.network.parts import Place
+from scheduler.libvirt.network.sites import Site
 from tests.support.network_hosts import Machine, needs_network_hosts
 from tests.support.waiting import until
 
@@ -77,6 +82,22 @@ def test_a_stall_before_the_ticket_is_loaded_opens_nothing(gated: Gated) -> None
     """The ticket would outlast the lease."""
     assert not gated.set(1000, iter([0, 1]).__next__)
     assert not gated.is_open()
+
+
+@pytest.mark.parametrize("is_changed", [False, True])
+def test_a_gate_opens_again_when_its_lease_returns(gated: Gated, tmp_path: Path, is_changed: bool) -> None:
+    """The namespace was not removed in between. A router that the plan has changed meanwhile waits for its set-up."""
+    router = Router("edge")
+    switch = Switch(tmp_path, None, "host", Plan(routers={"edge": replace(router, snat=not is_changed)}), {})
+    switch.sites["edge"] = Site(Place(gated.namespace, tmp_path, None), (), ())
+    gates = Gates(switch)
+    gates.leases = {"edge": math.inf}
+    trio.run(gates.adopt, "edge")
+    switch.sites["edge"].applied = (router, [])
+    for leases, is_open in (({}, False), (gates.leases, not is_changed)):
+        gates.leases = leases
+        trio.run(gates.follow)
+        assert gated.is_open() == is_open
 
 
 def test_a_namespace_that_is_gone_counts_as_closed(tmp_path: Path) -> None:
