@@ -250,8 +250,14 @@ class Leases:
             hosts = asked.votes[key]
             hosts.add(vote.host)
             before_s = self.held.get(key)
-            if self.voters.can_give(hosts) if before_s is None else self.voters.can_renew(hosts):
+            if self._is_enough(hosts, before_s, now_s):
                 self.held[key] = until_s if before_s in (None, math.inf) else max(until_s, self.held[key])
+
+    def _is_enough(self, hosts: Set[str], held_until_s: float | None, now_s: float) -> bool:
+        if held_until_s is None:
+            return self.voters.can_give(hosts)
+        may_limit = held_until_s == math.inf and now_s >= self._agrees_from_s
+        return self.voters.can_renew(hosts) or (may_limit and self.voters.can_limit(self.host, hosts))
 
     # ---------------------------------------------------------------------------------------------------------- voting
 

@@ -72,6 +72,13 @@ class Voters:
             self.history = replace(self.history, groups=frozenset({self.members}), is_informed=True)
             self.is_settled = self._was_settled = True
 
+    def can_limit(self, holder: str, hosts: Set[str]) -> bool:
+        """Whether they are enough to give an endless lease an end: half of the members, if only its holder has not agreed.
+
+        It cannot agree before, and the earlier groups may have lost too many hosts to renew anything.
+        """
+        return self._agreeing >= self.members - {holder} and 2 * len(self.members & hosts) >= len(self.members)
+
     def can_give(self, hosts: Set[str]) -> bool:
         """Whether these hosts are enough to take a lease: a majority of each group."""
         return self.history.is_informed and all(2 * len(group & hosts) > len(group) for group in self.groups)

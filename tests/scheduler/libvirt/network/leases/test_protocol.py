@@ -117,6 +117,22 @@ def test_the_only_host_needs_no_agent_and_keeps_its_routers_when_others_join() -
     assert world.holders()[ROUTER] != holder.name
 
 
+def test_the_only_host_gets_other_voters_after_some_have_come_and_gone() -> None:
+    """Those never voted. Its router runs throughout, and afterwards fails over to the later hosts."""
+    world, holder, _ = running(1)
+    world.left = {world.join().name, world.join().name}
+    holder.situation = replace(holder.situation, members=frozenset(world.hosts))
+    world.run(1)
+    world.join(), world.join()
+    world.send_plan()
+    for _ in range(100):
+        world.run(0.2)
+        assert world.holders() == {ROUTER: holder.name}
+    world.power_cut(holder)
+    world.run(9)
+    assert ROUTER in world.holders()
+
+
 def test_of_two_hosts_one_keeps_its_routers_and_takes_the_others_after_fencing() -> None:
     """It cannot tell a dead host from a cut cable."""
     world, holder, (other,) = running(2, 2)
