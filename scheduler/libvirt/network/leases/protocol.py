@@ -182,7 +182,7 @@ class Leases:
         # A host that has lost its majority still keeps what it can.
         holder = Candidate(0, situation.fitness, situation.failing)
         self.held = {
-            key: until_s
+            key: min(until_s, now_s + LEASE_S) if key in outdated else until_s  # an endless one must end too
             for key, until_s in self.held.items()
             if key in situation.versions and not has_fitter(key, holder, peers.values())
         }

@@ -173,6 +173,22 @@ def test_removed_hosts_that_run_on_give_way(host_count: int, removed_count: int)
         assert world.left.isdisjoint(world.holders().values())
 
 
+def test_a_removed_host_that_ran_alone_ends_its_endless_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It never reached the hosts that joined, so they run its router too until it hears of its removal."""
+    world, holder, _ = running(1)
+    world.join(), world.join()
+    world.isolate(holder.name)
+    world.send_plan()
+    world.run(3)
+    world.left, world.cut = {holder.name}, set()
+    world.send_plan()
+    with monkeypatch.context() as patch:
+        patch.setattr(World, "holders", lambda _: {})
+        world.run(15)
+    world.run(30)
+    assert world.holders().get(ROUTER) not in (None, holder.name)
+
+
 def test_a_voter_that_has_rebooted_waits_for_its_forgotten_promises() -> None:
     """It is the only link between the holder and a third host."""
     world, holder, (voter, rival) = running(3)
