@@ -16,7 +16,7 @@ Invariant: a namespace has at most SET_COUNT * `limit` entries in each table tha
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import collapse_addresses, ip_address, ip_interface
 from itertools import islice
 from typing import Any, Final, TypeAlias
@@ -49,7 +49,9 @@ class Surroundings:
     """A router or load balancer, the networks whose ports it knows, and the size of each set of strangers."""
 
     thing: Router | Balancer
-    networks: tuple[Network, ...]
+    networks: tuple[Network, ...] = field(compare=False)
+    identities: tuple[int, ...]
+    """Of the networks. A plan keeps a network's object until it changes, and comparing its ports would be slow."""
     limit: int
 
 
@@ -62,7 +64,8 @@ def stranger_limit(table_size: int, lease_count: int) -> int:
 def surroundings(thing: Router | Balancer, networks: Mapping[str, Network], limit: int) -> Surroundings:
     """It stays equal while other networks change."""
     keys = dict.fromkeys(each.network_id for each in _inner(thing))
-    return Surroundings(thing, tuple(networks[key] for key in keys if key in networks), limit)
+    found = tuple(networks[key] for key in keys if key in networks)
+    return Surroundings(thing, found, tuple(map(id, found)), limit)
 
 
 def _inner(thing: Router | Balancer) -> tuple[Interface, ...]:
@@ -132,7 +135,7 @@ def tables(around: Surroundings, known: Sequence[Neighbour]) -> dict[str, Table]
         sets += [*planned(version), _links(thing, version)]
         sets += (strangers(name, version) for name in ("sending", "sought", "sought-from-outside"))
     return {
-        "inet neighbours": Table(sets, _ip_chains(outside)),
+        "inet neighbours": Table(sets, _ip_chains(outside, is_router=isinstance(thing, Router))),
         "arp neighbours": Table([*planned(4), strangers("asking", 4)], _arp_chains()),
     }
 
@@ -158,8 +161,10 @@ def _arp_chains() -> dict[str, list[str]]:
     }
 
 
-def _ip_chains(outside: str) -> dict[str, list[str]]:
+def _ip_chains(outside: str, *, is_router: bool) -> dict[str, list[str]]:
     """`update` ends its rule if the set is full and lacks the element."""
+    # Every machine on a link solicits all routers. Where nobody answers, that must take no place from a gateway.
+    unanswered = f'iifname "{outside}" ' if is_router else ""
     chains = {
         "arriving": [
             hook("prerouting", _AFTER_SOURCE_CHECKS),
@@ -173,7 +178,10 @@ def _ip_chains(outside: str) -> dict[str, list[str]]:
         ],
         "turning": _seek("iifname . ip6 daddr", 6, outside),
         "asked": [hook("input", _LAST), f"{_SOLICITING} goto soliciting"],
-        "soliciting": _admit("iifname . ip6 saddr", "known6", "asking6"),
+        "soliciting": [
+            f"{unanswered}icmpv6 type nd-router-solicit drop",
+            *_admit("iifname . ip6 saddr", "known6", "asking6"),
+        ],
         "leaving": [
             hook("postrouting", _LAST),
             'oifname "lo" accept',

@@ -181,6 +181,23 @@ def test_neighbour_solicitations_from_many_addresses_make_few_entries(hosts):
     assert a.ask("tcp", "fd01::2", 80)
 
 
+def test_router_solicitations_outside_take_no_place_from_a_gateway(hosts):
+    """Each machine on a provider network sends them as it boots."""
+    routed(hosts)
+    crowd, sources = hosts.outsider("crowd", "2001:db8::9/64"), run_of("fe80::100")
+    crowd.ip(*(f"address add {each}/64 dev eth0 nodad preferred_lft 0" for each in sources))
+    for source in sources:
+        with crowd.socket(socket.AF_INET6, socket.SOCK_RAW, socket.IPPROTO_ICMPV6) as raw:
+            raw.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"eth0")
+            raw.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 255)
+            raw.bind((source, 0))
+            raw.sendto(b"\x85".ljust(8, b"\0"), ("ff02::2", 0))
+    crowd.ip("route add fd01::/64 via 2001:db8::2")
+    assert crowd.ask("tcp", "fd01::2", 80) == "b sees 2001:db8::9"
+    placed = hosts.holder("edge").run_in("router", "edge", "nft", "list", "set", "inet", "neighbours", "asking6")
+    assert set(sources).isdisjoint(placed.split())
+
+
 def test_ports_have_entries_that_are_not_counted(hosts):
     """They come and go with the ports, and there are more of them than strangers could get."""
     a, _ = routed(hosts)
