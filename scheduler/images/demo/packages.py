@@ -94,7 +94,9 @@ class Unpacked:
                 given=content,
             )
         for link in (*root.glob("usr/bin/*"), *root.glob("usr/sbin/*")):
-            if link.is_symlink() and (target := link.readlink()).is_absolute():  # it would lead to the machine's program
+            if (
+                link.is_symlink() and (target := link.readlink()).is_absolute()
+            ):  # it would lead to the machine's program
                 link.unlink()
                 link.symlink_to(Path("../..", target.relative_to("/")))
         return cls(root)

@@ -57,6 +57,8 @@ class _Finishing:
     """The last attempt to finish a router or load balancer."""
 
     wanted: object
+    is_retry: bool
+    """Whether the attempt before it failed at the same."""
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     done: trio.Event = field(default_factory=trio.Event)
 
@@ -86,7 +88,7 @@ class Switch:
         self._limiter = trio.CapacityLimiter(AT_ONCE_MAX)
         self._finishing: dict[str, _Finishing] = {}
         self._finishing_limiters = {kind: trio.CapacityLimiter(FINISHING_MAX) for kind in (Router, Balancer)}
-        self._neighbours_limiter = trio.CapacityLimiter(AT_ONCE_MAX)
+        self._following_neighbours = trio.Lock()  # more threads would take the interpreter from the leases
 
     @property
     def own(self) -> Peer | None:
@@ -107,7 +109,7 @@ class Switch:
             key
             for key, last in sorted(self._finishing.items())
             # A cancelled attempt is about to be followed by another.
-            if not last.done.is_set() or (last.scope.cancel_called and key not in self.problems)
+            if not (last.done.is_set() or last.is_retry) or (last.scope.cancel_called and key not in self.problems)
         )
 
     def is_set_up(self, key: str) -> bool:
@@ -185,7 +187,8 @@ class Switch:
         for key in stale:
             if key in leased and key not in failed and not self.sites[key].place.has_ended:
                 site, last = self.sites[key], self._finishing.get(key)
-                self._finishing[key] = attempt = _Finishing(wanted[key])
+                is_retry = key in self.problems and last is not None and last.wanted == wanted[key]
+                self._finishing[key] = attempt = _Finishing(wanted[key], is_retry)
                 site.place.nursery.start_soon(self._finish, site, leased[key], attempt, last)
             else:
                 self._conclude(key, wanted[key], failed)
@@ -197,7 +200,7 @@ class Switch:
 
     async def _follow_neighbours(self, site: Site[Any]) -> None:
         """A change of a network's ports needs no whole set-up of each router and load balancer on it."""
-        async with self._neighbours_limiter:
+        async with self._following_neighbours:
             try:
                 await site.part(Neighbours).catch_up()
             except (HypervisorError, OSError):
@@ -242,7 +245,8 @@ class Switch:
             present = {Namespace(path.name) for path in FOLDER.glob(f"{sites.PREFIX}*")}
             for namespace in present - set(names.values()):
                 await sites.remove(namespace, self._folder / namespace.name)
-            if is_due or self._host.applied is not plan:
+            last = self._host.applied
+            if is_due or last is None or last.networks is not plan.networks or last.cluster != plan.cluster:
                 self._host.applied = None
                 if names:
                     await machine.load_bridge_filter()

@@ -37,7 +37,7 @@ Leased: TypeAlias = Router | Balancer
 Parts: TypeAlias = Sequence[Callable[[Place], Part[W]]]
 
 HOST_GUARDS: Final[Parts[Plan]] = (HostFirewall,)
-"""In the host's namespace. No network is set up while one of them fails."""
+"""In the host's namespace, for the plan's cluster and networks. No network is set up while one of them fails."""
 NETWORK_GUARDS: Final[Parts[LocalNetwork]] = (NetworkFirewall, DepartedAddresses)
 NETWORK_PARTS: Final[Parts[LocalNetwork]] = (BandwidthLimits, ServiceAddresses, DnsRelay, MetadataService, Dnsmasq)
 LEASED_GUARDS: Final[Parts[Leased]] = (Gate, Neighbours)

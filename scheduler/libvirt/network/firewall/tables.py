@@ -24,6 +24,8 @@ _SETS: Final = re.compile(r"^\t(set|map) (\S+) \{", re.MULTILINE)
 _CHAINS: Final = re.compile(r"^\tchain (\S+) \{", re.MULTILINE)
 _USED: Final = re.compile(r"@([\w-]+)(?!\S)")
 """A set in a rule. A raw payload, such as `@th,0,16`, is none."""
+_COUNTS: Final = re.compile(r"\s*# count \d+")
+"""Newer versions of nft list how full a set is, which packets change."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,4 +108,5 @@ class Loader:
 
     async def _list(self, name: str) -> str:
         """Without the elements of sets. Empty if there is no such table."""
-        return await self._namespace.run("nft", "--terse", "list", "table", *name.split(), check=False)
+        listing = await self._namespace.run("nft", "--terse", "list", "table", *name.split(), check=False)
+        return _COUNTS.sub("", listing)
