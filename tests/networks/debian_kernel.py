@@ -33,6 +33,7 @@ exec switch_root /root /bin/sh /init
 SCRIPT = """export PATH={path}
 mount -t proc proc /proc; mount -t sysfs sys /sys; mount -t devtmpfs dev /dev; mount -t tmpfs run /run
 ln -s /proc/self/fd /dev/fd; mkdir -p /lib/modules; mount --bind {modules} /lib/modules; mount -t tmpfs tmp /tmp
+[ -e /sbin/modprobe ] || ln -s "$(command -v busybox)" /sbin/modprobe
 ip link set lo up; cd {folder}; uname -r
 {command}
 echo "exit code $?"; echo o >/proc/sysrq-trigger; read -r never

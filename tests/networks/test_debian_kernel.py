@@ -16,7 +16,8 @@ TESTS = (
     "test_converge.py::test_networks_with_the_same_addresses_stay_apart",
     "test_converge.py::test_a_vlan_carries_its_network_between_hosts_and_to_the_switch",
     "firewall/test_groups.py::test_a_change_ends_the_connections_that_depended_on_it",
-    "test_neighbours.py::test_a_scan_makes_few_entries_and_known_neighbours_are_still_reached[ipv6]",
+    "test_neighbours.py::test_a_scan_makes_few_entries_and_known_neighbours_are_still_reached[own-link]",
+    "test_neighbours.py::test_a_known_address_moves_between_ports",
     "test_balancers.py::test_a_failed_member_gets_nothing_until_it_is_back[UDP-UDP-CONNECT]",
 )
 """Each takes a minute or more under emulation."""
