@@ -216,8 +216,8 @@ def _network_of(connection: Connection, subnet: str, project: str) -> NetworkRec
 def _set_snat(context: Context, connection: Connection, router: RouterRecord, snat: bool | None) -> None:
     router = store.get(connection, RouterRecord, router.id)
     if snat is False and router.snat:  # clients repeat the whole gateway when they change a part of it
-        context.require_operator("switch source NAT off")
         host_routers.require_on_hosts(router, "gateways without source NAT")
+        context.require_operator("switch source NAT off")
     changed(connection, router, snat=snat)
 
 

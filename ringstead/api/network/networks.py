@@ -20,6 +20,7 @@ from ringstead.api.network.collection import (
     owner_of,
     scope,
 )
+from ringstead.api.network.released import released_status
 from ringstead.api.network.waiting import finish
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.networking.subnets import NewNetwork
@@ -83,18 +84,19 @@ async def create_network(call: Call) -> Json:
     shared, external = body.flag("shared", False), body.flag(EXTERNAL, False)
     protected, kind = body.flag("port_security_enabled", True), body.choice(TYPE, ("vlan", "flat", "vxlan"), "")
     policy, mtu = body.text("qos_policy_id", ""), body.integer("mtu", 0)
+    request: networks.CreateProjectNetwork | networks.CreateNetwork
     if kind != "flat" and body.values.get(PHYSICAL) is None and body.values.get(SEGMENT) is None:
         request = networks.CreateProjectNetwork(
             name, project, None, protected, shared, external, notes, any_name=True, qos_policy=policy, mtu=mtu
         )
-        made = await call.ask(replace(request, kind="overlay" if kind == "vxlan" else "vlan" if kind else ""))
+        request = replace(request, kind="overlay" if kind == "vxlan" else "vlan" if kind else "")
     else:
         wanted = replace(_provided(body, kind), protection=Protection.NONE, shared=shared, external=external, mtu=mtu)
-        made = await call.ask(
-            networks.CreateNetwork(
-                name, project, wanted, notes=notes, usual_protection=protected, any_name=True, qos_policy=policy
-            )
+        request = networks.CreateNetwork(
+            name, project, wanted, notes=notes, usual_protection=protected, any_name=True, qos_policy=policy
         )
+    async with released_status(call, policy, mtu, kind == "vxlan"):
+        made = await call.ask(request)
     await finish(call, made.task_id, project)
     return await NETWORKS.answer(call, made.record.id)
 
@@ -117,8 +119,9 @@ async def update_network(call: Call) -> Json:
     item, body = await NETWORKS.change(call, "name", "shared", EXTERNAL, "qos_policy_id", "mtu")
     shared, external = given_flag(body, "shared"), given_flag(body, EXTERNAL)
     name, policy = given_text(body, "name"), given_text(body, "qos_policy_id")
-    mtu = body.integer("mtu") if "mtu" in body.values else None
-    await call.ask(networks.UpdateNetwork(*key_of(item), name, shared, external, notes_of(body), policy, mtu))
+    mtu = None if body.values.get("mtu") is None else body.integer("mtu")
+    async with released_status(call, policy, mtu):
+        await call.ask(networks.UpdateNetwork(*key_of(item), name, shared, external, notes_of(body), policy, mtu))
     return await NETWORKS.answer(call)
 
 

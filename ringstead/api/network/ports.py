@@ -19,6 +19,7 @@ from ringstead.api.network.collection import (
     owner_of,
     scope,
 )
+from ringstead.api.network.released import released_status
 from scheduler.lifecycle.networking.port_security import WantedPair
 from scheduler.networks.ports import WantedAddress
 from scheduler.records.networks import Protection
@@ -114,7 +115,12 @@ async def create_port(call: Call) -> Json:
         address_pairs=_pairs(body) or (),
         qos_policy=body.text("qos_policy_id", ""),
     )
-    return await PORTS.answer(call, (await call.ask(create)).id)
+    async with (
+        released_status(call, create.address_pairs, create.qos_policy),
+        released_status(call, create.protected is False, status=409),
+    ):
+        made = await call.ask(create)
+    return await PORTS.answer(call, made.id)
 
 
 @routes.put("/{port}", Rule.MEMBER)
@@ -133,7 +139,9 @@ async def update_port(call: Call) -> Json:
         address_pairs=_pairs(body),
         qos_policy=given_text(body, "qos_policy_id"),
     )
-    await call.ask(update)
+    switches_security = update.protected not in (None, item["port_security_enabled"])
+    async with released_status(call, switches_security, update.address_pairs, update.qos_policy):
+        await call.ask(update)
     return await PORTS.answer(call)
 
 

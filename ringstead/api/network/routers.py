@@ -28,6 +28,7 @@ from ringstead.api.network.collection import (
     scope,
 )
 from ringstead.api.network.ports import INTERFACE, PORTS, has_addresses, wanted_addresses
+from ringstead.api.network.released import released_status
 from ringstead.api.network.subnets import SUBNETS
 from ringstead.api.network.waiting import RETRY_S, WAIT_S_MAX, finish, in_turn
 from scheduler.lifecycle.display_names import displayed
@@ -122,7 +123,9 @@ async def create_router(call: Call) -> Json:
         snat=_snat(body) is not False,
         second_address=gateway.second_address,
     )
-    return await ROUTERS.answer(call, (await call.ask(create)).record.id)
+    async with released_status(call, create.on_hosts, not create.snat, gateway.addresses[1:]):
+        made = await call.ask(create)
+    return await ROUTERS.answer(call, made.record.id)
 
 
 @routes.put("/{router}", Rule.MEMBER)
@@ -134,7 +137,9 @@ async def update_router(call: Call) -> Json:
     update = routers.UpdateRouter(*key_of(item), given_text(body, "name"), gateway, notes_of(body), _snat(body), static)
     if gateway is not None:
         await _await_boot(call)
-    for task_id in await in_turn(call, update):
+    async with released_status(call, static, update.snat is False, gateway and gateway.addresses[1:]):
+        task_ids = await in_turn(call, update)
+    for task_id in task_ids:
         await finish(call, task_id, item["project_id"])
     return await ROUTERS.answer(call)
 
@@ -152,7 +157,8 @@ async def add_interface(call: Call) -> Json:
     router, body = await ROUTERS.find(call), (await call.body()).only("subnet_id", "port_id")
     if port_id := body.text("port_id", ""):
         body.only("port_id")
-        await call.ask(host_routers.AddRouterPort(*key_of(router), (await PORTS.find(call, port_id))["id"]))
+        async with released_status(call, port_id):
+            await call.ask(host_routers.AddRouterPort(*key_of(router), (await PORTS.find(call, port_id))["id"]))
         return await _interface(call, router, "", port_id)
     subnet = await SUBNETS.find(call, body.text("subnet_id"))
     await _await_boot(call)

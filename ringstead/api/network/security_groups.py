@@ -144,7 +144,8 @@ def _new_rule(body: Fields, group_id: str, project: str) -> NewRule:
         raise body.wrong("security_group_id", "must be the same for all rules of a request")
     if (version := _VERSIONS.get(body.text("ethertype", "IPv4").lower())) is None:
         raise body.wrong("ethertype", "must be IPv4 or IPv6")
-    protocol = "any" if body.values.get("protocol") in (None, "") else str(body.values["protocol"])
+    given = body.values.get("protocol")
+    protocol = "any" if given in (None, "") or given is False else str(given)
     rule = NewRule(
         Direction(body.choice("direction", ("ingress", "egress"))),
         protocol,

@@ -20,6 +20,7 @@ from ringstead.api.network.collection import (
     scope,
 )
 from ringstead.api.network.networks import NETWORKS
+from ringstead.api.network.released import released_status
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.networking.subnets import NewSubnet, SubnetChange
 from scheduler.networks.addresses import parse_cidr, version_of
@@ -102,9 +103,9 @@ async def create_subnet(call: Call) -> Json:
         ipv6_address_mode=address_mode,
         ipv6_ra_mode=ra_mode,
     )
-    made = await call.ask(
-        networks.CreateSubnet(body.text("name", ""), project, network_id, wanted, notes_of(body), any_name=True)
-    )
+    create = networks.CreateSubnet(body.text("name", ""), project, network_id, wanted, notes_of(body), any_name=True)
+    async with released_status(call, address_mode, ra_mode):
+        made = await call.ask(create)
     return {"subnet": _subnet(made.record)}
 
 

@@ -22,9 +22,9 @@ from scheduler.lifecycle.display_names import names_for
 from scheduler.lifecycle.networking import routers
 from scheduler.lifecycle.networking.notes import changed
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
-from scheduler.networks import ports, quotas
+from scheduler.networks import host_limits, ports, quotas
 from scheduler.networks.addresses import host_address, parse_address, parse_cidr
-from scheduler.networks.errors import AddressTaken, PortInUse, Unenforceable
+from scheduler.networks.errors import AddressTaken, PortInUse
 from scheduler.networks.layout import FixedIp, Port, read_own_layout
 from scheduler.records import store
 from scheduler.records.networks import (
@@ -43,9 +43,9 @@ ROUTES_MAX: Final = 1000
 
 
 def require_on_hosts(router: RouterRecord, feature: str) -> None:
-    """Unenforceable for a router VM."""
+    """RequestError for a router VM."""
     if not router.on_hosts:
-        raise Unenforceable(f"router {router.name} is a VM, and only routers on libvirt hosts have {feature}")
+        raise RequestError(f"router {router.name} is a VM, and only routers on libvirt hosts have {feature}")
 
 
 def create(transaction: TransactionContext, name: str, project: str, *, any_name: bool) -> RouterRecord:

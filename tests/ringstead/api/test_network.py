@@ -168,8 +168,8 @@ async def test_what_hosts_cannot_do_is_refused(alice: Neutron) -> None:
         ("subnet", subnet | {"cidr": "fd00::/64"}, 409, "IPv6"),
         ("port", {"network_id": network, "allowed_address_pairs": [{}]}, 400, "allowed_address_pairs"),
         ("port", {"network_id": network, "port_security_enabled": False}, 409, "all ports"),
-        ("router", {"ha": True}, 409, "no libvirt hosts"),
-        ("router", {"external_gateway_info": {"enable_snat": False}}, 403, "only administrators"),
+        ("router", {"ha": True}, 400, "no libvirt hosts"),
+        ("router", {"external_gateway_info": {"enable_snat": False}}, 400, "is a VM"),
         ("security_group", {"name": "x", "stateful": True}, 400, "stateful"),
         ("security_group_rule", rule | {"ethertype": "IPv6"}, 400, "IPv6"),
         ("security_group_rule", rule | {"direction": "egress"}, 400, "no connection state"),
@@ -179,6 +179,39 @@ async def test_what_hosts_cannot_do_is_refused(alice: Neutron) -> None:
     twice = await alice.send("POST", "security-group-rules", 409, {"security_group_rules": [rule, rule]})
     assert twice["NeutronError"]["type"] == "SecurityGroupRuleExists"
     assert [await alice.send("GET", kind) for kind in kinds] == before
+
+
+async def test_fields_that_release_0_2_lacked_are_refused_with_its_status(api: ServedApi, alice: Neutron) -> None:
+    """For members and administrators, in a cluster without libvirt hosts."""
+    wanted = NewNetwork(vlan=9, shared=True, external=True)
+    await api.cloud.do(networks.CreateNetwork("public", "ops", wanted, NewSubnet("203.0.113.0/24")))
+    public = (await alice.send("GET", "networks?name=public"))["networks"][0]["id"]
+    root, (network, _) = Neutron(await api.user("ops", "root", admin=True)), await alice.lan()
+    port, router = await alice.create("port", network_id=network), await alice.create("router")
+    existing = {"network": network, "port": port["id"], "router": router["id"]}
+    two = [{"ip_address": f"203.0.113.{each}"} for each in (8, 9)]
+    for noun, fields in (
+        ("network", {"mtu": 1400}),
+        ("network", {"qos_policy_id": "gold"}),
+        ("port", {"network_id": network, "qos_policy_id": "gold"}),
+        ("port", {"network_id": network, "allowed_address_pairs": [{"ip_address": "10.1.0.77"}]}),
+        ("router", {"ha": True}),
+        ("router", {"routes": [{"destination": "10.5.0.0/24", "nexthop": "10.1.0.9"}]}),
+        ("router", {"external_gateway_info": {"network_id": public, "enable_snat": False}}),
+        ("router", {"external_gateway_info": {"network_id": public, "external_fixed_ips": two}}),
+    ):
+        for user in (alice, root):
+            await user.create(noun, 400, project_id="demo", **fields)
+            await user.update(noun, existing[noun], 400, **fields)
+    await alice.create("network", 400, **{"provider:network_type": "vxlan", "provider:segmentation_id": 5})
+    await alice.create("subnet", 400, network_id=network, cidr="fd00::/64", ipv6_ra_mode="slaac")
+    await alice.create("port", 409, network_id=public, port_security_enabled=False)
+    await alice.update("port", port["id"], 400, port_security_enabled=False)
+    for port_id in (port["id"], "none"):
+        await alice.send("PUT", f"routers/{router['id']}/add_router_interface", 400, {"port_id": port_id})
+    await alice.update("network", network, mtu=None)
+    group = (await alice.create("security_group", name="web"))["id"]
+    await alice.create("security_group_rule", security_group_id=group, direction="ingress", protocol=False)
 
 
 async def test_quotas_hold_for_every_way_in(api: ServedApi, alice: Neutron) -> None:
