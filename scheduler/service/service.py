@@ -23,14 +23,16 @@ from typing import TYPE_CHECKING, ClassVar, Final, Generic, Protocol, TypeVar
 
 from sqlalchemy import Connection
 
-from scheduler.drivers.hypervisor import Hypervisor, PoolInventory
+from scheduler.drivers.hypervisor import Hypervisor, HypervisorError, PoolInventory
 from scheduler.images.library import ImageLibrary
-from scheduler.lifecycle.operations import TransactionContext
+from scheduler.lifecycle.operations import NoPlace, TransactionContext
 from scheduler.lifecycle.tools import Tools
 from scheduler.networks import ports
+from scheduler.networks.errors import Unenforceable
 from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord
 from scheduler.service.errors import ErrorKind, ServiceError, explain
+from scheduler.service.host_names import without_hosts
 
 if TYPE_CHECKING:  # commands import this module, and must not load the controller
     from scheduler.lifecycle.controller import Controller
@@ -128,6 +130,12 @@ class Context:
         """The pools as they were last seen."""
         return [link.inventory for link in self.controller.tools.pools.links.values() if link.inventory is not None]
 
+    def readable(self, text: str) -> str:
+        """What pools or hosts have said, as the caller may read it."""
+        if not text or self.sees("host", ""):
+            return text
+        return without_hosts(text, [host for pool in self.inventories() for host in pool.hosts])
+
     def require_operator(self, deed: str) -> None:
         """The same for what concerns all projects: it needs the right to the pools. ServiceError."""
         if not self.is_operator:
@@ -197,4 +205,6 @@ class CloudService:
             explained = explain(error)
             if explained is None:
                 raise
+            if isinstance(error, HypervisorError | Unenforceable | NoPlace):
+                explained = ServiceError(explained.kind, context.readable(str(explained)))
             raise explained from error

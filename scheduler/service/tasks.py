@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from scheduler.lifecycle import operations
@@ -19,6 +19,10 @@ PLACE_S_MAX: Final = 10.0
 WAIT_S_MAX: Final = 20.0
 
 
+def _readable(context: Context, task: TaskRecord) -> TaskRecord:
+    return replace(task, error=context.readable(task.error)) if task.error else task
+
+
 @dataclass(frozen=True)
 class WaitForTask(Request[TaskRecord]):
     """The task as soon as it has ended, or as it is after `within_s`."""
@@ -33,7 +37,8 @@ class WaitForTask(Request[TaskRecord]):
         if self.project and task.project != self.project:
             raise store.NoSuchRecord(f"there is no task {self.task_id}")
         context.require("task", str(task.id), task.project)
-        return await context.controller.await_task(self.task_id, min(WAIT_S_MAX, max(0.0, self.within_s)))
+        within_s = min(WAIT_S_MAX, max(0.0, self.within_s))
+        return _readable(context, await context.controller.await_task(self.task_id, within_s))
 
 
 @dataclass(frozen=True)
@@ -50,7 +55,7 @@ class ListTasks(Request[tuple[TaskRecord, ...]]):
         where |= {"project": self.project} if self.project else {}
         where |= {"subject": self.subject} if self.subject else {}
         found = await context.controller.read(lambda c: store.all_of(c, TaskRecord, **where))
-        return tuple(task for task in found if context.sees("task", str(task.id), task.project))
+        return tuple(_readable(context, task) for task in found if context.sees("task", str(task.id), task.project))
 
 
 @dataclass(frozen=True)

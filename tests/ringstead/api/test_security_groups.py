@@ -190,7 +190,8 @@ async def test_a_rule_change_reads_no_ports_and_reports_a_host_that_lacks_it(api
 
     [network] = hosts[0].plan.networks
     hosts[0].status = replace(hosts[0].status, problems={network: "nft failed"})
-    assert "nft failed" in (await alice.create(RULE, 503, security_group_id=group, direction="ingress"))["message"]
+    refused = await alice.create(RULE, 503, security_group_id=group, direction="ingress")
+    assert "a host has a problem" in refused["message"]
 
 
 async def test_address_pairs_and_port_security(api, hosts, alice):
