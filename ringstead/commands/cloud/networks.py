@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import textwrap
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -20,10 +21,10 @@ from ringstead.commands.cloud.client import (
     project_option,
     say,
     short,
-    show_list,
     show_pairs,
     table,
 )
+from ringstead.commands.cloud.narrow_table import narrow_table, width
 from ringstead.commands.cloud.trace import trace
 from ringstead.errors import UsageError
 
@@ -183,23 +184,24 @@ def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -
     from scheduler.service.networks import ListNetworks
 
     found = Controller(data, config).send(ListNetworks(**given(project=project)))["networks"]
-    show_list(
-        found,
-        {
-            "ID": lambda each: short(each["id"]),
-            "NAME": lambda each: each["name"] + ("" if each["state"] == "active" else f" ({each['state']})"),
-            "PROJECT": "project",
-            "SCOPE": _scope,
-            "KIND": lambda each: each.get("kind", ""),
-            "MTU": lambda each: str(each.get("mtu") or ""),
-            "PROTECTION": "protection",
-            "SUBNETS": lambda each: ", ".join(block["cidr"] for block in each["subnets"]),
-        },
-        as_json=as_json,
-    )
-    for each in () if as_json else found:
+    if as_json:
+        click.echo(json.dumps(found))
+        return
+    columns = {
+        "ID": [short(each["id"]) for each in found],
+        "NAME": [each["name"] + ("" if each["state"] == "active" else f"\n({each['state']})") for each in found],
+        "PROJECT": [each["project"] for each in found],
+        "SCOPE": [_scope(each).replace(", ", "\n") for each in found],
+        "KIND": [each.get("kind", "") for each in found],
+        "MTU": [str(each.get("mtu") or "") for each in found],
+        "PROTECTION": [each["protection"] for each in found],
+        "SUBNETS": ["\n".join(block["cidr"] for block in each["subnets"]) for each in found],
+    }
+    narrow_table(columns, optional=("MTU", "KIND", "PROTECTION", "SCOPE", "SUBNETS"))
+    for each in found:
         for problem in each.get("problems", ()):
-            click.echo(f"Problem with network {each['name']}: {problem}")
+            text = f"Problem with network {each['name']}: {problem}"
+            click.echo(textwrap.fill(text, width(), subsequent_indent="  ", break_on_hyphens=False))
 
 
 @network.command()
@@ -306,22 +308,18 @@ def subnet_list(project: str | None, data: Path, config: Path | None, as_json: b
     """List subnets."""
     from scheduler.service.networks import ListSubnets
 
-    show_list(
-        Controller(data, config).send(ListSubnets(**given(project=project)))["subnets"],
-        {
-            "NAME": "name",
-            "PROJECT": "project",
-            "NETWORK": "network",
-            "CIDR": "cidr",
-            "GATEWAY": "gateway",
-            "DHCP": lambda each: each.get("service_address", ""),
-            "DNS": lambda each: ", ".join(each["dns"]),
-            "USED": "used_count",
-            "FREE": lambda each: _free(each).replace(",", ""),
-        },
-        right=["USED", "FREE"],
-        as_json=as_json,
-    )
+    found = Controller(data, config).send(ListSubnets(**given(project=project)))["subnets"]
+    if as_json:
+        click.echo(json.dumps(found))
+        return
+    columns = {
+        **{key.upper(): [each[key] for each in found] for key in ("name", "project", "network", "cidr", "gateway")},
+        "DHCP": [each.get("service_address", "") for each in found],
+        "DNS": ["\n".join(each["dns"]) for each in found],
+        "USED": [str(each["used_count"]) for each in found],
+        "FREE": [_free(each).replace(",", "") for each in found],
+    }
+    narrow_table(columns, optional=("DHCP", "DNS", "GATEWAY", "USED", "FREE", "NETWORK"), right=("USED", "FREE"))
 
 
 @subnet.command(name="delete")

@@ -243,6 +243,27 @@ async def test_commands_create_overlays_and_show_the_hosts_problems(hosts, cloud
     assert re.search(rf"(?s)overlay, VNI {lan['vni']}.*MTU +1450.*problem +host h2: nft failed", shown), shown
 
 
+async def test_lists_of_networks_and_subnets_fit_80_columns(hosts, cloud_of, memory_path, monkeypatch):
+    """With IPv6, several name servers and a host's problem. Nothing is cut, and `--json` has all."""
+    monkeypatch.setattr(Controller, "_find", lambda _: memory_path / "controller")
+    cidrs, owner = ("192.168.100.0/24", "2001:db8:1234:5678::/64"), "--project engineering"
+    async with cloud_of() as cloud, trio.open_nursery() as nursery:
+        await nursery.start(serve_control, memory_path / "controller", control_operations(cloud.service))
+        dns = "--dns 192.0.2.53 --dns 192.0.2.54"
+        made = await ringstead(
+            f"network create production --shared --external --subnet {cidrs[0]} {dns} {owner} --json"
+        )
+        await ringstead(f"subnet create production6 {cidrs[1]} --network production {owner}")
+        hosts[1].status = replace(hosts[1].status, problems={json.loads(made)["network"]["id"]: "nft failed " * 9})
+        await keeper.apply_for(cloud.controller.tools)
+        for noun, key in (("network", "mtu"), ("subnet", "service_address")):
+            listed = await ringstead(f"{noun} list")
+            assert max(map(len, listed.splitlines())) <= 80, listed
+            assert {"production", "engineering", *cidrs} <= set(listed.split())
+            assert all(each[key] for each in json.loads(await ringstead(f"{noun} list --json")))
+        nursery.cancel_scope.cancel()
+
+
 def test_a_vni_that_is_taken_is_passed_over():
     """The same id otherwise gives the same one."""
     first = free_vni("id", ())
