@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache
@@ -39,7 +40,7 @@ def host_names(ports: Sequence[Port], servers: Mapping[str, ServedServer]) -> di
 
 
 def metadata_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iterable[Metadata]:
-    """None without a metadata service. If they are too large together, the largest are left out."""
+    """None without a metadata service. If they are too large together, the projects with most lose their largest."""
 
     def part(server: ServedServer) -> Metadata:
         ports = tuple(records.layout.ports.get(server.id, ()))
@@ -52,13 +53,24 @@ def metadata_parts(records: PlanRecords, site: Site, refusals: Refusals) -> Iter
     services = records.services
     parts = refusals.each("", "server", records.servers.values() if services.settings.metadata_address else (), part)
     room_bytes = METADATA_BYTES_MAX
-    for each in sorted(parts, key=_size_bytes):
+    for each in _in_fair_order(parts, records.servers):
         if (room_bytes := room_bytes - _size_bytes(each)) >= 0:
             yield each
             continue
         problem = f"server {each.id} gets no metadata: that of all servers exceeds {METADATA_BYTES_MAX >> 20} MiB"
         for network_id in {port.network.id for port in records.layout.ports.get(each.id, ())}:
             refusals.problems[network_id] = (*refusals.problems.get(network_id, ()), problem)
+
+
+def _in_fair_order(parts: Iterable[Metadata], servers: Mapping[str, ServedServer]) -> list[Metadata]:
+    """By what each one's project has once it gets this one and all its smaller ones."""
+    used_bytes: Counter[str] = Counter()
+    ranked = []
+    for part in sorted(parts, key=_size_bytes):
+        project = servers[part.id].instance.project
+        used_bytes[project] += _size_bytes(part)
+        ranked.append((used_bytes[project], part))
+    return [part for _, part in sorted(ranked, key=lambda pair: pair[0])]
 
 
 def _size_bytes(part: Metadata) -> int:

@@ -266,6 +266,18 @@ async def test_too_much_user_data_does_not_stop_the_plan(cloud, hosts, monkeypat
     assert "server a gets no metadata" in (await cloud.ask(networks.ShowNetwork("lan"))).problems[0]
 
 
+async def test_many_servers_of_one_project_do_not_take_anothers_metadata(cloud, hosts, monkeypatch):
+    """The project that has most loses some, although each of its servers has less than the other's."""
+    monkeypatch.setattr(guests, "METADATA_BYTES_MAX", 30_000)
+    await transact(cloud, lambda c: store_settings(c, GuestServicesRecord(metadata_address="10.0.0.254")))
+    await create(cloud, shared=True)
+    await add_server(cloud, "modest", "modest", user_data=b"#" * 8000)
+    for key in "abcdef":
+        await add_server(cloud, key, key, project="greedy", user_data=b"#" * 3000)
+    served = (await plan_of(cloud, hosts)).metadata
+    assert ("modest" in served, 1 < len(served) < 7) == (True, True)
+
+
 async def test_a_restored_server_gets_its_old_addresses_on_a_network_with_slaac(cloud):
     """Its IPv6 address follows from its old MAC, and not from the one that a new port begins with."""
     await create(cloud)
