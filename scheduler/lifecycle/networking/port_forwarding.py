@@ -6,6 +6,7 @@ router, and no two of them have a protocol and external port in common.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -20,11 +21,13 @@ from scheduler.lifecycle.networking.notes import check_text
 from scheduler.lifecycle.operations import InUse
 from scheduler.networks.layout import Layout, Port, read_layout
 from scheduler.records import store
-from scheduler.records.networks import FloatingIpRecord, PortForwardingRecord, PortRecord
+from scheduler.records.networks import FloatingIpRecord, PortForwardingRecord, PortRecord, RouterRecord
 from scheduler.records.types import ServerRecord
 
 FORWARDED_PORTS_MAX: Final = 16384
 """On one router. Each is an element of a map there."""
+SHARE_PORTS_MAX: Final = 1024
+"""Of those, for one project that does not own the router. All projects on a shared network use its router."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,9 +76,7 @@ def add(
         ):
             taken = max(other.external_min, external[0])
             raise InUse(f"{wanted.protocol} port {taken} of {floating.name} is forwarded already; choose another")
-    used = (each.external_max - each.external_min + 1 for f, each in layout.forwardings if f.router_id == router.id)
-    if sum(used) + external[1] - external[0] + 1 > FORWARDED_PORTS_MAX:
-        raise InUse(f"a router forwards at most {FORWARDED_PORTS_MAX} ports; attach a whole floating address instead")
+    _check_room(layout, router, floating.project, external[1] - external[0] + 1)
     description = check_text("description", wanted.description)
     record = PortForwardingRecord(
         forwarding_id, floating.project, floating.id, port.record.id, wanted.protocol, *external, *internal, description
@@ -83,6 +84,18 @@ def add(
     store.add(connection, record)
     routers.assign_router(connection, floating, router, "")
     return record
+
+
+def _check_room(layout: Layout, router: RouterRecord, project: str, port_count: int) -> None:
+    counts = Counter({project: port_count})
+    for floating, each in layout.forwardings:
+        if floating.router_id == router.id:
+            counts[floating.project] += each.external_max - each.external_min + 1
+    advice = "attach a whole floating address instead"
+    if project != router.project and counts[project] > SHARE_PORTS_MAX:
+        raise InUse(f"another project's router forwards at most {SHARE_PORTS_MAX} ports for this one; {advice}")
+    if counts.total() > FORWARDED_PORTS_MAX:
+        raise InUse(f"a router forwards at most {FORWARDED_PORTS_MAX} ports; {advice}")
 
 
 def _target(connection: Connection, layout: Layout, project: str, wanted: Forwarding) -> tuple[str, Sequence[Port]]:

@@ -256,6 +256,22 @@ async def test_ports_of_a_floating_address_are_forwarded(api, hosts, monkeypatch
     assert (await neutron.send("GET", f"floatingips/{floating['id']}"))["floatingip"]["router_id"] is None
 
 
+async def test_one_project_cannot_take_all_forwarded_ports_of_a_shared_router(api):
+    """It gets a share, and the next project can still forward."""
+    shared = networks.CreateNetwork("shared", "admin", NewNetwork(shared=True), NewSubnet("10.7.0.0/24"))
+    network = (await api.cloud.ask(shared)).record.id
+    await api.cloud.ask(routers.CreateRouter("edge", "admin", "public", "", "", ("shared",)))
+    for project in ("greedy", "modest"):
+        neutron = Neutron(await api.user(project))
+        port = await neutron.create("port", network_id=network)
+        floating = await neutron.create("floatingip", floating_network_id=api.public)
+        for span, status in (("1:16384", 409), ("1:1024", 201), ("2000:2000", 409)):
+            wanted = {"internal_port_id": port["id"], "external_port_range": span, "internal_port_range": span}
+            path = f"floatingips/{floating['id']}/port_forwardings"
+            answer = await neutron.send("POST", path, status, {"port_forwarding": wanted})
+        assert "at most 1024 ports" in message(answer)
+
+
 @pytest.mark.cluster
 async def test_the_openstack_client(api, hosts, tmp_path):
     """Its commands for interfaces, routes and port forwarding."""
