@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import ClassVar, Final
+from weakref import WeakValueDictionary
 
 import trio
 from sqlalchemy import Connection
@@ -24,6 +25,8 @@ CERTIFICATES_MAX: Final = 1000
 """For one project."""
 _PARSING: Final = trio.Lock()
 """One file is read at a time, so that many uploads can't fill the machine with processes."""
+_TURNS: Final[WeakValueDictionary[str, trio.Lock]] = WeakValueDictionary()
+"""By project. Each has one file in the queue for `_PARSING`, so its slow files delay another project's by one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,7 +58,7 @@ class CreateCertificate(InProject[CertificateRecord]):
 
     async def perform(self, context: Context) -> CertificateRecord:
         try:
-            async with _PARSING:
+            async with _TURNS.setdefault(self.project, trio.Lock()), _PARSING:
                 bundle = await parse_apart(self.content, self.passphrase)
         except BadCertificate as error:
             raise RequestError(str(error)) from None
@@ -74,7 +77,7 @@ class CreateCertificate(InProject[CertificateRecord]):
             )
             record = CertificateRecord(
                 id=key,
-                project=self.project,
+                project=check_name("project", self.project),
                 domains=bundle.domains,
                 issuer=bundle.issuer,
                 fingerprint=bundle.fingerprint,

@@ -59,7 +59,7 @@ def draft(transaction: TransactionContext, project: str, network: NetworkRecord,
         store.change(connection, PortRecord, port.id, server_id=balancer_id, standalone=False, name=name)
     return BalancerRecord(
         id=balancer_id,
-        project=project,
+        project=check_name("project", project),
         network_id=network.id,
         subnet_id=held.subnet_id,
         port_id=port.id,

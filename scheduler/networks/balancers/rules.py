@@ -136,7 +136,7 @@ def _check_monitor(pool: MemberPoolRecord, monitor: MonitorRecord) -> None:
     check_choice("HTTP version", monitor.http_version, ("", "1.0", "1.1"))
     if monitor.domain and monitor.http_version == "1.0":
         raise RequestError("a health check with a domain name needs HTTP version 1.1")
-    first, _, last = monitor.codes.partition("-")
+    first, _, last = monitor.codes.replace(" ", "").partition("-")
     if not monitor.path or not monitor.codes.strip() or len(monitor.codes) > 255 or (last and first > last):
         raise RequestError("a health check needs a path such as /health, and status codes such as 200,204 or 200-299")
     request = (monitor.method, monitor.path, monitor.codes, monitor.http_version, monitor.domain)

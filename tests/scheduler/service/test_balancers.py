@@ -6,6 +6,8 @@ from collections.abc import AsyncIterator
 from dataclasses import replace
 
 import pytest
+import trio
+import trio.testing
 from sqlalchemy import select
 
 from ringstead.api.core.rights import may
@@ -14,6 +16,7 @@ from scheduler.drivers.fabric import BalancerStatus, BuiltPlan
 from scheduler.lifecycle.networking.plan_source import RecordedPlan
 from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.metadata import METADATA
+from scheduler.networks.balancers.certificates import BadCertificate
 from scheduler.networks.balancers.wanted import (
     ListenerSettings,
     MemberSettings,
@@ -203,6 +206,7 @@ async def test_what_hosts_could_not_do_is_refused_and_changes_nothing(site):
         (monitor(path="/\n  server x 10.1.0.52:80"), "is not a URL path"),
         (monitor(path=""), "needs a path"),
         (monitor(codes="299-200"), "status codes"),
+        (monitor(codes=" 299-200"), "status codes"),
         (monitor(domain="a b"), "is not a DNS name"),
         (monitor(domain="example.test", http_version="1.0"), "needs HTTP version 1.1"),
         (monitor(method="GET /"), "is not supported"),
@@ -217,6 +221,42 @@ async def test_what_hosts_could_not_do_is_refused_and_changes_nothing(site):
     ):
         assert reason in await site.refused(request), request
     assert rows(site) == before
+
+
+async def test_a_range_of_status_codes_may_have_spaces(site):
+    """The hosts get it without them."""
+    await create(site, HTTP)
+    await site.ask(balancers.UpdateMonitor(*WEB, settings=MonitorSettings(codes="200 - 299")))
+    assert (await planned(site)).pools[0].check.codes == "200-299"
+
+
+async def test_an_operator_cannot_give_them_to_an_impossible_project(site):
+    """Nobody could log in to it."""
+    await site.do(networks.CreateNetwork("all", "admin", NewNetwork(vlan=2, shared=True), NewSubnet("10.2.0.0/24")))
+    for request in (
+        balancers.CreateBalancer("web", "two\nlines", Vip("all")),
+        certificates.CreateCertificate("www", "two\nlines", certificate_pem()),
+    ):
+        assert "project" in await site.refused(request)
+
+
+async def test_projects_take_turns_at_having_certificates_read(site, monkeypatch):
+    """Each file may take seconds, so a project that sends many must not keep the others waiting."""
+    release, read = trio.Event(), []
+
+    async def parse(content: bytes, _passphrase: str):
+        read.append(content.decode())
+        await release.wait()
+        raise BadCertificate("too slow")
+
+    monkeypatch.setattr(certificates, "parse_apart", parse)
+    async with trio.open_nursery() as nursery:
+        for project in ("greedy", "greedy", "greedy", "modest"):
+            nursery.start_soon(site.refused, certificates.CreateCertificate("www", project, project.encode()))
+            await trio.testing.wait_all_tasks_blocked()
+        assert read == ["greedy"]
+        release.set()
+    assert read == ["greedy", "modest", "greedy", "greedy"]
 
 
 async def test_a_cluster_without_libvirt_hosts_has_none(site, monkeypatch):
