@@ -23,7 +23,7 @@ from sqlalchemy import Connection, select, text
 from scheduler import references
 from scheduler.drivers.network_plan import autoconfigured
 from scheduler.errors import RequestError
-from scheduler.networks import quotas, xcp_limits
+from scheduler.networks import host_limits, quotas, xcp_limits
 from scheduler.networks.addresses import (
     first_free,
     host_address,
@@ -235,6 +235,7 @@ def _add(connection: Connection, network: NetworkRecord, port: PortRecord) -> Po
         raise RequestError(f"network {network.name} is {network.state.value}; `ringstead task list` shows the work")
     store.add(connection, port)
     quotas.check(connection, port.project, "ports")
+    host_limits.check(connection, port.project, "ports")
     return port
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from sqlalchemy import Connection
+from sqlalchemy import Connection, func, select
 
 from scheduler.errors import QuotaExceeded
 from scheduler.records import balancers, networks, store
@@ -35,8 +35,9 @@ def count(connection: Connection, project: str, kind: str) -> int:
     """How many the project has."""
     if kind != "rules":
         return store.count_of(connection, KINDS[kind], project=project)
-    groups = store.all_of(connection, networks.SecurityGroupRecord, project=project)
-    return sum(store.count_of(connection, networks.RuleRecord, group_id=group.id) for group in groups)
+    groups, rules = store.TABLES[networks.SecurityGroupRecord].c, store.TABLES[networks.RuleRecord].c
+    own = select(groups.id).where(groups.project == project)
+    return connection.scalar(select(func.count()).where(rules.group_id.in_(own))) or 0
 
 
 def check(connection: Connection, project: str, kind: str) -> None:

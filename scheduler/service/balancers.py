@@ -20,10 +20,10 @@ from scheduler.drivers.fabric import BalancerStatus, FabricStatus
 from scheduler.drivers.hypervisor import Unreachable
 from scheduler.lifecycle.networking import balancers, keeper, router_kinds
 from scheduler.lifecycle.networking.balancer_parts import Editor, with_settings
-from scheduler.lifecycle.networking.fabric import cluster_fabric, fabric_status
+from scheduler.lifecycle.networking.fabric import cluster_fabric, fabric_status, host_count
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.lifecycle.pools import Pools
-from scheduler.networks import ports, quotas
+from scheduler.networks import host_limits, ports, quotas
 from scheduler.networks.balancers import rules
 from scheduler.networks.balancers.configuration import Configuration, read_configuration, read_configurations
 from scheduler.networks.balancers.status import COUNTERS, Operating, Provisioning, operating_states
@@ -198,6 +198,7 @@ class CreateBalancer(InProject[BalancerRecord]):
         rules.check_choice("provider", provider, rules.PROVIDERS)
         wanted = await context.controller.read(lambda c: balancers.network_of(c, self.vip, self.project))
         await _require_carried(context.controller.tools.pools, wanted)
+        hosts = host_count(context.controller.tools.pools)
 
         def create(transaction: TransactionContext) -> tuple[BalancerRecord, BalancerRecord]:
             connection = transaction.connection
@@ -208,6 +209,8 @@ class CreateBalancer(InProject[BalancerRecord]):
             record = balancers.named(connection, replace(record, provider=provider), self.name, any_name=self.any_name)
             store.add(connection, record)
             quotas.check(connection, self.project, "load_balancers")
+            host_limits.check(connection, self.project, "load_balancers")
+            host_limits.check_leases(connection, hosts)
             if self.security_groups:
                 balancers.set_groups(connection, record, self.security_groups)
             editor = Editor(transaction, record)

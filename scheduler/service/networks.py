@@ -21,7 +21,7 @@ from scheduler.lifecycle.networking.subnets import NewNetwork, NewSubnet
 from scheduler.lifecycle.operations import InUse, TransactionContext, idle_server
 from scheduler.lifecycle.pools import Pools
 from scheduler.lifecycle.task_data import CardData, VlanData
-from scheduler.networks import ports, quotas
+from scheduler.networks import host_limits, ports, quotas
 from scheduler.networks.addresses import free_count, version_of
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.guest_services import read_settings
@@ -213,6 +213,7 @@ async def _create(
         store.add(connection, network)
         network = qos.with_first_policy(connection, network, request.qos_policy)
         quotas.check(connection, project, "networks")
+        host_limits.check(connection, project, "networks")
         for other in others:
             if network.vni and other.vni == network.vni:
                 raise InUse(f"network {other.name} of project {other.project} has VNI {other.vni} already")

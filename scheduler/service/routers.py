@@ -22,11 +22,11 @@ from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle import change_operations, operations
 from scheduler.lifecycle.display_names import displayed, names_for
 from scheduler.lifecycle.networking import host_routers, hosts, keeper, router_kinds, routers
-from scheduler.lifecycle.networking.fabric import fabric_status
+from scheduler.lifecycle.networking.fabric import fabric_status, host_count
 from scheduler.lifecycle.networking.notes import Notes, annotate, changed
 from scheduler.lifecycle.networking.status import guests_of
 from scheduler.lifecycle.operations import InUse, NewServer, TransactionContext
-from scheduler.networks import ports, router_config
+from scheduler.networks import host_limits, ports, router_config
 from scheduler.networks.layout import Layout, Port, read_layout, read_own_layout
 from scheduler.records import store
 from scheduler.records.balancers import BalancerRecord
@@ -253,7 +253,8 @@ class CreateRouter(InProject[RouterWork]):
             on_hosts = await router_kinds.runs_on_hosts(pools, likely, has_image=has_image)
         await router_kinds.require_reach(pools, named, on_hosts=on_hosts)
         if on_hosts:
-            return await change_on_hosts(context, partial(self._on_hosts, context), joins=bool(named))
+            create = partial(self._on_hosts, context, host_count(pools))
+            return await change_on_hosts(context, create, joins=bool(named))
         return await self._as_vm(context)
 
     def _networks(self, connection: Connection) -> tuple[list[NetworkRecord], list[NetworkRecord]]:
@@ -267,9 +268,10 @@ class CreateRouter(InProject[RouterWork]):
         is_guessed = not (self.subnets or self.image) and all(each.vni for each in own)
         return named, named + own[:1] if is_guessed else named
 
-    def _on_hosts(self, context: Context, transaction: TransactionContext) -> RouterRecord:
+    def _on_hosts(self, context: Context, host_count: int, transaction: TransactionContext) -> RouterRecord:
         connection = transaction.connection
         router = host_routers.create(transaction, self.name, self.project, any_name=self.any_name)
+        host_limits.check_leases(connection, host_count)
         if self.external:
             address = ports.WantedAddress(self.external_subnet_id, self.address)
             wanted = Gateway(self.external, address, self.second_address).addresses

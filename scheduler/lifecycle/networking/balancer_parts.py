@@ -15,6 +15,7 @@ from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.lifecycle.networking.notes import check_tags, check_text
 from scheduler.lifecycle.operations import TransactionContext
+from scheduler.networks import host_limits
 from scheduler.networks.addresses import parse_address, parse_cidr
 from scheduler.networks.balancers import rules
 from scheduler.networks.balancers.configuration import (
@@ -81,10 +82,12 @@ class Editor:
         self._parts: dict[str, Part] = {part.id: part for part in self._before.parts}
 
     def commit(self) -> None:
-        """Check and store all changes. Duplicate."""
+        """Check and store all changes. Duplicate, QuotaExceeded."""
         after = Configuration.of(self._record, self._parts.values())
         rules.check(after)
         save(self._connection, self._before, after, self._transaction.now_s)
+        if after.size > self._before.size:
+            host_limits.check_parts(self._connection, self._record.project)
 
     def find(self, kind: type[P], name: str, pool_id: str = "") -> P:
         """By id, by name, by a listener's port or a member's address, or by the beginning of the id; in this order."""

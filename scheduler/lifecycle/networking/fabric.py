@@ -12,6 +12,12 @@ def cluster_fabric(pools: Pools) -> Fabric | None:
     return next(filter(None, (fabric_of(link.hypervisor) for link in pools.links.values())), None)
 
 
+def host_count(pools: Pools) -> int:
+    """How many hosts have a network agent, whether they answer or not."""
+    fabric = cluster_fabric(pools)
+    return 0 if fabric is None else len(fabric.network.hosts)
+
+
 def is_libvirt_only(pools: Pools) -> bool:
     """Whether the cluster has libvirt hosts and no other pool. It does not depend on which hosts answer."""
     return bool(pools.links) and all(fabric_of(link.hypervisor) for link in pools.links.values())

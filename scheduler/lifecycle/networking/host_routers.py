@@ -59,6 +59,7 @@ def create(transaction: TransactionContext, name: str, project: str, *, any_name
     router = RouterRecord(router_id, project=check_name("project", project), network_id="", on_hosts=True, **names)
     store.add(connection, router)
     quotas.check(connection, project, "routers")
+    host_limits.check(connection, project, "routers")
     return router
 
 

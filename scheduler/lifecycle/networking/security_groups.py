@@ -17,7 +17,7 @@ from scheduler import references
 from scheduler.errors import RequestError
 from scheduler.lifecycle.networking.notes import check_text
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
-from scheduler.networks import quotas, xcp_limits
+from scheduler.networks import host_limits, quotas, xcp_limits
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.layout import read_own_layout
 from scheduler.networks.ports import DEFAULT_GROUP, check_group_count, checked_groups, lock
@@ -40,6 +40,7 @@ def create_group(transaction: TransactionContext, name: str, project: str) -> Se
     lock(connection)
     store.add(connection, group)
     quotas.check(connection, project, "security_groups")
+    host_limits.check(connection, project, "security_groups")
     if xcp_limits.pool_kinds(connection).is_libvirt_only:
         _add_rules(transaction, group, default_rules(group.id if name == DEFAULT_GROUP else ""))
     return group
@@ -112,6 +113,7 @@ def _add_rules(
         store.add(connection, rule)
         quotas.check(connection, group.project, "rules")
         added.append(rule)
+    host_limits.check(connection, group.project, "rules")
     return added
 
 

@@ -19,7 +19,7 @@ from scheduler.errors import RequestError
 from scheduler.lifecycle.networking import dhcp
 from scheduler.lifecycle.networking.notes import changed
 from scheduler.lifecycle.operations import InUse, TransactionContext, check_name
-from scheduler.networks import quotas
+from scheduler.networks import host_limits, quotas
 from scheduler.networks.addresses import Block, host_address, host_range, parse_address, parse_cidr
 from scheduler.networks.errors import Unenforceable
 from scheduler.networks.ports import lock, release_addresses
@@ -233,6 +233,7 @@ def create_subnet(
     store.add(transaction.connection, subnet)
     dhcp.set_service_address(transaction.connection, subnet, required=wanted.dhcp_required)
     quotas.check(transaction.connection, network.project, "subnets")
+    host_limits.check(transaction.connection, network.project, "subnets")
     return subnet
 
 

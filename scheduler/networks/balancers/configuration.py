@@ -53,6 +53,11 @@ class Configuration:
         """Of all kinds."""
         return (*self.listeners, *self.pools, *self.members, *self.monitors)
 
+    @property
+    def size(self) -> int:
+        """How many parts and allowed CIDRs it has."""
+        return len(self.parts) + sum(len(each.allowed_cidrs) for each in self.listeners)
+
     def pool_of(self, listener: ListenerRecord) -> MemberPoolRecord | None:
         """The pool that gets the listener's connections."""
         return next((each for each in self.pools if each.id == listener.pool_id), None)
