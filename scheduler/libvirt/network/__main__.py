@@ -28,8 +28,15 @@ async def _run(state_folder: str, socket_path: str, group: str = "") -> None:
         nursery.cancel_scope.cancel()
 
 
+def configure_log() -> None:
+    """By default, structlog prints the local variables of a traceback, and those can be private keys or user data."""
+    renderer = structlog.dev.ConsoleRenderer(colors=False, exception_formatter=structlog.dev.plain_traceback)
+    processors = [*structlog.get_config()["processors"][:-1], renderer]
+    structlog.configure(processors=processors, logger_factory=structlog.PrintLoggerFactory(sys.stderr))
+
+
 if __name__ == "__main__":
-    structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
+    configure_log()
     try:
         with first_error():
             trio.run(partial(_run, *sys.argv[1:]))
