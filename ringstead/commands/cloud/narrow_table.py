@@ -1,9 +1,10 @@
-"""Tables that fit the terminal by leaving out their least important columns. No cell is cut, and `--json` has all."""
+"""Tables that fit the terminal by leaving out their least important columns. No cell is cut, and a pipe gets all."""
 
 from __future__ import annotations
 
 import shutil
 import sys
+import textwrap
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -11,25 +12,33 @@ import click
 
 from ringstead.commands.cloud.client import table
 
-WIDTH: Final = 80
-"""Of output that goes to no terminal."""
+_GAP: Final = 3
 
 
-def width() -> int:
-    """How long a line may be."""
-    return shutil.get_terminal_size((WIDTH, 0)).columns if sys.stdout.isatty() else WIDTH
+def terminal_width() -> int:
+    """0 if the output goes to no terminal."""
+    return shutil.get_terminal_size().columns if sys.stdout.isatty() else 0
+
+
+def wrapped(text: str) -> str:
+    """A sentence below a table."""
+    width = terminal_width()
+    return textwrap.fill(text, width, subsequent_indent="  ", break_on_hyphens=False) if width else text
 
 
 def narrow_table(columns: Mapping[str, Sequence[str]], optional: Sequence[str], *, right: Sequence[str] = ()) -> None:
-    """`columns` has the cells under each heading; a cell may have several lines. The first of `optional` goes first."""
+    """`columns` has the cells under each heading; a list in a cell has commas. The first of `optional` goes first."""
+    if not (width := terminal_width()):  # scripts count on all columns, and on one line for each row
+        table(list(columns), list(zip(*columns.values(), strict=True)), right=right)
+        return
     from rich.cells import cell_len
 
-    gap = 3 if sys.stdout.isatty() else 2
+    columns = {name: [cell.replace(", ", "\n") for cell in cells] for name, cells in columns.items()}
     widths = {
-        name: max(cell_len(line) for cell in (name, *cells) for line in cell.split("\n")) + gap
+        name: max(cell_len(line) for cell in (name, *cells) for line in cell.split("\n")) + _GAP
         for name, cells in columns.items()
     }
-    room = width() + gap - sum(size for name, size in widths.items() if name not in optional)
+    room = width + _GAP - sum(size for name, size in widths.items() if name not in optional)
     left_out = []
     for name in reversed(optional):
         if widths[name] <= room:

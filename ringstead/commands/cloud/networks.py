@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import math
-import textwrap
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -24,7 +23,7 @@ from ringstead.commands.cloud.client import (
     show_pairs,
     table,
 )
-from ringstead.commands.cloud.narrow_table import narrow_table, width
+from ringstead.commands.cloud.narrow_table import narrow_table, wrapped
 from ringstead.commands.cloud.trace import trace
 from ringstead.errors import UsageError
 
@@ -189,19 +188,17 @@ def list_(project: str | None, data: Path, config: Path | None, as_json: bool) -
         return
     columns = {
         "ID": [short(each["id"]) for each in found],
-        "NAME": [each["name"] + ("" if each["state"] == "active" else f"\n({each['state']})") for each in found],
-        "PROJECT": [each["project"] for each in found],
-        "SCOPE": [_scope(each).replace(", ", "\n") for each in found],
+        **{key.upper(): [each[key] for each in found] for key in ("name", "project", "state")},
+        "SCOPE": [_scope(each) for each in found],
+        "PROTECTION": [each["protection"] for each in found],
+        "SUBNETS": [", ".join(block["cidr"] for block in each["subnets"]) for each in found],
         "KIND": [each.get("kind", "") for each in found],
         "MTU": [str(each.get("mtu") or "") for each in found],
-        "PROTECTION": [each["protection"] for each in found],
-        "SUBNETS": ["\n".join(block["cidr"] for block in each["subnets"]) for each in found],
     }
     narrow_table(columns, optional=("MTU", "KIND", "PROTECTION", "SCOPE", "SUBNETS"))
     for each in found:
         for problem in each.get("problems", ()):
-            text = f"Problem with network {each['name']}: {problem}"
-            click.echo(textwrap.fill(text, width(), subsequent_indent="  ", break_on_hyphens=False))
+            click.echo(wrapped(f"Problem with network {each['name']}: {problem}"))
 
 
 @network.command()
@@ -315,7 +312,7 @@ def subnet_list(project: str | None, data: Path, config: Path | None, as_json: b
     columns = {
         **{key.upper(): [each[key] for each in found] for key in ("name", "project", "network", "cidr", "gateway")},
         "DHCP": [each.get("service_address", "") for each in found],
-        "DNS": ["\n".join(each["dns"]) for each in found],
+        "DNS": [", ".join(each["dns"]) for each in found],
         "USED": [str(each["used_count"]) for each in found],
         "FREE": [_free(each).replace(",", "") for each in found],
     }

@@ -234,9 +234,9 @@ async def test_commands_create_overlays_and_show_the_hosts_problems(hosts, cloud
         listed, shown = await ringstead("network list"), await ringstead("network show lan")
         nursery.cancel_scope.cancel()
     for row in (
-        "lan .* overlay +1450 +security-groups",
-        "small .* overlay +1300 +anti-spoofing",
-        "office .* flat .*none",
+        "lan .* security-groups .* overlay +1450",
+        "small .* anti-spoofing .* overlay +1300",
+        "office .* none .* flat",
     ):
         assert re.search(row, listed), listed
     assert "Problem with network lan: host h2: nft failed" in listed
@@ -244,7 +244,7 @@ async def test_commands_create_overlays_and_show_the_hosts_problems(hosts, cloud
 
 
 async def test_lists_of_networks_and_subnets_fit_80_columns(hosts, cloud_of, memory_path, monkeypatch):
-    """With IPv6, several name servers and a host's problem. Nothing is cut, and `--json` has all."""
+    """With IPv6, several name servers and a host's problem. Nothing is cut, and a pipe and `--json` get all."""
     monkeypatch.setattr(Controller, "_find", lambda _: memory_path / "controller")
     cidrs, owner = ("192.168.100.0/24", "2001:db8:1234:5678::/64"), "--project engineering"
     async with cloud_of() as cloud, trio.open_nursery() as nursery:
@@ -256,6 +256,9 @@ async def test_lists_of_networks_and_subnets_fit_80_columns(hosts, cloud_of, mem
         await ringstead(f"subnet create production6 {cidrs[1]} --network production {owner}")
         hosts[1].status = replace(hosts[1].status, problems={json.loads(made)["network"]["id"]: "nft failed " * 9})
         await keeper.apply_for(cloud.controller.tools)
+        assert ", ".join(cidrs) in await ringstead("network list")
+        assert {"GATEWAY", "DHCP", "DNS", "USED", "FREE"} <= set((await ringstead("subnet list")).split())
+        monkeypatch.setattr("ringstead.commands.cloud.narrow_table.terminal_width", lambda: 80)
         for noun, key in (("network", "mtu"), ("subnet", "service_address")):
             listed = await ringstead(f"{noun} list")
             assert max(map(len, listed.splitlines())) <= 80, listed
