@@ -30,7 +30,7 @@ from scheduler.drivers.hypervisor import (
     WrongState,
 )
 from scheduler.lifecycle import tasks
-from scheduler.lifecycle.actions.networks import enforce_after_move, unfit_for
+from scheduler.lifecycle.actions.networks import enforce_after_move, match_cards, unfit_for
 from scheduler.lifecycle.actions.servers import read_server
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.networking.hosts import hosts_in, require_one
@@ -292,5 +292,6 @@ async def restart_server(job: Job) -> Outcome:
     taken = await verbs.take_over(server.id, data.host) if verbs else None
     if server.state in (ServerState.STOPPED, ServerState.SUSPENDED):
         return Outcome(data=MoveData(power=taken.power)) if taken else Outcome()
+    await match_cards(job.tools, server.id, data.pool)
     vm = await hypervisor.power(server.id, PowerAction.START, data.host)
     return Outcome(data=MoveData(power=vm.power))

@@ -8,10 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+import structlog
 from sqlalchemy import Connection
 
 from scheduler.drivers.fabric import fabric_of
-from scheduler.drivers.hypervisor import HypervisorError, NextHost
+from scheduler.drivers.hypervisor import HypervisorError, NextHost, PowerState, VmFacts
 from scheduler.drivers.networking import Card, networking_of
 from scheduler.lifecycle.networking import hosts, router_kinds
 from scheduler.lifecycle.networking.subnets import forget_network
@@ -23,6 +24,8 @@ from scheduler.networks.layout import Port, read_layout_for, read_ports
 from scheduler.records import store
 from scheduler.records.networks import NetworkRecord, NetworkState, RouterRecord
 from scheduler.records.types import ServerRecord, TaskData
+
+log = structlog.get_logger("scheduler.networks")
 
 
 async def unfit_for(tools: Tools, server_ids: Iterable[str]) -> dict[str, dict[str, str]]:
@@ -74,6 +77,28 @@ async def put_cards(tools: Tools, server_id: str, pool_id: str, remove: str = ""
         await hosts.networking(link).set_cards(server_id, cards, remove)
 
 
+async def match_cards(tools: Tools, server_id: str, pool_id: str) -> None:
+    """Before a start on a libvirt host, which refuses a card on a project network that has no port.
+
+    Cards and ports differ after a card was removed on a fenced host, after a takeover from a host's last report, and after
+    the database was restored.
+    """
+    hypervisor = tools.pools.hypervisor(pool_id)
+    if (fabric := fabric_of(hypervisor)) is None:
+        return
+    vm, link = await hypervisor.find_server(server_id), tools.pools.links[pool_id]
+    if vm is None or vm.power is not PowerState.HALTED:
+        return
+    own = await tools.database.transact(lambda connection: read_ports(connection, server_id))
+    stale = {mac for mac, network in vm.cards if network == fabric.network.uuid} - {port.record.mac for port in own}
+    missing = {port.record.mac for port in own if hosts.is_switched(link, port.network)} - dict(vm.cards).keys()
+    if (stale or missing) and not tools.pools.host(vm.home).fenced:
+        await put_cards(tools, server_id, pool_id)
+        log.warning(
+            "a server's cards now match its ports", server=vm.name, removed=sorted(stale), added=sorted(missing)
+        )
+
+
 async def enforce_after_move(job: Job) -> TaskData:
     """Give the new host its flows. The move is over either way, so a failure is a notice for the task's data."""
     backend = networking_of(job.tools.pools.hypervisor(job.task.data.pool))
@@ -98,7 +123,8 @@ async def add_card(job: Job) -> Outcome:
 async def remove_card(job: Job) -> Outcome:
     """Remove a card, then release its port if it has one."""
     mac, pool_id = job.data(CardData).mac, await _pool_of(job)
-    if await job.tools.pools.hypervisor(pool_id).find_server(job.task.subject) is not None:
+    vm = await job.tools.pools.hypervisor(pool_id).find_server(job.task.subject)
+    if vm is not None and not await _can_stay(job, vm, pool_id, mac):
         await put_cards(job.tools, job.task.subject, pool_id, remove=mac)
 
     def release(connection: Connection) -> None:
@@ -108,6 +134,19 @@ async def remove_card(job: Job) -> Outcome:
                 ports.release_port(connection, port.id)
 
     return Outcome(changes=[release])
+
+
+async def _can_stay(job: Job, vm: VmFacts, pool_id: str, mac: str) -> bool:
+    """Whether the card is on a fenced host, and passes nothing without its port. `match_cards` removes it later.
+
+    Waiting for that host would keep the task open, and the server from restarting elsewhere.
+    """
+    link = job.tools.pools.links[pool_id]
+    if fabric_of(link.hypervisor) is None:
+        return False
+    is_fenced = any(each.uuid == vm.home and each.fenced for each in (await job.tools.pools.look(pool_id)).hosts)
+    own = await job.tools.database.transact(lambda connection: read_ports(connection, job.task.subject))
+    return is_fenced and any(port.record.mac == mac and hosts.is_switched(link, port.network) for port in own)
 
 
 async def create_vlan(job: Job) -> Outcome:

@@ -35,7 +35,7 @@ from scheduler.errors import NoValidHost, RequestError
 from scheduler.first_boot.guest import GuestInterface
 from scheduler.first_boot.servers import drive_spec, forget_first_boot, guest_of
 from scheduler.lifecycle import from_image, server_volumes, tasks
-from scheduler.lifecycle.actions.networks import put_cards, read_ports_to_build, unfit_for
+from scheduler.lifecycle.actions.networks import match_cards, put_cards, read_ports_to_build, unfit_for
 from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.machine import Event
 from scheduler.lifecycle.networking.hosts import offering as hosts_offering
@@ -374,7 +374,7 @@ async def power_server(job: Job) -> Outcome:
     if held is None or held.host is None:
         raise RequestError(f"server {server.name} has no host; `ringstead reconcile` says why")
     if action is PowerAction.START:
-        await _finish_failed_revert(job, server)
+        await _prepare_start(job, server)
     vm = await switch(job, server, action, held.host.host_id)
     return Outcome(changes=[_state(server.id, STATES[vm.power], shelved=job.data(PowerData).shelve)])
 
@@ -406,7 +406,7 @@ async def start_again(job: Job) -> Outcome:
     held, _ = await job.holds(server.id)
     if held is None or held.host is None:
         raise RequestError(f"server {server.name} has no host; `ringstead reconcile` says why")
-    await _finish_failed_revert(job, server)
+    await _prepare_start(job, server)
     try:
         vm = await job.tools.pools.hypervisor(server.pool_id).power(server.id, PowerAction.START, held.host.host_id)
     except NextHost as error:
@@ -467,6 +467,11 @@ async def _put_cards_after_revert(job: Job, server: ServerRecord, revert: Revert
     for mac in sorted({*await _macs_of(job, server)} - {*revert.cards, *(port.mac for port in own)}):
         if revert.returned is None or mac in revert.returned:
             await put_cards(job.tools, server.id, server.pool_id, remove=mac)
+
+
+async def _prepare_start(job: Job, server: ServerRecord) -> None:
+    await _finish_failed_revert(job, server)
+    await match_cards(job.tools, server.id, server.pool_id)
 
 
 async def _finish_failed_revert(job: Job, server: ServerRecord) -> None:
