@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from scheduler import references
 from scheduler.drivers.hypervisor import DiskFacts, PoolInventory, VmFacts
 from scheduler.first_boot.drive import DRIVE_BYTES
 from scheduler.lifecycle.backups.description import config_drive_id
@@ -17,8 +16,8 @@ from scheduler.lifecycle.operations import NAME_CHARACTERS_MAX, InUse, Transacti
 from scheduler.lifecycle.task_data import AdoptVmData
 from scheduler.networks.addresses import parse_address
 from scheduler.networks.layout import read_layout
+from scheduler.networks.ports import find_group
 from scheduler.records import store
-from scheduler.records.networks import SecurityGroupRecord
 from scheduler.records.types import ServerRecord, ServerState, TaskRecord, VolumeRecord, VolumeState
 
 
@@ -105,7 +104,7 @@ def adopt_vm(
     data = AdoptVmData(
         own=own,
         addresses=tuple(str(parse_address(each)) for each in addresses),
-        groups=tuple(references.owned(connection, SecurityGroupRecord, each, project).id for each in groups),
+        groups=tuple(find_group(connection, each, project).id for each in groups),
         scratch=desk.new_id(),
     )
     return server, desk.submit("adopt-vm", server.id, project, **data)

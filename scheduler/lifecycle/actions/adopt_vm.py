@@ -21,6 +21,7 @@ from scheduler.errors import RequestError, SchedulerError
 from scheduler.first_boot.read_back import read_guest
 from scheduler.first_boot.servers import FirstBoot, first_boot_with, put_first_boot
 from scheduler.lifecycle.actions.servers import forget_server, read_server
+from scheduler.lifecycle.adopted_ports import in_use
 from scheduler.lifecycle.backups.description import config_drive_id, vm_of
 from scheduler.lifecycle.backups.operations import scratch_id
 from scheduler.lifecycle.networking import hosts, keeper
@@ -75,25 +76,28 @@ async def adopt_cards(job: Job) -> Outcome:
 
     def record(connection: Connection) -> list[str]:
         job.fenced(connection)
-        ports.release_server(connection, server.id)  # of an earlier attempt
-        notices, used = [], set[str]()
+        for port in ports.ports_of(connection, server.id):
+            if port.mac in dict(ours):  # of an earlier attempt; the others are from `add_switched_ports`
+                ports.release_port(connection, port.id)
+        notices = []
         for mac, network in ours:
             try:
                 if reason := unfit[network.id]:
                     raise RequestError(reason)
                 with connection.begin_nested():
-                    used |= _add_port(job, connection, server, network, mac, reported.get(mac, ()))
+                    _add_port(job, connection, server, network, mac, reported.get(mac, ()))
             except SchedulerError as error:
                 notices.append(f"card {mac} on network {network.name} is not managed: {error}")
-        if not used.issuperset((*job.data(AdoptVmData).addresses, *job.data(AdoptVmData).groups)):
+        if {*job.data(AdoptVmData).addresses, *job.data(AdoptVmData).groups} - in_use(connection, server.id):
             raise RequestError(
                 notices[0] if notices else "no network of the VM has use for that address or security group"
             )
         return notices
 
     notices = await job.tools.database.transact(record)
+    has_ports = await job.tools.database.transact(lambda c: ports.ports_of(c, server.id))
     try:
-        await keeper.apply_for(job.tools, [server.id] if ours else [])
+        await keeper.apply_for(job.tools, [server.id] if ours or has_ports else [])
     except Unreachable as error:
         notices.append(f"protection of its cards: {error}")
     return Outcome(data=TaskData(notices=tuple(notices)))
@@ -101,8 +105,8 @@ async def adopt_cards(job: Job) -> Outcome:
 
 def _add_port(
     job: Job, connection: Connection, server: ServerRecord, network: NetworkRecord, mac: str, reported: Sequence[str]
-) -> set[str]:
-    """The addresses and group ids that it has got. SchedulerError."""
+) -> None:
+    """SchedulerError."""
     ports.lock(connection)
     references.joinable_network(connection, network.id, server.project)
     subnets = [ip_network(each.cidr) for each in store.all_of(connection, SubnetRecord, network_id=network.id)]
@@ -122,7 +126,6 @@ def _add_port(
     store.change(connection, PortRecord, port.id, mac=mac)
     ports.allocate(connection, network, port.id, addresses, [ip_address(each).version for each in addresses])
     xcp_limits.check_ports(connection, [port])
-    return {*addresses, *groups}
 
 
 async def adopt_boot_settings(job: Job) -> Outcome:
