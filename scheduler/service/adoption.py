@@ -10,6 +10,7 @@ from typing import ClassVar
 
 from sqlalchemy import Connection
 
+from scheduler.lifecycle.adopted_ports import add_switched_ports
 from scheduler.lifecycle.adoption_operations import adopt_vm, disown_server, find_vm
 from scheduler.lifecycle.networking.hosts import is_switched
 from scheduler.lifecycle.operations import InUse, NoPlace, TransactionContext
@@ -53,6 +54,7 @@ class AdoptVm(InProject[ServerWork]):
                 addresses=self.addresses,
                 groups=self.security_groups,
             )
+            add_switched_ports(desk, controller.tools.pools.links[pool.id], vm, server, task)
             return ServerWork(server_details(desk.connection, server), task.id)
 
         answer = await controller.request(begin)
