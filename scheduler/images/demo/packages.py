@@ -93,10 +93,9 @@ class Unpacked:
                 cwd=root,
                 given=content,
             )
+        # An absolute link would lead to this machine's program instead of the package's.
         for link in (*root.glob("usr/bin/*"), *root.glob("usr/sbin/*")):
-            if (
-                link.is_symlink() and (target := link.readlink()).is_absolute()
-            ):  # it would lead to the machine's program
+            if link.is_symlink() and (target := link.readlink()).is_absolute():
                 link.unlink()
                 link.symlink_to(Path("../..", target.relative_to("/")))
         return cls(root)

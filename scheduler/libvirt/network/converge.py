@@ -58,7 +58,7 @@ class _Finishing:
 
     wanted: object
     is_retry: bool
-    """Whether the attempt before it failed at the same."""
+    """Whether the previous attempt had the same goal and failed. Its error is then known, so this one is not pending."""
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     done: trio.Event = field(default_factory=trio.Event)
 
@@ -88,7 +88,7 @@ class Switch:
         self._limiter = trio.CapacityLimiter(AT_ONCE_MAX)
         self._finishing: dict[str, _Finishing] = {}
         self._finishing_limiters = {kind: trio.CapacityLimiter(FINISHING_MAX) for kind in (Router, Balancer)}
-        self._following_neighbours = trio.Lock()  # more threads would take the interpreter from the leases
+        self._following_neighbours = trio.Lock()  # more threads would hold the GIL and delay lease renewals
 
     @property
     def own(self) -> Peer | None:

@@ -25,7 +25,7 @@ _CHAINS: Final = re.compile(r"^\tchain (\S+) \{", re.MULTILINE)
 _USED: Final = re.compile(r"@([\w-]+)(?!\S)")
 """A set in a rule. A raw payload, such as `@th,0,16`, is none."""
 _COUNTS: Final = re.compile(r"\s*# count \d+")
-"""Newer versions of nft list how full a set is, which packets change."""
+"""Newer versions of nft list the number of elements in a set. Traffic changes it, so it is not compared."""
 
 
 @dataclass(frozen=True, slots=True)
