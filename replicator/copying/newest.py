@@ -4,6 +4,7 @@ Rules:
 - Of two entries the one with the later data (or deletion) is newer, of equal ones the tombstone, then the one with the later
   metadata. This is the order in which reads choose, so replication changes no answer, it only makes it certain.
 - Every primary shall hold the newest entry. One that has its data and older metadata gets the metadata alone.
+  An entry that names another body has other data (storage_node.fragments).
 - What a device holds that is no primary is *surplus*. It goes once every primary has confirmed that it holds the newest
   entry, and not before: a primary that did not answer confirms nothing.
 """
@@ -14,6 +15,7 @@ from collections.abc import Collection, Mapping
 from enum import Enum
 from typing import NamedTuple, TypeAlias
 
+from storage_node.fragments import same_data
 from storage_node.wire.operations import Entry
 
 Version: TypeAlias = tuple[int, bool, int]
@@ -96,7 +98,7 @@ def _lack(entry: Entry | None, newest: Entry, wanted: Version) -> Lack | None:
     if entry is not None:
         if version_of(entry) == wanted:
             return None
-        if entry.timestamp == newest.timestamp and not newest.deleted:
+        if not newest.deleted and same_data(entry, newest):
             return Lack.METADATA
     return Lack.TOMBSTONE if newest.deleted else Lack.DATA
 
@@ -107,7 +109,7 @@ def _sources(held: Mapping[int, Entry | None], newest: Entry) -> tuple[int, ...]
     holders = [
         (entry.meta_timestamp, device)
         for device, entry in held.items()
-        if entry is not None and entry.timestamp == newest.timestamp and not entry.deleted
+        if entry is not None and same_data(entry, newest)
     ]
     holders.sort(key=lambda holder: -holder[0])
     return tuple(device for _, device in holders)

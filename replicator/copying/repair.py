@@ -32,6 +32,7 @@ from replicator.peers import Peer, Peers, submit_all
 from replicator.throttle import Throttle
 from storage_node.device.reads.audit import Audited, AuditEntries, AuditRows, Finding
 from storage_node.errors import CorruptData
+from storage_node.fragments import same_data
 from storage_node.wire.client import BulkFailed, BulkRead, PutBlobHeader
 from storage_node.wire.operations import (
     SMALL_BYTES_MAX,
@@ -116,9 +117,10 @@ class Repairer:
         if isinstance(opened, Status):
             return opened != Status.CORRUPT
         try:
-            for start in range(0, entry.size_bytes, PIECE_BYTES):
+            size_bytes = opened.entry.size_bytes  # a transition may have changed it
+            for start in range(0, size_bytes, PIECE_BYTES):
                 await self._throttle.take(peer.device.id, PIECE_BYTES)
-                await trio.to_thread.run_sync(opened.read, start, min(start + PIECE_BYTES, entry.size_bytes))
+                await trio.to_thread.run_sync(opened.read, start, min(start + PIECE_BYTES, size_bytes))
         except (CorruptData, OSError):
             return False
         finally:
@@ -157,9 +159,7 @@ class Repairer:
         holders = [
             self._peers.by_id[device]
             for device, answer in answers.items()
-            if isinstance(answer, Found)
-            and answer.entry is not None
-            and (answer.entry.timestamp, answer.entry.deleted) == (entry.timestamp, False)
+            if isinstance(answer, Found) and answer.entry is not None and same_data(answer.entry, entry)
         ]
         return [*holders, peer]
 
@@ -197,20 +197,22 @@ class Repairer:
     ) -> bytes | memoryview | None:
         """Bytes start..stop of a version, from whichever device has them right; None if none has."""
         for source in sources:
-            piece = await _read(source, hash_, key, entry.timestamp, start, stop)
+            piece = await _read(source, hash_, key, entry, start, stop)
             if piece is not None and len(piece) == stop - start:
                 return piece
         return None
 
 
 async def _read(
-    source: Peer, hash_: bytes, key: bytes, timestamp: int, start: int, stop: int
+    source: Peer, hash_: bytes, key: bytes, entry: Entry, start: int, stop: int
 ) -> bytes | memoryview | None:
     """A piece of a version from one device, or None."""
     if source.reader is not None:
-        opened = source.reader.open_read(hash_, key, timestamp)
+        opened = source.reader.open_read(hash_, key, entry.timestamp)
         if not isinstance(opened, Status):
             try:
+                if not same_data(opened.entry, entry):
+                    return None
                 return await trio.to_thread.run_sync(opened.read, start, stop)
             except (CorruptData, OSError):
                 return None
@@ -218,10 +220,12 @@ async def _read(
                 opened.close()
         if opened != Status.UNREACHABLE:
             return None
-    far = await source.client.open_read(hash_, key, timestamp, start, stop)
+    far = await source.client.open_read(hash_, key, entry.timestamp, start, stop)
     if not isinstance(far, BulkRead):
         return None
     try:
+        if not same_data(far.entry, entry):
+            return None
         pieces = []
         while piece := await far.read():
             pieces.append(bytes(piece))

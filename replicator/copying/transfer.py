@@ -30,6 +30,7 @@ from replicator.throttle import Throttle
 from storage_node.device.device import ObjectReader
 from storage_node.device.writes.retention import RELEASED
 from storage_node.errors import CorruptData
+from storage_node.fragments import same_data
 from storage_node.wire.client import BulkFailed, BulkRead, BulkWrite, PutBlobHeader
 from storage_node.wire.operations import (
     SMALL_BYTES_MAX,
@@ -196,6 +197,8 @@ class Transfer:
             return set()
         writes: dict[int, BulkWrite] = {}
         try:
+            if not same_data(reading.entry, newest):
+                return set()
             for device in targets:
                 try:
                     writes[device] = await self._peers.by_id[device].client.open_write()
@@ -268,9 +271,9 @@ def _size_bytes(errand: Errand, copy: Copy) -> int:
 
 def _data_of(answer: Answer, newest: Entry) -> bytes | None:
     """The data that a source gave, if it is still of the version that was planned."""
-    if not isinstance(answer, Found) or answer.status != Status.FOUND or answer.entry is None or answer.entry.deleted:
+    if not isinstance(answer, Found) or answer.status != Status.FOUND or answer.entry is None:
         return None
-    return answer.data if answer.entry.timestamp == newest.timestamp else None
+    return answer.data if same_data(answer.entry, newest) else None
 
 
 async def _commit(writes: dict[int, BulkWrite], header: PutBlobHeader) -> set[int]:

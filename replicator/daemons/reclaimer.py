@@ -182,7 +182,7 @@ class Reclaimer:
         self._waiting_now = self._oldest_now = 0
         # Who is put back to a state without these deletions shall be known for it.
         await self._peers.remember()
-        for space in Space:
+        for space in (Space.OBJECT, Space.CONTAINER, Space.ACCOUNT):
             for ours in await self._our_cells(space, membership):
                 if space == Space.OBJECT:
                     await self._reclaim_objects(ours, before)

@@ -45,7 +45,7 @@ from storage_node.device.files.log import PlaceGone, Position, log_position
 from storage_node.device.files.log_writer import AppendStuck
 from storage_node.device.files.record import FORGET, ROW, moved
 from storage_node.device.files.rows import PIECE_BYTES
-from storage_node.device.files.suspects import note_last_writes
+from storage_node.device.files.suspects import note_last_writes, note_released
 from storage_node.device.reads.view import digests_refused, is_coarse
 from storage_node.device.settings import DeviceSettings
 from storage_node.device.upkeep.check import Checker
@@ -366,6 +366,8 @@ class Device:
         upkeep.recent_bytes += sum(map(len, writes.values())) + 32 * len(writes)
         upkeep.hidden_rows += batch.hidden_rows
         upkeep.removals += batch.freed_blobs
+        if batch.released:
+            note_released(self._disk, parts.layout.root, batch.released)
 
     def _put_recent(self, writes: dict[bytes, bytes]) -> None:
         txn = self._parts.recent_env.env.begin(write=True)

@@ -86,7 +86,7 @@ from storage_node.wire.operations import (
     Written,
 )
 
-VERSION: Final = 3
+VERSION: Final = 4
 """The newest version of the protocol that this release speaks; handshake.py agrees on one with each peer."""
 
 

@@ -139,9 +139,11 @@ def _int(low: int, high: int) -> str:
     return f"(type({{0}}) is int and {low} <= {{0}} <= {high})"
 
 
-def _space(low: int) -> str:
+def _space(low: int, high: int) -> str:
     """A Space, as the enumeration's member (callers have that) or as its number (the wire has that)."""
-    return f"(isinstance({{0}}, int) and {{0}} is not True and {{0}} is not False and {int(low)} <= {{0}} <= 2)"
+    return (
+        f"(isinstance({{0}}, int) and {{0}} is not True and {{0}} is not False and {int(low)} <= {{0}} <= {int(high)})"
+    )
 
 
 def _bytes(length_max: int, length_min: int = 0) -> str:
@@ -161,8 +163,8 @@ _TIMESTAMP = _int(0, TIMESTAMP_MAX)
 _COUNT = _int(0, _U63_MAX)
 _SIGNED = _int(-_U63_MAX, _U63_MAX)
 _STATUS = _int(0, max(Status))
-_SPACE = _space(Space.OBJECT)
-_CATALOG_SPACE = _space(Space.CONTAINER)
+_SPACE = _space(Space.OBJECT, Space.FRAGMENT)
+_CATALOG_SPACE = _space(Space.CONTAINER, Space.ACCOUNT)
 _HASH = _bytes(HASH_BYTES, HASH_BYTES)
 _KEY = _bytes(KEY_BYTES_MAX, 1)
 _NAME = _bytes(ROW_NAME_BYTES_MAX)

@@ -45,11 +45,13 @@ HELD_RINGS_MAX = 64
 
 
 class Space(IntEnum):
-    """Which of the three kinds of named things; each is placed by its own hash."""
+    """Which kind of named thing; each is placed by its own hash."""
 
     OBJECT = 0
     CONTAINER = 1
     ACCOUNT = 2
+    FRAGMENT = 3
+    """Since version 4 of the protocol: see storage_node.fragments."""
 
 
 class Status(IntEnum):
@@ -103,7 +105,10 @@ class PutObject(NamedTuple):
     lock: int | None = None
     """The timestamp of the LockObject that precedes this write, for a conditional one."""
     meta_timestamp: int = 0
-    """Of the metadata, where it was updated after the data was written (a replica's copy). 0: it came with the data."""
+    """Of the metadata, where it was updated after the data was written (a replica's copy). 0: it came with the data.
+
+    A write with the timestamp of what is there replaces it if this is later and `meta` names another body: a transition.
+    """
 
 
 class DeleteObject(NamedTuple):
@@ -131,7 +136,7 @@ class DeleteReleased(NamedTuple):
 class UpdateObject(NamedTuple):
     """Replace the metadata of the object written at `data_timestamp`. -> Written
 
-    MISSING if the device does not hold that very version (the replicator will bring it, metadata included).
+    MISSING if the device does not hold that very version with the same body (the replicator will bring both).
     LOCKED while a LockObject holds the object.
     """
 

@@ -14,7 +14,7 @@ def contents(path: Path) -> dict[tuple[Space, bytes, bytes], Entry | Catalog]:
     reader = LocalReader(path)
     found = {}
     try:
-        for space in Space:
+        for space in (Space.OBJECT, Space.CONTAINER, Space.ACCOUNT):
             start: bytes | None = bytes(HASH_BYTES)
             while start is not None:
                 answer = reader.read(ListEntries(space, start, None, 1000))

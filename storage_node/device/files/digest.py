@@ -5,7 +5,7 @@ without comparing the rest.
 
 Idea: XOR of a 128-bit hash of (name's hash, versions) over all entries of a range. XOR can be kept current with each write
 (take the old version out, put the new one in), needs no order, and the digest of a range is the XOR of those of its parts.
-The device keeps one digest for each value of the first 16 bits of the hash, for each space: three arrays of 1 MiB. Coarser
+The device keeps one digest for each value of the first 16 bits of the hash, for each space: four arrays of 1 MiB. Coarser
 prefixes are XORs over buckets, finer ones are read from the index's range, a few entries each.
 
 Rejected: Merkle trees on disk (each write would change a path of nodes), sums (no faster, and no easier to undo).
@@ -22,6 +22,8 @@ from struct import Struct
 from sys import byteorder
 
 from xxhash import xxh3_128_intdigest
+
+from storage_node.fragments import fragment_digest
 
 BUCKET_BITS = 16
 BUCKET_COUNT = 1 << BUCKET_BITS
@@ -42,6 +44,11 @@ def entry_digest(hash_: bytes, timestamp: int, meta_timestamp: int, deleted: int
     """The digest of one object's entry, as an integer of 128 bits."""
     digest: int = xxh3_128_intdigest(hash_ + _pack_versions(timestamp, meta_timestamp, deleted))
     return digest
+
+
+def stored_digest(space: int, hash_: bytes, timestamp: int, meta_timestamp: int, deleted: int) -> int:
+    """The digest of an object's entry or of a fragment's."""
+    return fragment_digest(hash_) if space else entry_digest(hash_, timestamp, meta_timestamp, deleted)
 
 
 def row_digest(name: bytes, timestamp: int, sub_timestamp: int, deleted: int) -> int:

@@ -53,6 +53,9 @@ _NOTES = frozenset(
         "last-writes",
         "last-writes.taken",
         "last-writes.taken.2",
+        "released-bodies",
+        "released-bodies.taken",
+        "released-bodies.taken.2",
         "disk-errors",
         "scrub.json",
     }

@@ -5,7 +5,7 @@ one process may hold a device and several readers of it, while LMDB forbids open
 
 Idea: one unnamed database for each environment, keys told apart by their first byte:
 
-    00..02 hash                     an object, container or account (the byte is its Space)
+    00..03 hash                     an object, container, account or fragment (the byte is its Space)
     10..12 hash name                a live row of that catalog (rows.py; 18..1a for names that do not fit a key)
     14..16 hash name                the tombstone of a row that was deleted (1c..1e), where no listing walks over it
     20 blob id                      -> hash of the object that owns the blob
@@ -63,7 +63,7 @@ MOVING_KEY = b"\x43"
 REMOVED = b""
 """In `recent`: the index's value is no more."""
 
-SPACE_TAGS = (b"\x00", b"\x01", b"\x02")
+SPACE_TAGS = (b"\x00", b"\x01", b"\x02", b"\x03")
 ROW_TAGS = (b"\x10", b"\x11", b"\x12")
 DEAD_ROW_TAGS = (b"\x14", b"\x15", b"\x16")
 

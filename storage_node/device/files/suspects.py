@@ -15,6 +15,8 @@ Beside that there is a file of the same form for another question, `last-writes`
 connection was lost, or that were at the log's end when the device was opened after a crash. Whoever wrote them may have
 died before the container's row was written; the auditor looks within seconds instead of with the next scrub.
 
+A third, `released-bodies`, names bodies whose record was replaced or deleted here, so that they are freed within seconds.
+
 Invariants: noting never fails a read; the file never outgrows FILE_BYTES_MAX; a line that is not whole is passed over.
 """
 
@@ -25,6 +27,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from storage_node.fragments import is_fragment
 from storage_node.wire.operations import HASH_BYTES
 
 if TYPE_CHECKING:
@@ -32,6 +35,7 @@ if TYPE_CHECKING:
 
 FILE_NAME: Final = "suspects"
 WRITES_NAME: Final = "last-writes"
+RELEASED_NAME: Final = "released-bodies"
 WRITES_MAX: Final = 1024
 """Writes of a client that are remembered: more than it has under way at once."""
 ERRORS_NAME: Final = "disk-errors"
@@ -90,10 +94,19 @@ def take_disk_error(root: str) -> str:
 
 def note_last_writes(disk: Disk, root: str, writes: Iterable[tuple[bytes, bytes]]) -> None:
     """Note (hash, key) of objects whose rows may be missing. Never raises."""
-    lines = "".join([f"{hash_.hex()} {key.hex()}\n" for hash_, key in dict.fromkeys(writes)])
+    _note_all(disk, f"{root}/{WRITES_NAME}", [write for write in writes if not is_fragment(write[1])])
+
+
+def note_released(disk: Disk, root: str, bodies: Iterable[tuple[bytes, bytes]]) -> None:
+    """Note bodies that a record no longer names: the hash of the first fragment, and the record's key. Never raises."""
+    _note_all(disk, f"{root}/{RELEASED_NAME}", bodies)
+
+
+def _note_all(disk: Disk, path: str, names: Iterable[tuple[bytes, bytes]]) -> None:
+    lines = "".join([f"{hash_.hex()} {key.hex()}\n" for hash_, key in dict.fromkeys(names)])
     if lines:
         with suppress(OSError):
-            disk.append(f"{root}/{WRITES_NAME}", lines.encode(), FILE_BYTES_MAX)
+            disk.append(path, lines.encode(), FILE_BYTES_MAX)
 
 
 def has_last_writes(root: str) -> bool:

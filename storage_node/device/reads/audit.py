@@ -93,16 +93,16 @@ def audit_entries(view: View, operation: AuditEntries) -> Audited:
     findings: list[Finding] = []
     entries: list[ListedEntry] = []
     files: list[ListedEntry] = []
-    read_bytes = 0
+    read_bytes, has_data = 0, space in (Space.OBJECT, Space.FRAGMENT)
     for hash_, value in view.entries(space, start, None):
         if len(entries) >= limit or read_bytes >= bytes_max:
             return Audited(len(entries), read_bytes, tuple(findings), tuple(entries), tuple(files), hash_)
-        key, entry, what = _audit_object(view, hash_, value) if space == Space.OBJECT else _audit_catalog(view, value)
+        key, entry, what = _audit_object(view, hash_, value) if has_data else _audit_catalog(view, value)
         read_bytes += PLACE.unpack_from(value)[2]
         entries.append(ListedEntry(hash_, key, entry))
         if what:
             findings.append(Finding(space, hash_, key, b"", what))
-        elif space == Space.OBJECT and value[KIND_OFFSET] == BLOB:
+        elif has_data and value[KIND_OFFSET] == BLOB:
             files.append(entries[-1])
     return Audited(len(entries), read_bytes, tuple(findings), tuple(entries), tuple(files), None)
 

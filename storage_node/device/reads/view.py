@@ -25,7 +25,7 @@ from xxhash import xxh3_64_intdigest
 from storage_node.device.files import rows
 from storage_node.device.files.blob import BlobReader, InlineReader, ObjectReader, blob_path
 from storage_node.device.files.catalog import unpack_items
-from storage_node.device.files.digest import BUCKET_BITS, DIGEST_BYTES, catalog_digest, entry_digest
+from storage_node.device.files.digest import BUCKET_BITS, DIGEST_BYTES, catalog_digest, stored_digest
 from storage_node.device.files.disk import Disk
 from storage_node.device.files.index import (
     BLOB_ENTRY_BYTES,
@@ -47,6 +47,7 @@ from storage_node.device.files.record import BLOB, FLAG_MANIFEST, HEADER_BYTES, 
 from storage_node.device.files.suspects import Suspects
 from storage_node.device.reads.stored_rows import Pair, StoredRows, live_pairs
 from storage_node.errors import CorruptData
+from storage_node.fragments import FRAGMENT_MARK, entry_index_key
 from storage_node.wire.operations import (
     HASH_BYTES,
     LIST_ROWS_MAX,
@@ -143,7 +144,7 @@ class View:
     def get_object(self, operation: GetObject) -> Found:
         """See GetObject."""
         hash_, key, with_data = operation
-        index_key = b"\x00" + hash_
+        index_key = (b"\x03" if key.startswith(FRAGMENT_MARK) else b"\x00") + hash_
         value = self.recent.get(index_key)
         if value is None:
             value = self.index.get(index_key)
@@ -268,7 +269,7 @@ class View:
     def open_read(self, hash_: bytes, key: bytes, timestamp: int | None) -> ObjectReader | Status:
         """Open an object's data. Raises PlaceGone."""
         self.reads += 1
-        value = self.value(b"\x00" + hash_)
+        value = self.value(entry_index_key(hash_, key))
         if value is None:
             return Status.MISSING
         item = decode_entry(value)
@@ -450,14 +451,14 @@ class View:
     def list_entries(self, operation: ListEntries) -> FoundEntries:
         """See ListEntries."""
         space, start, end, limit = operation
-        if space not in (0, 1, 2) or not 0 <= limit <= LIST_ROWS_MAX or len(start) > HASH_BYTES:
+        if space not in (0, 1, 2, 3) or not 0 <= limit <= LIST_ROWS_MAX or len(start) > HASH_BYTES:
             return FoundEntries(Status.REFUSED, detail=f"space {space}, limit {limit}")
         found: list[ListedEntry] = []
         try:
             for hash_, value in self.entries(space, start, end):
                 if len(found) == limit:
                     return FoundEntries(_FOUND, tuple(found), True)
-                if space == Space.OBJECT:
+                if space in (Space.OBJECT, Space.FRAGMENT):
                     item = decode_entry(value)
                     found.append(ListedEntry(hash_, item.key, item.entry()))
                 else:
@@ -510,10 +511,10 @@ def _entries_of(txn: lmdb.Transaction[bytes], tag: bytes, start: bytes) -> Itera
 
 
 def value_digest(space: int, hash_: bytes, value: bytes) -> int:
-    """What an index value of 00..02 contributes to the digests."""
-    if space == Space.OBJECT:
+    """What an index value of 00..03 contributes to the digests."""
+    if space in (Space.OBJECT, Space.FRAGMENT):
         _, _, _, kind, _, _, timestamp, meta_timestamp, _ = unpack_entry(value)
-        return entry_digest(hash_, timestamp, meta_timestamp, kind == TOMBSTONE)
+        return stored_digest(space, hash_, timestamp, meta_timestamp, kind == TOMBSTONE)
     found = decode_catalog(value)
     return catalog_digest(hash_, found.created, found.deleted, found.digest, found.meta)
 
@@ -521,7 +522,7 @@ def value_digest(space: int, hash_: bytes, value: bytes) -> int:
 def digests_refused(operation: GetDigests) -> str:
     """Why a GetDigests is refused; empty if it is not."""
     space, bits, prefix, fan_out_bits = operation
-    if space not in (0, 1, 2):
+    if space not in (0, 1, 2, 3):
         return f"space {space}"
     if not 0 <= bits <= 8 * HASH_BYTES or not 0 <= fan_out_bits <= min(FAN_OUT_BITS_MAX, 8 * HASH_BYTES - bits):
         return f"a prefix of {bits} bits with a fan-out of {fan_out_bits}"

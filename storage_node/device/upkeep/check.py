@@ -31,8 +31,8 @@ from storage_node.device.files.digest import (
     DigestTable,
     bucket_of,
     catalog_digest,
-    entry_digest,
     row_digest,
+    stored_digest,
 )
 from storage_node.device.files.index import (
     BLOB_TAG,
@@ -199,12 +199,15 @@ class Checker:
     # ---------------------------------------------------------------------------------------------------------- objects
 
     def _check_objects(self, view: View) -> Iterator[str]:
-        counters, table = self._counters, self._digests[Space.OBJECT]
-        for hash_, value in view.entries(Space.OBJECT, b"", None):
+        for space in (Space.OBJECT, Space.FRAGMENT):
+            yield from self._check_entries(view, space)
+
+    def _check_entries(self, view: View, space: int) -> Iterator[str]:
+        counters, table = self._counters, self._digests[space]
+        for hash_, value in view.entries(space, b"", None):
             item = decode_entry(value)
-            table.toggle(
-                bucket_of(hash_), entry_digest(hash_, item.timestamp, item.meta_timestamp, item.kind == TOMBSTONE)
-            )
+            digest = stored_digest(space, hash_, item.timestamp, item.meta_timestamp, item.deleted)
+            table.toggle(bucket_of(hash_), digest)
             if item.kind == TOMBSTONE:
                 counters.tombstones += 1
             else:

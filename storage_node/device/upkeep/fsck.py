@@ -131,7 +131,7 @@ def _what_readers_saw(disk: Disk, path: str, settings: DeviceSettings) -> dict[b
             with env.env.begin() as txn:
                 for key, value in txn.cursor().iternext():
                     tag = key[0]
-                    if (tag <= 2 or ROW_TAG <= tag < BLOB_TAG[0]) and len(key) != POINTER_KEY_BYTES:
+                    if (tag <= 3 or ROW_TAG <= tag < BLOB_TAG[0]) and len(key) != POINTER_KEY_BYTES:
                         shown[key] = value
         finally:
             env.close()

@@ -61,6 +61,7 @@ from storage_node.device.writes.apply import Applier
 from storage_node.device.writes.batch import Batch
 from storage_node.device.writes.state import Damage, State, load_state
 from storage_node.errors import CorruptData
+from storage_node.fragments import entry_index_key
 
 if TYPE_CHECKING:
     from storage_node.device.reads.view import View
@@ -104,7 +105,7 @@ def named_key(record: Record) -> bytes:
         return row_key(row_base(record.space, record.hash), record.key)
     if record.kind == CATALOG:
         return SPACE_TAGS[record.space] + record.hash
-    return b"\x00" + record.hash
+    return entry_index_key(record.hash, record.key)
 
 
 def forgotten_key(record: Record) -> bytes:
@@ -138,7 +139,7 @@ class Replayer(Applier):
 
     def _replay_entry(self, segment: int, record: Record) -> None:
         self.last_writes.append((record.hash, record.key))
-        old = self.lookup(b"\x00" + record.hash)
+        old = self.lookup(entry_index_key(record.hash, record.key))
         if old is not None:
             item = decode_entry(old)
             versions = (record.timestamp, record.timestamp_2)
@@ -176,7 +177,7 @@ class Replayer(Applier):
         known = self.lookup(FORGET_TAG + index_key)
         if known is not None and FORGOTTEN.unpack(known)[3] > record.extra:
             return
-        if record.space and not record.flags & FLAG_ROW:
+        if record.space in (1, 2) and not record.flags & FLAG_ROW:
             loaded = self.load_catalog(record.space, record.hash)
             found = loaded.catalog if loaded is not None else None
             # One without a record is there for rows that were replayed; its own record is still to come.

@@ -15,7 +15,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from storage_node.device.files import rows
-from storage_node.device.files.digest import catalog_digest, entry_digest, row_digest
+from storage_node.device.files.digest import catalog_digest, row_digest, stored_digest
 from storage_node.device.files.index import (
     BLOB_REFERENCE,
     BLOB_TAG,
@@ -29,6 +29,7 @@ from storage_node.device.files.index import (
     SPACE_TAGS,
     IndexedCatalog,
     decode_catalog,
+    decode_entry,
     pack_entry,
     pack_row,
     unpack_entry,
@@ -36,6 +37,7 @@ from storage_node.device.files.index import (
 )
 from storage_node.device.files.record import BLOB, FLAG_DELETED, TOMBSTONE, Record
 from storage_node.device.writes.batch import Batch, LoadedCatalog
+from storage_node.fragments import entry_index_key
 from storage_node.wire.operations import Space
 
 if TYPE_CHECKING:
@@ -74,11 +76,13 @@ class Applier:
         offset, length, _, kind, flags, timestamp, meta_timestamp, size, checksum, hash_, key, meta, data = record
         batch = self.batch
         counters = batch.counters
-        digest = entry_digest(hash_, timestamp, meta_timestamp, kind == TOMBSTONE)
+        index_key = entry_index_key(hash_, key)
+        space = index_key[0]
+        digest = stored_digest(space, hash_, timestamp, meta_timestamp, kind == TOMBSTONE)
         if old is not None:
             old_segment, _, old_length, old_kind, _, _, old_timestamp, old_meta_timestamp, old_size = unpack_entry(old)
             self.count_live(old_segment, -old_length)
-            digest ^= entry_digest(hash_, old_timestamp, old_meta_timestamp, old_kind == TOMBSTONE)
+            digest ^= stored_digest(space, hash_, old_timestamp, old_meta_timestamp, old_kind == TOMBSTONE)
             if old_kind == TOMBSTONE:
                 counters.tombstones -= 1
             else:
@@ -97,8 +101,8 @@ class Applier:
                 counters.blob_bytes += size
                 value += BLOB_REFERENCE.pack(data, checksum)
                 batch.writes[BLOB_TAG + data] = hash_
-        batch.toggles.append((0, hash_[0] << 8 | hash_[1], digest))
-        batch.writes[b"\x00" + hash_] = value + key + meta
+        batch.toggles.append((space, hash_[0] << 8 | hash_[1], digest))
+        batch.writes[index_key] = value + key + meta
 
     def _free_blob(self, blob_id: bytes, size: int, kept: bytes) -> None:
         self.batch.counters.blobs -= 1
@@ -246,9 +250,10 @@ class Applier:
             batch.counters.objects -= 1
             if kind == BLOB:
                 self._free_blob(old[ENTRY_BYTES : ENTRY_BYTES + 16], size, b"")
-        digest = entry_digest(hash_, timestamp, meta_timestamp, kind == TOMBSTONE)
-        batch.toggles.append((0, hash_[0] << 8 | hash_[1], digest))
-        batch.writes[b"\x00" + hash_] = REMOVED
+        index_key = entry_index_key(hash_, decode_entry(old).key)
+        digest = stored_digest(index_key[0], hash_, timestamp, meta_timestamp, kind == TOMBSTONE)
+        batch.toggles.append((index_key[0], hash_[0] << 8 | hash_[1], digest))
+        batch.writes[index_key] = REMOVED
 
     def remove_row(self, loaded: LoadedCatalog, index_key: bytes, old: bytes, name: bytes) -> None:
         """Let there be no such row; `old` is its value."""

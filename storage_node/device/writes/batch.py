@@ -82,6 +82,7 @@ class Batch:
         "locked",
         "offset",
         "records",
+        "released",
         "room",
         "seed",
         "segment",
@@ -97,6 +98,8 @@ class Batch:
         self.writes: dict[bytes, bytes] = {}
         """Index keys and their new values."""
         self.records: list[bytes] = []
+        self.released: list[tuple[bytes, bytes]] = []
+        """Bodies that a record no longer names: the hash of the first fragment, and the record's key."""
         self.catalogs: dict[bytes, LoadedCatalog] = {}
         self.room = room
         """ROOM_FOR_ALL, ROOM_FOR_DELETES or ROOM_FOR_NOTHING."""

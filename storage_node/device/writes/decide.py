@@ -12,6 +12,8 @@ Rules that are not obvious:
   come; the latest is kept as `touched`, and a deletion before it is late, hence NEWER. So is a deletion before any
   metadata item, which would outlive it on a replica that misses the deletion.
 - A deletion is recorded even if there is nothing to delete, so that an older creation that arrives later has no effect.
+- The exception is a transition: the same version with later metadata that name another body replaces the data too. For the
+  same reason new metadata apply only to an entry with the body that they name.
 - Locks are memory only: a restart forgets them and the writer is told LOCK_LOST.
 - New metadata waits for a lock (LOCKED) whatever its timestamp: the lock's holder may be deleting the data because of what
   the metadata said, and unlike a new object it can't come after that.
@@ -44,6 +46,7 @@ from storage_node.device.writes.batch import ROOM_FOR_ALL, ROOM_FOR_DELETES, Loa
 from storage_node.device.writes.replica import ReplicaOperations
 from storage_node.device.writes.retention import DETAIL, RELEASED, is_kept, is_weakened
 from storage_node.errors import CorruptData
+from storage_node.fragments import body_id_of, entry_index_key, is_fragment
 from storage_node.timestamp import TIMESTAMP_MAX, wall_clock_us
 from storage_node.wire.operations import (
     HASH_BYTES,
@@ -230,10 +233,12 @@ class Decider(Applier):
         if refused is not None:
             return refused
         batch = self.batch
-        old = self.lookup(b"\x00" + hash_)
+        old = self.lookup(entry_index_key(hash_, key))
         answer = _APPLIED
         if old is not None:
             answer = self._replace(hash_, old, key, timestamp)
+            if answer.status == Status.NEWER and answer.timestamp == timestamp < meta_timestamp:
+                answer = self._swap_body(decode_entry(old), meta, meta_timestamp) or answer
             if answer.status != Status.APPLIED:
                 return answer
         # A copy of another replica's object comes with metadata that was updated since.
@@ -256,9 +261,22 @@ class Decider(Applier):
             self._locks.pop(hash_[:SHARED_BYTES], None)
         return answer
 
+    def _swap_body(self, item: IndexedEntry, meta: bytes, meta_timestamp: int) -> Written | None:
+        """The answer to a write of the version that is there, if it is a later one with another body."""
+        if item.deleted or item.meta_timestamp >= meta_timestamp or body_id_of(item.meta) == body_id_of(meta):
+            return None
+        if is_weakened(item.meta, meta, self._wall_us()):
+            return Written(Status.REFUSED, item.timestamp, DETAIL)
+        self._release_body(item.key, item.meta)
+        return Written(Status.APPLIED, item.timestamp)
+
+    def _release_body(self, key: bytes, meta: bytes) -> None:
+        if body_id := body_id_of(meta):
+            self.batch.released.append((body_id + b"\x00", key))
+
     def _replace(self, hash_: bytes, old: bytes, key: bytes, timestamp: int, *, released: bool = False) -> Written:
         """Whether a write may take the place of `old`, and what it is told of it."""
-        _, _, _, kind, flags, key_bytes, old_timestamp, _, _ = unpack_entry(old)
+        _, _, _, kind, flags, key_bytes, old_timestamp, _, size = unpack_entry(old)
         key_start = BLOB_ENTRY_BYTES if kind == BLOB else ENTRY_BYTES
         if old[key_start : key_start + key_bytes] != key:
             return Written(Status.REFUSED, detail=COLLISION)
@@ -271,6 +289,8 @@ class Decider(Applier):
             old[meta_start:], self._wall_us(), released=released
         ):
             return Written(Status.REFUSED, old_timestamp, DETAIL)
+        if not size:
+            self._release_body(key, old[meta_start:])
         if not flags & FLAG_MANIFEST:
             return Written(Status.APPLIED, old_timestamp)
         try:
@@ -297,6 +317,8 @@ class Decider(Applier):
         refused = self._refuses(hash_, key, timestamp, b"", lock, ROOM_FOR_DELETES)
         if refused is not None:
             return refused
+        if is_fragment(key):
+            return Written(Status.REFUSED, detail="a fragment is forgotten, not deleted")
         old = self.lookup(b"\x00" + hash_)
         answer = _MISSING
         if old is not None:
@@ -333,7 +355,7 @@ class Decider(Applier):
             return _FULL
         if self._locks and (held := self._held(hash_)):
             return Written(Status.LOCKED, held)
-        old = self.lookup(b"\x00" + hash_)
+        old = self.lookup(entry_index_key(hash_, key))
         if old is None:
             return _MISSING
         item = decode_entry(old)
@@ -343,6 +365,8 @@ class Decider(Applier):
             return Written(Status.MISSING, item.timestamp)
         if item.meta_timestamp >= timestamp:
             return Written(Status.NEWER, item.meta_timestamp)
+        if body_id_of(item.meta) != body_id_of(meta):
+            return Written(Status.MISSING, item.timestamp)
         if item.meta[:1] == RELEASED and is_weakened(item.meta, meta, self._wall_us()):
             return Written(Status.REFUSED, item.timestamp, DETAIL)
         try:

@@ -24,6 +24,7 @@ from storage_node.device.reads.view import COLLISION
 from storage_node.device.writes.apply import Applier
 from storage_node.device.writes.batch import ROOM_FOR_ALL, ROOM_FOR_DELETES, LoadedCatalog
 from storage_node.errors import CorruptData
+from storage_node.fragments import entry_index_key
 from storage_node.wire.operations import (
     META_BYTES_MAX,
     ForgetCatalog,
@@ -83,7 +84,7 @@ class ReplicaOperations:
         decider = self._decider
         if decider.batch.room < ROOM_FOR_DELETES:
             return _FULL
-        index_key = SPACE_TAGS[Space.OBJECT] + hash_
+        index_key = entry_index_key(hash_, key)
         old = decider.lookup(index_key)
         if old is None:
             return _MISSING
@@ -93,7 +94,7 @@ class ReplicaOperations:
         if (item.timestamp, item.meta_timestamp) != (timestamp, meta_timestamp):
             return Written(Status.NEWER, item.timestamp)
         decider.remove_entry(hash_, old)
-        self._remember(index_key, 0, hash_, timestamp, meta_timestamp, 0, key)
+        self._remember(index_key, index_key[0] << SPACE_SHIFT, hash_, timestamp, meta_timestamp, 0, key)
         return _APPLIED
 
     def forget_row(self, operation: ForgetRow) -> Written:
@@ -144,9 +145,9 @@ class ReplicaOperations:
             return _FULL
         if name:
             return self._rewrite_row(space, hash_, name)
-        if space != Space.OBJECT:
+        if space in (Space.CONTAINER, Space.ACCOUNT):
             return self._rewrite_catalog(space, hash_)
-        index_key = SPACE_TAGS[Space.OBJECT] + hash_
+        index_key = SPACE_TAGS[space] + hash_
         old = decider.lookup(index_key)
         if old is None:
             return _MISSING

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 STATE_VERSION = 2
 """Of the index's layout as well: see migration.py."""
-SPACES = (0, 1, 2)
+SPACES = (0, 1, 2, 3)
 
 
 class Damage(NamedTuple):
@@ -47,9 +47,7 @@ class State:
     size: dict[int, int] = field(default_factory=dict)
     """Segment -> bytes of it that were written."""
     damage: list[Damage] = field(default_factory=list)
-    digests: tuple[DigestTable, DigestTable, DigestTable] = field(
-        default_factory=lambda: (DigestTable(), DigestTable(), DigestTable())
-    )
+    digests: tuple[DigestTable, ...] = field(default_factory=lambda: tuple(DigestTable() for _ in SPACES))
 
     def apply(self, batch: Batch) -> None:
         """Take over what a batch changed."""

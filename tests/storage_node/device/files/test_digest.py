@@ -79,7 +79,7 @@ def test_coarse_digests_are_the_xor_of_finer_ones(memory_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "query", [(3, 0, 0, 0), (0, 129, 0, 0), (0, 0, 0, 17), (0, 4, 16, 4), (0, 120, 0, 9), (0, -1, 0, 0)]
+    "query", [(4, 0, 0, 0), (0, 129, 0, 0), (0, 0, 0, 17), (0, 4, 16, 4), (0, 120, 0, 9), (0, -1, 0, 0)]
 )
 def test_what_makes_no_sense_is_refused(memory_path: Path, query: tuple[int, int, int, int]) -> None:
     """A space that is none, more bits than a hash has, a prefix that does not fit, too many answers."""
