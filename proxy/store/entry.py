@@ -10,6 +10,9 @@ an earlier version of the proxy, which does not know it, keeps it.
 An encrypted object's metadata has a version of its own, and its envelope as a further item. A proxy that knows no
 encryption refuses that version, so it never serves ciphertext as data.
 
+The metadata of an object whose bytes are stored apart begin with the body's id, which devices compare
+(storage_node.fragments). Its storage policy and class are a further item.
+
 A manifest's segments mostly lie in one container and differ in the end of their names and in their sizes, and there may be
 10,000 of them: the account, container and the names' common beginning are kept once, an MD5 as 16 bytes.
 """
@@ -23,7 +26,10 @@ import msgpack
 
 from proxy.store.envelope import Envelope, pack_envelope, unpack_envelope
 from proxy.store.model import CERTAIN, IMPORTED, Consistency, ListedObject, Manifest, Metadata, ObjectInfo, Segment
+from proxy.store.policies.body import unpack_body
+from proxy.store.policies.policy import REPLICATED, Storage, pack_policy, unpack_policy
 from storage_node.device.writes.retention import without_lock
+from storage_node.fragments import REFERENCE
 from storage_node.wire.operations import Entry, Row
 
 _unpack = msgpack.unpackb
@@ -32,11 +38,14 @@ _pack = msgpack.Packer().pack
 _META_VERSION = 1
 _ENCRYPTED_META_VERSION = 2
 _MANIFEST_VERSION = 1
+_PLAIN = b"\x95"
+"""msgpack: an array of five, which metadata begin with unless they have a lock or a body in front."""
 _WITH_TIME = b"\x94"
 """msgpack: an array of four, which a row's payload is where it says when its object was modified."""
 _CONTAINER = b"sys:container"
 """The item with the creation timestamp of the object's container, 8 bytes."""
 _ENVELOPE = b"sys:envelope"
+_STORAGE = b"sys:storage"
 
 
 class CorruptEntry(Exception):
@@ -50,6 +59,7 @@ def pack_meta(
     metadata: Metadata,
     container_timestamp: int = 0,
     envelope: Envelope | None = None,
+    storage: Storage = REPLICATED,
 ) -> bytes:
     """An object's metadata as the devices keep it. `size_bytes` is what GET gives."""
     items = {encode_text(name): encode_text(value) for name, value in metadata.items()} if metadata else {}
@@ -59,8 +69,10 @@ def pack_meta(
     if envelope is not None:
         version = _ENCRYPTED_META_VERSION
         items[_ENVELOPE] = pack_envelope(envelope)
+    if storage.policy is not None or storage.storage_class:
+        items[_STORAGE] = _pack((pack_policy(storage.policy), storage.storage_class))
     packed: bytes = _pack((version, etag, encode_text(content_type), size_bytes, items))
-    return packed
+    return packed if storage.body is None else storage.body.pack() + packed
 
 
 def object_info(
@@ -68,7 +80,15 @@ def object_info(
 ) -> ObjectInfo:
     """What HEAD says, from a device's entry."""
     try:
-        version, etag, content_type, size_bytes, items = _unpack(without_lock(entry.meta))
+        meta, storage = entry.meta, REPLICATED
+        if meta[:1] != _PLAIN:
+            meta = without_lock(meta)
+            if (body := unpack_body(meta)) is not None:
+                meta, storage = meta[REFERENCE.size :], Storage(body=body)
+        version, etag, content_type, size_bytes, items = _unpack(meta)
+        if _STORAGE in items:
+            policy, storage_class = _unpack(items.pop(_STORAGE))
+            storage = Storage(unpack_policy(policy), storage_class, storage.body)
         envelope = None
         if version != _META_VERSION:
             if version != _ENCRYPTED_META_VERSION:
@@ -90,6 +110,7 @@ def object_info(
             int.from_bytes(container, "big"),
             version_id,
             envelope,
+            storage,
         )
     except (ValueError, TypeError, AttributeError, msgpack.UnpackException) as error:
         raise CorruptEntry(f"object metadata does not unpack: {error}") from error

@@ -29,6 +29,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol, TypeAlias
 
 from proxy.store.envelope import Encryption, Envelope
+from proxy.store.policies.policy import REPLICATED, Storage
 from storage_node.timestamp import microseconds
 
 Metadata: TypeAlias = Mapping[str, str]
@@ -116,6 +117,8 @@ class ObjectInfo:
     """What clients call this version; empty in a container that never kept any."""
     envelope: Envelope | None = None
     """How it is encrypted; None: it is not."""
+    storage: Storage = REPLICATED
+    """Its storage policy and class, and its body if that is stored apart."""
 
     @property
     def delete_marker(self) -> bool:
@@ -306,6 +309,8 @@ class PutObjectRequest:
     """Instead of `encryption`, for an upload's marker and manifest: stored as it is, and nothing is encrypted."""
     confirm: Callable[[], Awaitable[None]] | None = None
     """For a manifest: awaited while the object is locked for the write. If it raises, nothing is stored."""
+    storage: Storage | None = None
+    """The policy and class to store it under; None: the container's policy."""
 
 
 # ---------------------------------------------------------------------------------------------------------------- errors

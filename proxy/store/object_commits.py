@@ -46,7 +46,7 @@ from proxy.store.model import (
 from proxy.store.names import ObjectName
 from proxy.store.object_reads import Reads
 from proxy.store.replicas.cluster import Placement
-from proxy.store.replicas.locking import DeviceTime, Hold, hold_object
+from proxy.store.replicas.locking import LEASE_MS, DeviceTime, Hold, hold_object
 from proxy.store.replicas.newest import Version, find_version, is_new_locally
 from proxy.store.replicas.newest_version import find_newest, name_of
 from proxy.store.replicas.quorum import Confirm, WriteResult, shortage, write, write_newest
@@ -283,14 +283,28 @@ class Commits:
                 raise
         return hold
 
-    async def _hold_confirmed(self, target: ObjectName, conditions: Conditions, confirm: Confirm | None) -> Hold:
-        if conditions:
-            hold = await self.hold(target, conditions)
-        else:
+    async def hold_for_body(self, target: ObjectName, conditions: Conditions) -> Hold:
+        """Hold the object for a record that names a body. Only devices that are locked by now can take that record.
+
+        Without conditions this outwaits another writer's lock: a retry would have to send the whole body again.
+        """
+        hold = await self._hold_confirmed(target, conditions, None, patience_s=LEASE_MS / 1000)
+        hold.drop_unheard()
+        return hold
+
+    async def _hold_unconditionally(self, target: ObjectName, patience_s: float) -> Hold:
+        until_s = trio.current_time() + patience_s
+        while True:
             try:
-                hold = await hold_object(self._cluster, own_name(target).key, lambda _: None)
+                return await hold_object(self._cluster, own_name(target).key, lambda _: None)
             except PreconditionFailed:
-                raise Unavailable("the object is being written by others all the time; retry") from None
+                if trio.current_time() >= until_s:
+                    raise Unavailable("the object is being written by others all the time; retry") from None
+
+    async def _hold_confirmed(
+        self, target: ObjectName, conditions: Conditions, confirm: Confirm | None, patience_s: float = 0.0
+    ) -> Hold:
+        hold = await (self.hold(target, conditions) if conditions else self._hold_unconditionally(target, patience_s))
         try:
             if confirm is not None:
                 hold.drop_unheard()

@@ -20,6 +20,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Protocol
 
+from proxy.store.bodies.reading import StoredStream
 from proxy.store.conditions import check_read
 from proxy.store.containers import Containers
 from proxy.store.dynamic_large import DLO, assembled
@@ -97,7 +98,7 @@ class OpenObject:
             raise Overwritten("the object is being overwritten all the time; retry") from error
         return stream
 
-    def stream(self, start: int, stop: int) -> BytesStream | DecryptingStream | ManifestStream | VersionStream:
+    def stream(self, start: int, stop: int) -> BytesStream | DecryptingStream | ManifestStream | StoredStream:
         """Bytes start up to, not including, stop, opened when they are read. May be called again for further ranges."""
         if self.small is not None:
             whole = start == 0 and stop >= len(self.small)
@@ -109,18 +110,8 @@ class OpenObject:
             return DecryptingStream(self._decryptor, start, stop, self._stored)
         return self._stored(start, stop)
 
-    def _stored(self, start: int, stop: int) -> VersionStream:
-        version = self._version
-        assert version.entry is not None
-        return VersionStream(
-            self._store.cluster,
-            version.placement,
-            version.key,
-            version.entry.timestamp,
-            version.sources,
-            start,
-            stop,
-        )
+    def _stored(self, start: int, stop: int) -> StoredStream:
+        return StoredStream(self._store.cluster, self._version, start, stop)
 
     async def aclose(self) -> None:
         """Let go of it. Streams are closed by whoever reads them."""
@@ -244,7 +235,7 @@ class Reads:
             return await self._open_encrypted(found, info, conditions, customer_key)
         if conditions is not NO_CONDITIONS:
             check_read(conditions, info)
-        small = found.data if info.manifest is None else None
+        small = found.data if info.manifest is None and info.storage.body is None else None
         return OpenObject(self, found, info, small)
 
     async def _open_encrypted(
@@ -258,7 +249,8 @@ class Reads:
         if found.entry.manifest:  # only its parts are encrypted, each with a data key of its own
             return OpenObject(self, found, info, None if info.manifest else found.data, customer_key=customer_key)
         decryptor = key.decryptor(info.size_bytes)
-        return OpenObject(self, found, info, None if found.data is None else decryptor.whole(found.data), decryptor)
+        small = None if found.data is None or info.storage.body is not None else decryptor.whole(found.data)
+        return OpenObject(self, found, info, small, decryptor)
 
     async def _find(
         self, target: ObjectName, version: str | None, *, data: bool, newest: bool, raw_manifest: bool

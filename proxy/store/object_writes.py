@@ -16,10 +16,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from functools import partial
 from typing import NamedTuple
 
 import trio
 
+from proxy.store.body_commits import BodyCommits
 from proxy.store.conditions import check_copy_source, check_write
 from proxy.store.containers import Containers
 from proxy.store.dynamic_large import DLO
@@ -62,9 +64,11 @@ from proxy.store.names import ObjectName, internal
 from proxy.store.object_commits import HASH_IN_THREAD_BYTES, Commits, md5_of
 from proxy.store.object_lock import check_deletion, device_lock, with_default, with_locks_of, without_locks
 from proxy.store.object_reads import Reads
+from proxy.store.policies.policy import REPLICATED, Storage
 from proxy.store.replicas.locking import DeviceTime, hold_object
 from proxy.store.replicas.newest import find_version
 from proxy.store.replicas.quorum import Confirm, WriteResult, write_newest
+from proxy.store.replicas.upload import Upload
 from proxy.store.streams import StreamBody, looked_up_again
 from proxy.store.version_names import NULL, is_version, stored_name, version_id
 from proxy.store.versions import Versions
@@ -102,6 +106,7 @@ class Writes:
         self._reads = reads
         self._keys = reads.keys
         self._commits = commits
+        self._bodies = BodyCommits(self._cluster, commits)
         self._late_rows = late_rows
         self._expiry_queue = expiry_queue
         self._leftover_segments = leftover_segments
@@ -130,7 +135,8 @@ class Writes:
             data = pieces[0] if len(pieces) == 1 else b"".join(pieces)
             info = await self._put_small(target, data, request, key)
         else:
-            info = await self._put_large(target, pieces, body, request, key)
+            storage = request.storage or Storage(settings.storage_policy)
+            info = await self._put_large(target, pieces, body, request, key, storage)
         return info if key is None else key.reveal(info)
 
     async def put_manifest(
@@ -153,7 +159,8 @@ class Writes:
         home = self._containers.container_timestamp(target.account, target.container)
         metadata = self._retained(target, request.metadata, request.conditions.imported)
         metadata, envelope = (metadata, request.envelope) if key is None else key.seal(metadata)
-        meta = _packed(target, etag, request.content_type, size_bytes, metadata, home, envelope)
+        storage = request.storage or REPLICATED
+        meta = _packed(target, etag, request.content_type, size_bytes, metadata, home, envelope, storage)
         await self.announce_end(target, delete_at_of(metadata))
         noted = await self._leftover_segments.before_put(target)
         data, conditions = pack_manifest(manifest), request.conditions
@@ -208,7 +215,7 @@ class Writes:
             assert found is not None
             kind = info.content_type if content_type is None else content_type
             new = _redated(changed(info), info, touch=not only)
-            meta = _packed(target, info.etag, kind, info.size_bytes, new, info.container_timestamp, info.envelope)
+            meta = repacked(target, replace(info, content_type=kind, metadata=new))
             self._cluster.observe(target.key, found.meta_timestamp)
             timestamp, result = await write_newest(
                 self._cluster,
@@ -259,7 +266,7 @@ class Writes:
             info = object_info(entry)
             kind = info.content_type if content_type is None else content_type
             metadata = _redated(change(info, time.now_us), info, touch=touch)
-            meta = _packed(stored, info.etag, kind, info.size_bytes, metadata, info.container_timestamp, info.envelope)
+            meta = repacked(stored, replace(info, content_type=kind, metadata=metadata))
             held[:] = [(entry, info, meta)]
 
         hold = await hold_object(self._cluster, stored.key, check, time=time)
@@ -408,7 +415,8 @@ class Writes:
     ) -> ObjectInfo:
         md5 = md5_of(data) if len(data) < HASH_IN_THREAD_BYTES else await trio.to_thread.run_sync(md5_of, data)
         target = await self._versions.place(target, request.conditions.imported)
-        etag, meta, due_s = self._seal(target, md5, len(data), request, key)
+        etag, pack, due_s = self._seal(target, md5, len(data), request, key)
+        meta = pack(request.storage or REPLICATED)
         if due_s is not None:
             await self.announce_end(target, due_s)
         noted = await self._leftover_segments.before_put(target)
@@ -418,16 +426,29 @@ class Writes:
         return await self._finish_put(target, written, etag, len(data), request.content_type)
 
     async def _put_large(
-        self, target: ObjectName, pieces: list[bytes], body: BodySource, request: PutObjectRequest, key: DataKey | None
+        self,
+        target: ObjectName,
+        pieces: list[bytes],
+        body: BodySource,
+        request: PutObjectRequest,
+        key: DataKey | None,
+        storage: Storage,
     ) -> ObjectInfo:
-        upload = await self._commits.open_upload(target)
+        coded = None if storage.policy is None else await self._bodies.open_upload(target, storage.policy)
+        upload = coded or await self._commits.open_upload(target)
         try:
             await upload.send(pieces, body, None if key is None else key.encryptor())
             target = await self._versions.place(target, request.conditions.imported)
-            etag, meta, due_s = self._seal(target, upload.md5, upload.size_bytes, request, key)
+            etag, pack, due_s = self._seal(target, upload.md5, upload.size_bytes, request, key)
             await self.announce_end(target, due_s)
             noted = await self._leftover_segments.before_put(target)
-            timestamp, result = await self._commits.put_upload(target, upload, meta, request.conditions)
+            if isinstance(upload, Upload):
+                meta = pack(replace(storage, body=None))
+                timestamp, result = await self._commits.put_upload(target, upload, meta, request.conditions)
+            else:
+                timestamp, result, meta = await self._bodies.put(
+                    target, upload, lambda stored: pack(replace(storage, body=stored)), request.conditions
+                )
         finally:
             await upload.abort()
         written = _Written(timestamp, result, noted, meta)
@@ -435,8 +456,8 @@ class Writes:
 
     def _seal(
         self, target: ObjectName, md5: bytes, size_bytes: int, request: PutObjectRequest, key: DataKey | None
-    ) -> tuple[str, bytes, int | None]:
-        """The etag and packed metadata of a body that has arrived whole, and when it is to be deleted."""
+    ) -> tuple[str, Callable[[Storage], bytes], int | None]:
+        """For a body that has arrived whole: its etag, what packs its metadata, and when it is to be deleted."""
         if request.expected_md5 is not None and request.expected_md5 != md5:
             raise BadDigest("the body's MD5 is not the one that was announced")
         metadata: Mapping[str, str] = request.metadata
@@ -449,7 +470,7 @@ class Writes:
             metadata, envelope = key.seal(metadata)
         home = self._containers.container_timestamp(target.account, target.container)
         due_s = delete_at_of(metadata) if DELETE_AT in metadata else None
-        return etag, _packed(target, etag, request.content_type, size_bytes, metadata, home, envelope), due_s
+        return etag, partial(_packed, target, etag, request.content_type, size_bytes, metadata, home, envelope), due_s
 
     def _retained(self, target: ObjectName, metadata: Metadata, imported: int | None) -> Metadata:
         """The metadata of what is about to be written, with its container's default retention unless it is imported."""
@@ -510,10 +531,17 @@ def _packed(
     metadata: Metadata,
     container_timestamp: int,
     envelope: Envelope | None,
+    storage: Storage,
 ) -> bytes:
     """An object's metadata, with what the devices look at if it is locked. An unfinished upload's locks hold nothing yet."""
-    meta = pack_meta(etag, content_type, size_bytes, metadata, container_timestamp, envelope)
+    meta = pack_meta(etag, content_type, size_bytes, metadata, container_timestamp, envelope, storage)
     return meta if internal(target.container) and not is_version(target) else device_lock(metadata) + meta
+
+
+def repacked(target: ObjectName, info: ObjectInfo) -> bytes:
+    """The metadata of a stored object, some of which was changed."""
+    described = info.etag, info.content_type, info.size_bytes, info.metadata
+    return _packed(target, *described, info.container_timestamp, info.envelope, info.storage)
 
 
 async def _read_small(body: BodySource) -> tuple[list[bytes], bool]:

@@ -21,7 +21,7 @@ Invariant: nothing here reads a clock, changes an object, or depends on cached s
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 import trio
@@ -32,27 +32,22 @@ from proxy.store.model import ListedObject, ListQuery, NoSuchContainer, Segment,
 from proxy.store.names import ObjectName, internal
 from proxy.store.object_reads import Reads
 from proxy.store.replicas.cluster import Cluster, Replica
+from proxy.store.replicas.everyone import ANSWERED, UNLOCKED, ask_all, at_hand
 from proxy.store.replicas.newest import Version, choose, find_certainly
-from proxy.store.replicas.quorum import Gather
 from proxy.store.upload_names import UPLOAD_ID, etag_of_parts, initiated_us, marker_key, split_part
 from proxy.store.version_names import version_name, version_prefix, versions_container, without_null_row
 from storage_node.timestamp import TIMESTAMP_MAX, from_microseconds, microseconds
 from storage_node.wire.operations import (
-    Answer,
     Entry,
     Found,
     FoundNewest,
     GetNewest,
     GetObject,
     LockObject,
-    Operation,
     Status,
 )
 
 _PAGE: Final = 1000
-_ANSWERED: Final = frozenset((Status.FOUND, Status.MISSING))
-_UNLOCKED: Final = frozenset((Status.APPLIED, Status.NEWER, Status.FENCED))
-"""Answers to a lock that show that nobody can commit under an earlier one."""
 _LOCK_WAITS_S: Final = (0.01, 0.04, 0.15, 0.3)
 """Between looks at an object that is locked: a living writer holds it for milliseconds."""
 
@@ -98,7 +93,7 @@ class PartOwners:
 
     def reaches_every_device(self) -> bool:
         """Whether a proof with `everywhere` has a chance now."""
-        return all(_at_hand(replica) for replica in self._cluster.replicas.values())
+        return all(at_hand(replica) for replica in self._cluster.replicas.values())
 
     async def in_use(self, target: ObjectName) -> set[bytes]:
         """The parts that the object and its listed versions name now. It proves nothing about any other part."""
@@ -119,7 +114,7 @@ class PartOwners:
         probe = LockObject(placement.hash, target.key, timestamp=1, lease_ms=0)
         waiting: Sequence[Replica] = placement.primaries
         for wait_s in _LOCK_WAITS_S:
-            answers = await _ask_all(waiting, probe, _UNLOCKED | {Status.LOCKED})
+            answers = await ask_all(waiting, probe, UNLOCKED | {Status.LOCKED})
             waiting = [replica for replica, answer in answers if answer.status == Status.LOCKED]
             if not waiting:
                 return
@@ -154,7 +149,7 @@ class PartOwners:
             question = GetNewest(placement.hash, target.key, version_prefix(target), False, behind)
             found = [
                 (answer.hash, -answer.entry.timestamp, answer.key, answer.entry)
-                for _, answer in await _ask_all(placement.primaries, question, _ANSWERED)
+                for _, answer in await ask_all(placement.primaries, question, ANSWERED)
                 if isinstance(answer, FoundNewest) and answer.entry is not None
             ]
             if not found:
@@ -184,9 +179,9 @@ async def find_settled(cluster: Cluster, key: bytes, *, everywhere: bool = False
     question = GetObject(placement.hash, key, False)
     handoffs = list(placement.handoffs())
     if not everywhere:
-        handoffs = [replica for replica in handoffs if _at_hand(replica)][: len(placement.primaries)]
+        handoffs = [replica for replica in handoffs if at_hand(replica)][: len(placement.primaries)]
     # Handoffs first: they give a copy up only after the primaries have it.
-    answers = await _ask_all(handoffs, question, _ANSWERED) + await _ask_all(placement.primaries, question, _ANSWERED)
+    answers = await ask_all(handoffs, question, ANSWERED) + await ask_all(placement.primaries, question, ANSWERED)
     if everywhere and not all(replica.filled for replica, _ in answers):
         raise Unavailable("a device is being filled; unused parts are deleted later")
     found = [(replica, answer) for replica, answer in answers if isinstance(answer, Found) and answer.entry is not None]
@@ -213,22 +208,3 @@ async def certain_rows(containers: Containers, account: str, container: bytes, p
         rows += [item for item in page.items if isinstance(item, ListedObject)]
         marker, truncated = page.next_marker, page.truncated
     return rows
-
-
-def _at_hand(replica: Replica) -> bool:
-    return replica.reader is not None or replica.reachable
-
-
-async def _ask_all(
-    replicas: Iterable[Replica], question: Operation, expected: frozenset[Status]
-) -> list[tuple[Replica, Answer]]:
-    """Every device's answer. Raises Unavailable unless each has one of the expected statuses."""
-    asked = list(replicas)
-    gather = Gather(len(asked) + 1)
-    if all(_at_hand(replica) for replica in asked):
-        for replica in asked:
-            gather.ask(replica, question)
-        await gather.wait()
-    if sum(answer.status in expected for _, answer in gather.answers) < len(asked):
-        raise Unavailable("a device that may hold this object does not answer; unused parts are deleted later")
-    return gather.answers

@@ -25,6 +25,7 @@ from proxy.store.lifecycle import LIFECYCLE, unpack
 from proxy.store.lifecycle import Rules as LifecycleRules
 from proxy.store.model import ContainerInfo, Metadata, ObjectInfo
 from proxy.store.object_lock import OBJECT_LOCK, RETENTION, BucketLock, unpack_bucket_lock
+from proxy.store.policies.policy import STORAGE_POLICY, StoragePolicy, unpack_policy
 from proxy.store.quota_limits import CONTAINER_QUOTA, Quota, quota_of
 from proxy.store.version_names import parse_id
 
@@ -99,6 +100,8 @@ class ContainerSettings:
     logging: str = ""
     notifications: str = ""
     """These three are S3's configurations, validated and as JSON (proxy.s3.buckets.shapes)."""
+    storage_policy: StoragePolicy | None = None
+    """For new objects that name no storage class; None: the ring's replicas."""
 
 
 def parse(account: str, container: bytes, info: ContainerInfo) -> ContainerSettings:
@@ -130,6 +133,7 @@ def parse(account: str, container: bytes, info: ContainerInfo) -> ContainerSetti
         website=metadata.get(WEBSITE, ""),
         logging=metadata.get(LOGGING, ""),
         notifications=metadata.get(NOTIFICATIONS, ""),
+        storage_policy=unpack_policy(metadata[STORAGE_POLICY]) if STORAGE_POLICY in metadata else None,
         blocks_public_acls=metadata.get(PUBLIC_ACCESS_BLOCK, "")[:1] == "1",
         ignores_public_acls=metadata.get(PUBLIC_ACCESS_BLOCK, "")[1:2] == "1",
     )

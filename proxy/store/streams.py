@@ -26,6 +26,7 @@ from proxy.store.model import ObjectStream, Overwritten, Segment, SegmentMissing
 from proxy.store.replicas.cluster import Cluster, Placement, Replica
 from storage_node.device.device import ObjectReader
 from storage_node.errors import CorruptData
+from storage_node.fragments import body_id_of
 from storage_node.wire.client import BulkFailed, BulkRead
 from storage_node.wire.operations import Status
 
@@ -128,14 +129,19 @@ class VersionStream:
             if replica.reader is not None:
                 opened = replica.reader.open_read(self._placement.hash, self._key, self._timestamp)
                 if not isinstance(opened, Status):
-                    self._reader = opened
-                    return
+                    if not body_id_of(opened.entry.meta):
+                        self._reader = opened
+                        return
+                    opened.close()
             far = await replica.client.open_read(
                 self._placement.hash, self._key, self._timestamp, self._position, self._stop
             )
             if isinstance(far, BulkRead):
-                self._bulk = far
-                return
+                if not body_id_of(far.entry.meta):
+                    self._bulk = far
+                    return
+                await far.aclose()  # a transition has moved the bytes out of this version
+                gone = True
             gone = gone or far is Status.MISSING
         if gone:
             raise Overwritten("the object is being overwritten all the time; retry")

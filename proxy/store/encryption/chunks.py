@@ -19,8 +19,9 @@ from typing import Final
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
+from proxy.store.bodies.reading import StoredStream
 from proxy.store.model import Undecryptable
-from proxy.store.streams import BytesStream, VersionStream
+from proxy.store.streams import BytesStream
 
 CHUNK_BYTES: Final = 64 * 1024
 """Part of the format. Tags add 0.024 %, and a range reads less than two chunks more than it asks for."""
@@ -101,7 +102,7 @@ class DecryptingStream:
         decryptor: Decryptor,
         start: int,
         stop: int,
-        open_stored: Callable[[int, int], BytesStream | VersionStream],
+        open_stored: Callable[[int, int], BytesStream | StoredStream],
     ) -> None:
         self._decryptor = decryptor
         self._index, self._skip_bytes = divmod(start, CHUNK_BYTES)

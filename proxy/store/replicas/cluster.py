@@ -33,6 +33,7 @@ from typing import Any, ClassVar
 import trio
 
 from proxy.store.replicas.majority import Tally, informed, votes_of
+from ring.layouts import Groups
 from ring.ring import Ring
 from ring.topology import Device
 from ring.versions import VERSIONS
@@ -42,7 +43,16 @@ from storage_node.timestamp import Clock
 from storage_node.wire.client import DeviceClient
 from storage_node.wire.clock_readings import Machines, follow_clocks
 from storage_node.wire.hub import EpollHub, Hub
-from storage_node.wire.operations import Answer, GetCatalog, GetNewest, GetObject, ListRows, Operation, Status
+from storage_node.wire.operations import (
+    Answer,
+    GetCatalog,
+    GetNewest,
+    GetObject,
+    ListEntries,
+    ListRows,
+    Operation,
+    Status,
+)
 
 CAUTIOUS_S = 600.0
 """How long after a device was away reads ask every primary that is at hand, not a bare majority: writes of that time may
@@ -76,7 +86,7 @@ class Replica:
     def submit(self, operation: Operation, on_answer: Callable[[Answer], None], timeout_s: float) -> None:
         """Ask the device; `on_answer` is called once, perhaps before this returns."""
         reader = self.reader
-        if reader is not None and isinstance(operation, (GetObject, GetNewest, GetCatalog, ListRows)):
+        if reader is not None and isinstance(operation, (GetObject, GetNewest, GetCatalog, ListRows, ListEntries)):
             answer = reader.read(operation)
             if answer.status != Status.UNREACHABLE:
                 on_answer(answer)
@@ -280,6 +290,8 @@ class Cluster:
         self.rings = tuple(rings)
         self.ring = rings[0]
         """The newest: what says where handoffs are."""
+        self.groups = Groups.of(self.ring)
+        """Where fragments belong."""
         self._finest = max(rings, key=lambda ring: ring.part_power)
         self._placements = {}
         self._moving = {}

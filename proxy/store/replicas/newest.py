@@ -21,6 +21,7 @@ from proxy.store.model import Unavailable
 from proxy.store.replicas.cluster import Cluster, Placement, Replica
 from proxy.store.replicas.quorum import Gather, read
 from storage_node.device.reads.reader import LocalReader
+from storage_node.fragments import same_data
 from storage_node.wire.operations import Answer, Entry, Found, GetObject, ReadOperation, Status
 
 _FOUND = int(Status.FOUND)
@@ -155,9 +156,7 @@ def choose(placement: Placement, key: bytes, found: list[tuple[Replica, Found]],
     if best is None:
         return Version(placement, key, None, None, (), degraded)
     holders = [
-        (replica, answer)
-        for replica, answer in found
-        if answer.entry is not None and answer.entry.timestamp == best.timestamp and not answer.entry.deleted
+        (replica, answer) for replica, answer in found if answer.entry is not None and same_data(answer.entry, best)
     ]
     data = next((answer.data for _, answer in holders if answer.data is not None), None)
     return Version(placement, key, best, data, tuple(replica for replica, _ in holders), degraded)

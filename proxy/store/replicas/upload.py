@@ -1,84 +1,34 @@
-"""Uploads of large objects: one body sent to several devices at once, while its MD5 is computed.
+"""Uploads of large replicated objects: the same bytes go to each primary, or to a handoff in its place.
 
-Problem: a body of any size must reach three devices with bounded memory; one that stalls must not hold up the others for
-ever, and the MD5 (the slowest part: about 0.7 GB/s a core) must not wait for the network nor the network for it.
-
-Idea: the body is taken in rounds of about 2 MiB. In each round the last round's bytes go to all devices and into the MD5
-(in a thread: hashlib lets go of the interpreter) while the next round is read. What came in small pieces is put together
-first, since a copy in memory costs less than a frame for each piece to each device; the frames' checksums are made once for
-all devices. A device that fails or stalls is dropped; while a majority is left the upload goes on. Nothing is visible
-before `commit`, which sends each device the metadata: it then syncs the file and logs it.
-
-A round leaves in one system call for each device. Only a device that has to be waited for gets a task and a deadline.
-
-Rejected: stopping at the first failed device (a retry of 5 GiB costs more than a copy that the replicator makes later);
-chaining devices (latency adds up, and one slow device stops all behind it).
-
-Invariants: at most two rounds in memory; what was not committed leaves nothing on any device; whatever the body raises
-aborts the upload and is raised to the caller as it is.
+Invariant: the upload goes on, and commits, only with a majority in each ring in force.
 """
 
 from __future__ import annotations
 
-import hashlib
-from collections.abc import Iterator, Sequence
-from typing import Protocol
+from collections.abc import Sequence
 
 import trio
 
-from proxy.store.model import OBJECT_SIZE_BYTES_MAX, BodySource, EntityTooLarge, Unavailable
 from proxy.store.replicas.cluster import Cluster, Placement, Replica
-from proxy.store.replicas.quorum import Waiter, WriteResult, shortage
+from proxy.store.replicas.quorum import Waiter, WriteResult
+from proxy.store.replicas.sender import COMMIT_TIMEOUT_S, Sender, Target
+from proxy.store.replicas.sender import ROUND_BYTES as ROUND_BYTES
+from proxy.store.replicas.sender import SMALL_BYTES as SMALL_BYTES
+from proxy.store.replicas.sender import STALL_S as STALL_S
+from proxy.store.replicas.sender import Encrypting as Encrypting
 from storage_node.wire.bulk import CHUNK_BYTES, Block, make_block
-from storage_node.wire.client import BulkFailed, BulkWrite, PutBlobHeader
+from storage_node.wire.client import BulkFailed, PutBlobHeader
+from storage_node.wire.frames import Buffer
 from storage_node.wire.operations import Status, Written
 
-ROUND_BYTES = 2 * 1024 * 1024
-SMALL_BYTES = 64 * 1024
-"""Pieces of less are put together before they are sent."""
-STALL_S = 10.0
-"""A device that takes longer than this for a round is dropped from the upload."""
-COMMIT_TIMEOUT_S = 30.0
-"""Syncing gigabytes takes a slow disk its time."""
 
-
-class Encrypting(Protocol):
-    """Encrypts a body on its way to the devices."""
-
-    def update(self, pieces: Sequence[bytes]) -> bytes:
-        """The ciphertext that is ready after these pieces."""
-
-    def finish(self) -> bytes:
-        """The rest of it."""
-
-
-class _Target:
-    __slots__ = ("primary", "replica", "votes", "write")
-
-    def __init__(self, replica: Replica, write: BulkWrite, primary: bool, votes: int) -> None:
-        self.replica = replica
-        self.write: BulkWrite | None = write
-        self.primary = primary
-        self.votes = votes
-        """Its own, or those of the primary in whose place it stands."""
-
-
-class Upload:
+class Upload(Sender):
     """One large object being sent to the devices of its placement."""
 
     def __init__(self, cluster: Cluster, placement: Placement) -> None:
-        self._cluster = cluster
+        super().__init__(cluster)
         self._placement = placement
         self._changes = cluster.changes
-        self._targets: list[_Target] = []
-        self._md5 = hashlib.md5(usedforsecurity=False)
-        self._failures: list[int] = []
-        self.size_bytes = 0
-
-    @property
-    def md5(self) -> bytes:
-        """Of what was sent so far."""
-        return self._md5.digest()
 
     async def open(self) -> None:
         """Open a bulk transfer to each primary, or a handoff in its place. Raises Unavailable below a majority."""
@@ -94,7 +44,7 @@ class Upload:
                     replica = next((r for r in handoffs if r.reachable), None)
                 else:
                     votes = self._placement.votes(primary)
-                    self._targets.append(_Target(replica, write, replica is primary, votes))
+                    self._targets.append(Target(replica, write, primary=replica is primary, votes=votes))
                     return
 
         unconnected = []
@@ -102,7 +52,7 @@ class Upload:
             if (kept := replica.client.try_open_write()) is None:
                 unconnected.append(replica)
             else:
-                self._targets.append(_Target(replica, kept, True, self._placement.votes(replica)))
+                self._targets.append(Target(replica, kept, votes=self._placement.votes(replica)))
         try:
             if unconnected:
                 async with trio.open_nursery() as nursery:
@@ -112,65 +62,6 @@ class Upload:
         except BaseException:
             await self.abort()
             raise
-
-    async def send(self, first: Sequence[bytes], body: BodySource, encryptor: Encrypting | None = None) -> None:
-        """Send what was read of the body already, then the rest of it. Size and MD5 are those of the plaintext.
-
-        Raises what the body raises, EntityTooLarge, Unavailable.
-        """
-        pieces, ended = await _read_round(body, first)
-        raised: list[Exception] = []
-
-        async def send_and_read(stored: Sequence[bytes]) -> None:
-            nonlocal pieces, ended
-            await trio.lowlevel.checkpoint()  # lets the MD5's thread start: what follows may never wait
-            try:
-                await self._send_round(stored)
-                pieces, ended = await _read_round(body, ())
-            except Exception as error:  # the nursery would wrap it in a group
-                raised.append(error)
-
-        while not ended:
-            stored = self._admit(pieces, encryptor)
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(send_and_read, stored)
-                await trio.to_thread.run_sync(_update, self._md5, pieces)
-            if raised:
-                raise raised[0]
-        stored = self._admit(pieces, encryptor)
-        await self._send_round(stored if encryptor is None else [*stored, encryptor.finish()])
-        if pieces:
-            await trio.to_thread.run_sync(_update, self._md5, pieces)
-
-    def _admit(self, pieces: Sequence[bytes], encryptor: Encrypting | None) -> Sequence[bytes]:
-        """Count a round of plaintext; what the devices get for it. Raises EntityTooLarge."""
-        self.size_bytes += sum(map(len, pieces))
-        if self.size_bytes > OBJECT_SIZE_BYTES_MAX:
-            raise EntityTooLarge(f"one upload holds at most {OBJECT_SIZE_BYTES_MAX} bytes; use several parts")
-        return [encryptor.update(pieces)] if encryptor is not None and pieces else pieces
-
-    async def _send_round(self, stored: Sequence[bytes]) -> None:
-        """Send to every device, and drop those that fail. Raises Unavailable below a majority."""
-        blocks = [block for piece in stored for block in _blocks(piece)]
-        behind = []
-        for target in self._targets:
-            assert target.write is not None
-            try:
-                if not target.write.offer(blocks):
-                    behind.append(target)
-            except BulkFailed as error:
-                self._failed(error)
-                target.write = None
-        if behind:
-            async with trio.open_nursery() as nursery:
-                for target in behind:
-                    nursery.start_soon(self._flush, target)
-        if self._failures:
-            self._drop_failed()
-
-    def _drop_failed(self) -> None:
-        self._targets = [target for target in self._targets if target.write is not None]
-        self._check()
 
     async def commit(self, header: PutBlobHeader) -> WriteResult:
         """Make it the object on every device; returns once a majority of primaries has, or no primary is left."""
@@ -183,7 +74,7 @@ class Upload:
         taken, home = self._placement.tally(), self._placement.tally()
         holders: list[Replica] = []
 
-        async def commit_one(target: _Target) -> None:
+        async def commit_one(target: Target) -> None:
             nonlocal pending, pending_primaries
             assert target.write is not None
             answer = Written(Status.UNREACHABLE)
@@ -220,85 +111,18 @@ class Upload:
         """Whether the rings changed so much during the upload that those who have it are as good as handoffs."""
         return self._cluster.changes != self._changes and not self._cluster.place(key).suffices(holders)
 
-    async def abort(self) -> None:
-        """Discard what was sent. Nothing of it was visible."""
-        targets, self._targets = self._targets, []
-        if not targets:
-            return
-        with trio.move_on_after(1) as scope:
-            scope.shield = True
-            for target in targets:
-                if target.write is not None:
-                    await target.write.abort()
-
     def _check(self) -> None:
         tally, need = self._placement.tally(), self._placement.need
         for target in self._targets:
             tally.add(target.votes)
         if tally.lacking:
-            takers = max(0, need - tally.lacking)
-            if Status.FULL in self._failures:
-                raise shortage(self._failures, "", takers, need)
-            raise Unavailable(f"{takers} of the {need} devices that are needed take the upload; retry")
+            raise self._shortage(max(0, need - tally.lacking), need)
 
-    def _failed(self, error: BulkFailed) -> None:
-        self._failures.append(error.status)
-        self._cluster.note_failure()
-
-    async def _flush(self, target: _Target) -> None:
-        assert target.write is not None
-        try:
-            with trio.fail_after(STALL_S):
-                await target.write.flush()
-        except BulkFailed as error:
-            self._failed(error)
-            target.write = None
-        except trio.TooSlowError:
-            self._failures.append(Status.UNREACHABLE)
-            self._cluster.note_failure()
-            stalled, target.write = target.write, None
-            await stalled.abort()
+    def _blocks(self, stored: Sequence[Buffer], *, last: bool) -> Sequence[Sequence[Block]]:
+        return [[block for piece in stored for block in _frames(piece)]]
 
 
-async def _read_round(body: BodySource, first: Sequence[bytes]) -> tuple[list[bytes], bool]:
-    """`first` and more of the body, about ROUND_BYTES with small pieces put together; and whether the body has ended."""
-    pieces = list(first)
-    held = sum(map(len, pieces))
-    while held < ROUND_BYTES:
-        piece = await body.read()
-        if not piece:
-            break
-        pieces.append(piece)
-        held += len(piece)
-    return _joined(pieces), held < ROUND_BYTES
-
-
-def _joined(pieces: Sequence[bytes]) -> list[bytes]:
-    """The same bytes, in pieces of SMALL_BYTES or more (but for the last): large ones as they are."""
-    joined: list[bytes] = []
-    small: list[bytes] = []
-    held = 0
-    for piece in pieces:
-        if not small and len(piece) >= SMALL_BYTES:
-            joined.append(piece)
-            continue
-        small.append(piece)
-        held += len(piece)
-        if held >= SMALL_BYTES:
-            joined.append(b"".join(small))
-            small, held = [], 0
-    if held:
-        joined.append(b"".join(small))
-    return joined
-
-
-def _blocks(piece: bytes) -> Iterator[Block]:
+def _frames(piece: Buffer) -> list[Block]:
     """A piece as frames of the wire."""
     view = memoryview(piece)
-    for start in range(0, len(view), CHUNK_BYTES):
-        yield make_block(view[start : start + CHUNK_BYTES])
-
-
-def _update(md5: hashlib._Hash, pieces: Sequence[bytes]) -> None:
-    for piece in pieces:
-        md5.update(piece)
+    return [make_block(view[start : start + CHUNK_BYTES]) for start in range(0, len(view), CHUNK_BYTES)]

@@ -8,7 +8,8 @@ from random import Random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from proxy.store.replicas.upload import ROUND_BYTES, SMALL_BYTES, _blocks, _joined
+from proxy.store.replicas.sender import ROUND_BYTES, SMALL_BYTES, _joined
+from proxy.store.replicas.upload import _frames
 from storage_node.wire.bulk import CHUNK_BYTES
 from tests.proxy.store.test_store import ACCOUNT
 from tests.proxy.store.test_versions import get, put
@@ -31,7 +32,7 @@ def test_small_pieces_are_put_together(sizes: list[int]) -> None:
 def test_a_piece_is_cut_into_frames(size: int) -> None:
     """Frames hold at most what the wire allows, and all of the piece."""
     piece = bytes(range(256)) * (size // 256 + 1)
-    blocks = list(_blocks(piece[:size]))
+    blocks = list(_frames(piece[:size]))
     assert all(len(block.data) <= CHUNK_BYTES for block in blocks)
     assert b"".join(block.data for block in blocks) == piece[:size]
 

@@ -1,0 +1,74 @@
+"""Fragments on devices: which devices hold those of a body, and removing them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+import trio
+
+from proxy.store.policies.body import Body, unpack_body
+from proxy.store.replicas.cluster import Cluster, Replica
+from proxy.store.replicas.quorum import WRITE_TIMEOUT_S, Gather
+from ring.layouts import WIDTH_MAX
+from storage_node.fragments import BODY_ID_BYTES, PROTOCOL_OF_FRAGMENTS, fragment_key, record_key_of
+from storage_node.wire.operations import Entry, ForgetObject, FoundEntries, ListedEntry, ListEntries, Space, Status
+
+_GONE: Final = (Status.APPLIED, Status.MISSING)
+
+
+class Fragment(NamedTuple):
+    """One copy of one fragment, as its device has listed it."""
+
+    replica: Replica
+    body: Body
+    number: int
+    """Its index in the body."""
+    record_key: bytes
+    timestamp: int
+    """Of the lock under which the body's record was to be written. All fragments of a body have the same."""
+    meta_timestamp: int
+    """Of this copy. Removing it takes exactly this value, so raising it cancels every removal that was decided before."""
+
+
+def listed_fragment(replica: Replica, listed: ListedEntry) -> Fragment | None:
+    """An entry of the space of fragments; None if it makes no sense."""
+    entry = listed.entry
+    body = unpack_body(entry.meta) if isinstance(entry, Entry) else None
+    if not isinstance(entry, Entry) or body is None or body.id != listed.hash[:BODY_ID_BYTES]:
+        return None
+    return Fragment(replica, body, listed.hash[-1], record_key_of(listed.key), entry.timestamp, entry.meta_timestamp)
+
+
+def stores_fragments(replica: Replica) -> bool:
+    """Whether a device is connected and has the data format for fragments."""
+    return replica.client.connected and replica.client.version >= PROTOCOL_OF_FRAGMENTS
+
+
+async def find_fragments(cluster: Cluster, body_id: bytes, patience_s: float = float("inf")) -> list[Fragment]:
+    """The fragments of a body on all devices that answer within `patience_s`."""
+    question = ListEntries(Space.FRAGMENT, body_id + b"\x00", body_id + bytes((WIDTH_MAX,)), WIDTH_MAX)
+    gather = Gather(len(cluster.replicas) + 1)
+    for replica in cluster.replicas.values():
+        if replica.reader is not None or stores_fragments(replica):
+            gather.ask(replica, question)
+    with trio.move_on_after(patience_s):
+        await gather.wait()
+    return [
+        fragment
+        for replica, answer in gather.answers
+        if isinstance(answer, FoundEntries)
+        for listed in answer.entries
+        if (fragment := listed_fragment(replica, listed)) is not None
+    ]
+
+
+async def remove_fragments(fragments: Iterable[Fragment]) -> int:
+    """Remove exactly these copies; how many are gone. The caller must have proven that nothing needs them."""
+    copies = list(fragments)
+    gather = Gather(len(copies) + 1)
+    for replica, body, index, record_key, timestamp, meta_timestamp in copies:
+        forget = ForgetObject(body.fragment_hash(index), fragment_key(record_key), timestamp, meta_timestamp)
+        gather.ask(replica, forget, WRITE_TIMEOUT_S)
+    await gather.wait()
+    return sum(answer.status in _GONE for _, answer in gather.answers)

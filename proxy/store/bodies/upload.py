@@ -1,0 +1,143 @@
+"""Sends one body to the devices of its placement group, encoding it on the way.
+
+A device that is away is replaced by another of the class before the first byte. One that fails later is dropped, and the
+upload goes on while K are left. Whether the result is safe is for the caller to judge (`durability.is_safe`).
+
+Invariants: no device gets two fragments; nothing is visible before `commit`.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from typing import Final
+
+import trio
+
+from proxy.store.bodies.fragments import Fragment, remove_fragments, stores_fragments
+from proxy.store.policies.body import Body, new_body_id
+from proxy.store.policies.durability import is_safe
+from proxy.store.policies.policy import StoragePolicy
+from proxy.store.policies.stripes import Striper
+from proxy.store.replicas.cluster import Cluster, Replica
+from proxy.store.replicas.sender import COMMIT_TIMEOUT_S, Sender, Target
+from ring.topology import Device
+from storage_node.fragments import BODY_ID_BYTES, fragment_key
+from storage_node.wire.bulk import Block, make_block
+from storage_node.wire.client import BulkFailed, PutBlobHeader
+from storage_node.wire.frames import Buffer
+from storage_node.wire.operations import Status
+
+STRAGGLER_S: Final = 3.0
+"""How long `commit` waits for more fragments once K are stored. The record's lock must outlast it."""
+SPARE_S: Final = 0.5
+"""The same once the body is safe."""
+
+
+class FragmentUpload(Sender):
+    """One body on its way to its devices."""
+
+    def __init__(self, cluster: Cluster, policy: StoragePolicy) -> None:
+        super().__init__(cluster)
+        self.policy = policy
+        self._id = new_body_id(policy.layout, os.urandom(BODY_ID_BYTES))
+        self._striper = Striper(policy.layout)
+
+    @property
+    def body(self) -> Body:
+        """With the bytes that were sent so far."""
+        return Body(self._id, self._striper.size_bytes)
+
+    async def open(self) -> bool:
+        """Open a transfer for each fragment. False: too few devices take one for the body to be safe, and none is open."""
+        groups, replicas, group = self._cluster.groups, self._cluster.replicas, self.body.group
+        tried = {device.id for device in groups.home(group)}
+
+        def usable(device: Device) -> bool:
+            return device.id not in tried and stores_fragments(replicas[device.id])
+
+        try:
+            await self._open_all({index: replicas[device.id] for index, device in enumerate(groups.home(group))})
+            while lacking := sorted(set(range(self.policy.layout.width)) - {target.index for target in self._targets}):
+                spares = groups.extend(group, self._devices(), usable)
+                if not spares:
+                    break
+                tried.update(device.id for device in spares)
+                await self._open_all({i: replicas[device.id] for i, device in zip(lacking, spares, strict=False)})
+            if is_safe(self.policy, self._devices()):
+                return True
+        except BaseException:
+            await self.abort()
+            raise
+        await self.abort()
+        return False
+
+    async def _open_all(self, wanted: dict[int, Replica]) -> None:
+        async def open_one(index: int, replica: Replica) -> None:
+            with trio.move_on_after(STRAGGLER_S):
+                try:
+                    self._targets.append(Target(replica, await replica.client.open_write(), index))
+                except BulkFailed as error:
+                    self._failed(error)
+
+        unconnected = []
+        for index, replica in wanted.items():
+            if not stores_fragments(replica):
+                continue
+            if (kept := replica.client.try_open_write()) is None:
+                unconnected.append((index, replica))
+            else:
+                self._targets.append(Target(replica, kept, index))
+        if unconnected:
+            async with trio.open_nursery() as nursery:
+                for index, replica in unconnected:
+                    nursery.start_soon(open_one, index, replica)
+
+    def _devices(self) -> list[Device]:
+        return [target.replica.device for target in self._targets]
+
+    def _blocks(self, stored: Sequence[Buffer], *, last: bool) -> Sequence[Sequence[Block]]:
+        stripes = self._striper.feed(stored, last=last)
+        layout = self.policy.layout
+        if layout.data_count == 1:
+            return [[make_block(stripe[0]) for stripe in stripes]] * layout.width
+        return [[make_block(stripe[index]) for stripe in stripes] for index in range(layout.width)]
+
+    def _check(self) -> None:
+        if len(self._targets) < self.policy.layout.data_count:
+            raise self._shortage(len(self._targets), self.policy.layout.data_count)
+
+    async def commit(self, record_key: bytes, timestamp: int) -> list[Fragment]:
+        """Make the fragments durable; those that are. Raises Unavailable, InsufficientStorage if they are fewer than K.
+
+        The record must be locked for `timestamp` already: see `owners`.
+        """
+        body, key, data_count = self.body, fragment_key(record_key), self.policy.layout.data_count
+        stored: list[Fragment] = []
+
+        async def commit_one(target: Target, scope: trio.CancelScope) -> None:
+            assert target.write is not None
+            header = PutBlobHeader(body.fragment_hash(target.index), key, timestamp, body.pack())
+            try:
+                answer = await target.write.commit(header)
+            except BulkFailed as error:
+                self._failed(error)
+                return
+            if answer.status != Status.APPLIED:
+                self._failures.append(answer.status)
+                return
+            stored.append(Fragment(target.replica, body, target.index, record_key, timestamp, timestamp))
+            if data_count <= len(stored) < len(self._targets):
+                safe = is_safe(self.policy, [fragment.replica.device for fragment in stored])
+                scope.deadline = min(scope.deadline, trio.current_time() + (SPARE_S if safe else STRAGGLER_S))
+
+        with trio.move_on_after(COMMIT_TIMEOUT_S) as scope:
+            async with trio.open_nursery() as nursery:
+                for target in self._targets:
+                    nursery.start_soon(commit_one, target, scope)
+        if len(stored) == len(self._targets):
+            self._targets = []
+        if len(stored) < data_count:
+            await remove_fragments(stored)
+            raise self._shortage(len(stored), data_count)
+        return stored

@@ -1,0 +1,1 @@
+"""Storage policies and the format of bodies. Pure: the object model imports these."""
