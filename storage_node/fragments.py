@@ -19,13 +19,15 @@ from typing import Final
 
 from xxhash import xxh3_64_intdigest
 
-from storage_node.device.writes.retention import without_lock
 from storage_node.wire.operations import Entry
 
 PROTOCOL_OF_FRAGMENTS: Final = 4
 """The first version of the protocol whose devices store fragments and records that name them."""
 FRAGMENT_MARK: Final = b"fragment:"
 BODY_ID_BYTES: Final = 15
+OBJECT_LOCK_MARK: Final = b"\xc1"
+OBJECT_LOCK_BYTES: Final = 10
+"""What the metadata of a locked object begin with (device.writes.retention)."""
 REFERENCE: Final = Struct(f">2s{BODY_ID_BYTES}sQ")
 """What a record's metadata begin with, behind an object lock: a mark, the body's id, and its length in bytes."""
 REFERENCE_MARK: Final = bytes((0xC4, REFERENCE.size - 2))
@@ -54,8 +56,8 @@ def entry_index_key(hash_: bytes, key: bytes) -> bytes:
 
 def body_id_of(meta: bytes) -> bytes:
     """The id of the body that an entry's metadata name; empty if the entry holds its own data."""
-    meta = without_lock(meta)
-    return meta[2 : 2 + BODY_ID_BYTES] if meta[:2] == REFERENCE_MARK else b""
+    at = OBJECT_LOCK_BYTES if meta[:1] == OBJECT_LOCK_MARK else 0
+    return meta[at + 2 : at + 2 + BODY_ID_BYTES] if meta[at : at + 2] == REFERENCE_MARK else b""
 
 
 def same_data(entry: Entry, other: Entry) -> bool:

@@ -23,6 +23,8 @@ from __future__ import annotations
 from struct import Struct
 from typing import Final
 
+from storage_node.fragments import OBJECT_LOCK_BYTES, OBJECT_LOCK_MARK
+
 HOLD, COMPLIANCE = 1, 2
 RELEASED: Final = b"\xc1"
 """The metadata of a tombstone that is believed. No msgpack value begins with this byte, so no other metadata do."""
@@ -30,6 +32,7 @@ DETAIL: Final = "the object is locked"
 """How the reason begins that a device gives."""
 _LOCK: Final = Struct(">BBQ")
 _MARK: Final = RELEASED[0]
+assert (RELEASED, _LOCK.size) == (OBJECT_LOCK_MARK, OBJECT_LOCK_BYTES)
 
 
 def pack_lock(flags: int, until_us: int) -> bytes:
