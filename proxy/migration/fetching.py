@@ -133,7 +133,8 @@ class Fetcher:
         default = store.containers.last_settings(target).encryption
         key = await store.keys.for_write(target.account, request.encryption, default)
         request = replace(request, encryption=None if key is None else key.envelope.encryption)
-        upload = await self._uploads.find(*target, await self._uploads.create(*target, info.content_type, {}))
+        upload_id = await self._uploads.create(*target, info.content_type, {}, storage=request.storage)
+        upload = await self._uploads.find(*target, upload_id)
         if upload is None:
             raise SourceUnavailable("a client has aborted the upload")
         fence: Fence | None = None
@@ -144,7 +145,7 @@ class Fetcher:
             if not verified or sum(part.size_bytes for part in parts) != info.size_bytes:
                 raise BadDigest("the parts do not add up to the object's ETag and size")
             fence = Fence(self._uploads, await self._uploads.claim(upload), info.etag)
-            request = replace(request, confirm=fence.confirm)
+            request = replace(request, confirm=fence.confirm, storage=upload.marker.storage)
             await store.put_manifest(*target, Manifest(tuple(parts), owned=True), info.etag, info.size_bytes, request)
         except (StoreError, S3Error):
             with suppress(StoreError, S3Error):
@@ -158,7 +159,8 @@ class Fetcher:
         async with aclosing(await found.get(part=number)) as body:
             if number > 1 and body.length == found.info.size_bytes:
                 raise SourceUnavailable("the old server ignores part numbers")
-            part = await self._store.put_object(*name, body, PutObjectRequest(encryption=whole.encryption))
+            request = PutObjectRequest(encryption=whole.encryption, storage=upload.part_storage)
+            part = await self._store.put_object(*name, body, request)
         if not await self._uploads.settle_part(upload, name.name):
             raise SourceUnavailable("a client has aborted the upload")
         return Segment(*name, part.size_bytes, part.etag)

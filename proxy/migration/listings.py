@@ -146,9 +146,8 @@ class MergedListings:
             info = await self._store.head_object(*self._place, doubt.name, raw_manifest=True)
         except NoSuchObject:
             return []
-        return [
-            ListedObject(doubt.name, from_microseconds(info.modified_us), info.size_bytes, info.etag, info.content_type)
-        ]
+        described = from_microseconds(info.modified_us), info.size_bytes, info.etag, info.content_type
+        return [ListedObject(doubt.name, *described, storage_class=info.storage.storage_class)]
 
     def _whiteouts(self, query: ListQuery) -> _Cursor[Item]:
         return self._stored(whiteouts_container(self._place[1]), query)

@@ -38,6 +38,7 @@ from proxy.store.model import (
 from proxy.store.names import split_object_key
 from proxy.store.object_commits import md5_of
 from proxy.store.object_lock import LEGAL_HOLD, retention_of
+from proxy.store.policies.policy import STANDARD
 from proxy.store.row_table import RowTable
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
@@ -204,7 +205,7 @@ def cells_of(bucket: bytes, item: ListedVersion, info: ObjectInfo | None) -> dic
     return cells | {
         "Size": row.size_bytes,
         "ETag": row.etag,
-        "StorageClass": "STANDARD",
+        "StorageClass": row.storage_class or STANDARD,
         "IsMultipartUploaded": str("-" in row.etag).lower(),
         "EncryptionStatus": _ENCRYPTED[envelope.encryption.mode] if envelope else "NOT-SSE",
         "ObjectLockLegalHoldStatus": metadata.get(LEGAL_HOLD, ""),

@@ -16,15 +16,16 @@ from typing import Final
 from proxy.s3.dates import ISO_SECONDS, iso_date
 from proxy.store.model import ListedObject, ListedPrefix
 from proxy.store.object_page import PLAIN, PLAIN_MARK, ObjectPage, object_of, spelled_tails, without
+from proxy.store.policies.policy import STANDARD
 from storage_node.timestamp import WRITER_BITS, microseconds
 
 CONTENTS: Final = (
     "<Contents><Key>%s</Key><LastModified>%s</LastModified><ETag>&quot;%s&quot;</ETag>%s<Size>%d</Size>"
-    "{owner}<StorageClass>STANDARD</StorageClass></Contents>"
+    "{owner}<StorageClass>%s</StorageClass></Contents>"
 )
 VERSION: Final = (
     "<Version><Key>%s</Key><VersionId>null</VersionId><IsLatest>true</IsLatest><LastModified>%s</LastModified>"
-    "<ETag>&quot;%s&quot;</ETag>%s<Size>%d</Size>{owner}<StorageClass>STANDARD</StorageClass></Version>"
+    "<ETag>&quot;%s&quot;</ETag>%s<Size>%d</Size>{owner}<StorageClass>%s</StorageClass></Version>"
 )
 _ESCAPED_XML: Final = bytes(code for code in range(0x20) if code not in (9, 10)) + b'&<>"'
 _ESCAPED_URL: Final = bytes(set(range(256)) - set((string.ascii_letters + string.digits + "_.-~/").encode()))
@@ -46,7 +47,8 @@ def elements(
 def element_of(item: ListedObject, form: str, name: Callable[[bytes], str]) -> str:
     """One object."""
     date = iso_date(microseconds(item.timestamp))
-    return form % (name(item.name), date, item.etag, _checksum(item.checksum_algorithm), item.size_bytes)
+    checksum = _checksum(item.checksum_algorithm)
+    return form % (name(item.name), date, item.etag, checksum, item.size_bytes, item.storage_class or STANDARD)
 
 
 def _rows(page: ObjectPage, form: str, name: Callable[[bytes], str], url: bool) -> list[bytes]:
@@ -55,7 +57,8 @@ def _rows(page: ObjectPage, form: str, name: Callable[[bytes], str], url: bool) 
         keys = [name(key).encode() for key in keys]
     # Local names: a thousand times each.
     unpack, tail_at, bits, second_us, seconds = PLAIN.unpack_from, PLAIN.size, WRITER_BITS, 1_000_000, ISO_SECONDS
-    row, plain = form.encode(), PLAIN_MARK
+    before, _, after = form.rpartition("%s")  # the storage class, which a plain row does not have
+    row, plain = (before + STANDARD + after).encode(), PLAIN_MARK
     checksums = spelled_tails(lambda _, algorithm: _checksum(algorithm).encode())
     return [
         row % (key, seconds[us // second_us], etag, checksums[value[tail_at:]], size_bytes)

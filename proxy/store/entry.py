@@ -40,8 +40,8 @@ _ENCRYPTED_META_VERSION = 2
 _MANIFEST_VERSION = 1
 _PLAIN = b"\x95"
 """msgpack: an array of five, which metadata begin with unless they have a lock or a body in front."""
-_WITH_TIME = b"\x94"
-"""msgpack: an array of four, which a row's payload is where it says when its object was modified."""
+_LONG_ROWS = (b"\x94", b"\x95")
+"""msgpack: arrays of four and five. A row's fourth item says when its object was modified, its fifth the storage class."""
 _CONTAINER = b"sys:container"
 """The item with the creation timestamp of the object's container, 8 bytes."""
 _ENVELOPE = b"sys:envelope"
@@ -176,6 +176,7 @@ def listed_objects(rows: Sequence[Row]) -> tuple[ListedObject, ...]:
                         etag,
                         content_type,
                         algorithm,
+                        "",
                     ),
                 )
                 for name, timestamp, sub_timestamp, _, _, size_bytes, payload in rows
@@ -183,29 +184,37 @@ def listed_objects(rows: Sequence[Row]) -> tuple[ListedObject, ...]:
             ]
         )
     except (ValueError, TypeError, msgpack.UnpackException) as error:
-        if len(rows) > 1 or (len(rows) == 1 and rows[0].payload[:1] == _WITH_TIME):
+        if len(rows) > 1 or (len(rows) == 1 and rows[0].payload[:1] in _LONG_ROWS):
             return tuple(_listed_object(row) for row in rows)
         raise CorruptEntry(f"a listing's row does not unpack: {error}") from error
 
 
 def _listed_object(row: Row) -> ListedObject:
-    """The same for one row, which may say itself when its object was modified."""
-    if row.payload[:1] != _WITH_TIME:
+    """The same for one row, which may say itself when its object was modified, and its storage class."""
+    if row.payload[:1] not in _LONG_ROWS:
         return listed_objects((row,))[0]
     try:
-        etag, content_type, algorithm, modified = _unpack(row.payload)
+        etag, content_type, algorithm, modified, *storage_class = _unpack(row.payload)
     except (ValueError, TypeError, msgpack.UnpackException) as error:
         raise CorruptEntry(f"a listing's row does not unpack: {error}") from error
-    return ListedObject(row.name, modified, row.size_bytes, etag, content_type, algorithm)
+    timestamp = modified or max(row.timestamp, row.sub_timestamp)
+    return ListedObject(row.name, timestamp, row.size_bytes, etag, content_type, algorithm, *storage_class)
 
 
-def row_payload(etag: str, content_type: str, checksum_algorithm: str, modified: int = 0) -> bytes:
+def row_payload(
+    etag: str, content_type: str, checksum_algorithm: str, modified: int = 0, storage_class: str = ""
+) -> bytes:
     """What a container's row says beside name, times and size.
 
-    `modified`: the timestamp to show, where the row's own is not that of the object (see current_rows).
+    `modified`: the timestamp to show, where the row's own is not that of the object (see current_rows). Earlier versions
+    cannot read a row with a `storage_class`; they never meet one, because classes exist only in clusters of format 3.
     """
-    fields = (etag, content_type, checksum_algorithm)
-    packed: bytes = _pack((*fields, modified) if modified else fields)
+    fields: tuple[str | int, ...] = (etag, content_type, checksum_algorithm)
+    if storage_class:
+        fields += (modified, storage_class)
+    elif modified:
+        fields += (modified,)
+    packed: bytes = _pack(fields)
     return packed
 
 
@@ -213,7 +222,8 @@ def payload_of(info: ObjectInfo, modified: int = 0) -> bytes:
     """`row_payload` of an object."""
     modified = int(info.metadata[IMPORTED]) if IMPORTED in info.metadata else modified
     sealed = "" if info.envelope is None else info.envelope.checksum_algorithm
-    return row_payload(info.etag, info.content_type, sealed or checksum_algorithm(info.metadata), modified)
+    algorithm = sealed or checksum_algorithm(info.metadata)
+    return row_payload(info.etag, info.content_type, algorithm, modified, info.storage.storage_class)
 
 
 def checksum_algorithm(metadata: Metadata) -> str:

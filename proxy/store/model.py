@@ -196,6 +196,8 @@ class ListedObject(NamedTuple):
     content_type: str
     checksum_algorithm: str = ""
     """"CRC32" and so on where the writer gave one; S3 listings show it."""
+    storage_class: str = ""
+    """Empty for STANDARD."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -71,7 +71,7 @@ def json_objects(items: Iterable[ListedObject]) -> list[dict[str, str | int]]:
     """
     rows: list[dict[str, str | int]] = []
     second, beginning = -1, ""
-    for name, timestamp, size_bytes, etag, content_type, _ in items:
+    for name, timestamp, size_bytes, etag, content_type, _, _ in items:
         us = timestamp >> WRITER_BITS
         if us // _SECOND_US != second:
             second = us // _SECOND_US

@@ -23,6 +23,7 @@ from proxy.s3.settings import XML_BODY_BYTES_MAX
 from proxy.s3.xml import CONTENT_TYPE, child_text, document, element
 from proxy.store.model import ListedPrefix
 from proxy.store.object_lock import OBJECT_LOCK
+from proxy.store.policies.policy import STANDARD
 from proxy.store.settings import ENABLED, SOURCE, SUSPENDED, VERSIONING, versioning_of
 from proxy.store.store import ObjectStore
 from proxy.store.version_listing import ListedVersion, VersionListing, list_versions
@@ -131,5 +132,5 @@ def _version(item: ListedVersion, request: ListRequest, owner: str) -> str:
     checksum = element("ChecksumAlgorithm", row.checksum_algorithm) if row.checksum_algorithm else ""
     return (
         f"<Version>{head}<ETag>&quot;{row.etag}&quot;</ETag>{checksum}<Size>{row.size_bytes}</Size>{owner}"
-        "<StorageClass>STANDARD</StorageClass></Version>"
+        f"<StorageClass>{row.storage_class or STANDARD}</StorageClass></Version>"
     )

@@ -23,6 +23,7 @@ from proxy.s3.settings import LIST_KEYS_MAX, PART_NUMBER_MAX, S3Settings
 from proxy.s3.xml import CONTENT_TYPE, document
 from proxy.store.encryption.data_keys import unlocked
 from proxy.store.model import Metadata, ObjectInfo, Segment
+from proxy.store.policies.policy import STANDARD
 from proxy.store.store import ObjectStore
 
 _ATTRIBUTES = frozenset(("ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"))
@@ -49,7 +50,7 @@ class Attributes:
         if "ObjectParts" in wanted and info.manifest is not None and UPLOAD_ID in info.metadata:
             parts.append(await self._parts(call, info, info.manifest.segments))
         if "StorageClass" in wanted:
-            parts.append("<StorageClass>STANDARD</StorageClass>")
+            parts.append(f"<StorageClass>{info.storage.storage_class or STANDARD}</StorageClass>")
         if "ObjectSize" in wanted:
             parts.append(f"<ObjectSize>{info.size_bytes}</ObjectSize>")
         headers: HeaderList = [CONTENT_TYPE, (b"last-modified", http_date(info.modified_us))]

@@ -166,7 +166,12 @@ class Completion:
         metadata = upload.object_metadata | await self._checksum(call, upload, named, parts)
         metadata[UPLOAD_ID] = upload.upload_id.decode()
         return PutObjectRequest(
-            upload.marker.content_type, metadata, conditions, encryption=encryption, envelope=envelope
+            upload.marker.content_type,
+            metadata,
+            conditions,
+            encryption=encryption,
+            envelope=envelope,
+            storage=upload.marker.storage,
         )
 
     async def _completed_before(self, call: Call, named: Sequence[NamedPart]) -> ObjectInfo:

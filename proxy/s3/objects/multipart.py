@@ -56,6 +56,7 @@ from proxy.store.encryption.data_keys import unlocked
 from proxy.store.envelope import Encryption
 from proxy.store.grants import OBJECT_OWNER
 from proxy.store.model import BodySource, Metadata, ObjectInfo, PutObjectRequest
+from proxy.store.policies.policy import STANDARD
 from proxy.store.store import ObjectStore
 from proxy.store.streams import looked_up_again
 from proxy.store.upload_names import initiated_us, parts_container, split_marker
@@ -179,7 +180,9 @@ class Multipart:
     ) -> ObjectInfo:
         await self._uploads.ensure_parts(upload)
         name = self._uploads.new_part_name(upload, number)
-        request = PutObjectRequest(expected_md5=md5, late_metadata=late, encryption=encryption)
+        request = PutObjectRequest(
+            expected_md5=md5, late_metadata=late, encryption=encryption, storage=upload.part_storage
+        )
         info = await self._store.put_object(upload.account, parts_container(upload.bucket), name, body, request)
         if not await self._uploads.settle_part(upload, name):
             raise no_such_upload(upload.upload_id.decode())
@@ -220,7 +223,7 @@ class Multipart:
         content = (
             f"<Bucket>{escape(call.bucket_text)}</Bucket><Key>{escape(call.key_text)}</Key>"
             f"<UploadId>{upload.upload_id.decode()}</UploadId>{_people(call, upload.marker.metadata)}"
-            f"<StorageClass>STANDARD</StorageClass><PartNumberMarker>{after}</PartNumberMarker>"
+            f"{_storage_class(upload.marker)}<PartNumberMarker>{after}</PartNumberMarker>"
             f"<NextPartNumberMarker>{next_marker}</NextPartNumberMarker><MaxParts>{max_parts}</MaxParts>"
             f"<IsTruncated>{'true' if truncated else 'false'}</IsTruncated>{_checksum_choice(upload.marker.metadata)}{rows}"
         )
@@ -245,13 +248,13 @@ class Multipart:
                 if len(entries) > request.max_uploads:
                     break
         page = entries[: request.max_uploads]
-        described: dict[bytes, Metadata] = {}
+        described: dict[bytes, ObjectInfo] = {}
 
         async def look(entry: tuple[bytes, bytes] | bytes) -> None:
             if not isinstance(entry, bytes):
                 upload = await self._uploads.find(call.account, call.bucket, *entry)
                 if upload is not None:
-                    described[entry[1]] = upload.marker.metadata
+                    described[entry[1]] = upload.marker
 
         await for_each(page, look, self._settings.part_concurrency)
         content = _render_uploads(call, request, page, len(entries) > len(page) > 0, described)
@@ -306,7 +309,7 @@ def _render_uploads(
     request: ListUploadsRequest,
     page: list[tuple[bytes, bytes] | bytes],
     truncated: bool,
-    described: Mapping[bytes, Metadata],
+    described: Mapping[bytes, ObjectInfo],
 ) -> str:
     def name(raw: bytes) -> str:
         return quote_from_bytes(raw, safe="/") if request.url else escape(raw.decode())
@@ -332,11 +335,11 @@ def _render_uploads(
         if isinstance(entry, bytes) or entry[1] not in described:
             continue
         key, upload_id = entry
-        metadata = described[upload_id]
+        marker = described[upload_id]
         parts.append(
-            f"<Upload><Key>{name(key)}</Key><UploadId>{upload_id.decode()}</UploadId>{_people(call, metadata)}"
-            f"<StorageClass>STANDARD</StorageClass><Initiated>{iso_date(initiated_us(upload_id))}</Initiated>"
-            f"{_checksum_choice(metadata)}</Upload>"
+            f"<Upload><Key>{name(key)}</Key><UploadId>{upload_id.decode()}</UploadId>{_people(call, marker.metadata)}"
+            f"{_storage_class(marker)}<Initiated>{iso_date(initiated_us(upload_id))}</Initiated>"
+            f"{_checksum_choice(marker.metadata)}</Upload>"
         )
     parts += [
         f"<CommonPrefixes><Prefix>{name(entry)}</Prefix></CommonPrefixes>" for entry in page if isinstance(entry, bytes)
@@ -401,6 +404,10 @@ def _people(call: Call, metadata: Metadata) -> str:
         id_, _, name = metadata[OBJECT_OWNER].partition(" ")
         owner = id_, name
     return owner_element(user_id, display_name, "Initiator") + owner_element(*owner)
+
+
+def _storage_class(marker: ObjectInfo) -> str:
+    return element("StorageClass", marker.storage.storage_class or STANDARD)
 
 
 def _checksum_choice(metadata: Metadata) -> str:

@@ -51,6 +51,7 @@ from proxy.store.model import (
     Unavailable,
 )
 from proxy.store.names import CONTAINER, ObjectName, container_key
+from proxy.store.policies.policy import STORAGE_POLICY, Storage, unpack_policy
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
 from proxy.store.upload_names import UPLOAD_ID as UPLOAD_ID
@@ -140,6 +141,11 @@ class Upload:
         """What the completed object will have."""
         return {name: value for name, value in self.marker.metadata.items() if name not in _OF_THE_UPLOAD}
 
+    @property
+    def part_storage(self) -> Storage:
+        """How its parts are stored. Their container is internal and has no policy; the class is the manifest's alone."""
+        return Storage(self.marker.storage.policy)
+
     def encryption(self, customer_key: bytes | None) -> Encryption | None:
         """How its parts are encrypted. Raises EncryptionRefused unless it was begun with this key, or both are none."""
         customer_data_key(self.marker, customer_key)
@@ -208,14 +214,19 @@ class UploadStore:
         content_type: str,
         metadata: Metadata,
         envelope: Envelope | None = None,
+        storage: Storage | None = None,
     ) -> bytes:
-        """Begin an upload; its id. Raises NoSuchContainer if the bucket is not there."""
+        """Begin an upload; its id. Raises NoSuchContainer if the bucket is not there.
+
+        The marker remembers `storage`, or else the bucket's policy, for the parts and the manifest.
+        """
         info = await self._store.head_container(account, bucket)
+        storage = storage or Storage(unpack_policy(info.metadata.get(STORAGE_POLICY, "")))
         if not info.consistency.degraded:
             metadata = {**metadata, _BUCKET_CREATED: str(info.timestamp)}
         upload_id = new_upload_id(self._now_us(), self._random_bytes(upload_random_bytes()))
         container = uploads_container(bucket)
-        request = PutObjectRequest(content_type, metadata, envelope=envelope)
+        request = PutObjectRequest(content_type, metadata, envelope=envelope, storage=storage)
         try:
             await self._store.put_object(account, container, marker_name(key, upload_id), BytesBody(_OPEN), request)
         except NoSuchContainer:
@@ -275,7 +286,9 @@ class UploadStore:
     async def _rewrite(self, upload: Upload, body: bytes) -> Upload:
         """The marker with another body, if it is still the one that `upload` was read from."""
         marker = upload.marker
-        request = PutObjectRequest(marker.content_type, marker.metadata, _unchanged(marker), envelope=marker.envelope)
+        request = PutObjectRequest(
+            marker.content_type, marker.metadata, _unchanged(marker), envelope=marker.envelope, storage=marker.storage
+        )
         name = marker_name(upload.key, upload.upload_id)
         try:
             written = await self._store.put_object(

@@ -31,6 +31,7 @@ from proxy.store.object_lock import LEGAL_HOLD, RETENTION
 from proxy.store.version_names import NULL
 
 VERSION_ID: Final = b"x-amz-version-id"
+STORAGE_CLASS: Final = b"x-amz-storage-class"
 
 DEFAULT_CONTENT_TYPE = "binary/octet-stream"
 TAGGING = "sys:tagging"
@@ -137,6 +138,8 @@ def object_headers(info: ObjectInfo, with_checksums: bool) -> HeaderList:
         _append_metadata(headers, info.metadata, with_checksums)
     if info.version:
         headers.append((VERSION_ID, info.version.encode()))
+    if info.storage.storage_class:
+        headers.append((STORAGE_CLASS, info.storage.storage_class.encode()))
     return headers
 
 

@@ -18,6 +18,8 @@ from ring.layouts import Layout
 
 STORAGE_POLICY: Final = "sys:storage-policy"
 """The item of a container's metadata that holds its packed policy."""
+STANDARD: Final = "STANDARD"
+"""S3's name for the storage class of an object that has none. It means the bucket's policy."""
 
 
 @dataclass(frozen=True, slots=True)

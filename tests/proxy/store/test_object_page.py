@@ -42,7 +42,9 @@ ETAGS = st.text("0123456789abcdef", min_size=32, max_size=32) | st.sampled_from(
 )
 TYPES = st.sampled_from(["text/plain", "image/jpeg; a=b", 'a/"\\b', "ü/ü", ""]) | TEXTS
 ALGORITHMS = st.sampled_from(["", "CRC32"])
-ROWS = st.tuples(MOMENTS, MOMENTS, st.integers(0, 2**64 - 1), st.builds(row_payload, ETAGS, TYPES, ALGORITHMS))
+CLASSES = st.sampled_from(["", "", "STANDARD_IA"])
+PAYLOADS = st.builds(row_payload, ETAGS, TYPES, ALGORITHMS, storage_class=CLASSES)
+ROWS = st.tuples(MOMENTS, MOMENTS, st.integers(0, 2**64 - 1), PAYLOADS)
 OWNERS = st.sampled_from(["", "<Owner><ID>1%s</ID><DisplayName>50 %</DisplayName></Owner>"])
 
 
@@ -61,6 +63,16 @@ def page_of(rows: dict[bytes, tuple[int, int, int, bytes]]) -> ObjectPage:
             ]
         )
     )
+
+
+def test_a_row_carries_its_storage_class() -> None:
+    """With or without a time of its own; a row without a class has the released form."""
+    assert row_payload("e", "t", "") == b"\x93\xa1e\xa1t\xa0"
+    assert row_payload("e", "t", "", 5) == b"\x94\xa1e\xa1t\xa0\x05"
+    forms = {b"a": (0, ""), b"b": (0, "GLACIER"), b"c": (5, "GLACIER"), b"d": (5, "")}
+    page = page_of({name: (7, 9, 1, row_payload("e", "t", "", *form)) for name, form in forms.items()})
+    assert [(row.timestamp, row.storage_class) for row in page] == [(9, ""), (9, "GLACIER"), (5, "GLACIER"), (5, "")]
+    assert list(page) == [page[index] for index in range(4)]
 
 
 @pytest.mark.slow
