@@ -30,7 +30,7 @@ from __future__ import annotations
 
 import math
 from collections import OrderedDict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 import trio
@@ -94,6 +94,8 @@ class Containers:
         """The names of those that were seen with access logs or notifications, in any account."""
         self._home_cache: dict[tuple[str, bytes], tuple[float, int, bool]] = {}
         """For reads: until when that counts; its creation, 0 where that could not be found out; whether it has versions."""
+        self.initial_metadata: Callable[[Metadata], Awaitable[Metadata]] | None = None
+        """Adds the cluster's defaults to the metadata of a client's new container."""
 
     async def create_container(self, account: str, container: bytes, metadata: Metadata) -> bool:
         """Create a container, or merge metadata into it; True if it is new."""
@@ -102,6 +104,9 @@ class Containers:
         find = self.catalogs.find_settings if internal(container) else self.catalogs.find_created
         catalog, consistency = await find(CONTAINER, key)
         new = catalog is None or not is_live(catalog)
+        # After a degraded read the container may exist after all, and defaults would replace its settings.
+        if new and self.initial_metadata is not None and not internal(container) and not consistency.degraded:
+            metadata = await self.initial_metadata(metadata)
         if new or metadata:
             put = self.catalogs.put_settings if metadata and not internal(container) else self.catalogs.put_catalog
             await put(CONTAINER, key, metadata, create=True)

@@ -403,6 +403,14 @@ class QuotaExceeded(StoreError):
     """The write would pass a quota (413 in Swift, 403 in S3)."""
 
 
+class NoSuchPolicy(StoreError):
+    """The caller names a storage policy or a storage class that the cluster does not have (400)."""
+
+
+class PolicyRefused(StoreError):
+    """The operator asks for a change of the storage policies that can't be made."""
+
+
 class NameInvalid(StoreError):
     """A name that is too long, empty where it must not be, or holds what it must not."""
 

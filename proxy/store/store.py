@@ -9,6 +9,7 @@ Idea: parts side by side, each with one subject and given the parts that it need
     containers          containers, their listings, and the rows in them
     accounts            accounts
     records             the store's own small records, which never go back
+    policies            the storage policies, and the default that new containers get
     keys                the keys of encrypted objects
     reads               objects: HEAD, GET
     commits             one version of an object, written under its condition and listed
@@ -46,6 +47,7 @@ from proxy.store.leftover_segments import LeftoverSegments
 from proxy.store.object_commits import Commits
 from proxy.store.object_reads import Reads
 from proxy.store.object_writes import Writes
+from proxy.store.policy_registry import PolicyRegistry
 from proxy.store.records.stored import StoredRecords
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.versions import Versions
@@ -70,6 +72,8 @@ class ObjectStore:
         self.accounts = accounts = Accounts(catalogs, containers)
         self.late_rows = LateRows(containers)
         self.records = StoredRecords(containers, self.late_rows)
+        self.policies = PolicyRegistry(self.cluster, self.records)
+        containers.initial_metadata = self.policies.initial_metadata
         self.expiry_queue = ExpiryQueue(containers)
         # The keyring is an object itself, which is read and written without a key.
         self.keys: KeyService = KeyService(
