@@ -22,6 +22,7 @@ import trio
 from proxy.migration.source_objects import SourceObject
 from proxy.s3.errors import S3Error
 from proxy.s3.objects.upload_store import Fence, Upload, UploadStore
+from proxy.s3.request.storage_class import imported_storage
 from proxy.s3.settings import PART_NUMBER_MAX, S3Settings
 from proxy.store.envelope import Mode
 from proxy.store.model import (
@@ -112,7 +113,8 @@ class Fetcher:
         conditions = (
             Conditions(imported=info.timestamp) if info.version else Conditions(if_none_match=("*",), imported=0)
         )
-        request = PutObjectRequest(info.content_type, info.metadata, conditions)
+        storage = await imported_storage(self._store.policies, found.storage_class)
+        request = PutObjectRequest(info.content_type, info.metadata, conditions, storage=storage)
         if found.client.source.keep_encryption:
             request = replace(request, encryption=found.encryption)
         etag = _ETAG.fullmatch(info.etag)

@@ -37,6 +37,8 @@ class SourceObject:
     """What names its version there."""
     encryption: Encryption | None = None
     """How it is encrypted there."""
+    storage_class: str = ""
+    """Its class there."""
 
     async def get(self, *, span: tuple[int, int] | None = None, part: int = 0) -> SourceResponse:
         """Its bytes: all, those from start to before stop, or a part. Raises SourceUnavailable, NoSuchObject."""
@@ -76,7 +78,7 @@ async def describe(client: SourceClient, target: ObjectName, row: SourceRow | No
     info = ObjectInfo(
         stamp, stamp, response.length, headers["etag"].strip('"'), content_type, metadata, version=version
     )
-    return SourceObject(client, target, info, query, _encryption(headers))
+    return SourceObject(client, target, info, query, _encryption(headers), headers.get("x-amz-storage-class", ""))
 
 
 def _encryption(headers: Mapping[str, str]) -> Encryption | None:
@@ -88,7 +90,6 @@ def _encryption(headers: Mapping[str, str]) -> Encryption | None:
 
 def _metadata(headers: Mapping[str, str]) -> tuple[str, dict[str, str]]:
     raw = {name.encode("latin-1"): value.encode("latin-1") for name, value in headers.items()}
-    raw.pop(b"x-amz-storage-class", None)
     content_type, metadata = object_metadata(raw)
     mode, until_us = headers.get(MODE.decode(), ""), moment(headers.get(UNTIL.decode(), ""))
     if mode in MODES and until_us:

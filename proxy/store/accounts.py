@@ -40,10 +40,11 @@ from proxy.store.model import (
     Unavailable,
 )
 from proxy.store.names import ACCOUNT, CONTAINER, RESERVED_ACCOUNT, account_key, container_key
+from proxy.store.policies.policy import unpack_policy
 from proxy.store.quota_limits import ACCOUNT_QUOTA, Quota, quota_of
 from proxy.store.settings import ContainerSettings
 from storage_node.timestamp import microseconds
-from storage_node.wire.operations import Catalog, CommonPrefix
+from storage_node.wire.operations import Catalog, CommonPrefix, Row
 
 DELETED = "sys:deleted"
 """The metadata item of an account that was deleted: when, in microseconds since 1970."""
@@ -196,12 +197,14 @@ class Accounts:
         catalog, consistency, rows, truncated = await self._catalogs.page_of(ACCOUNT, key, query)
         info = await self._with_uploads(account, _visible_account(account, catalog, consistency))
         items = tuple(
-            ListedPrefix(row.prefix)
-            if isinstance(row, CommonPrefix)
-            else ListedContainer(row.name, row.timestamp, row.object_count, row.size_bytes)
-            for row in rows
+            ListedPrefix(row.prefix) if isinstance(row, CommonPrefix) else _listed_container(row) for row in rows
         )
         return ContainerListing(info, items, truncated)
+
+
+def _listed_container(row: Row) -> ListedContainer:
+    policy = unpack_policy(bytes(row.payload).decode(errors="replace")) if row.payload else None
+    return ListedContainer(row.name, row.timestamp, row.object_count, row.size_bytes, policy)
 
 
 def _visible_account(account: str, catalog: Catalog | None, consistency: Consistency) -> AccountInfo:

@@ -58,7 +58,7 @@ from proxy.store.replicas.cluster import Placement
 from proxy.store.replicas.quorum import Confirm, WriteResult, read, shortage, write, write_together
 from proxy.store.settings import ENABLED, ContainerSettings, parse
 from proxy.store.version_names import own_name, versions_container
-from storage_node.device.files.catalog import FIRST_CREATED
+from storage_node.device.files.catalog import FIRST_CREATED, listed_policy
 from storage_node.device.reads.stored_rows import StoredRows
 from storage_node.wire.operations import (
     Answer,
@@ -117,7 +117,8 @@ class Containers:
         assert catalog is not None
         created = catalog.created_timestamp  # of several who create it at once the first one's
         if not internal(container):
-            await self._put_account_row(account, container, created, deleted=False, only_if_new=not new)
+            policy = listed_policy(catalog.meta)
+            await self._put_account_row(account, container, created, deleted=False, only_if_new=not new, policy=policy)
         self._learn(account, container, _container_info(catalog, consistency), began_s)
         return new
 
@@ -471,7 +472,7 @@ class Containers:
             self._cache.popitem(last=False)
 
     async def _put_account_row(
-        self, account: str, container: bytes, timestamp: int, *, deleted: bool, only_if_new: bool
+        self, account: str, container: bytes, timestamp: int, *, deleted: bool, only_if_new: bool, policy: bytes = b""
     ) -> None:
         """List a container in its account, which is created if need be."""
         cluster = self.cluster
@@ -479,7 +480,7 @@ class Containers:
         placement = cluster.place(key)
         if only_if_new and await self._account_lists(placement, key, container):
             return
-        row = PutRow(ACCOUNT, placement.hash, container, timestamp, 0, deleted, 0, 0, b"")
+        row = PutRow(ACCOUNT, placement.hash, container, timestamp, 0, deleted, 0, 0, policy)
         result = await write(cluster, placement, row, ROW_SUCCESS)
         if result.applied < placement.need and Status.NO_CATALOG in result.statuses:
             await self.catalogs.put_catalog(ACCOUNT, key, {}, create=True)

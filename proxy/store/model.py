@@ -29,7 +29,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol, TypeAlias
 
 from proxy.store.envelope import Encryption, Envelope
-from proxy.store.policies.policy import REPLICATED, Storage
+from proxy.store.policies.policy import REPLICATED, Storage, StoragePolicy
 from storage_node.timestamp import microseconds
 
 Metadata: TypeAlias = Mapping[str, str]
@@ -209,6 +209,8 @@ class ListedContainer:
     """Of its creation."""
     object_count: int
     size_bytes: int
+    policy: StoragePolicy | None = None
+    """Like the totals, it follows a change after a moment."""
 
 
 @dataclass(frozen=True, slots=True)

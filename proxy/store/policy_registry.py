@@ -22,7 +22,7 @@ from typing import Final
 import trio
 
 from proxy.store.cache import Cache
-from proxy.store.model import Metadata, PolicyRefused, StoreError, Unavailable
+from proxy.store.model import Metadata, NoSuchPolicy, PolicyRefused, StoreError, Unavailable
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.policies.policy import STORAGE_POLICY, StoragePolicy, pack_policy
 from proxy.store.policy_table import PolicyTable, pack_table, unpack_table
@@ -59,6 +59,20 @@ class PolicyRegistry:
         """The table with every acknowledged change. Raises Unavailable."""
         self._last = table = unpack_table((await self._records.read(RECORD)).data)
         return table
+
+    async def table_or_empty(self) -> PolicyTable:
+        """`table` for callers that do without it rather than fail or wait."""
+        with trio.move_on_after(2 * PATIENCE_S), suppress(StoreError):
+            return await self.table()
+        return PolicyTable()
+
+    async def choose(self, look_up: Callable[[PolicyTable], StoragePolicy | None]) -> StoragePolicy | None:
+        """The policy that `look_up` finds, also one that was created a moment ago. Raises NoSuchPolicy, Unavailable."""
+        try:
+            return look_up(await self.table())
+        except NoSuchPolicy:
+            self._cache.expire("")
+            return look_up(await self.table())
 
     async def initial_metadata(self, metadata: Metadata) -> Metadata:
         """A new container's metadata with the default policy, unless its creator has chosen one."""

@@ -15,12 +15,11 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from proxy.store.model import NoSuchPolicy, PolicyRefused, Unavailable
+from proxy.store.policies.policy import STANDARD as STANDARD
 from proxy.store.policies.policy import StoragePolicy, pack_policy, unpack_policy
 
 BUILT_IN: Final = "default"
 """The name of the built-in policy, the ring's own replicas, also where another policy is the cluster's default."""
-STANDARD: Final = "STANDARD"
-"""The storage class that means the bucket's policy."""
 STORAGE_CLASSES: Final = (
     "STANDARD_IA",
     "ONEZONE_IA",

@@ -110,7 +110,7 @@ class SwiftApp:
     ) -> None:
         settings = settings or SwiftSettings()
         self._service = Service(store, identity, settings, clock)
-        self._info = orjson.dumps(info_document(settings, _version()))
+        self._version = _version()
 
     async def handle(self, request: Request) -> Response:
         """Answer a request. Raises only for what is a defect of ours."""
@@ -171,7 +171,9 @@ class SwiftApp:
                 raise SwiftError(405, headers=((b"Allow", b"GET, HEAD"),))
             if b"swiftinfo_sig=" in request.query:
                 raise SwiftError(403, "swiftinfo_sig: there is no information for administrators only")
-            return Response(200, [(b"Content-Type", b"application/json; charset=UTF-8")], self._info)
+            policies = await self._service.store.policies.table_or_empty()
+            document = orjson.dumps(info_document(self._service.settings, self._version, policies))
+            return Response(200, [(b"Content-Type", b"application/json; charset=UTF-8")], document)
         raise SwiftError(404)
 
 

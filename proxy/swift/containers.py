@@ -37,8 +37,8 @@ from proxy.swift.errors import HTML, SwiftError, page
 from proxy.swift.listings import TEXT, Item, chosen_format, list_query, rendered
 from proxy.swift.metadata import add_catalog_headers, catalog_changes, check_merged
 from proxy.swift.objects.reading import DEGRADED
+from proxy.swift.policies import check_same_policy, policy_metadata, policy_name, requested_policy
 from proxy.swift.quotas import account_quota_headers
-from proxy.swift.settings import POLICY
 from proxy.swift.times import decimal_seconds
 from storage_node.timestamp import microseconds
 
@@ -158,28 +158,31 @@ async def head_container(service: Service, call: Call) -> Response:
 
 
 async def put_container(service: Service, call: Call) -> Response:
-    """PUT: 201 for a new container, 202 for one that was there; 400."""
-    _check_policy(call)
+    """PUT: 201 for a new container, 202 for one that was there; 400, 409 for another storage policy."""
+    policy = requested_policy(call)
     changes = catalog_changes(call.headers, b"container", service.settings)
-    if changes:
+    if changes or policy:
         try:
             info = await service.store.head_container(call.account, call.container)
-            await _check_rights(service, call, changes)
-            changes = swift_changes(info.metadata, changes)
-            check_merged(info.metadata, changes, service.settings)
+            await check_same_policy(service, policy, info)
+            if changes:
+                await _check_rights(service, call, changes)
+                changes = swift_changes(info.metadata, changes)
+                check_merged(info.metadata, changes, service.settings)
         except (NoSuchContainer, NoSuchAccount):
-            if not call.owner:
+            if changes and not call.owner:
                 await _check_rights(service, call, changes)
             changes = {name: value for name, value in changes.items() if value}
+            changes.update(await policy_metadata(service, policy))
     new = await service.store.create_container(call.account, call.container, changes)
     return Response(201, [HTML]) if new else Response(202, [HTML], page(202))
 
 
 async def post_container(service: Service, call: Call) -> Response:
-    """POST: merge metadata and ACLs. 204; 400, 404. Last-Modified becomes now, even if nothing changes, as in Swift."""
-    _check_policy(call)
+    """POST: merge metadata and ACLs. 204; 400, 404, 409. Last-Modified becomes now, even if nothing changes, as in Swift."""
     changes = catalog_changes(call.headers, b"container", service.settings)
     info = await service.store.head_container(call.account, call.container)
+    await check_same_policy(service, requested_policy(call), info)
     await _check_rights(service, call, changes)
     changes = swift_changes(info.metadata, changes)
     check_merged(info.metadata, changes, service.settings)
@@ -198,12 +201,6 @@ async def _check_rights(service: Service, call: Call, changes: Metadata) -> None
         actions.append(Action.PUT_BUCKET_CORS)
     for action in actions:
         await authorized(service, call, action, call.account, call.container)
-
-
-def _check_policy(call: Call) -> None:
-    policy = call.headers.get(b"x-storage-policy")
-    if policy and policy.lower() != POLICY.encode():
-        raise SwiftError(400, f"Invalid X-Storage-Policy: there is one policy, called {POLICY}")
 
 
 async def delete_container(service: Service, call: Call) -> Response:
@@ -254,7 +251,7 @@ def _container_headers(info: ContainerInfo, *, owner: bool) -> HeaderList:
         (b"X-Container-Bytes-Used", b"%d" % info.size_bytes),
         (b"X-Timestamp", decimal_seconds(created_us)),
         (b"Last-Modified", http_date(info.modified_us)),
-        (b"X-Storage-Policy", POLICY.encode()),
+        (b"X-Storage-Policy", policy_name(info).encode()),
         (b"Accept-Ranges", b"bytes"),
     ]
     add_catalog_headers(headers, swift_metadata(info.metadata), b"X-Container-Meta-", owner=owner)

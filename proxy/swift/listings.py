@@ -17,11 +17,12 @@ import orjson
 
 from proxy.store.model import ListedContainer, ListedObject, ListedPrefix, ListQuery
 from proxy.store.object_page import ObjectPage
+from proxy.store.policy_table import name_of
 from proxy.swift.call import Call
 from proxy.swift.errors import SwiftError
 from proxy.swift.metadata import truthy
 from proxy.swift.object_rows import json_objects, json_page
-from proxy.swift.settings import POLICY, SwiftSettings
+from proxy.swift.settings import SwiftSettings
 from proxy.swift.times import iso_time
 from storage_node.timestamp import microseconds
 
@@ -129,7 +130,7 @@ def _json_row(item: Item) -> dict[str, Any]:
                 "count": item.object_count,
                 "bytes": item.size_bytes,
                 "last_modified": iso_time(microseconds(item.timestamp)),
-                "storage_policy": POLICY,
+                "storage_policy": name_of(item.policy),
             }
         case ListedPrefix():
             return {"subdir": _text(item.prefix)}

@@ -15,9 +15,10 @@ from typing import Any
 from proxy.slow_answers import QUIET_S
 from proxy.store.dynamic_large import SEGMENTS_MAX
 from proxy.store.model import CONTAINER_NAME_BYTES_MAX, LIST_LIMIT_MAX, OBJECT_NAME_BYTES_MAX, OBJECT_SIZE_BYTES_MAX
+from proxy.store.policy_table import BUILT_IN, PolicyTable, name_of
 
-POLICY = "default"
-"""The one storage policy."""
+POLICY = BUILT_IN
+"""The storage policy that every cluster has."""
 SIGNATURE_DIGESTS = ("sha1", "sha256", "sha512")
 TEMPURL_METHODS = ("GET", "HEAD", "PUT", "POST", "DELETE")
 TEMPURL_HIDDEN, TEMPURL_SHOWN = "x-object-meta-*", "x-object-meta-public-*"
@@ -72,7 +73,7 @@ class SwiftSettings:
             raise ValueError("names and listings can't be longer than the object model has them")
 
 
-def info_document(settings: SwiftSettings, version: str) -> dict[str, Any]:
+def info_document(settings: SwiftSettings, version: str, policies: PolicyTable | None = None) -> dict[str, Any]:
     """What GET /info answers: what there is, and nothing that there is not."""
     document: dict[str, Any] = {
         "swift": {
@@ -92,7 +93,7 @@ def info_document(settings: SwiftSettings, version: str) -> dict[str, Any]:
             "account_autocreate": True,
             "allow_account_management": True,
             "strict_cors_mode": True,
-            "policies": [{"name": POLICY, "aliases": POLICY, "default": True}],
+            "policies": _listed_policies(policies or PolicyTable()),
         },
         "ringstead": {"version": version},
         "tempauth": {"account_acls": False},
@@ -118,3 +119,13 @@ def info_document(settings: SwiftSettings, version: str) -> dict[str, Any]:
             "outgoing_allow_headers": [TEMPURL_SHOWN],
         }
     return document
+
+
+def _listed_policies(table: PolicyTable) -> list[dict[str, str | bool]]:
+    """As in Swift, only the default has the field `default`."""
+    listed: list[dict[str, str | bool]] = []
+    for policy in (None, *table.policies):
+        listed.append({"name": name_of(policy), "aliases": name_of(policy)})
+        if policy == table.default:
+            listed[-1]["default"] = True
+    return listed

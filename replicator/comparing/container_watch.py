@@ -27,6 +27,7 @@ import trio
 
 from replicator.pace import Pace
 from replicator.peers import Peer
+from storage_node.device.files.catalog import POLICY_ITEM
 from storage_node.wire.operations import Catalog, FoundDigests, FoundEntries, GetDigests, ListEntries, Space, Status
 
 PAGE: Final = 256
@@ -176,7 +177,9 @@ def is_listed(container_key: bytes) -> bool:
 
 def fingerprint(catalog: Catalog) -> int:
     """A number that changes when what the account's row should say may have changed."""
-    return hash((catalog.created_timestamp, catalog.deleted_timestamp, catalog.object_count, catalog.size_bytes))
+    totals = catalog.created_timestamp, catalog.deleted_timestamp, catalog.object_count, catalog.size_bytes
+    # The time stands for the value: the hash of bytes differs from one process to the next.
+    return hash((*totals, catalog.meta.get(POLICY_ITEM, (b"", 0))[1]))
 
 
 def successor(name_hash: bytes) -> bytes:

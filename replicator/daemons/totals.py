@@ -1,7 +1,8 @@
 """What an account's row should say of a container, from what the container's replicas and the row's replicas say. Pure.
 
 Rules:
-- A container is as its latest replica has it: latest creation and deletion; totals of the replica with the latest row.
+- A container is as its latest replica has it: latest creation, deletion and storage policy; totals of the replica with the
+  latest row.
 - A row is never brought back by a late report: a deletion that is later than the container's creation stays.
 - A row may be stamped later than the container (two clients created it at once): totals go into the row as it is stamped.
 - What already says the right thing is not written again.
@@ -12,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from storage_node.device.files.catalog import Items, listed_policy, merge_items
 from storage_node.wire.operations import Catalog, Row
 
 
@@ -22,6 +24,8 @@ class RowUpdate(NamedTuple):
     deleted: bool
     object_count: int
     size_bytes: int
+    policy: bytes = b""
+    """The container's storage policy as it is stored; empty for the built-in one."""
 
 
 def decide_update(catalogs: Sequence[Catalog], rows: Sequence[Row | None]) -> RowUpdate | None:
@@ -54,12 +58,15 @@ def wanted_row(catalogs: Sequence[Catalog]) -> RowUpdate | None:
     if created <= deleted:
         return RowUpdate(deleted, True, 0, 0)
     fullest = max(catalogs, key=_fullness)
-    return RowUpdate(created, False, fullest.object_count, fullest.size_bytes)
+    items: Items = {}
+    for catalog in catalogs:
+        items = merge_items(items, catalog.meta, deleted)
+    return RowUpdate(created, False, fullest.object_count, fullest.size_bytes, listed_policy(items))
 
 
 def says(row: Row) -> RowUpdate:
     """A row in the words of an update."""
-    return RowUpdate(row.timestamp, row.deleted, row.object_count, row.size_bytes)
+    return RowUpdate(row.timestamp, row.deleted, row.object_count, row.size_bytes, row.payload)
 
 
 def _fullness(catalog: Catalog) -> tuple[int, int, int, int]:

@@ -273,7 +273,7 @@ class Updater:
             update.deleted,
             update.object_count,
             update.size_bytes,
-            b"",
+            update.policy,
         )
         written = await self._write(account_peers, row, key)
         if written is None and not update.deleted:

@@ -4,11 +4,12 @@ Problem: a copy is a GET and a PUT at once, with conditions, owners and names on
 replaced, and checksums that stay right or must be made anew.
 
 Idea: the source is opened once, and everything is decided on that one version: conditions, range, metadata, checksums,
-bytes. The bytes stream through this proxy. A copy of an object onto itself with new metadata moves no bytes.
+bytes. The bytes stream through this proxy. A copy of an object onto itself with new metadata moves no bytes,
+unless its storage class changes.
 
 What a copy takes over with COPY: content type, standard headers, user metadata, tags (unless told otherwise), a
 whole-object checksum. A checksum of parts is of parts and is replaced by one over the whole. Not taken over: the redirect
-location, expiry, what an upload left behind.
+location, expiry, the storage class, what an upload left behind.
 
 A copy is encrypted as its request or its bucket says, whatever its source was. If neither says anything, an object that is
 copied onto itself keeps SSE-S3 or SSE-KMS: a change of metadata must not leave plaintext.
@@ -44,9 +45,10 @@ from proxy.s3.request.encryption import (
     encryption_headers,
     wanted_encryption,
 )
-from proxy.s3.request.headers import REDIRECT, TAGGING, object_metadata, written_version
+from proxy.s3.request.headers import REDIRECT, STORAGE_CLASS, TAGGING, object_metadata, written_version
 from proxy.s3.request.locks import lock_metadata
 from proxy.s3.request.names import check_bucket, check_key
+from proxy.s3.request.storage_class import requested_storage
 from proxy.s3.settings import COPY_BYTES_MAX
 from proxy.s3.slow import SlowAnswers
 from proxy.s3.xml import CONTENT_TYPE, document, element
@@ -67,6 +69,7 @@ from proxy.store.model import (
 )
 from proxy.store.object_lock import LEGAL_HOLD, RETENTION
 from proxy.store.object_reads import OpenObject
+from proxy.store.policies.policy import Storage
 from proxy.store.store import ObjectStore
 from proxy.store.streams import StreamBody, looked_up_again
 
@@ -114,6 +117,7 @@ class Copying:
         )
         conditions = write_conditions(headers)
         encryption = wanted_encryption(headers)
+        storage = await requested_storage(self._store.policies, headers)
         account, opened = await self.open_source(call, source)
         info = opened.info
         itself = (account, source.bucket, source.key) == (call.account, call.bucket, call.key)
@@ -121,7 +125,7 @@ class Copying:
         recrypted = bool(encryption or call.settings.encryption or customer_key(headers, COPY_SOURCE))
         if itself and not recrypted and info.envelope is not None:
             encryption = info.envelope.encryption
-        if itself and not (replaced or replace_tags or recrypted or REDIRECT in given):
+        if itself and not (replaced or replace_tags or recrypted or REDIRECT in given or STORAGE_CLASS in headers):
             await opened.aclose()
             raise S3Error(
                 "InvalidRequest",
@@ -131,12 +135,14 @@ class Copying:
         metadata = _merge(info.metadata, given, replaced, replace_tags) | own
         content_type = content_type if replaced else info.content_type
         kept = _kept_checksums(info.metadata, algorithm)
-        in_place = itself and not conditions and not call.settings.versioning
+        in_place = itself and _same_class(info.storage, storage) and not conditions and not call.settings.versioning
         if in_place and kept is not None and await self._same_encryption(call, info, encryption):
             await opened.aclose()
             written = await self._rewrite_metadata(call, info, metadata | kept, content_type)
         else:
-            request = PutObjectRequest(content_type, metadata | (kept or {}), conditions, encryption=encryption)
+            request = PutObjectRequest(
+                content_type, metadata | (kept or {}), conditions, encryption=encryption, storage=storage
+            )
             algorithm = "" if kept is not None else algorithm or _source_algorithm(info.metadata)
             written = await self._copy_bytes(call, opened, request, algorithm)
         response = copy_answer("CopyObjectResult", info, written)
@@ -289,6 +295,13 @@ def _requested_algorithm(headers: Mapping[bytes, bytes]) -> str:
             "x-amz-checksum-algorithm", value.decode("latin-1"), "Checksum algorithm provided is unsupported."
         )
     return name
+
+
+def _same_class(present: Storage, wanted: Storage | None) -> bool:
+    """Whether an object has the wanted class, and that class has not been given to another policy since."""
+    if wanted is None:
+        return not present.storage_class
+    return (present.storage_class, present.policy) == (wanted.storage_class, wanted.policy)
 
 
 def _merge(source: Metadata, given: Metadata, replace: bool, replace_tags: bool) -> dict[str, str]:

@@ -49,6 +49,7 @@ from proxy.s3.request.encryption import (
 from proxy.s3.request.headers import object_metadata
 from proxy.s3.request.locks import lock_metadata
 from proxy.s3.request.ranges import parse_copy_range
+from proxy.s3.request.storage_class import requested_storage
 from proxy.s3.settings import COPY_BYTES_MAX, PART_NUMBER_MAX, S3Settings
 from proxy.s3.slow import SlowAnswers
 from proxy.s3.xml import CONTENT_TYPE, document, element, escape
@@ -82,13 +83,16 @@ class Multipart:
         content_type, metadata = object_metadata(call.headers)
         metadata |= lock_metadata(call.settings, call.headers, self._store.now_us)
         metadata |= await self._acls.of_object(call.user, call.settings, call.headers)
+        storage = await requested_storage(self._store.policies, call.headers)
         algorithm, checksum_type = chosen_checksum(call.headers)
         if algorithm:
             metadata |= {ALGORITHM: algorithm, CHECKSUM_TYPE: checksum_type}
         metadata[INITIATOR] = f"{call.user.id} {call.user.display_name}"
         key = await self._store.keys.for_write(call.account, wanted_encryption(call.headers), call.settings.encryption)
         envelope = None if key is None else key.envelope
-        upload_id = await self._uploads.create(call.account, call.bucket, call.key, content_type, metadata, envelope)
+        upload_id = await self._uploads.create(
+            call.account, call.bucket, call.key, content_type, metadata, envelope, storage
+        )
         headers: HeaderList = [CONTENT_TYPE, *encryption_headers(envelope, call.headers, written=True)]
         if algorithm:
             headers.append((b"x-amz-checksum-algorithm", algorithm.upper().encode()))

@@ -34,6 +34,7 @@ from proxy.s3.request.encryption import (
     wanted_encryption,
 )
 from proxy.s3.request.headers import (
+    STORAGE_CLASS,
     VERSION_ID,
     expiration_header,
     object_headers,
@@ -43,6 +44,7 @@ from proxy.s3.request.headers import (
 )
 from proxy.s3.request.locks import lock_metadata
 from proxy.s3.request.ranges import parse_range
+from proxy.s3.request.storage_class import requested_storage
 from proxy.s3.settings import PART_NUMBER_MAX
 from proxy.store.encryption.data_keys import unlocked
 from proxy.store.lifecycle import DAY_US
@@ -216,6 +218,7 @@ class Objects:
             call.content_md5,
             call.late_metadata,
             wanted_encryption(headers),
+            storage=await requested_storage(self._store.policies, headers) if STORAGE_CLASS in headers else None,
         )
         info = await self._store.put_object(call.account, call.bucket, call.key, call.body, request)
         answer: HeaderList = [(b"etag", b'"' + info.etag.encode() + b'"')]

@@ -43,6 +43,7 @@ from proxy.s3.request.headers import TAGGING, object_metadata
 from proxy.s3.request.known_headers import check_known
 from proxy.s3.request.locks import lock_metadata
 from proxy.s3.request.names import check_key
+from proxy.s3.request.storage_class import requested_storage
 from proxy.s3.request.tags import pack_tags, parse_tag_document
 from proxy.s3.signature.sigv4 import signing_key
 from proxy.s3.xml import CONTENT_TYPE, DECLARATION, MalformedDocument, element
@@ -118,7 +119,10 @@ class Posting:
                 if name in locks:
                     await self._access.admit(who, action, bucket, key)
         acl = await self._acls.of_object(user, settings, headers)
-        put = replace(put, metadata={**put.metadata, **locks, **acl}, encryption=wanted_encryption(headers))
+        storage = await requested_storage(self._store.policies, headers)
+        put = replace(
+            put, metadata={**put.metadata, **locks, **acl}, encryption=wanted_encryption(headers), storage=storage
+        )
         info = await self._store.put_object(settings.account, bucket, key, digesting or body, put)
         return _answer(request, fields, bucket, key, info)
 

@@ -62,11 +62,6 @@ def decode_value(value: bytes) -> str:
     return value.decode("utf-8", "surrogateescape")
 
 
-def _check_storage_class(value: bytes, _: dict[str, str]) -> None:
-    if value != b"STANDARD":
-        raise S3Error("InvalidStorageClass", fields=(("StorageClassRequested", value.decode("latin-1")),))
-
-
 def _keep_redirect(value: bytes, metadata: dict[str, str]) -> None:
     text = decode_value(value)
     if not text.startswith(("/", "http://", "https://")) or len(value) > USER_METADATA_BYTES_MAX:
@@ -81,7 +76,6 @@ def _keep_tagging(value: bytes, metadata: dict[str, str]) -> None:
 
 
 _AMZ: dict[bytes, Callable[[bytes, dict[str, str]], None]] = {
-    b"x-amz-storage-class": _check_storage_class,
     b"x-amz-tagging": _keep_tagging,
     b"x-amz-website-redirect-location": _keep_redirect,
 }

@@ -15,8 +15,9 @@ from typing import Final
 
 from proxy.store.policies.body import Body
 from ring.layouts import Layout
+from storage_node.device.files.catalog import POLICY_ITEM
 
-STORAGE_POLICY: Final = "sys:storage-policy"
+STORAGE_POLICY: Final = POLICY_ITEM.decode()
 """The item of a container's metadata that holds its packed policy."""
 STANDARD: Final = "STANDARD"
 """S3's name for the storage class of an object that has none. It means the bucket's policy."""

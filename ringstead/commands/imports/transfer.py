@@ -382,8 +382,10 @@ class Transfer:
     # ------------------------------------------------------------------------------------------------------------ shared
 
     def _kept(self, job: Job, answer: Mapping[str, Any]) -> dict[str, str]:
-        """The headers that an object keeps: its description, metadata, tags, locks and encryption."""
+        """The headers that an object keeps: its description, metadata, tags, locks, encryption and storage class."""
         headers = {**kept_headers(_raw(answer)), **job.mark}
+        if storage_class := answer.get("StorageClass"):  # Ringstead ignores an import's class if no policy has it
+            headers["x-amz-storage-class"] = storage_class
         if int(_raw(answer).get("x-amz-tagging-count", "0")):
             found = self._source.ask("get_object_tagging", **job.at_source)
             headers["x-amz-tagging"] = urlencode([(tag["Key"], tag["Value"]) for tag in found["TagSet"]])

@@ -3,6 +3,9 @@
 They are in a container of the reserved account, which no client can reach. It keeps versions and has object lock, so the
 storage nodes themselves refuse to delete a locked backup, whatever the controller's database says.
 
+Each block gets the storage policy that is the cluster's default when it is written, because the container may be older
+than all policies.
+
 Invariants:
 - An answer that no majority of the primaries gave is an error. Only restores may read from fewer.
 - Each write makes a new version, and each deletion names one. A deletion that failed or stalled, and takes effect later,
@@ -29,6 +32,7 @@ from proxy.store.model import (
     Unavailable,
 )
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
+from proxy.store.policies.policy import Storage
 from proxy.store.settings import ENABLED, VERSIONING
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
@@ -72,7 +76,8 @@ class StoreBackups:
             before = None
             with suppress(NoSuchObject):
                 before = _certain(await self._store.head_object(*target))
-            written = _certain(await self._store.put_object(*target, BytesBody(data), PutObjectRequest()))
+            request = PutObjectRequest(storage=Storage((await self._store.policies.table_or_empty()).default))
+            written = _certain(await self._store.put_object(*target, BytesBody(data), request))
             if before is not None and before.version != written.version:
                 with suppress(StoreError):  # it is locked, or goes together with the new one
                     await self._store.delete_object(*target, version=before.version)

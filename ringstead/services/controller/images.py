@@ -2,7 +2,7 @@
 
 The scheduler knows images as streams of bytes (`scheduler.images.library.ImageLibrary`); here they are read and
 written with the store's own quorums, by the controller and by `ringstead image create` alike. An upload that breaks
-off stores nothing.
+off stores nothing. An image gets the storage policy that is the cluster's default when it is saved.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from proxy.store.model import Manifest, NoSuchContainer, NoSuchObject, PutObjectRequest, Segment, StoreError
+from proxy.store.policies.policy import Storage
 from scheduler.drivers.hypervisor import ImageFormat, Refused, TryAgain
 from scheduler.images.head import disk_bytes
 from scheduler.images.library import ImageUnreadable
@@ -56,15 +57,16 @@ class StoreImages:
             await self._store.create_account(ACCOUNT, {})
             for container in (CONTAINER, SEGMENTS):
                 await self._store.create_container(ACCOUNT, container, {})
+            request = PutObjectRequest(storage=Storage((await self._store.policies.table_or_empty()).default))
             try:
                 while await body.begin():
                     name = f"{object_name}/{len(segments):06d}".encode()
-                    info = await self._store.put_object(ACCOUNT, SEGMENTS, name, body, PutObjectRequest())
+                    info = await self._store.put_object(ACCOUNT, SEGMENTS, name, body, request)
                     segments.append(Segment(ACCOUNT, SEGMENTS, name, info.size_bytes, info.etag))
                 manifest = Manifest(tuple(segments), owned=True)
                 place = (ACCOUNT, CONTAINER, object_name.encode())
                 etag = body.md5.hexdigest()
-                await self._store.put_manifest(*place, manifest, etag, body.size_bytes, PutObjectRequest())
+                await self._store.put_manifest(*place, manifest, etag, body.size_bytes, request)
             except BaseException:
                 await self._take_back(segments)
                 raise

@@ -26,6 +26,8 @@ from storage_node.errors import CorruptData
 Items = dict[bytes, tuple[bytes, int]]
 FIRST_CREATED = "sys:first-created"
 """The item of a catalog whose deletion was undone, which moves its creation: the creation timestamp that it had at first."""
+POLICY_ITEM = b"sys:storage-policy"
+"""The item that holds a container's storage policy. Its value is also the payload of the container's row in its account."""
 
 
 def pack_items(items: Mapping[bytes, tuple[bytes, int]]) -> bytes:
@@ -58,6 +60,11 @@ def merge_items(held: Items, changes: Mapping[bytes, tuple[bytes, int]], newer_t
         if there is None or (timestamp, value) > (there[1], there[0]):
             result[name] = (value, timestamp)
     return result
+
+
+def listed_policy(items: Mapping[bytes, tuple[bytes, int]]) -> bytes:
+    """The payload of the account's row for a container with these items."""
+    return items[POLICY_ITEM][0] if POLICY_ITEM in items else b""
 
 
 class Life(NamedTuple):

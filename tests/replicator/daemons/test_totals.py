@@ -6,6 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from replicator.daemons.totals import RowUpdate, decide_update
+from storage_node.device.files.catalog import POLICY_ITEM
 from storage_node.wire.operations import Catalog, Row
 
 
@@ -17,6 +18,18 @@ def catalog(created: int = 10, deleted: int = 0, count: int = 0, size: int = 0, 
 def row(timestamp: int = 10, sub: int = 0, deleted: bool = False, count: int = 0, size: int = 0) -> Row:
     """An account replica's row."""
     return Row(b"box", timestamp, sub, deleted, count, size, b"")
+
+
+def test_the_row_names_the_latest_storage_policy() -> None:
+    """A replica that missed a change, or holds the policy of a deleted namesake, does not decide."""
+
+    def having(policy: bytes, since: int, created: int = 10, deleted: int = 0) -> Catalog:
+        return catalog(created, deleted)._replace(meta={POLICY_ITEM: (policy, since)})
+
+    changed = [having(b"old", 10), having(b"new", 20), having(b"old", 10)]
+    assert decide_update(changed, [row()]) == RowUpdate(10, False, 0, 0, b"new")
+    assert decide_update(changed, [row()._replace(payload=b"new")]) is None
+    assert decide_update([having(b"old", 10), catalog(60, 50)], [row(60)]) is None
 
 
 def test_what_is_right_is_left_alone() -> None:
@@ -93,7 +106,7 @@ def test_an_update_settles_it(replicas: list[Catalog], held: list[Row | None]) -
     if update is None:
         return
     newest = max((old.timestamp, old.sub_timestamp) for old in held if old is not None) if any(held) else (0, 0)
-    written = Row(b"box", update.timestamp, 0 if update.deleted else 1000, update.deleted, *update[2:], b"")
+    written = Row(b"box", update.timestamp, 0 if update.deleted else 1000, update.deleted, *update[2:])
     assert (written.timestamp, written.sub_timestamp) > newest or update.deleted
     after = [written if old is None or (old.timestamp, old.sub_timestamp) < written[1:3] else old for old in held]
     assert decide_update(replicas, after) is None

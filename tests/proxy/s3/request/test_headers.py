@@ -78,7 +78,6 @@ def test_user_metadata_has_a_limit() -> None:
 @pytest.mark.parametrize(
     ("header", "value", "code"),
     [
-        (b"x-amz-storage-class", b"GLACIER", "InvalidStorageClass"),
         (b"x-amz-tagging", b"a=1&a=2", "InvalidTag"),
         (b"x-amz-website-redirect-location", b"nowhere", "InvalidArgument"),
     ],

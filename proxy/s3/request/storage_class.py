@@ -1,0 +1,43 @@
+"""x-amz-storage-class: a write's choice of a storage policy.
+
+STANDARD is the bucket's policy and needs no look at the registry. Any other class has to belong to a policy. An import
+passes on the class that the old server showed, so there an unknown class also means the bucket's policy.
+
+Source: API_PutObject, API_CopyObject and API_CreateMultipartUpload of the Amazon S3 API Reference.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from proxy.s3.errors import S3Error
+from proxy.s3.request.headers import STORAGE_CLASS
+from proxy.s3.request.imports import IMPORT
+from proxy.store.model import NoSuchPolicy
+from proxy.store.policies.policy import STANDARD, Storage
+from proxy.store.policy_registry import PolicyRegistry
+from proxy.store.policy_table import STORAGE_CLASSES
+
+
+async def requested_storage(policies: PolicyRegistry, headers: Mapping[bytes, bytes]) -> Storage | None:
+    """The policy and class that a write asks for; None for the bucket's. Raises InvalidStorageClass, Unavailable."""
+    value = headers.get(STORAGE_CLASS)
+    if value is None or (name := value.decode("latin-1")) == STANDARD:
+        return None
+    if IMPORT in headers:
+        return await imported_storage(policies, name)
+    refusal = S3Error("InvalidStorageClass", fields=(("StorageClassRequested", name),))
+    if name not in STORAGE_CLASSES:
+        raise refusal
+    try:
+        return Storage(await policies.choose(lambda table: table.for_class(name)), name)
+    except NoSuchPolicy:
+        raise refusal from None
+
+
+async def imported_storage(policies: PolicyRegistry, storage_class: str) -> Storage | None:
+    """How to store an object that has this class on another server; None: by the bucket's policy. Raises Unavailable."""
+    if storage_class not in STORAGE_CLASSES:
+        return None
+    table = await policies.table()
+    return Storage(table.for_class(storage_class), storage_class) if storage_class in table.classes else None

@@ -1,0 +1,45 @@
+"""X-Storage-Policy: a container's storage policy, chosen when it is created.
+
+As in Swift, names are compared without case, an unknown name is a 400, and a container that exists answers 409 to another
+policy. Swift ignores the header on POST. Here a POST gets the same answers as a PUT, because a client takes 2xx for "done".
+
+Invariant: a client's request sets the policy only of a container that did not exist.
+"""
+
+from __future__ import annotations
+
+from proxy.store.model import ContainerInfo, Metadata, NoSuchPolicy
+from proxy.store.policies.policy import STORAGE_POLICY, StoragePolicy, pack_policy, unpack_policy
+from proxy.store.policy_table import name_of
+from proxy.swift.call import Call, Service
+from proxy.swift.errors import SwiftError
+
+
+def requested_policy(call: Call) -> str:
+    """The name in X-Storage-Policy; empty for none."""
+    return call.headers.get(b"x-storage-policy", b"").decode("latin-1")
+
+
+def policy_name(info: ContainerInfo) -> str:
+    """The name of a container's policy."""
+    return name_of(unpack_policy(info.metadata.get(STORAGE_POLICY, "")))
+
+
+async def policy_metadata(service: Service, name: str) -> Metadata:
+    """What gives a new container that policy; nothing for no name. Raises SwiftError 400."""
+    return {STORAGE_POLICY: pack_policy(await _named(service, name))} if name else {}
+
+
+async def check_same_policy(service: Service, name: str, info: ContainerInfo) -> None:
+    """Raise SwiftError 400 or 409 if the name is not the container's own, which the cluster need not offer any more."""
+    own = policy_name(info)
+    if name and name.lower() != own.lower():
+        await _named(service, name)
+        raise SwiftError(409, f"The container has the storage policy {own}; only an operator can change that")
+
+
+async def _named(service: Service, name: str) -> StoragePolicy | None:
+    try:
+        return await service.store.policies.choose(lambda table: table.named(name))
+    except NoSuchPolicy as error:
+        raise SwiftError(400, f"Invalid X-Storage-Policy: {error}") from None
