@@ -43,6 +43,7 @@ from storage_node.device.files.identity import Fence, create_directories, write_
 from storage_node.device.files.index import BLOB_TAG, POSITION, POSITION_KEY, STATISTICS_KEY, shared_process_id
 from storage_node.device.files.log import PlaceGone, Position, log_position
 from storage_node.device.files.log_writer import AppendStuck
+from storage_node.device.files.old_format import format_with
 from storage_node.device.files.record import FORGET, ROW, moved
 from storage_node.device.files.rows import PIECE_BYTES
 from storage_node.device.files.suspects import note_last_writes, note_released
@@ -126,6 +127,8 @@ class Device:
         self.path = Path(parts.layout.root)
         self.name = parts.identity.name
         self.uuid = parts.identity.uuid
+        self.format = format_with(self.path, parts.identity)
+        """The data format that it had when it was opened (files.old_format)."""
         self.settings = parts.settings
         self.notes = replayed_notes
         """What was found when it was opened, and soon after, that an operator should know."""

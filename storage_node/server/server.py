@@ -92,7 +92,7 @@ class StorageServer:
     given, is required of TCP clients. `ring_epoch` tells the epoch of the newest ring at hand, `on_peer_epoch` hears
     those of the peers (when they connect, and when they ask for rings), and `rings` answers those who ask for the rings
     themselves (and must not raise). `housekeeping` False leaves checkpoints and compaction to the caller.
-    `hub` serves the connections. `version_max` limits the protocol version of a device, by its name.
+    `hub` serves the connections. `version_min` and `version_max` limit the protocol version of a device, by its name.
 
     Devices and listeners may come and go while it serves: `add_device`, `remove_device`, `add_listener`.
     """
@@ -111,6 +111,7 @@ class StorageServer:
         housekeeping: bool = True,
         hub: Hub | None = None,
         version_max: Callable[[str], int | None] = lambda _: None,
+        version_min: Callable[[str], int | None] = lambda _: None,
     ) -> None:
         self._devices = dict(devices)
         self._key = check_key(cluster_key)
@@ -120,6 +121,7 @@ class StorageServer:
         self._on_peer_epoch = on_peer_epoch
         self._rings = rings
         self._version_max = version_max
+        self._version_min = version_min
         self._random_bytes = random_bytes
         self._housekeeping = housekeeping
         self._hub = hub or EpollHub()
@@ -344,6 +346,7 @@ class StorageServer:
                 filling=self._is_filling,
                 old_copy=self._is_old_copy,
                 version_max=self._version_max,
+                version_min=self._version_min,
             )
             with trio.fail_after(HANDSHAKE_TIMEOUT_S):
                 opened = await welcome(transport, handshake)

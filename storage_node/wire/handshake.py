@@ -115,6 +115,8 @@ class Agreed(NamedTuple):
     """The device is being filled: what it does not have may be there all the same."""
     old_copy: bool = False
     """It was put back to an older state as well: what it has may have been deleted."""
+    peer_version_max: int = VERSION_MAX
+    """The newest version that the peer's release speaks. A device of an older format agrees on less."""
 
 
 class _Hello(NamedTuple):
@@ -282,6 +284,7 @@ class ClientHandshake:
             challenge.ring_epoch,
             detail in (_FILLING, _OLD_COPY),
             detail == _OLD_COPY,
+            challenge.version_max,
         )
 
 
@@ -316,6 +319,7 @@ class ServerHandshake:
         filling: Callable[[str], bool] = lambda _: False,
         old_copy: Callable[[str], bool] = lambda _: False,
         version_max: Callable[[str], int | None] = lambda _: None,
+        version_min: Callable[[str], int | None] = lambda _: None,
     ) -> None:
         if len(nonce) != NONCE_BYTES:
             raise ValueError(f"a nonce of {len(nonce)} bytes")
@@ -329,6 +333,8 @@ class ServerHandshake:
         self._old_copy = old_copy
         self._version_max = version_max
         """Where a device speaks less than its server does."""
+        self._version_min = version_min
+        """Where a device holds data that earlier releases must not touch."""
         self._reader = FrameReader(HANDSHAKE_BYTES_MAX)
         self._hello: _Hello | None = None
         self._hello_bytes = b""
@@ -360,6 +366,7 @@ class ServerHandshake:
         hello = _read_hello(payload)
         self._hello, self._hello_bytes = hello, payload
         low, high = self._versions
+        low = max(low, self._version_min(hello.device_name) or low)
         best = min(high, hello.version_max)
         best = min(best, self._version_max(hello.device_name) or best)
         self._version = best if best >= max(low, hello.version_min) else 0
@@ -385,10 +392,14 @@ class ServerHandshake:
             return self._conclude(Verdict.UNKNOWN_DEVICE, detail)
         if self._busy:
             return self._conclude(Verdict.BUSY, self._busy)
+        if not (self._version_min(name) or 0) <= self._version <= (self._version_max(name) or self._version):
+            return self._conclude(Verdict.BUSY, "the device was opened during the handshake")
         filling, old_copy = self._filling(name), self._old_copy(name)
         if old_copy and self._version < 2:
             return self._conclude(Verdict.BUSY, "the device was put back to an older state and is being compared")
-        self.agreed = Agreed(self._version, name, uuid, Purpose(hello.purpose), hello.ring_epoch, filling, old_copy)
+        self.agreed = Agreed(
+            self._version, name, uuid, Purpose(hello.purpose), hello.ring_epoch, filling, old_copy, hello.version_max
+        )
         return self._conclude(Verdict.ACCEPTED, _OLD_COPY if old_copy else _FILLING if filling else "", uuid)
 
     def _conclude(self, verdict: Verdict, detail: str, uuid: bytes = b"") -> bytes:

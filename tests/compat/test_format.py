@@ -1,9 +1,11 @@
-"""Data of release 0.1 keeps its format until the operator enables the new one."""
+"""Data of an earlier release keeps its format until the operator enables the new one."""
 
 from __future__ import annotations
 
+import shutil
 import sqlite3
 import subprocess
+import sys
 from contextlib import closing
 from pathlib import Path
 
@@ -15,14 +17,17 @@ from ringstead.cli import cli
 from ringstead.services.storage.service import open_device
 from ringstead.settings.config import StorageConfig
 from scheduler.records.schema import open_database
-from storage_node.device.files.old_format import enable_format_2, is_format_1
+from storage_node.device.files.old_format import enable_format_2, enable_format_3, format_of, is_format_1
+from storage_node.wire.operations import PutObject
 from tests.nodes.site import long
 from tests.support.cluster import TestCluster
 from tests.support.command_line import call
+from tests.support.releases import LAST_RELEASE, source_of
 
 
 def sample(number: int, folder: Path) -> Path:
     """The data directory that a release made."""
+    folder.mkdir(exist_ok=True)
     subprocess.run(["tar", "-xf", Path(__file__).parent / str(number) / "data.tar.xz", "-C", folder], check=True)
     subprocess.run(["chmod", "-R", "u+rwX", folder], check=True)
     return next(folder.glob("*/*/cluster.toml")).parent
@@ -46,13 +51,63 @@ def test_rollback_works_until_the_new_format_is_enabled(tmp_path: Path) -> None:
     assert (first / "index").exists()
 
 
-@pytest.mark.parametrize("name", ["z1d1", "new"])
-def test_newer_devices_are_not_held_back(name: str, tmp_path: Path) -> None:
-    """Neither a new device nor one of format 2 gets the marker, even without its list of openings."""
+def test_rollback_to_the_last_release_works_until_format_3_is_enabled(tmp_path: Path) -> None:
+    """Formats 1 and 2 can go back to 0.2 with their index, and only format 1 to 0.1."""
+    first, second = sample(1, tmp_path), sample(2, tmp_path / "second")
+    assert call(cli, ["upgrade", "rollback", "--data", str(first), "--to", "0.2"]).code == 0
+    assert (first / "devices" / "z1d1" / "index").exists()
+    rollback = ["upgrade", "rollback", "--data", str(second)]
+    assert call(cli, rollback).out.count("is ready for release 0.2") == 3
+    assert "has format 2, which release 0.1 can't read" in call(cli, [*rollback, "--to", "0.1"]).error
+    enable_format_3(second / "devices" / "z3d1")
+    assert "has format 3, which release 0.2 can't read" in call(cli, rollback).error
+
+
+def test_a_device_of_format_2_keeps_it_without_its_list_of_openings(tmp_path: Path) -> None:
+    """It is taken neither for one of release 0.1 nor for a new one."""
     config = StorageConfig(devices_dir=sample(2, tmp_path) / "devices")
-    (config.devices_dir / name / "openings.json").unlink(missing_ok=True)
-    open_device(config, name).close()
-    assert not is_format_1(config.devices_dir / name)
+    (config.devices_dir / "z1d1" / "openings.json").unlink(missing_ok=True)
+    with closing(open_device(config, "z1d1")) as device:
+        assert device.format == 2
+
+
+@pytest.mark.parametrize(("number", "finished", "expected"), [(1, 0, 2), (2, 0, 2), (2, 1, 3), (2, 2, 3)])
+def test_an_emptied_disk_follows_the_other_devices(number: int, finished: int, expected: int, tmp_path: Path) -> None:
+    """It serves release 0.2 as long as most others do."""
+    config = StorageConfig(devices_dir=sample(number, tmp_path) / "devices")
+    emptied, *others = sorted(config.devices_dir.iterdir())
+    shutil.rmtree(emptied)
+    for path in others[:finished]:
+        enable_format_3(path)
+    open_device(config, emptied.name).close()
+    assert format_of(emptied) == expected
+
+
+def test_a_new_cluster_has_format_3(tmp_path: Path) -> None:
+    """Its first device has nobody to ask."""
+    for name in ("first", "second"):
+        with closing(open_device(StorageConfig(devices_dir=tmp_path), name)) as device:
+            assert device.format == 3
+
+
+@pytest.mark.slow
+def test_the_last_release_opens_a_device_until_it_has_format_3(tmp_path: Path) -> None:
+    """Its check finds nothing wrong with a new device or an old one that this release has written to. Then it refuses."""
+    old, config = source_of(LAST_RELEASE, tmp_path / "old"), StorageConfig(devices_dir=sample(2, tmp_path) / "devices")
+    paths = [config.devices_dir / "z1d1", config.devices_dir / "new"]
+    for path in paths:
+        with closing(open_device(config, path.name)) as device:
+            device.apply([PutObject(bytes(16), b"key", 1, b"", b"data")])
+    script = "import sys, storage_node.device.device as d; print([d.Device.open(p).check() for p in sys.argv[1:]])"
+
+    def check() -> subprocess.CompletedProcess[str]:
+        return subprocess.run(
+            [sys.executable, "-c", script, *paths], cwd=old, capture_output=True, text=True, check=False
+        )
+
+    assert check().stdout == "[[], []]\n"
+    enable_format_3(paths[0])
+    assert "is of format ringstead-device 3" in check().stderr
 
 
 def test_the_database_is_copied_before_its_schema_changes(tmp_path: Path) -> None:
@@ -71,7 +126,7 @@ def test_the_database_is_copied_before_its_schema_changes(tmp_path: Path) -> Non
 @long
 @pytest.mark.cluster
 def test_finish_enables_the_new_format_in_a_running_cluster(tmp_path: Path) -> None:
-    """Versioning is refused with the command's name until it was run, and works without a restart afterwards."""
+    """From format 1, versioning and policies are refused until it was run, and work without a restart afterwards."""
     data = sample(1, tmp_path)
     (data / "cluster.copy").touch()  # a copy takes no ports for its devices; another test may run the same sample
     cluster = TestCluster(data, "--workers", "1").start()
@@ -82,7 +137,10 @@ def test_finish_enables_the_new_format_in_a_running_cluster(tmp_path: Path) -> N
         s3.create_bucket(Bucket="later")
         with pytest.raises(ClientError, match="ringstead upgrade finish"):
             s3.put_bucket_versioning(Bucket="later", VersioningConfiguration={"Status": "Enabled"})
-        assert call(cli, ["upgrade", "finish", "--data", str(cluster.data)]).out.count("has format 2") >= 3
+        create = ["storage-policy", "create", "pair", "--ec", "2+1", "--data", str(cluster.data)]
+        assert "ringstead upgrade finish" in call(cli, create).error
+        assert call(cli, ["upgrade", "finish", "--data", str(cluster.data)]).out.count("has format 3") >= 3
         s3.put_bucket_versioning(Bucket="later", VersioningConfiguration={"Status": "Enabled"})
+        assert call(cli, create).code == 0
     finally:
         cluster.stop()

@@ -19,11 +19,11 @@ import pytest
 from ringstead.one_machine.hosts.mounts import QEMU_ID
 from ringstead.settings.config import NETWORK_SOCKET
 from tests.nodes.site import DEADLINE_S, QUICK, tokens_in, until
-from tests.nodes.test_upgrade import LAST_RELEASE, source_of
 from tests.support import bmcs
 from tests.support.guest import demo_image, idle_disk
 from tests.support.hosts import BRIDGE, TestHost, TestHosts, needs_hosts
 from tests.support.long_libvirt import long_libvirt
+from tests.support.releases import LAST_RELEASE, source_of
 from tests.support.service_user import STRANGER, add_service_user
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, long_libvirt, needs_hosts, pytest.mark.timeout(3600)]

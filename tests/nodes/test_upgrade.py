@@ -19,22 +19,11 @@ from ringstead.settings.cluster_key import write_private
 from tests.nodes.checker import BUCKET, Checker
 from tests.nodes.features import Features
 from tests.nodes.site import QUICK, Host, long, open_site
+from tests.support.releases import FIRST_RELEASE, LAST_RELEASE, source_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(3600)]
 NEW = Path(__file__).parents[2]
-FIRST_RELEASE = "e4adeb6"
-LAST_RELEASE = "3757f56"
 CONFIG = ("--config", "proxy.toml")
-
-
-def source_of(commit: str, folder: Path) -> Path:
-    """Unpack a release into a new folder."""
-    archive = subprocess.run(["git", "archive", commit], cwd=NEW, capture_output=True, check=False)
-    if archive.returncode:
-        pytest.skip(f"this checkout does not have commit {commit}")
-    folder.mkdir()
-    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
-    return folder
 
 
 def test_joined_nodes_are_upgraded_from_the_last_release(tmp_path: Path) -> None:
@@ -170,5 +159,5 @@ def test_rolling_upgrade_and_downgrade_under_load(tmp_path: Path) -> None:
             enable_versioning()
             checker.until_written()
         running[first].close()
-        assert "has format 2" in first.run("upgrade", "rollback", *CONFIG, code=1)
+        assert "has format 3" in first.run("upgrade", "rollback", *CONFIG, code=1)
         checker.verify(endpoints[hosts[1]])

@@ -1,6 +1,6 @@
 """`ringstead upgrade`: how far an upgrade is, and its two ends: enabling the new data format, or going back.
 
-A device's protocol version tells both its release and its format (`storage_node.device.files.old_format`).
+A device's handshake tells both its release and its format (`storage_node.device.files.old_format`).
 """
 
 from __future__ import annotations
@@ -20,9 +20,11 @@ from ringstead.processes.control import ask
 from ringstead.rings.in_force import devices_of_node, load_generations
 from storage_node.device.files import old_format
 from storage_node.errors import DeviceError
+from storage_node.wire.handshake import VERSION_MAX, Agreed
 
 _RECONNECT_S: Final = 1.0
 """Clients are back at one device by then, before the next one closes its connections."""
+_FORMAT_OF_RELEASE: Final = {"0.1": 1, "0.2": 2}
 
 
 @click.group()
@@ -54,56 +56,74 @@ def finish(data: Path, config: Path | None) -> None:
     if obstacle := _obstacle(devices):
         raise RingsteadError(f"nothing was changed: first {obstacle}")
     for device in devices:
-        if device["node"] == settings.node and device["format"] == 1:
-            answer = ask(
-                _server_of(device["device"], settings.socket_dir), "enable_format", 60.0, name=device["device"]
-            )
+        if device["node"] == settings.node and device["format"] != old_format.FORMAT:
+            server = _server_of(device["device"], settings.socket_dir)
+            answer = ask(server, "enable_format", 60.0, name=device["device"], format=old_format.FORMAT)
             if "error" in answer:
                 raise RingsteadError(str(answer["error"]))
             threading.Event().wait(_RECONNECT_S)
-            click.echo(f"{device['device']} has format 2.")
+            click.echo(f"{device['device']} has format {old_format.FORMAT}.")
     click.echo(_progress(_devices(data, config)))
 
 
 @upgrade.command()
 @data_option
 @service_option
-def rollback(data: Path, config: Path | None) -> None:
-    """Prepare this machine's devices for release 0.1. Stop its services first."""
+@click.option(
+    "--to",
+    "release",
+    type=click.Choice(list(_FORMAT_OF_RELEASE)),
+    help="The release to go back to.  [0.1 if a device has format 1, else 0.2]",
+)
+def rollback(data: Path, config: Path | None, release: str | None) -> None:
+    """Prepare this machine's devices for an earlier release. Stop its services first."""
     settings: Any = service_settings(data, config, "proxy-1")
     paths = devices_of_node(load_generations(settings.ring_file).rings, settings.node, settings.devices_dir).values()
     if not paths:
         raise RingsteadError(f"the ring has no device at {settings.node}")
     try:
+        formats = {path: _format_of_stopped(path) for path in paths}
+        release = release or ("0.1" if 1 in formats.values() else "0.2")
+        for path, number in formats.items():
+            if number > _FORMAT_OF_RELEASE[release]:
+                raise RingsteadError(
+                    f"{path} has format {number}, which release {release} can't read; nothing was changed"
+                )
         for path in paths:
-            old_format.check_stopped(path)
-            old_format.mark_if_format_1(path)
-            if not old_format.is_format_1(path):
-                raise RingsteadError(f"{path} has format 2, which release 0.1 can't read; nothing was changed")
-        for path in paths:
-            old_format.remove_index(path)
-            click.echo(f"{path} is ready for release 0.1, which builds its index again at the first start.")
+            if release == "0.1":
+                old_format.remove_index(path)
+                click.echo(f"{path} is ready for release 0.1, which builds its index again at the first start.")
+            else:
+                click.echo(f"{path} is ready for release {release}.")
     except DeviceError as error:
         raise RingsteadError(f"{error}; stop this machine's services and mount all its disks first") from error
-    for copy in sorted(data.glob("scheduler/controller.db.schema-*"))[:1] if config is None else ():
+    for copy in (
+        sorted(data.glob("scheduler/controller.db.schema-*"))[:1] if config is None and release == "0.1" else ()
+    ):
         click.echo(f"The controller of 0.1 needs its database as it was before the upgrade: {copy} (docs/upgrade.md).")
+
+
+def _format_of_stopped(path: Path) -> int:
+    """Raises DeviceError unless this is a device that no process serves."""
+    old_format.check_stopped(path)
+    old_format.mark_if_format_1(path)
+    return old_format.format_of(path)
 
 
 def _devices(data: Path, config: Path | None) -> list[dict[str, Any]]:
     async def look() -> list[dict[str, Any]]:
         async with open_cluster(cluster_settings(data, config)) as cluster:
-            versions = {r.device: r.client.version if r.client.connected else 0 for r in cluster.replicas.values()}
-        return [
-            {
-                "node": device.node,
-                "device": device.name,
-                "state": {0: "down", 1: "not upgraded"}.get(version, "upgraded"),
-                "format": None if not version else 1 if version <= old_format.PROTOCOL_OF_FORMAT_1 else 2,
-            }
-            for device, version in versions.items()
-        ]
+            handshakes = {r.device: r.client.agreed if r.client.connected else None for r in cluster.replicas.values()}
+        return [{"node": device.node, "device": device.name, **_state(agreed)} for device, agreed in handshakes.items()]
 
     return run_command(look)
+
+
+def _state(agreed: Agreed | None) -> dict[str, Any]:
+    if agreed is None:
+        return {"state": "down", "format": None}
+    state = "upgraded" if agreed.peer_version_max >= VERSION_MAX else "not upgraded"
+    return {"state": state, "format": old_format.format_of_protocol(agreed.version)}
 
 
 def _obstacle(devices: list[dict[str, Any]]) -> str:
@@ -114,9 +134,12 @@ def _obstacle(devices: list[dict[str, Any]]) -> str:
 
 
 def _progress(devices: list[dict[str, Any]]) -> str:
-    if nodes := sorted({device["node"] for device in devices if device["format"] != 2}):
-        return f"Versioning, locks and encryption work after `ringstead upgrade finish` on {', '.join(nodes)}."
-    return "The upgrade is finished: all devices have format 2."
+    if nodes := sorted({device["node"] for device in devices if device["format"] != old_format.FORMAT}):
+        features = "Storage policies"
+        if any(device["format"] == 1 for device in devices):
+            features = "Versioning, locks, encryption and storage policies"
+        return f"{features} work after `ringstead upgrade finish` on {', '.join(nodes)}."
+    return f"The upgrade is finished: all devices have format {old_format.FORMAT}."
 
 
 def _server_of(name: str, socket_dir: Path) -> Path:

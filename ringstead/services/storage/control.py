@@ -38,9 +38,9 @@ import trio
 from ringstead.errors import RingsteadError
 from ringstead.processes.control import Answer, Operation, Refused
 from storage_node.device.device import NO_ROOM_TO_PUBLISH, Device
-from storage_node.device.files.old_format import enable_format_2
+from storage_node.device.files.old_format import enable_format_2, enable_format_3
 from storage_node.device.files.suspects import take_disk_error
-from storage_node.errors import DeviceFenced
+from storage_node.errors import DeviceError, DeviceFenced
 from storage_node.wire.remembered import is_old_copy
 
 LOOK_S: Final = 1.0
@@ -173,14 +173,9 @@ class DeviceControl:
             return await self.release(str(request["name"]))
 
         async def enable_format(request: Mapping[str, Any]) -> Answer:
-            name = str(request["name"])
-            async with self.turn:
-                try:
-                    enable_format_2(self._device(name).path)
-                except OSError as error:
-                    raise Refused(f"{name}: {error}") from error
-                self._server.add_device(name, await self._server.remove_device(name))  # clients agree on a version anew
-            return self.describe(name)
+            # The command of release 0.2 names no format, and has not checked that all nodes know format 3.
+            enable = enable_format_3 if request.get("format") == 3 else enable_format_2
+            return await self._change_format(str(request["name"]), enable)
 
         return {"status": status, "fence": fence, "release": release, "enable_format": enable_format}
 
@@ -224,6 +219,20 @@ class DeviceControl:
             self._say(name, device)
             return self.describe(name)
 
+    async def _change_format(self, name: str, enable: Callable[[Path], None]) -> Answer:
+        """The device is closed meanwhile, so its clients agree on a protocol version anew. Raises Refused."""
+        async with self.turn:
+            path = self._device(name).path
+            try:
+                await self._close(name)
+                try:
+                    await trio.to_thread.run_sync(enable, path)
+                finally:
+                    await self._open(name)
+            except (OSError, DeviceError, RingsteadError) as error:
+                raise Refused(f"{name}: {error}") from error
+            return self.describe(name)
+
     def _device(self, name: str) -> Device:
         device = self._devices.get(name)
         if device is None and name in self._closed:
@@ -234,11 +243,14 @@ class DeviceControl:
 
     async def _open_anew(self, name: str) -> Device:
         """Close a device and open it again, in place. Raises RingsteadError; it is tried again then."""
+        await self._close(name)
+        return await self._open(name)
+
+    async def _close(self, name: str) -> None:
         device = await self._server.remove_device(name)
         del self._devices[name]
         self._closed[name] = "it is being opened anew"
         await trio.to_thread.run_sync(device.close)
-        return await self._open(name)
 
     async def _replace(self, name: str, gone: Device) -> None:
         """Open what is now where a device's directory was, or the same once more."""

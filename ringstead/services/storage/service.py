@@ -33,13 +33,21 @@ from ringstead.processes.life import Stop
 from ringstead.processes.sockets import listen, socket_path, tcp_address
 from ringstead.rings.files import RingFiles
 from ringstead.services.storage.control import DeviceControl
+from ringstead.services.storage.first_format import first_format
 from ringstead.settings.cluster_key import is_copy, load_wire_key
 from ringstead.settings.config import StorageConfig
 from ringstead.settings.wire_tls import client_context, server_context
 from storage_node.device.device import Device
 from storage_node.device.files.disk import RealDisk
 from storage_node.device.files.identity import is_vacant
-from storage_node.device.files.old_format import PROTOCOL_OF_FORMAT_1, is_format_1, mark_if_format_1
+from storage_node.device.files.old_format import (
+    FORMAT,
+    PROTOCOLS,
+    begin_in_format_2,
+    format_of,
+    is_unused,
+    mark_if_format_1,
+)
 from storage_node.device.settings import DeviceSettings
 from storage_node.errors import DeviceError
 from storage_node.server.server import StorageServer
@@ -75,9 +83,8 @@ async def run_storage(config: StorageConfig, stop: Stop, ready: Callable[[], Non
             ssl_context=server_context(config.cluster_key_file),
             ring_epoch=files.epoch,
             rings=files.answer,
-            version_max=lambda name: (
-                PROTOCOL_OF_FORMAT_1 if name in devices and is_format_1(devices[name].path) else None
-            ),
+            version_min=lambda name: PROTOCOLS[devices[name].format][0] if name in devices else None,
+            version_max=lambda name: PROTOCOLS[devices[name].format][1] if name in devices else None,
             on_peer_epoch=(lambda _: None) if following is None else following.hear,
         )
         async with trio.open_nursery() as nursery:
@@ -307,6 +314,8 @@ def open_device(config: StorageConfig, name: str) -> Device:
             # Whether one of this name held data before, nobody here knows: it is filled once the replicator says so.
             Device.create(path, name, filling=True)
         mark_if_format_1(path)
+        if format_of(path) == FORMAT and is_unused(path) and first_format(config) != FORMAT:
+            begin_in_format_2(path)
         return Device.open(path, settings=settings)
     except RingsteadError:
         raise

@@ -1,6 +1,6 @@
 """The small files of a device's directory: its identity, its lock, and its state.
 
-device.json   magic, version, uuid, name, checksum: written once
+device.json   magic, version, uuid, name, checksum: written once, and again when the format changes (old_format.py)
 lock          flock'ed by the writer
 fence.json    there while the device takes no writes: why, and up to where its log is valid
 recent.json   for which boot and which file `recent` is valid
@@ -28,7 +28,10 @@ from storage_node.device.files.log import Position
 from storage_node.errors import DeviceDamaged, DeviceInUse, NotADevice
 
 MAGIC = "ringstead-device"
-VERSION = 1
+VERSION = 3
+"""Of device.json in format 3. Releases 0.1 and 0.2 refuse such a device."""
+OLD_VERSION = 1
+"""The same in formats 1 and 2."""
 NAME_BYTES_MAX = 255
 FILLING_BYTES = 8
 """Random bytes that tell one filling of a device from the next."""
@@ -70,6 +73,7 @@ class Identity(NamedTuple):
 
     uuid: bytes
     name: str
+    version: int = VERSION
 
 
 class Layout(NamedTuple):
@@ -184,10 +188,15 @@ def create_directories(
     if filling:
         write_filling(disk, path, random_bytes(FILLING_BYTES).hex())
     # Last: a directory with an identity is a whole device.
-    content = {"magic": MAGIC, "version": VERSION, "uuid": uuid.hex(), "name": name}
-    write_file(disk, path, "device.json", sealed(content))
+    write_identity(disk, path, Identity(uuid, name))
     disk.sync_directory(str(Path(path).absolute().parent))
     return uuid
+
+
+def write_identity(disk: Disk, path: str, identity: Identity) -> None:
+    """Write device.json, whole or not at all. Raises OSError."""
+    content = {"magic": MAGIC, "version": identity.version, "uuid": identity.uuid.hex(), "name": identity.name}
+    write_file(disk, path, "device.json", sealed(content))
 
 
 def read_identity(disk: Disk, path: str) -> Identity:
@@ -200,10 +209,10 @@ def read_identity(disk: Disk, path: str) -> Identity:
         content = unsealed(raw, f"{path}/device.json")
     except DeviceDamaged as error:
         raise DeviceDamaged(f"{error}; empty the folder, and the device fills again from its replicas") from error
-    if content.get("magic") != MAGIC or content.get("version") != VERSION:
+    if content.get("magic") != MAGIC or content.get("version") not in (OLD_VERSION, VERSION):
         raise NotADevice(f"{path} is of format {content.get('magic')} {content.get('version')}, not {MAGIC} {VERSION}")
     try:
-        return Identity(bytes.fromhex(content["uuid"]), str(content["name"]))
+        return Identity(bytes.fromhex(content["uuid"]), str(content["name"]), content["version"])
     except (KeyError, ValueError, TypeError) as error:
         raise DeviceDamaged(f"{path}/device.json: {error}") from error
 

@@ -1,15 +1,23 @@
-"""A device that release 0.1 made stays in format 1 until the operator says otherwise, so that release can have it back.
+"""A device of an earlier release keeps its format until the operator says otherwise, so that release can have it back.
 
-Problem: versions, locks and encrypted objects are records that 0.1 would misread. Once a client has stored one, there is no
-way back, and that must be the operator's decision.
+Problem: release 0.1 would misread versions, locks and encrypted objects (format 2), and release 0.2 fragments and
+their records (format 3). Once a client has stored one, there is no way back, and that must be the operator's decision.
 
-Idea: such a device gets a marker file, and offers only protocol version 2 while it has it. Proxies refuse those features
-as long as any device speaks less than version 3, as they do for nodes that are not upgraded.
+Idea: a device offers only the protocol version of its format, and proxies refuse a feature while a device offers too little.
 
-The index is converted at once all the same. It is derived, so going back removes it and 0.1 builds its own from the log.
+    format  on the disk                 protocol versions
+    1       the marker file `format-1`  1 to 2
+    2       neither                     1 to 3
+    3       version 3 in device.json    4
+
+Earlier releases can't open or read the directory of a device of format 3, and it refuses their connections. A replicator
+of 0.2 that was not restarted would otherwise join the metadata of a converted object with the data from before.
+
+The index of format 1 is converted at once all the same. It is derived, so going back removes it and 0.1 builds its own from
+the log. Format 3 only adds keys to the index, so going back to 0.2 changes no file.
 
 Rejected: keeping both index layouts (a second path through every listing); a flag in the store (a device could not tell by
-itself whether going back is safe).
+itself whether going back is safe); a marker file for format 3 (release 0.2 would not look at it).
 """
 
 from __future__ import annotations
@@ -23,11 +31,48 @@ import lmdb
 import msgpack
 
 from storage_node.device.files.disk import RealDisk
-from storage_node.device.files.identity import FORMAT_1_NAME, Layout, read_identity, take_lock
+from storage_node.device.files.identity import (
+    FORMAT_1_NAME,
+    OLD_VERSION,
+    VERSION,
+    Identity,
+    Layout,
+    read_identity,
+    take_lock,
+    write_identity,
+)
 from storage_node.device.files.index import STATE_KEY
 from storage_node.device.files.progress import OPENINGS_NAME
+from storage_node.fragments import PROTOCOL_OF_FRAGMENTS
+from storage_node.wire.handshake import VERSION_MAX
 
+FORMAT: Final = 3
+"""The newest."""
 PROTOCOL_OF_FORMAT_1: Final = 2
+PROTOCOLS: Final = {1: (1, PROTOCOL_OF_FORMAT_1), 2: (1, 3), 3: (PROTOCOL_OF_FRAGMENTS, VERSION_MAX)}
+"""Format -> the oldest and the newest protocol version that its devices offer."""
+
+
+def format_of(path: Path) -> int:
+    """The format of the device in a directory. Raises DeviceError, OSError."""
+    return format_with(path, read_identity(RealDisk(), str(path)))
+
+
+def format_with(path: Path, identity: Identity) -> int:
+    """The format of a device whose identity was read already."""
+    if identity.version == VERSION:
+        return FORMAT
+    return 1 if is_format_1(path) else 2
+
+
+def format_of_protocol(version: int) -> int:
+    """The format of a device with which this release has agreed on a protocol version."""
+    return min(number for number, (_, newest) in PROTOCOLS.items() if version <= newest)
+
+
+def is_unused(path: Path) -> bool:
+    """Whether the device was made and never opened. Raises OSError."""
+    return not (path / OPENINGS_NAME).exists() and not any(Path(Layout(str(path)).log).iterdir())
 
 
 def is_format_1(path: Path) -> bool:
@@ -38,16 +83,38 @@ def is_format_1(path: Path) -> bool:
 
 
 def mark_if_format_1(path: Path) -> None:
-    """To be called before a device is opened. Raises OSError."""
-    if not (path / OPENINGS_NAME).exists() and _has_old_index(path):  # 0.1 does not count its openings
+    """To be called before a device is opened. Raises DeviceError, OSError."""
+    # Release 0.1 does not count its openings.
+    if not (path / OPENINGS_NAME).exists() and _has_old_index(path) and format_of(path) != FORMAT:
         (path / FORMAT_1_NAME).touch()
         RealDisk().sync_directory(str(path))
 
 
 def enable_format_2(path: Path) -> None:
-    """Remove the marker. Connections that are made afterwards speak the newest protocol. Raises OSError."""
+    """Remove the marker. Raises OSError."""
     (path / FORMAT_1_NAME).unlink(missing_ok=True)
     RealDisk().sync_directory(str(path))
+
+
+def enable_format_3(path: Path) -> None:
+    """Give a closed device of any format the newest. It may be repeated. Raises DeviceError, OSError."""
+    enable_format_2(path)
+    _set_version(path, VERSION)
+
+
+def begin_in_format_2(path: Path) -> None:
+    """Let an unused device serve release 0.2. Raises DeviceError, OSError."""
+    assert is_unused(path)
+    _set_version(path, OLD_VERSION)
+
+
+def _set_version(path: Path, version: int) -> None:
+    disk = RealDisk()
+    lock = take_lock(disk, str(path))
+    try:
+        write_identity(disk, str(path), read_identity(disk, str(path))._replace(version=version))
+    finally:
+        disk.close(lock)
 
 
 def check_stopped(path: Path) -> None:

@@ -59,7 +59,7 @@ def test_two_ends_with_the_key_agree(epoch: int, other_epoch: int, purpose: Purp
     assert left.agreed is not None
     assert right.agreed is not None
     assert left.agreed == right.agreed._replace(peer_ring_epoch=other_epoch)
-    assert right.agreed == (VERSION_MAX, "sda", UUID, purpose, epoch, filling, False)
+    assert right.agreed == (VERSION_MAX, "sda", UUID, purpose, epoch, filling, False, VERSION_MAX)
 
 
 def test_any_cutting_of_the_stream_will_do() -> None:
@@ -170,6 +170,23 @@ def test_the_newest_common_version_is_spoken() -> None:
     shake(left, right)
     assert left.agreed is not None
     assert left.agreed.version == 4
+
+
+def test_a_device_of_an_older_format_tells_its_release() -> None:
+    """`upgrade status` tells an upgraded node from one that speaks the same version because it knows no other."""
+    left = client()
+    shake(left, server(version_max=lambda _: 3))
+    assert left.agreed is not None
+    assert (left.agreed.version, left.agreed.peer_version_max) == (3, VERSION_MAX)
+
+
+def test_a_device_of_format_3_refuses_the_last_release() -> None:
+    """Also if it gets that format between the client's hello and its proof."""
+    with pytest.raises(WrongVersion, match=r"versions 4 to \d .* this client 1 to 3"):
+        shake(client(versions=(1, 3)), server(version_min=lambda _: 4))
+    oldest = iter((None, 4))
+    with pytest.raises(ServerBusy, match="during the handshake"):
+        shake(client(versions=(1, 3)), server(version_min=lambda _: next(oldest)))
 
 
 def test_a_client_of_version_1_waits_while_a_device_is_an_old_copy() -> None:

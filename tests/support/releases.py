@@ -1,0 +1,23 @@
+"""The source of earlier releases, from the repository's history."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+FIRST_RELEASE = "e4adeb6"
+LAST_RELEASE = "3757f56"
+
+
+def source_of(commit: str, folder: Path) -> Path:
+    """Unpack a release into a new folder."""
+    archive = subprocess.run(
+        ["git", "archive", commit], cwd=Path(__file__).parents[2], capture_output=True, check=False
+    )
+    if archive.returncode:
+        pytest.skip(f"this checkout does not have commit {commit}")
+    folder.mkdir()
+    subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+    return folder
