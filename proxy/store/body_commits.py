@@ -71,7 +71,7 @@ class BodyCommits:
         upload = await self._commits.open_upload(target)
         stream = BodyStream(self._cluster, body, target.key, 0, body.size_bytes, fragments)
         try:
-            await upload.send((), StreamBody(stream, body.size_bytes))
+            await upload.send_stored(StreamBody(stream, body.size_bytes))
             return await self._commits.put_upload(target, upload, meta, conditions)
         finally:
             await stream.aclose()

@@ -24,11 +24,11 @@ import trio
 from proxy.store.containers import Containers
 from proxy.store.current_rows import show_current, version_payload, version_rows
 from proxy.store.entry import CorruptEntry, object_info, payload_of
-from proxy.store.model import NoSuchContainer, NoSuchObject, StoreError, Unavailable
+from proxy.store.model import MODIFIED, NoSuchContainer, NoSuchObject, StoreError, Unavailable
 from proxy.store.names import ObjectName, split_object_key
 from proxy.store.replicas.newest import find_version
 from proxy.store.replicas.quorum import WriteResult
-from proxy.store.version_names import own_name, without_null_row
+from proxy.store.version_names import is_version, own_name, without_null_row
 
 NAMES_MAX: Final = 10_000
 RETRY_FIRST_S: Final = 1.0
@@ -213,6 +213,10 @@ async def list_again(store: Containers, key: bytes) -> bool:
                 raise Unavailable("too few devices that should know this container answer; retry")
             size_bytes, changed = info.size_bytes, info.changed_timestamp
             payload = version_payload(target, info) if rows else payload_of(info)
+            if MODIFIED in info.metadata:
+                # A transition changes the row but not Last-Modified: the row gets a later time than it shows.
+                shown = info.timestamp if rows and not is_version(target) else info.modified_timestamp
+                changed, payload = info.meta_timestamp, payload_of(info, shown)
         for row in rows or (target,):
             await store.put_row(*row, entry.timestamp, changed, size_bytes, payload, deleted=entry.deleted)
         if rows:

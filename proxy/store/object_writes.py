@@ -544,6 +544,11 @@ def repacked(target: ObjectName, info: ObjectInfo) -> bytes:
     return _packed(target, *described, info.container_timestamp, info.envelope, info.storage)
 
 
+def with_storage(target: ObjectName, info: ObjectInfo, storage: Storage) -> bytes:
+    """The metadata of a stored object after a transition. Last-Modified stays."""
+    return repacked(target, replace(info, metadata=_redated(info.metadata, info, touch=False), storage=storage))
+
+
 async def _read_small(body: BodySource) -> tuple[list[bytes], bool]:
     """What fits a frame, and whether that is all of the body."""
     length = body.length

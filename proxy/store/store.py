@@ -17,6 +17,7 @@ Idea: parts side by side, each with one subject and given the parts that it need
     expiry_queue        which objects expire when
     leftover_segments   parts of multipart uploads whose object is gone
     writes              objects: PUT, POST, COPY, DELETE
+    transitions         one version, converted to another storage policy or class
     events              notifications, queued for their targets
     admission           quotas before a write, and events after it
 
@@ -50,6 +51,7 @@ from proxy.store.object_writes import Writes
 from proxy.store.policy_registry import PolicyRegistry
 from proxy.store.records.stored import StoredRecords
 from proxy.store.replicas.cluster import Cluster
+from proxy.store.transitions import Transitions
 from proxy.store.versions import Versions
 
 
@@ -91,6 +93,7 @@ class ObjectStore:
         self.writes = writes = Writes(
             containers, reads, commits, self.late_rows, self.expiry_queue, self.leftover_segments, versions, now_us
         )
+        self.transitions = Transitions(cluster, reads, self.late_rows)
         self.events = Publisher(containers)
         admission = Admission(accounts, containers, reads, writes, self.events)
 
@@ -133,6 +136,7 @@ class ObjectStore:
         self.change_held = writes.change_held
         self.copy_object = writes.copy_object
         self.delete_object = admission.delete_object
+        self.convert_version = self.transitions.convert
         self.announce_end = writes.announce_end
         self.check_early = commits.check_early
         self.hold = commits.hold

@@ -32,16 +32,18 @@ async def mend_version_rows(containers: Containers, key: bytes) -> bool:
     except NoSuchContainer:
         return False
     null = _info(await find_version(containers.cluster, target.key, data=False))
-    if (null and null.etag) != (null_line and null_line.etag) and await list_again(containers, target.key):
+    stored = null and (null.etag, null.storage.storage_class)
+    if stored != (null_line and (null_line.etag, null_line.storage_class)) and await list_again(containers, target.key):
         return True
     newest = await find_newest(containers.cluster, target, data=False)
     info = _info(newest)
-    wanted = None if info is None or info.delete_marker else info.modified_timestamp
-    return wanted != (line and line.timestamp) and await list_again(containers, newest.key if info else key)
+    wanted = None if info is None or info.delete_marker else (info.modified_timestamp, info.storage.storage_class)
+    shown = line and (line.timestamp, line.storage_class)
+    return wanted != shown and await list_again(containers, newest.key if info else key)
 
 
 async def is_listed_despite_change(containers: Containers, key: bytes) -> bool:
-    """Whether a row is older than its entry only because of tags, ACLs or locks, which no row shows. Raises Unavailable."""
+    """Whether a row is older than its entry only by what no row shows: tags, ACLs, locks, a policy. Raises Unavailable."""
     info = _info(await find_version(containers.cluster, key, data=False))
     if info is None or MODIFIED not in info.metadata:
         return False
@@ -49,7 +51,9 @@ async def is_listed_despite_change(containers: Containers, key: bytes) -> bool:
         line = await _line(containers, ObjectName(*split_object_key(key)))
     except NoSuchContainer:
         return False
-    return line is not None and line.timestamp >= info.modified_timestamp
+    if line is None or line.storage_class != info.storage.storage_class:
+        return False
+    return line.timestamp >= info.modified_timestamp
 
 
 def _info(found: Version) -> ObjectInfo | None:

@@ -77,6 +77,7 @@ class Sender(ABC):
         self._targets: list[Target] = []
         self._md5 = hashlib.md5(usedforsecurity=False)
         self._failures: list[int] = []
+        self._size_bytes_max: float = OBJECT_SIZE_BYTES_MAX
         self.size_bytes = 0
 
     @abstractmethod
@@ -91,6 +92,16 @@ class Sender(ABC):
     def md5(self) -> bytes:
         """Of what was sent so far."""
         return self._md5.digest()
+
+    @property
+    def target_count(self) -> int:
+        """How many devices take the upload."""
+        return len(self._targets)
+
+    async def send_stored(self, body: BodySource) -> None:
+        """`send` for bytes that were stored before. The ciphertext of the largest object is longer than an upload may be."""
+        self._size_bytes_max = float("inf")
+        await self.send((), body)
 
     async def send(self, first: Sequence[bytes], body: BodySource, encryptor: Encrypting | None = None) -> None:
         """Send what was read of the body already, then the rest of it. Size and MD5 are those of the plaintext.
@@ -124,7 +135,7 @@ class Sender(ABC):
     def _admit(self, pieces: Sequence[bytes], encryptor: Encrypting | None) -> Sequence[bytes]:
         """Count a round of plaintext; what the devices get for it. Raises EntityTooLarge."""
         self.size_bytes += sum(map(len, pieces))
-        if self.size_bytes > OBJECT_SIZE_BYTES_MAX:
+        if self.size_bytes > self._size_bytes_max:
             raise EntityTooLarge(f"one upload holds at most {OBJECT_SIZE_BYTES_MAX} bytes; use several parts")
         return [encryptor.update(pieces)] if encryptor is not None and pieces else pieces
 
