@@ -21,7 +21,11 @@ def check_layout(ring: Ring, layout: Layout, *, zone_safe: bool) -> None:
     home = Groups.of(ring).home(layout.groups[0])
     if len(home) < layout.width:
         kind = f"{layout.device_class} devices" if layout.device_class else "devices"
-        advice = "set classes with `ringstead device set`" if layout.device_class else "add devices"
+        advice = (
+            "set classes with `ringstead node set-class` or `ringstead ring set_class`"
+            if layout.device_class
+            else "add devices"
+        )
         raise LayoutError(
             f"{layout} needs {layout.width} {kind}, and the cluster has {len(home)}; {advice}, or see "
             "`ringstead storage-policy plan`"
@@ -42,3 +46,13 @@ def check_layout(ring: Ring, layout: Layout, *, zone_safe: bool) -> None:
 def survives_a_zone(ring: Ring, layout: Layout) -> bool:
     """Whether any one zone may be lost. One group tells: all fill the zones equally, and differ only in which get more."""
     return left_without_a_zone(Groups.of(ring).home(layout.groups[0])) >= layout.data_count
+
+
+def shortcoming(ring: Ring, layout: Layout, *, zone_safe: bool) -> str:
+    """What a ring lacks for the layout of a policy that exists already; empty if nothing."""
+    home = Groups.of(ring).home(layout.groups[0])
+    if len(home) < layout.width:
+        return f"needs {layout.width} devices and has {len(home)}"
+    if zone_safe and left_without_a_zone(home) < layout.data_count:
+        return "does not survive the loss of a zone"
+    return ""

@@ -1,0 +1,90 @@
+"""Advice about storage policies, in the words that the command line and the web console share."""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final
+
+from proxy.store.policies.policy import StoragePolicy
+from proxy.store.policy_table import PolicyTable
+from proxy.store.replicas.cluster import Cluster
+from ring.layout_checks import shortcoming
+from ring.layout_plan import Assessment, LayoutPlan
+from ring.layouts import Layout
+from ring.ring import Ring
+from storage_node.wire.operations import Statistics
+
+CREATE: Final = "ringstead storage-policy create"
+
+
+def device_sizes(cluster: Cluster, answers: Mapping[int, Statistics | None]) -> dict[int, float]:
+    """The sizes in bytes of the devices that have answered. Folders on one file system of this machine share its size."""
+    systems: dict[int, int] = {}
+    for number, replica in cluster.replicas.items():
+        if replica.path is not None:
+            with suppress(OSError):
+                systems[number] = os.stat(replica.path).st_dev
+    sharing = Counter(systems.values())
+    return {
+        number: figures.total_bytes / (sharing[systems[number]] if number in systems else 1)
+        for number, figures in answers.items()
+        if figures is not None and figures.total_bytes
+    }
+
+
+def layout_text(one: Assessment) -> str:
+    """A row's name in the plan."""
+    return f"{one.layout} (built-in)" if one.built_in else str(one.layout)
+
+
+def writes_text(data_count: int, *, kept: bool) -> str:
+    """How new objects are stored during an outage."""
+    if data_count > 1:
+        return "coded" if kept else "replicated"
+    return "replicated" if kept else "built-in"
+
+
+def create_command(layout: Layout) -> str:
+    """The command that creates a coded policy and makes it the default."""
+    code = f"{layout.data_count}+{layout.parity_count}"
+    name = "-".join(filter(None, ("ec", code.replace("+", "-"), layout.device_class)))
+    limit = f" --device-class {layout.device_class}" if layout.device_class else ""
+    return f"{CREATE} {name} --ec {code}{limit} --default"
+
+
+def recommendation(plan: LayoutPlan) -> str:
+    """What to choose and why, in a sentence or two."""
+    best, built_in = plan.recommended, plan.assessments[0]
+    if best is None:
+        return (
+            "Keep the built-in policy: on these devices no code saves space and survives the loss of a zone or two "
+            "devices. 4+2 needs three zones with two devices each, and a ring with three replicas."
+        )
+    lost = f"{best.devices_survived} devices" if best.devices_survived > 1 else "a device"
+    return (
+        f"Erasure coding with {best.layout} stores {best.usable / built_in.usable:.1f} times as much as "
+        f"{built_in.layout}, and survives the loss of a zone or of {lost}."
+    )
+
+
+def has_code(table: PolicyTable) -> bool:
+    """Whether the operator knows about erasure coding already, so that it need not be suggested."""
+    return any(policy.layout.data_count > 1 for policy in table.policies)
+
+
+def problem_of(ring: Ring, policy: StoragePolicy) -> str:
+    """What a ring lacks for a policy; empty if nothing."""
+    return shortcoming(ring, policy.layout, zone_safe=policy.zone_safe)
+
+
+def policy_warnings(table: PolicyTable, before: Ring, after: Ring) -> list[str]:
+    """A warning for each policy that a ring change harms. Deleted ones count, since buckets may still have them."""
+    return [
+        f"after this change the storage policy {policy.name} ({policy.layout}) {problem}; add devices, or first move "
+        "its objects to another policy with `ringstead bucket convert`"
+        for policy in (*table.policies, *table.deleted)
+        if (problem := problem_of(after, policy)) and problem != problem_of(before, policy)
+    ]
