@@ -7,6 +7,7 @@ from random import Random
 from proxy.store.bodies.fragments import Fragment, listed_fragment
 from proxy.store.model import ObjectInfo, PutObjectRequest
 from proxy.store.policies.policy import STORAGE_POLICY, StoragePolicy, pack_policy
+from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody, read_all
 from ring.layouts import Layout
 from storage_node.wire.operations import LIST_ROWS_MAX, ListEntries, Space
@@ -36,6 +37,16 @@ async def put(small: SmallCluster, name: bytes, data: bytes, **request) -> Objec
 async def get(small: SmallCluster, name: bytes, start: int = 0, stop: int | None = None) -> bytes:
     opened = await small.store.open_object(ACCOUNT, BUCKET, name)
     return await read_all(await opened.begin(start, opened.info.size_bytes if stop is None else stop))
+
+
+async def layouts_of(
+    store: ObjectStore, account: str, container: bytes, name: bytes, version: str | None = None
+) -> list[Layout | None]:
+    """The layout of an object's body, or of each of its parts; None where the record holds the bytes."""
+    info = await store.head_object(account, container, name, version=version)
+    if info.manifest is None:
+        return [info.storage.body and info.storage.body.layout]
+    return [(await layouts_of(store, one.account, one.container, one.name))[0] for one in info.manifest.segments]
 
 
 def all_fragments(small: SmallCluster) -> list[Fragment]:

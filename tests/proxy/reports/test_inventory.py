@@ -8,6 +8,9 @@ from urllib.parse import unquote_plus
 
 from proxy.reports import inventory
 from proxy.store.lifecycle import DAY_US
+from proxy.store.model import PutObjectRequest
+from proxy.store.policies.policy import Storage
+from proxy.store.streams import BytesBody
 from tests.proxy.s3.steps import contents, keep_versions, unpaced
 
 NAME = "/AUTH_main/bucket/all"
@@ -45,6 +48,14 @@ async def test_every_key_is_listed_once_and_stays_text(world, monkeypatch):
     assert [unquote_plus(row["Key"]) for row in rows] == keys
     assert not any(row["Key"][0] in "=+-@" for row in rows)
     assert {(row["Size"], row["EncryptionStatus"]) for row in rows} == {("3", "NOT-SSE")}
+
+
+async def test_the_storage_class_is_reported(world):
+    """It is the object's own, or STANDARD."""
+    for key, storage in ((b"a", Storage(storage_class="GLACIER")), (b"b", None)):
+        await world.store.put_object("AUTH_main", b"bucket", key, BytesBody(b"x"), PutObjectRequest(storage=storage))
+    await configure(world.main, field="StorageClass")
+    assert [row["StorageClass"] for row in await report(world)] == ["GLACIER", "STANDARD"]
 
 
 async def test_all_versions(world):

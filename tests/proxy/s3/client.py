@@ -22,7 +22,7 @@ from proxy.s3.app import S3App
 from proxy.s3.settings import S3Settings
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody
-from tests.support.small_cluster import CLUSTER_KEY, small_cluster
+from tests.support.small_cluster import CLUSTER_KEY, SmallCluster, small_cluster
 
 NAMESPACE = "{http://s3.amazonaws.com/doc/2006-03-01/}"
 
@@ -120,18 +120,27 @@ class S3Client:
 class S3World:
     """An app with two users of two projects, and what is under it."""
 
-    def __init__(self, app: S3App, store: ObjectStore, identity: Identity, main: S3Client, other: S3Client) -> None:
+    def __init__(
+        self,
+        app: S3App,
+        store: ObjectStore,
+        identity: Identity,
+        main: S3Client,
+        other: S3Client,
+        small: SmallCluster | None = None,
+    ) -> None:
         self.app = app
         self.store = store
         self.identity = identity
         self.main = main
         self.other = other
+        self.small = small
 
 
 @asynccontextmanager
-async def s3_world(settings: S3Settings | None = None) -> AsyncIterator[S3World]:
+async def s3_world(settings: S3Settings | None = None, devices: int = 1) -> AsyncIterator[S3World]:
     """A small cluster with the S3 dialect on it, two users, and the bucket `bucket` of the first."""
-    async with small_cluster(devices=1) as small:
+    async with small_cluster(devices) as small:
         identity = Identity(small.store, CLUSTER_KEY)
         app = S3App(small.store, identity, settings or S3Settings(settle_s=0))
         clients = []
@@ -141,4 +150,4 @@ async def s3_world(settings: S3Settings | None = None) -> AsyncIterator[S3World]
                 made = await identity.add_user(project, "tester", display_name=f"T. {project}")
             clients.append(S3Client(app, made.user, made.secret_key))
         assert (await clients[0]("PUT", "/bucket")).status == 200
-        yield S3World(app, small.store, identity, clients[0], clients[1])
+        yield S3World(app, small.store, identity, clients[0], clients[1], small)

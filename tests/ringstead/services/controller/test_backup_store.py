@@ -12,7 +12,10 @@ from scheduler.backups.repository import Repository
 from scheduler.backups.vhd import BLOCK_BYTES, Blocks
 from scheduler.drivers.hypervisor import TryAgain
 from scheduler.lifecycle.tools import LostLease
+from scheduler.zstd import zstd
 from tests.proxy.store.records.site import C, site_of
+from tests.support.bodies import CODED, layouts_of, some_bytes
+from tests.support.small_cluster import small_cluster
 
 
 async def write(repository: Repository) -> set[bytes]:
@@ -22,6 +25,28 @@ async def write(repository: Repository) -> set[bytes]:
         yield 0, b"x" * BLOCK_BYTES
 
     return set((await repository.write_disk(blocks(), {}, set(), lambda _: None)).blocks.values())
+
+
+async def test_blocks_follow_the_default_policy() -> None:
+    """Also in a container that is older than the policy. A coded block can be locked, and is read with a zone down."""
+    block = some_bytes(BLOCK_BYTES)
+
+    async def blocks() -> Blocks:
+        yield 0, block
+
+    async with small_cluster() as small:
+        backups = StoreBackups(small.store)
+        await backups.put("older", b"data")
+        await small.store.policies.create(CODED, default=True)
+        repository = Repository(backups, "server")
+        (digest,) = (await repository.write_disk(blocks(), {}, set(), lambda _: None)).blocks.values()
+        (name,) = set(await backups.names("")) - {"older"}
+        await backups.lock(name, small.store.now_us() / 1e6 + 3600)
+        assert not await backups.delete(name)
+        assert await layouts_of(small.store, RESERVED_ACCOUNT, CONTAINER, name.encode()) == [CODED.layout]
+        await small.stop(small.nodes[0], small.nodes[3])
+        await repository.verify({digest}, lambda _: None)
+        assert zstd.decompress(await backups.get(name)) == block
 
 
 async def test_a_minority_serves_restores_and_nothing_else() -> None:

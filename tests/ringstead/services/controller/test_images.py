@@ -17,6 +17,7 @@ from scheduler.images.library import ImageUnreadable
 from scheduler.lifecycle.observed.store_audit import MISSING, StoreAudit
 from scheduler.records.types import ImageRecord, ImageState
 from tests.scheduler.lifecycle.world import World
+from tests.support.bodies import CODED, layouts_of
 from tests.support.small_cluster import SmallCluster, small_cluster
 
 SEGMENT_BYTES = 300_000
@@ -42,6 +43,21 @@ async def names(cluster: SmallCluster, container: bytes) -> list[bytes]:
 def record(size_bytes: int) -> ImageRecord:
     """An image's record."""
     return ImageRecord("i", "i", ImageState.READY, "raw", size_bytes, size_bytes, "image-1", "", 0.0)
+
+
+async def test_an_image_follows_the_default_policy() -> None:
+    """Its segments are coded once the default is, and it comes back although a zone is down."""
+    content = os.urandom(2 * SEGMENT_BYTES)
+    async with small_cluster() as cluster:
+        images = StoreImages(cluster.store, segment_bytes=SEGMENT_BYTES)
+        await images.save("before", pieces(content))
+        await cluster.store.policies.create(CODED, default=True)
+        await images.save("image-1", pieces(content))
+        assert await layouts_of(cluster.store, ACCOUNT, CONTAINER, b"before") == [None, None]
+        assert await layouts_of(cluster.store, ACCOUNT, CONTAINER, b"image-1") == [CODED.layout] * 2
+        await cluster.stop(cluster.nodes[0], cluster.nodes[3])
+        async with images.source(record(len(content))).open() as stream:
+            assert b"".join([piece async for piece in stream]) == content
 
 
 @pytest.mark.parametrize("size", [0, 1, 100_000, 299_999, 300_000, 300_001, 1_000_000])
