@@ -1,1 +1,1 @@
-"""The daemons of a node: replicator, auditor, updater, expirer, lifecycle, aborter, reaper, reclaimer."""
+"""The daemons of a node: one file for each, and what they share."""

@@ -12,7 +12,8 @@ ones lack is a difference like any other. The move is done when each cell about 
 since every node follows the new ring, with every primary answering and nothing left to do, here or elsewhere; then the old
 rings are let go, and what lies on their devices is handoff data that goes away as such. A device that the newest ring does
 not have at all was given up by the operator and is not waited for. The operator's orders for moves (ring/moves.py) hold
-what moves, and nothing else, and cap the rates while something does.
+what moves, and nothing else, and cap the rates while something does. Fragments are moved by the rebuilder, and the move
+waits for them too.
 
 A device that was made anew is told when it has all that it should (filling.py).
 
@@ -24,7 +25,7 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -145,6 +146,7 @@ class Replicator:
     `clock` stamps catalogs that it restores; `now_us` is the wall clock; `on_moved(epoch)` is told that the move to the ring
     with that epoch is done, after each round until the older rings are no longer in force; `move_orders()` are the
     operator's. `reached_us` dates the notes by which old copies are deleted; `now_us` does if it is not given.
+    `fragments_moved(since_s)` says whether all fragments were found where the newest ring wants them, after that time.
     """
 
     def __init__(
@@ -158,6 +160,7 @@ class Replicator:
         move_orders: Callable[[], MoveOrders] = MoveOrders,
         shuffle: Callable[[list[tuple[int, Difference]]], None] = random.shuffle,
         reached_us: Callable[[], int] | None = None,
+        fragments_moved: Callable[[float], Awaitable[bool]] | None = None,
     ) -> None:
         self.peers = peers
         self.settings = settings
@@ -173,6 +176,7 @@ class Replicator:
         self._now_us = now_us
         self._reached_us = reached_us or now_us
         self._on_moved = on_moved
+        self._fragments_moved = fragments_moved
         self._move_orders = move_orders
         self._open: dict[Cell, _Open] = {}
         self._round_count = 0
@@ -274,7 +278,7 @@ class Replicator:
         self._round_count += 1
         self._round_s = trio.current_time() - self._began_s
         self._take_note(found)
-        self._see_to_move(found)
+        await self._see_to_move(found)
         if self._epochs == self._epochs_now():
             await self._filling.take_note(found, self._rounds.membership, self._kept_devices())
             await self._remember(found, began_us)
@@ -410,19 +414,22 @@ class Replicator:
         """The devices that the newest ring has: all others are given up."""
         return {device.id for device in self.peers.ring.disks}
 
-    def _see_to_move(self, found: Round) -> None:
+    async def _see_to_move(self, found: Round) -> None:
         """Take note of the cells that lie where all rings say, and end the move when none is missing."""
         if len(self._epochs) < 2 or self._epochs != self._epochs_now():
             return
         # Rounds skip writes younger than settle_s. So wait once for processes to load the new ring, and once more for
         # their last writes under the old ring to be compared.
-        if self._began_s - self._followed_s < max(self.settings.move_s_min, 2 * self.settings.settle_s):
+        since_s = self._followed_s + max(self.settings.move_s_min, 2 * self.settings.settle_s)
+        if self._began_s < since_s:
             return
         silent = self._kept_devices().intersection(found.silent)
         unknown = self._rounds.membership.touching(silent)
         busy = found.elsewhere.union(result.cell for result in found.results if result.outcome.left)
         self._unproven = {cell for cell in self._unproven if cell in busy or unknown[cell.number]}
-        if not self._unproven:
+        if self._unproven or (self._fragments_moved is not None and not await self._fragments_moved(since_s)):
+            return
+        if self._epochs == self._epochs_now():
             if not self._move_done:
                 log.info("the move is done", epoch=self._epochs[0])
             self._move_done = True

@@ -241,6 +241,36 @@ class DaemonsConfig(ServiceConfig):
         minimum=0.0,
         maximum=86400.0,
     )
+    rebuilder_interval_s: float = setting(
+        10.0, "How often the fragments of all devices are compared. Seconds.", minimum=0.1, maximum=86400.0
+    )
+    rebuilder_delay_s: float = setting(
+        900.0, "How long a device may be away before its fragments are rebuilt on other devices. Seconds.", minimum=0.0
+    )
+    rebuilder_critical_delay_s: float = setting(
+        60.0, "The same for bodies that cannot lose another fragment. Seconds.", minimum=0.0
+    )
+    rebuilder_bytes_per_s: float = setting(
+        256.0 * 1024**2, "What a node's rebuilder writes to all devices together. Bytes a second.", minimum=1.0
+    )
+    rebuilder_device_bytes_per_s: float = setting(
+        128.0 * 1024**2, "What a node's rebuilder writes to one device. Bytes a second.", minimum=1.0
+    )
+    rebuilder_work_s_per_s: float = setting(
+        0.3, "The share of the time in which the rebuilder works. With 1 it never rests.", minimum=0.01, maximum=1.0
+    )
+    collector_interval_s: float = setting(
+        86400.0, "How often all bodies are checked for a record that names them. Seconds.", minimum=1.0
+    )
+    collector_grace_s: float = setting(
+        600.0, "How old the fragments of an unfinished upload must be before they are freed. Seconds.", minimum=0.0
+    )
+    collector_bodies_per_s: float = setting(
+        500.0, "How many bodies of deleted or replaced objects a node frees in a second.", minimum=0.1
+    )
+    collector_sweep_bodies_per_s: float = setting(
+        200.0, "How many bodies a node checks in a second while it looks for unused ones.", minimum=0.1
+    )
     auditor_interval_s: float = setting(7 * 86400.0, "How often everything on a device is read. Seconds.", minimum=1.0)
     auditor_bytes_per_s: float = setting(
         32.0 * 1024**2, "What the auditor reads from all devices of this node together. Bytes a second.", minimum=1.0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 from typing import Final, NamedTuple
 
 import trio
@@ -10,11 +11,23 @@ import trio
 from proxy.store.policies.body import Body, unpack_body
 from proxy.store.replicas.cluster import Cluster, Replica
 from proxy.store.replicas.quorum import WRITE_TIMEOUT_S, Gather
-from ring.layouts import WIDTH_MAX
+from ring.layouts import WIDTH_MAX, width_of
 from storage_node.fragments import BODY_ID_BYTES, PROTOCOL_OF_FRAGMENTS, fragment_key, record_key_of
-from storage_node.wire.operations import Entry, ForgetObject, FoundEntries, ListedEntry, ListEntries, Space, Status
+from storage_node.wire.operations import (
+    Answer,
+    Entry,
+    ForgetObject,
+    FoundEntries,
+    GetRings,
+    ListedEntry,
+    ListEntries,
+    Operation,
+    Space,
+    Status,
+)
 
 _GONE: Final = (Status.APPLIED, Status.MISSING)
+_ASK_TIMEOUT_S: Final = 10.0
 
 
 class Fragment(NamedTuple):
@@ -37,6 +50,8 @@ def listed_fragment(replica: Replica, listed: ListedEntry) -> Fragment | None:
     body = unpack_body(entry.meta) if isinstance(entry, Entry) else None
     if not isinstance(entry, Entry) or body is None or body.id != listed.hash[:BODY_ID_BYTES]:
         return None
+    if not body.is_valid or listed.hash[-1] >= width_of(body.group):
+        return None
     return Fragment(replica, body, listed.hash[-1], record_key_of(listed.key), entry.timestamp, entry.meta_timestamp)
 
 
@@ -45,11 +60,31 @@ def stores_fragments(replica: Replica) -> bool:
     return replica.client.connected and replica.client.version >= PROTOCOL_OF_FRAGMENTS
 
 
-async def find_fragments(cluster: Cluster, body_id: bytes, patience_s: float = float("inf")) -> list[Fragment]:
-    """The fragments of a body on all devices that answer within `patience_s`."""
+async def ask_each(replicas: Iterable[Replica], question: Operation | GetRings) -> dict[int, Answer]:
+    """By device id, the answers that say FOUND. The devices' processes are asked, even where their disks are local."""
+    asked = list(replicas)
+    answers: dict[int, Answer] = {}
+    complete = trio.Event()
+
+    def note(device: int, answer: Answer) -> None:
+        answers[device] = answer
+        if len(answers) == len(asked):
+            complete.set()
+
+    for replica in asked:
+        replica.client.submit(question, partial(note, replica.device.id), _ASK_TIMEOUT_S)
+    if asked:
+        await complete.wait()
+    return {device: answer for device, answer in sorted(answers.items()) if answer.status == Status.FOUND}
+
+
+async def find_fragments(
+    cluster: Cluster, body_id: bytes, patience_s: float = float("inf"), among: Iterable[Replica] | None = None
+) -> list[Fragment]:
+    """The fragments of a body on all devices, or `among` these, that answer within `patience_s`."""
     question = ListEntries(Space.FRAGMENT, body_id + b"\x00", body_id + bytes((WIDTH_MAX,)), WIDTH_MAX)
     gather = Gather(len(cluster.replicas) + 1)
-    for replica in cluster.replicas.values():
+    for replica in cluster.replicas.values() if among is None else among:
         if replica.reader is not None or stores_fragments(replica):
             gather.ask(replica, question)
     with trio.move_on_after(patience_s):

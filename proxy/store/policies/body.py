@@ -14,7 +14,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from ring.layouts import Layout, class_of, width_of
+from ring.layouts import DEVICE_CLASSES, GROUP_BITS, WIDTH_MAX, Layout, class_of, width_of
 from storage_node.fragments import BODY_ID_BYTES, REFERENCE, REFERENCE_MARK
 
 UNIT_BYTES: Final = 256 * 1024
@@ -38,6 +38,11 @@ class Body:
     def group(self) -> int:
         """Its placement group."""
         return self.id[0] << 8 | self.id[1]
+
+    @property
+    def is_valid(self) -> bool:
+        """Whether its id describes a layout."""
+        return self.group >> GROUP_BITS < len(DEVICE_CLASSES) * WIDTH_MAX and 1 <= self.id[2] <= width_of(self.group)
 
     @property
     def layout(self) -> Layout:

@@ -39,8 +39,8 @@ _ACTIONS: Final = ("show", "pause", "resume", "rate")
 def daemon(name: str, action: str, values: tuple[str, ...], data: Path, config: Path | None, as_json: bool) -> None:
     """Show the daemons of this node; pause, resume and slow them.
 
-    NAME is replicator, auditor, updater, expirer, lifecycle, aborter, reaper or reclaimer; `list` shows all. `rate 16MiB`
-    sets a daemon's first rate, `rate entries_per_s 500` another, `rate default` lets all of them be what the settings say.
+    NAME is a daemon such as replicator, rebuilder or auditor; `list` shows all. `rate 16MiB` sets a daemon's first rate,
+    `rate entries_per_s 500` another, `rate default` lets all of them be what the settings say.
     """
     from ringstead.commands.cluster.daemon_output import change_lines, daemon_lines, daemon_table
 

@@ -14,12 +14,16 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from proxy.removal.orphans import AGE_S
+from proxy.store.bodies.freeing import Freeing
+from proxy.store.bodies.group_repair import GroupRepair
 from proxy.store.store import ObjectStore
 from replicator.daemons.aborter import Aborter, AborterSettings
 from replicator.daemons.auditor import Auditor, AuditorSettings
+from replicator.daemons.collector import Collector, CollectorSettings
 from replicator.daemons.expirer import Expirer, ExpirerSettings
 from replicator.daemons.lifecycle import Lifecycle, LifecycleSettings
 from replicator.daemons.reaper import Reaper, ReaperSettings
+from replicator.daemons.rebuilder import Rebuilder, RebuilderSettings
 from replicator.daemons.reclaimer import Reclaimer, ReclaimSettings
 from replicator.daemons.replicator import Replicator, ReplicatorSettings
 from replicator.daemons.updater import Updater, UpdaterSettings
@@ -49,6 +53,8 @@ class DaemonSettings:
     reclaimer: ReclaimSettings = field(default_factory=ReclaimSettings)
     orphan_age_s: float = AGE_S
     """How old an object of a deleted container must be before the auditor removes it."""
+    rebuilder: RebuilderSettings = field(default_factory=RebuilderSettings)
+    collector: CollectorSettings = field(default_factory=CollectorSettings)
 
 
 class StoreDaemons(NamedTuple):
@@ -62,6 +68,8 @@ class StoreDaemons(NamedTuple):
     aborter: Aborter
     reaper: Reaper
     reclaimer: Reclaimer
+    rebuilder: Rebuilder
+    collector: Collector
 
 
 def make_store_daemons(
@@ -77,6 +85,15 @@ def make_store_daemons(
     """The daemons of one node, on the clock of `store`. The keyword arguments go to `Replicator` and `Lifecycle`."""
     clock, now_us, reached_us = store.cluster.clock, store.now_us, store.reached_us
     day_us = int(settings.lifecycle.day_s * 1_000_000)
+    freeing = Freeing(store.cluster, settings.collector.grace_s)
+    repair = GroupRepair(
+        store.cluster,
+        freeing,
+        settle_s=settings.rebuilder.settle_s,
+        delay_s=settings.rebuilder.delay_s,
+        critical_delay_s=settings.rebuilder.critical_delay_s,
+    )
+    rebuilder = Rebuilder(peers, repair, settings.rebuilder, move_orders=move_orders, shuffle=shuffle)
     return StoreDaemons(
         Replicator(
             peers,
@@ -87,6 +104,7 @@ def make_store_daemons(
             on_moved=on_moved,
             move_orders=move_orders,
             shuffle=shuffle,
+            fragments_moved=rebuilder.has_moved,
         ),
         Auditor(
             peers,
@@ -103,4 +121,6 @@ def make_store_daemons(
         Aborter(peers, StoreUploads(store, reached_us), settings.aborter),
         Reaper(StoreDeletedAccounts(store, reached_us), settings.reaper, now_us=reached_us),
         Reclaimer(peers, settings.reclaimer, now_us=reached_us),
+        rebuilder,
+        Collector(peers, freeing, settings.collector),
     )

@@ -32,11 +32,13 @@ from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
 from replicator.daemons.aborter import AborterSettings
 from replicator.daemons.auditor import AuditorSettings
+from replicator.daemons.collector import CollectorSettings
 from replicator.daemons.daemon import Daemon
 from replicator.daemons.expirer import ExpirerSettings
 from replicator.daemons.lifecycle import LifecycleSettings
 from replicator.daemons.queue_worker import QueueWorker, WorkerSettings
 from replicator.daemons.reaper import ReaperSettings
+from replicator.daemons.rebuilder import RebuilderSettings
 from replicator.daemons.reclaimer import ReclaimSettings
 from replicator.daemons.replicator import ReplicatorSettings
 from replicator.daemons.updater import UpdaterSettings
@@ -161,6 +163,20 @@ def _settings_of(config: DaemonsConfig) -> DaemonSettings:
             age_s=config.reclaimer_age_s,
             interval_s=config.reclaimer_interval_s,
             entries_per_s=config.reclaimer_entries_per_s,
+        ),
+        rebuilder=RebuilderSettings(
+            interval_s=config.rebuilder_interval_s,
+            delay_s=config.rebuilder_delay_s,
+            critical_delay_s=config.rebuilder_critical_delay_s,
+            bytes_per_s=config.rebuilder_bytes_per_s,
+            device_bytes_per_s=config.rebuilder_device_bytes_per_s,
+            work_s_per_s=config.rebuilder_work_s_per_s,
+        ),
+        collector=CollectorSettings(
+            sweep_interval_s=config.collector_interval_s,
+            grace_s=config.collector_grace_s,
+            bodies_per_s=config.collector_bodies_per_s,
+            sweep_bodies_per_s=config.collector_sweep_bodies_per_s,
         ),
     )
 

@@ -129,6 +129,15 @@ def take_suspects(root: str, name: str = FILE_NAME) -> list[Suspect]:
     return list(found.values())
 
 
+def has_overflowed(root: str, name: str) -> bool:
+    """Whether a file that was taken had reached its limit, so that later notes were dropped."""
+    for path in (f"{root}/{name}.taken", f"{root}/{name}.taken.2"):
+        with suppress(OSError):
+            if os.stat(path).st_size > FILE_BYTES_MAX:
+                return True
+    return False
+
+
 def forget_suspects(root: str, name: str = FILE_NAME) -> None:
     """All that was taken has been looked at. Raises OSError."""
     for path in (f"{root}/{name}.taken", f"{root}/{name}.taken.2"):

@@ -23,6 +23,8 @@ NAMES = [
     "aborter",
     "reaper",
     "reclaimer",
+    "rebuilder",
+    "collector",
     "notifier",
     "inventory",
 ]

@@ -1,0 +1,254 @@
+"""Checks and repairs the bodies of placement groups (a `replicator.daemons.rebuilder.PlacementGroups`).
+
+`compare` fixes a view of the devices, and names the groups that are out of order. `visit` plans each body of one group under
+that view, and carries out the plans that are urgent enough. The daemon decides which group comes when.
+
+Invariants: an unused body is freed instead of repaired, and is not counted; errors of devices end up in the report.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Sequence
+from dataclasses import dataclass
+from typing import Final, NamedTuple, Protocol
+
+import structlog
+import trio
+
+from proxy.store.bodies.fragments import Fragment, ask_each, stores_fragments
+from proxy.store.bodies.freeing import Freeing
+from proxy.store.bodies.rewriting import Meter, carry_out
+from proxy.store.bodies.survey import Span, Surveyor, list_bodies
+from proxy.store.model import Unavailable
+from proxy.store.policies.repair_plan import Copy, DeviceStates, RepairPlan, plan_repair
+from proxy.store.replicas.cluster import Cluster, Replica
+from ring.layouts import CLASS_KEY, Groups, body_weight
+from storage_node.timestamp import FUTURE_US, microseconds
+from storage_node.wire.operations import FoundStatistics, GetStatistics
+
+STALE_S: Final = 2.0
+"""A body that was listed longer ago is listed again before it is repaired: another node may have done that."""
+
+log = structlog.get_logger("ringstead.rebuilder")
+
+
+class Work(Meter, Protocol):
+    """The daemon's side of a visit."""
+
+    async def step(self) -> bool:
+        """Rest as the pace demands. False: repair nothing more, because the devices or rings have changed."""
+
+    def note_repair(self, rebuilt_count: int, moved_count: int) -> None:
+        """So many fragments of a body were written."""
+
+
+class Comparison(NamedTuple):
+    """See `replicator.daemons.rebuilder.Comparison`."""
+
+    view: Hashable
+    complete: bool
+    groups: dict[int, tuple[int, Hashable]]
+
+
+@dataclass
+class GroupReport:
+    """See `replicator.daemons.rebuilder.GroupReport`."""
+
+    bodies: int = 0
+    degraded: int = 0
+    critical: int = 0
+    unreadable: int = 0
+    misplaced: int = 0
+    redundancy: int | None = None
+    moving: bool = False
+    undecided: bool = False
+    failed: bool = False
+
+    def count(self, plan: RepairPlan) -> None:
+        """Add a body that stays as this plan has found it."""
+        self.bodies += bool(plan.missing_count or plan.misplaced_count)
+        self.degraded += plan.missing_count > 0
+        self.critical += plan.missing_count > 0 and plan.redundancy == 0
+        self.unreadable += plan.redundancy < 0
+        self.misplaced += plan.misplaced_count
+        self.moving |= plan.has_work or plan.misplaced_count > 0
+
+
+class GroupRepair:
+    """The placement groups of one cluster. The keyword arguments are those of `RebuilderSettings`."""
+
+    def __init__(
+        self, cluster: Cluster, freeing: Freeing, *, settle_s: float, delay_s: float, critical_delay_s: float
+    ) -> None:
+        self._cluster, self._freeing = cluster, freeing
+        self._surveyor = Surveyor(cluster)
+        self._settle_us = int(settle_s * 1_000_000)
+        self._delay_s, self._critical_delay_s = delay_s, min(critical_delay_s, delay_s)
+        self._away_since_s: dict[int, float] = {}
+        self._groups: tuple[int, list[Groups]] = (0, [])
+        """Of the rings in force, with the count of ring changes at which they were made."""
+        self._states = DeviceStates({}, (), frozenset(), frozenset())
+        self._replicas: list[Replica] = []
+        """Those that answered the last comparison."""
+
+    def connections(self) -> Hashable:
+        """A value that changes when a device comes or goes, and when the rings change."""
+        return self._cluster.changes, tuple(map(stores_fragments, self._cluster.replicas.values()))
+
+    def epochs(self) -> tuple[int, ...]:
+        """Of the rings in force, newest first."""
+        return tuple(ring.epoch for ring in self._cluster.rings)
+
+    async def is_empty(self) -> bool:
+        """Whether there is no fragment to move: no device has one, and none whose share has changed is silent."""
+        digests = await self._surveyor.family_digests()
+        if any(map(any, digests.values())):
+            return False
+        shares: dict[int, set[tuple[float, str | None]]] = {}
+        for ring in self._cluster.rings:
+            for device in ring.disks:
+                shares.setdefault(device.id, set()).add((body_weight(device), device.meta.get(CLASS_KEY)))
+        kept = [self._cluster.replicas[device.id] for device in self._cluster.ring.disks]
+        unknown = [replica for replica in kept if stores_fragments(replica) or not replica.reachable]
+        return all(replica.device.id in digests or len(shares[replica.device.id]) == 1 for replica in unknown)
+
+    # ---------------------------------------------------------------------------------------------------------- compare
+
+    async def compare(self, *, moves_paused: bool) -> Comparison | None:
+        """Compare the digests of all devices. None: the devices or rings changed meanwhile."""
+        changes = self._cluster.changes
+        try:
+            survey = await self._surveyor.survey()
+        except Unavailable:
+            return None
+        replicas = [replica for number, replica in self._cluster.replicas.items() if number in survey.answering]
+        answers = await ask_each(replicas if survey.syndromes else (), GetStatistics())
+        if changes != self._cluster.changes:
+            return None
+        figures = {
+            device: answer.statistics
+            for device, answer in answers.items()
+            if isinstance(answer, FoundStatistics) and answer.statistics is not None
+        }
+        away_s = self._note_absences(survey.answering)
+        sets = (
+            survey.answering,
+            frozenset(device for device, one in figures.items() if not one.full and not one.fenced),
+            frozenset(device for device, one in figures.items() if one.fenced),
+            frozenset(device for device, time_s in away_s.items() if time_s < self._delay_s),
+            frozenset(device for device, time_s in away_s.items() if time_s < self._critical_delay_s),
+        )
+        devices = {number: replica.device for number, replica in self._cluster.replicas.items()}
+        self._replicas, self._states = replicas, DeviceStates(devices, self._all_groups(), *sets, moves_paused)
+        groups = {group: (self._rank(group), wrong) for group, wrong in survey.syndromes.items()}
+        return Comparison((changes, sets, moves_paused), not away_s, dict(groups))
+
+    def _note_absences(self, answering: frozenset[int]) -> dict[int, float]:
+        """How long each silent device has been away. One that the newest ring lacks was given up, and is left out."""
+        now_s = trio.current_time()
+        silent = [device.id for device in self._cluster.ring.disks if device.id not in answering]
+        self._away_since_s = {device: self._away_since_s.get(device, now_s) for device in silent}
+        return {device: now_s - since_s for device, since_s in self._away_since_s.items()}
+
+    def _all_groups(self) -> list[Groups]:
+        cluster = self._cluster
+        if self._groups[0] != cluster.changes:
+            self._groups = cluster.changes, [cluster.groups, *map(Groups.of, cluster.rings[1:])]
+        return self._groups[1]
+
+    def _rank(self, group: int) -> int:
+        """How many nodes come before this one: those of the answering home devices, then the others."""
+        home = [device.id for device in self._cluster.groups.home(group) if device.id in self._states.answering]
+        before: set[str] = set()
+        for number in (*home, *sorted(self._states.answering)):
+            replica = self._cluster.replicas[number]
+            if replica.path is not None:
+                break
+            before.add(replica.device.node)
+        return len(before)
+
+    # ------------------------------------------------------------------------------------------------------------ visit
+
+    async def visit(self, group: int, redundancy_max: int | None, work: Work) -> GroupReport | None:
+        """Repair the group's bodies with at most this redundancy, and report on the rest. None: a device fell silent."""
+        report, spans = GroupReport(), [Span.of_group(group)]
+        try:
+            while spans:
+                await work.step()
+                span = spans.pop()
+                bodies, listed_s = await list_bodies(self._replicas, span), trio.current_time()
+                if bodies is None:
+                    spans += await self._surveyor.narrow(self._replicas, span)
+                for fragments in bodies or ():
+                    await self._tend(fragments, listed_s, redundancy_max, work, report)
+        except Unavailable:
+            return None
+        return report
+
+    async def _tend(
+        self,
+        fragments: Sequence[Fragment],
+        listed_s: float,
+        redundancy_max: int | None,
+        work: Work,
+        report: GroupReport,
+    ) -> None:
+        plan = self._plan(fragments)
+        if not plan.missing_count and not plan.misplaced_count:
+            return
+        if self._is_young(fragments[0]):
+            report.undecided = report.moving = True
+            return
+        due = plan.has_work and redundancy_max is not None and plan.redundancy <= redundancy_max and await work.step()
+        if due and trio.current_time() - listed_s > STALE_S:
+            for again in await list_bodies(self._replicas, Span.of_body(fragments[0].body.id)) or ():
+                await self._tend(again, float("inf"), redundancy_max, work, report)
+            return
+        # What is left of a deleted body looks like a damaged one. A body that waits for its repair is checked then.
+        suspicious = plan.redundancy < 0 or (not plan.has_work and (plan.vacant or plan.misplaced_count > 0))
+        if (due or suspicious) and not await self._is_needed(fragments, plan, work, report):
+            return
+        if due:
+            await self._repair(fragments, plan, work, report)
+            return
+        report.count(plan)
+        if plan.has_work and (report.redundancy is None or plan.redundancy < report.redundancy):
+            report.redundancy = plan.redundancy
+
+    async def _is_needed(
+        self, fragments: Sequence[Fragment], plan: RepairPlan, work: Work, report: GroupReport
+    ) -> bool:
+        """Free the body if it is unused. In doubt a readable body is needed, and an unreadable one raises no alarm."""
+        await work.step()
+        outcome = await self._freeing.free_if_unused(fragments)
+        report.undecided |= outcome in ("young", "unknown") or plan.redundancy < 0
+        report.moving |= outcome == "unknown" and plan.misplaced_count > 0
+        return outcome == "named" or (outcome == "unknown" and plan.redundancy >= 0)
+
+    async def _repair(self, fragments: Sequence[Fragment], plan: RepairPlan, work: Work, report: GroupReport) -> None:
+        try:
+            await carry_out(self._cluster, plan, fragments, work)
+        except Unavailable as error:
+            if not report.failed:
+                key = fragments[0].record_key.decode("utf-8", "replace")
+                log.warning("fragments can't be repaired now", key=key, reason=str(error))
+            report.failed = True
+            report.count(plan)
+            return
+        work.note_repair(len(plan.rebuilds), len(plan.moves))
+        copies = {*_copies(fragments), *plan.rebuilds, *plan.moves} - {surplus for surplus, _ in plan.removals}
+        body = fragments[0].body
+        report.count(plan_repair(self._states, body.group, body.layout.data_count, copies))
+
+    def _plan(self, fragments: Sequence[Fragment]) -> RepairPlan:
+        body = fragments[0].body
+        return plan_repair(self._states, body.group, body.layout.data_count, _copies(fragments))
+
+    def _is_young(self, fragment: Fragment) -> bool:
+        """Whether its writer may still be committing fragments. A timestamp from a wrong clock does not delay repair."""
+        age_us = self._cluster.time.now_us() - microseconds(fragment.timestamp)
+        return abs(age_us) < min(self._settle_us, FUTURE_US)
+
+
+def _copies(fragments: Sequence[Fragment]) -> list[Copy]:
+    return [Copy(fragment.replica.device.id, fragment.number) for fragment in fragments]
