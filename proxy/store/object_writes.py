@@ -24,6 +24,7 @@ import trio
 from proxy.store.body_commits import BodyCommits
 from proxy.store.conditions import check_copy_source, check_write
 from proxy.store.containers import Containers
+from proxy.store.conversion_queue import ConversionQueue
 from proxy.store.dynamic_large import DLO
 from proxy.store.encryption.data_keys import DataKey
 from proxy.store.entry import object_info, pack_manifest, pack_meta, payload_of
@@ -112,6 +113,7 @@ class Writes:
         self._leftover_segments = leftover_segments
         self._versions = versions
         self._now_us = now_us
+        self.conversion_queue = ConversionQueue(containers)
 
     async def put_object(
         self, account: str, container: bytes, name: bytes, body: BodySource, request: PutObjectRequest
@@ -170,6 +172,8 @@ class Writes:
             timestamp, result = await self._commits.put_confirmed(target, data, meta, conditions, request.confirm)
         written = _Written(timestamp, result, noted, meta, manifest)
         info = await self._finish_put(target, written, etag, size_bytes, request.content_type)
+        if manifest.owned:
+            await self.conversion_queue.after_write(target, info)
         return info if key is None else key.reveal(info)
 
     async def update_object(
@@ -452,7 +456,9 @@ class Writes:
         finally:
             await upload.abort()
         written = _Written(timestamp, result, noted, meta)
-        return await self._finish_put(target, written, etag, upload.size_bytes, request.content_type)
+        info = await self._finish_put(target, written, etag, upload.size_bytes, request.content_type)
+        await self.conversion_queue.after_write(target, info)
+        return info
 
     def _seal(
         self, target: ObjectName, md5: bytes, size_bytes: int, request: PutObjectRequest, key: DataKey | None

@@ -48,6 +48,8 @@ SOURCE: Final = "sys:source"
 """The old server that missing objects are read from, encrypted. No request can set it."""
 MIGRATED: Final = "sys:migrated"
 """It had a source once. What clients deleted meanwhile is forgotten, so nothing may be imported any more."""
+CONVERSION: Final = "sys:conversion"
+"""The id of the conversion that gave it its storage policy (proxy.conversion.progress)."""
 WEBSITE: Final = "sys:website"
 LOGGING: Final = "sys:logging"
 NOTIFICATIONS: Final = "sys:notifications"
@@ -102,6 +104,8 @@ class ContainerSettings:
     """These three are S3's configurations, validated and as JSON (proxy.s3.buckets.shapes)."""
     storage_policy: StoragePolicy | None = None
     """For new objects that name no storage class; None: the ring's replicas."""
+    conversion: str = ""
+    """See CONVERSION. If there is one, older objects are to have that policy too."""
 
 
 def parse(account: str, container: bytes, info: ContainerInfo) -> ContainerSettings:
@@ -134,6 +138,7 @@ def parse(account: str, container: bytes, info: ContainerInfo) -> ContainerSetti
         logging=metadata.get(LOGGING, ""),
         notifications=metadata.get(NOTIFICATIONS, ""),
         storage_policy=unpack_policy(metadata[STORAGE_POLICY]) if STORAGE_POLICY in metadata else None,
+        conversion=metadata.get(CONVERSION, ""),
         blocks_public_acls=metadata.get(PUBLIC_ACCESS_BLOCK, "")[:1] == "1",
         ignores_public_acls=metadata.get(PUBLIC_ACCESS_BLOCK, "")[1:2] == "1",
     )

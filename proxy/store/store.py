@@ -17,6 +17,7 @@ Idea: parts side by side, each with one subject and given the parts that it need
     expiry_queue        which objects expire when
     leftover_segments   parts of multipart uploads whose object is gone
     writes              objects: PUT, POST, COPY, DELETE
+    conversion_queue    objects that were not stored where they belong
     transitions         one version, converted to another storage policy or class
     events              notifications, queued for their targets
     admission           quotas before a write, and events after it
@@ -93,6 +94,7 @@ class ObjectStore:
         self.writes = writes = Writes(
             containers, reads, commits, self.late_rows, self.expiry_queue, self.leftover_segments, versions, now_us
         )
+        self.conversion_queue = writes.conversion_queue
         self.transitions = Transitions(cluster, reads, self.late_rows)
         self.events = Publisher(containers)
         admission = Admission(accounts, containers, reads, writes, self.events)

@@ -31,17 +31,17 @@ from proxy.store.object_reads import Reads
 from proxy.store.object_writes import with_storage
 from proxy.store.policies.body import Body
 from proxy.store.policies.durability import is_safe
-from proxy.store.policies.policy import Storage, StoragePolicy
+from proxy.store.policies.policy import Storage
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.replicas.locking import Hold, hold_object
 from proxy.store.replicas.newest import Version, find_version
 from proxy.store.replicas.quorum import Confirm, shortage
 from proxy.store.replicas.upload import Upload
 from proxy.store.streams import StreamBody
-from ring.layouts import Layout
+from proxy.store.wanted_storage import is_in_place, layout_for
 from storage_node.fragments import same_data
 from storage_node.wire.client import PutBlobHeader
-from storage_node.wire.operations import SMALL_BYTES_MAX, Entry, PutObject, Status, UpdateHeldObject
+from storage_node.wire.operations import Entry, PutObject, Status, UpdateHeldObject
 
 ATTEMPTS: Final = 3
 """At a version that others convert or lock meanwhile."""
@@ -79,17 +79,6 @@ class _Order:
     applies: Callable[[ObjectInfo], bool]
     confirm: Confirm
     take: TakeBytes
-
-
-def layout_for(info: ObjectInfo, policy: StoragePolicy | None) -> Layout | None:
-    """The layout of the body that an object other than a manifest has under a policy. None: its record holds the bytes."""
-    return policy.layout if policy is not None and info.size_bytes > SMALL_BYTES_MAX else None
-
-
-def is_in_place(info: ObjectInfo, policy: StoragePolicy | None) -> bool:
-    """Whether the bytes of an object other than a manifest are where this policy puts them."""
-    body = info.storage.body
-    return (body and body.layout) == layout_for(info, policy)
 
 
 class Transitions:

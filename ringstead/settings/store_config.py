@@ -321,6 +321,15 @@ class DaemonsConfig(ServiceConfig):
     )
     lifecycle_day_s: float = _lifecycle_day()
     master_key_file: Path | None = _master_key_file()
+    converter_interval_s: float = setting(
+        5.0,
+        "How often objects and buckets that are to be converted are looked for. Seconds.",
+        minimum=0.1,
+        maximum=3600.0,
+    )
+    converter_bytes_per_s: float = setting(
+        64.0 * 1024 * 1024, "How many bytes a node converts to another storage policy in a second.", minimum=1024.0
+    )
     notifier_interval_s: float = setting(
         0.5, "How often the queues of notification targets are looked at. Seconds.", minimum=0.05, maximum=60.0
     )

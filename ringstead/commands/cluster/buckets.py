@@ -1,4 +1,4 @@
-"""`ringstead bucket`: what buckets and projects store, and their quotas."""
+"""`ringstead bucket`: what buckets and projects store, their quotas, and conversions to another policy."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringstead.commands.cluster.bucket_convert import convert
 from ringstead.commands.figures import size_text
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import print_table
@@ -22,7 +23,10 @@ if TYPE_CHECKING:
 
 @click.group()
 def bucket() -> None:
-    """Usage and quotas of buckets and projects."""
+    """Usage, quotas and storage policies of buckets."""
+
+
+bucket.add_command(convert)
 
 
 @bucket.command()

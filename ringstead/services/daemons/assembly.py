@@ -13,6 +13,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from proxy.conversion.work import ConversionWork
 from proxy.removal.orphans import AGE_S
 from proxy.store.bodies.freeing import Freeing
 from proxy.store.bodies.group_repair import GroupRepair
@@ -20,6 +21,7 @@ from proxy.store.store import ObjectStore
 from replicator.daemons.aborter import Aborter, AborterSettings
 from replicator.daemons.auditor import Auditor, AuditorSettings
 from replicator.daemons.collector import Collector, CollectorSettings
+from replicator.daemons.converter import Converter, ConverterSettings
 from replicator.daemons.expirer import Expirer, ExpirerSettings
 from replicator.daemons.lifecycle import Lifecycle, LifecycleSettings
 from replicator.daemons.reaper import Reaper, ReaperSettings
@@ -55,6 +57,7 @@ class DaemonSettings:
     """How old an object of a deleted container must be before the auditor removes it."""
     rebuilder: RebuilderSettings = field(default_factory=RebuilderSettings)
     collector: CollectorSettings = field(default_factory=CollectorSettings)
+    converter: ConverterSettings = field(default_factory=ConverterSettings)
 
 
 class StoreDaemons(NamedTuple):
@@ -70,6 +73,7 @@ class StoreDaemons(NamedTuple):
     reclaimer: Reclaimer
     rebuilder: Rebuilder
     collector: Collector
+    converter: Converter
 
 
 def make_store_daemons(
@@ -123,4 +127,5 @@ def make_store_daemons(
         Reclaimer(peers, settings.reclaimer, now_us=reached_us),
         rebuilder,
         Collector(peers, freeing, settings.collector),
+        Converter(ConversionWork(store), settings.converter, now_us=now_us),
     )

@@ -33,6 +33,7 @@ from proxy.store.store import ObjectStore
 from replicator.daemons.aborter import AborterSettings
 from replicator.daemons.auditor import AuditorSettings
 from replicator.daemons.collector import CollectorSettings
+from replicator.daemons.converter import ConverterSettings
 from replicator.daemons.daemon import Daemon
 from replicator.daemons.expirer import ExpirerSettings
 from replicator.daemons.lifecycle import LifecycleSettings
@@ -178,6 +179,7 @@ def _settings_of(config: DaemonsConfig) -> DaemonSettings:
             bodies_per_s=config.collector_bodies_per_s,
             sweep_bodies_per_s=config.collector_sweep_bodies_per_s,
         ),
+        converter=ConverterSettings(interval_s=config.converter_interval_s, bytes_per_s=config.converter_bytes_per_s),
     )
 
 

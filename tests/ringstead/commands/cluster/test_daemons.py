@@ -25,6 +25,7 @@ NAMES = [
     "reclaimer",
     "rebuilder",
     "collector",
+    "converter",
     "notifier",
     "inventory",
 ]
