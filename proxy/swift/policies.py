@@ -35,7 +35,7 @@ async def check_same_policy(service: Service, name: str, info: ContainerInfo) ->
     own = policy_name(info)
     if name and name.lower() != own.lower():
         await _named(service, name)
-        raise SwiftError(409, f"The container has the storage policy {own}; only an operator can change that")
+        raise SwiftError(409, f"The container already has the storage policy {own}")
 
 
 async def _named(service: Service, name: str) -> StoragePolicy | None:

@@ -9,6 +9,7 @@ Source: API_PutObject, API_CopyObject and API_CreateMultipartUpload of the Amazo
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 
 from proxy.s3.errors import S3Error
 from proxy.s3.request.headers import STORAGE_CLASS
@@ -26,13 +27,12 @@ async def requested_storage(policies: PolicyRegistry, headers: Mapping[bytes, by
         return None
     if IMPORT in headers:
         return await imported_storage(policies, name)
-    refusal = S3Error("InvalidStorageClass", fields=(("StorageClassRequested", name),))
-    if name not in STORAGE_CLASSES:
-        raise refusal
-    try:
-        return Storage(await policies.choose(lambda table: table.for_class(name)), name)
-    except NoSuchPolicy:
-        raise refusal from None
+    if name in STORAGE_CLASSES:
+        with suppress(NoSuchPolicy):
+            return Storage(await policies.choose(lambda table: table.for_class(name)), name)
+    known = ", ".join([STANDARD, *(await policies.table_or_empty()).classes])
+    message = f"The storage class that you specified is not valid. This cluster has: {known}."
+    raise S3Error("InvalidStorageClass", message, fields=(("StorageClassRequested", name),))
 
 
 async def imported_storage(policies: PolicyRegistry, storage_class: str) -> Storage | None:

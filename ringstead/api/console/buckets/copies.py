@@ -1,13 +1,14 @@
 """Restoring a version, renaming and changing metadata: in S3 each is a copy.
 
-CopyObject drops the source's ACL, redirect and encryption, and takes at most 5 GiB. Somebody who corrects a content type
-expects none of that, so these are carried over and larger objects are copied in parts.
+CopyObject drops the source's ACL, redirect, encryption and storage class, and takes at most 5 GiB. Somebody who corrects a
+content type expects none of that, so these are carried over and larger objects are copied in parts.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Final
 from urllib.parse import quote, urlencode
 
@@ -21,7 +22,8 @@ from ringstead.api.console.buckets.signing import path_of
 
 META: Final = "x-amz-meta-"
 STANDARD: Final = ("content-type", "cache-control", "content-disposition", "content-encoding", "content-language")
-_KEPT: Final = ("x-amz-server-side-encryption", "x-amz-website-redirect-location", "expires")
+_CLASS: Final = "x-amz-storage-class"
+_KEPT: Final = ("x-amz-server-side-encryption", "x-amz-website-redirect-location", "expires", _CLASS)
 _ABORT_S_MAX: Final = 10.0
 
 
@@ -56,15 +58,19 @@ async def copy_object(
         "x-amz-copy-source-if-match": head["etag"],
     }
     size_bytes = int(head["content-length"])
-    if size_bytes <= whole_bytes_max:
-        await bucket.ask(
-            "PUT", to, {**headers, **source, **multipart.condition(to == key), "x-amz-metadata-directive": "REPLACE"}
-        )
-    else:
+    copy = partial(_copy_whole, bucket, to, source=source, replace=to == key)
+    if size_bytes > whole_bytes_max:
+        copy = partial(_copy_parts, bucket, to, source=source, size_bytes=size_bytes, replace=to == key)
         if "x-amz-tagging-count" in head:
             tags = tags_in(await bucket.ask("GET", key, {"tagging": "", **of_version(version)}))
             headers["x-amz-tagging"] = urlencode(tags, quote_via=quote)
-        await _copy_parts(bucket, to, headers, source, size_bytes, replace=to == key)
+    try:
+        await copy(headers)
+    except S3Error as error:
+        if error.code != "InvalidStorageClass":
+            raise
+        del headers[_CLASS]  # its policy was deleted, so the copy gets the bucket's
+        await copy(headers)
     if acl:
         await bucket.ask("PUT", to, {"acl": ""}, acl)
     return head["etag"]
@@ -80,6 +86,14 @@ async def _shared_acl(bucket: BucketClient, key: str, version: str) -> bytes:
         return b""
     owner = acl.xml.findtext("Owner/ID")
     return acl.body if any(grantee.findtext("ID") != owner for grantee in acl.xml.iter("Grantee")) else b""
+
+
+async def _copy_whole(
+    bucket: BucketClient, to: str, headers: Mapping[str, str], source: Mapping[str, str], *, replace: bool
+) -> None:
+    await bucket.ask(
+        "PUT", to, {**headers, **source, **multipart.condition(replace), "x-amz-metadata-directive": "REPLACE"}
+    )
 
 
 async def _copy_parts(

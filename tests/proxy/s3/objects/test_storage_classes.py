@@ -103,6 +103,7 @@ async def test_a_class_without_a_policy_is_refused(world: S3World, name: str) ->
         await post(world.main, {"key": "key", CLASS: name, **sign_v4(world.main, policy({CLASS: name}))}, b"x"),
     ]
     assert {(answer.status, answer.code) for answer in answers} == {(400, "InvalidStorageClass")}
+    assert b"This cluster has: STANDARD, GLACIER." in answers[0].body
     assert (await ask(world, "HEAD /key")).status == 404
 
 

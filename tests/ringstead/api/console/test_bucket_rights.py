@@ -12,7 +12,9 @@ from starlette.requests import Request
 from proxy.identity.profiles import ProjectRole
 from proxy.identity.users import BadCredentials
 from proxy.store.grants import EVERYBODY, READ, Grant
+from proxy.store.policies.policy import StoragePolicy
 from proxy.store.settings import ContainerSettings
+from ring.layouts import Layout
 from ringstead.api.console.buckets import pages
 from ringstead.api.console.buckets.access import grant_statements
 from ringstead.api.console.buckets.bucket import client_of
@@ -87,6 +89,23 @@ async def test_a_large_object_is_copied_in_parts(tmp_path):
         head = (await s3.ask("HEAD", "b")).headers
         assert (head["etag"][-3:], head["x-amz-meta-by"], head["x-amz-tagging-count"]) == ('-2"', "ada", "1")
         assert b"".join([piece async for piece in s3.read("b", {})]) == data
+
+
+async def test_a_copy_keeps_the_storage_class(tmp_path):
+    """Whole or in parts, for as long as a policy has the class."""
+    async with served_api(tmp_path, with_cloud=False) as api:
+        await new_visitor(api)
+        s3, policies = await alices_client(api), api.backend.store.policies
+        await policies.create(StoragePolicy("cold", Layout(2, 1)), "GLACIER_IR")
+        await s3.ask("PUT", "a", {"x-amz-storage-class": "GLACIER_IR"}, b"data")
+
+        async def class_of_copy(name: str, whole_bytes_max: int) -> str | None:
+            await copy_object(s3, "a", name, whole_bytes_max=whole_bytes_max)
+            return (await s3.ask("HEAD", name)).headers.get("x-amz-storage-class")
+
+        assert [await class_of_copy("b", 4), await class_of_copy("c", 1)] == ["GLACIER_IR"] * 2
+        await policies.delete("cold")
+        assert [await class_of_copy("d", 4), await class_of_copy("e", 1)] == [None] * 2
 
 
 def _policy(project: str, prefix: str = "", **changes: object) -> dict[str, str]:
