@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -60,8 +60,10 @@ def stores_fragments(replica: Replica) -> bool:
     return replica.client.connected and replica.client.version >= PROTOCOL_OF_FRAGMENTS
 
 
-async def ask_each(replicas: Iterable[Replica], question: Operation | GetRings) -> dict[int, Answer]:
-    """By device id, the answers that say FOUND. The devices' processes are asked, even where their disks are local."""
+async def ask_each(
+    replicas: Iterable[Replica], question: Operation | GetRings, expected: Collection[Status] = (Status.FOUND,)
+) -> dict[int, Answer]:
+    """By device id, the answers with an expected status. The devices' processes are asked, even for local disks."""
     asked = list(replicas)
     answers: dict[int, Answer] = {}
     complete = trio.Event()
@@ -75,7 +77,7 @@ async def ask_each(replicas: Iterable[Replica], question: Operation | GetRings) 
         replica.client.submit(question, partial(note, replica.device.id), _ASK_TIMEOUT_S)
     if asked:
         await complete.wait()
-    return {device: answer for device, answer in sorted(answers.items()) if answer.status == Status.FOUND}
+    return {device: answer for device, answer in sorted(answers.items()) if answer.status in expected}
 
 
 async def find_fragments(

@@ -10,8 +10,10 @@ that lock. So whoever has seen a fragment has a proof in these observations, in 
 2. No device has an entry that names the body. Only a copy of such an entry could name it again.
 
 A copy may be under way, or wait on a handoff. It is harmless if every primary has a later write of the object, for they all
-refuse it: then only the primaries have to answer. In all other cases, such as a transition or a missing record, every device
-has to answer, none may be filling, and the primaries must agree.
+refuse it: then only the primaries have to answer. In all other cases, such as a transition or a missing record, every
+device has to answer, none may be filling, and the primaries must agree. No primary may be fenced, because a record whose
+sync failed can still appear there. And no device may know a newer ring, under which the record could have moved out of
+sight.
 
 Invariant: nothing here reads a clock or changes an object.
 """
@@ -21,14 +23,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from enum import Enum
 
-from proxy.store.bodies.fragments import Fragment
+from proxy.store.bodies.fragments import Fragment, ask_each
 from proxy.store.model import Unavailable
 from proxy.store.replicas.cluster import Cluster, Replica
 from proxy.store.replicas.everyone import ANSWERED, UNLOCKED, ask_all
 from proxy.store.replicas.locking import version_of
 from proxy.store.replicas.newest import find_version
 from storage_node.fragments import body_id_of
-from storage_node.wire.operations import Entry, Found, GetObject, Locked, LockObject, Status
+from storage_node.wire.operations import Entry, Found, FoundRings, GetObject, GetRings, Locked, LockObject, Status
 
 
 class Use(Enum):
@@ -62,18 +64,28 @@ async def _prove(cluster: Cluster, fragment: Fragment) -> Use:
     primaries, others = placement.primaries, list(placement.handoffs())
     others += [replica for replica in cluster.replicas.values() if replica not in (*primaries, *others)]
     entries = await _entries(cluster, primaries, fragment)
+    if _names(entries, fragment):
+        return Use.NAMED
     if all(entry is not None and entry.timestamp > fragment.timestamp for entry in entries):
         return Use.REPLACED
-    if not _names(entries, fragment):
-        await _check_unlocked(cluster, [*others, *primaries], fragment)
-        # Handoffs first: they give a copy up only after the primaries have it.
-        entries = await _entries(cluster, others, fragment) + await _entries(cluster, primaries, fragment)
+    everyone = [*others, *primaries]
+    was_filled = all(replica.filled for replica in everyone)
+    await _check_unlocked(cluster, others, fragment, UNLOCKED)
+    await _check_unlocked(cluster, primaries, fragment, UNLOCKED - {Status.FENCED})
+    # Handoffs first: they give a copy up only after the primaries have it.
+    entries = await _entries(cluster, others, fragment) + await _entries(cluster, primaries, fragment)
     if _names(entries, fragment):
         return Use.NAMED
     agreed = len({entry and version_of(entry) for entry in entries[len(others) :]}) == 1
-    if not agreed or not all(replica.filled for replica in (*others, *primaries)):
-        return Use.UNKNOWN
-    return Use.UNNAMED
+    filled = was_filled and all(replica.filled for replica in everyone)
+    return Use.UNNAMED if agreed and filled and await _has_newest_ring(cluster, everyone) else Use.UNKNOWN
+
+
+async def _has_newest_ring(cluster: Cluster, replicas: Sequence[Replica]) -> bool:
+    """Whether all these devices answer, and none of their nodes has a later ring than this process."""
+    answers = await ask_each(replicas, GetRings(), ANSWERED)
+    held = [ring for answer in answers.values() if isinstance(answer, FoundRings) for ring in answer.held]
+    return len(answers) == len(replicas) and all(ring.epoch <= cluster.ring.epoch for ring in held)
 
 
 def _names(entries: Sequence[Entry | None], fragment: Fragment) -> bool:
@@ -85,9 +97,11 @@ async def _entries(cluster: Cluster, replicas: Sequence[Replica], fragment: Frag
     return [answer.entry for _, answer in await ask_all(replicas, question, ANSWERED) if isinstance(answer, Found)]
 
 
-async def _check_unlocked(cluster: Cluster, replicas: Sequence[Replica], fragment: Fragment) -> None:
+async def _check_unlocked(
+    cluster: Cluster, replicas: Sequence[Replica], fragment: Fragment, unlocked: frozenset[Status]
+) -> None:
     """Raises Unavailable while a device holds the lock of the body's writer. A lock without a lease holds nobody up."""
     probe = LockObject(cluster.place(fragment.record_key).hash, fragment.record_key, timestamp=1, lease_ms=0)
-    for _, answer in await ask_all(replicas, probe, UNLOCKED | {Status.LOCKED}):
+    for _, answer in await ask_all(replicas, probe, unlocked | {Status.LOCKED}):
         if isinstance(answer, Locked) and answer.status == Status.LOCKED and answer.timestamp == fragment.timestamp:
             raise Unavailable("the body's record is being written")
