@@ -13,6 +13,8 @@ Idea:
 
 What the index knows whole (tombstones, catalogs, rows) is written anew from it: nothing has to be fetched.
 
+A fragment has no replicas. The store derives it from the body's other fragments, in the same three steps.
+
 If the object cannot be put together, nothing is touched: reads go on to combine what sound pieces there are.
 
 Invariants: nothing is taken out for which a whole replacement is not at hand; a version is replaced by itself only.
@@ -20,9 +22,10 @@ Invariants: nothing is taken out for which a whole replacement is not at hand; a
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from enum import Enum
-from typing import Final
+from typing import Final, TypeAlias
 
 import structlog
 import trio
@@ -62,10 +65,31 @@ class Verdict(Enum):
     """Rotten, and not to be put together now: a replica is away, or they are rotten too. It stays as it is."""
 
 
-class Repairer:
-    """Mends what is rotten on the devices of this machine."""
+@dataclass(frozen=True)
+class FragmentPace:
+    """Holds the repair of a fragment to the throttle."""
 
-    def __init__(self, peers: Peers, throttle: Throttle) -> None:
+    throttle: Throttle
+    device: int
+
+    async def after_read(self, size_bytes: int) -> None:
+        """So many bytes were read."""
+        await self.throttle.take(self.device, size_bytes)
+
+    async def before_write(self, device: int, size_bytes: int) -> None:
+        """Wait until so many bytes may go to that device."""
+        await self.throttle.take(device, size_bytes)
+
+
+ReplaceFragment: TypeAlias = Callable[[int, bytes, FragmentPace], Awaitable[bool]]
+"""Given a device's id and a fragment's hash: replace that copy by a sound one. False if that can't be done now."""
+
+
+class Repairer:
+    """Mends what is rotten on the devices of this machine; fragments only with `replace_fragment`."""
+
+    def __init__(self, peers: Peers, throttle: Throttle, replace_fragment: ReplaceFragment | None = None) -> None:
+        self._replace_fragment = replace_fragment
         self._peers = peers
         self._throttle = throttle
 
@@ -74,7 +98,11 @@ class Repairer:
         entry = await self._second_look(peer, finding)
         if entry is None:
             return Verdict.SOUND
-        if finding.space != Space.OBJECT or (isinstance(entry, Entry) and entry.deleted):
+        if finding.space == Space.FRAGMENT:
+            replace, device = self._replace_fragment, peer.device.id
+            done = replace is not None and await replace(device, finding.hash, FragmentPace(self._throttle, device))
+            verdict = Verdict.MENDED if done else Verdict.UNMENDED
+        elif finding.space != Space.OBJECT or (isinstance(entry, Entry) and entry.deleted):
             answer = await peer.client.call(RewriteRecord(finding.space, finding.hash, finding.name))
             verdict = Verdict.MENDED if answer.status == Status.APPLIED else Verdict.UNMENDED
         else:

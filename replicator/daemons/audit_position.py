@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from xxhash import xxh3_64_hexdigest
 
 from ring.durable import replace_file
+from ring.layouts import GROUP_BITS
 from storage_node.wire.operations import HASH_BYTES, Space
 
 FILE_NAME: Final = "scrub.json"
@@ -34,7 +35,16 @@ class AuditPosition(NamedTuple):
     def done_part(self) -> float:
         """How much of the pass is done, 0..1: hashes are spread evenly, and objects are most of the work."""
         within = int.from_bytes(self.start[:4], "big") / 2**32
+        if self.space == Space.FRAGMENT:
+            return 1.0
         return within * 0.98 if self.space == Space.OBJECT else 0.98 + 0.01 * (self.space - 1) + 0.01 * within
+
+    @property
+    def done_part_with_fragments(self) -> float:
+        """The same for a device whose bytes are mostly fragments. It jumps back for each further width and class."""
+        if self.space != Space.FRAGMENT:
+            return 0.1 * self.done_part
+        return 0.1 + 0.9 * (int.from_bytes(self.start[:2], "big") % 2**GROUP_BITS / 2**GROUP_BITS)
 
 
 def load_position(root: Path) -> AuditPosition:

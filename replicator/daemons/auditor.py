@@ -6,7 +6,7 @@ at everything must not take the disks from the clients.
 
 Idea: a scrub for each device goes through it in the order of hashes, at a pace in entries and bytes a second, remembers
 where it is, and begins anew some time after it began the last time. Each value of the index is held against its record
-(storage_node.device.reads.audit), each large object is read whole. What is rotten goes to Repairer.
+(storage_node.device.reads.audit), each large object and fragment is read whole. What is rotten goes to Repairer.
 
 What a read found rotten meanwhile is in the device's suspects file; that is looked at every second, before anything else.
 What could not be mended is tried again, less and less often.
@@ -37,7 +37,7 @@ import structlog
 import trio
 
 from replicator.comparing.listing import gather
-from replicator.copying.repair import Repairer, Verdict
+from replicator.copying.repair import Repairer, ReplaceFragment, Verdict
 from replicator.daemons.audit_position import AuditPosition, load_position, save_position
 from replicator.daemons.daemon import Daemon, Rate
 from replicator.pace import Pace
@@ -47,14 +47,17 @@ from replicator.throttle import Throttle
 from ring.versions import SHARED_BYTES, VERSIONS_MARK
 from storage_node.device.files.suspects import WRITES_NAME, forget_suspects, has_last_writes, take_suspects
 from storage_node.device.reads.audit import Audited, AuditEntries, AuditRows, Finding
+from storage_node.fragments import is_fragment
 from storage_node.timestamp import FUTURE_US, microseconds, wall_clock_us
 from storage_node.wire.operations import (
     HASH_BYTES,
     Entry,
     Found,
+    FoundEntries,
     FoundRows,
     GetObject,
     ListedEntry,
+    ListEntries,
     ListRows,
     Row,
     Space,
@@ -140,16 +143,18 @@ class Auditor:
         relist: Relist | None = None,
         relist_versions: Relist | None = None,
         now_us: Callable[[], int] = wall_clock_us,
+        replace_fragment: ReplaceFragment | None = None,
     ) -> None:
         self._peers = peers
         self.settings = settings
         self.entries_pace = Pace(settings.entries_per_s)
         self.throttle = Throttle(settings.bytes_per_s, settings.bytes_per_s)
-        self._repairer = Repairer(peers, self.throttle)
+        self._repairer = Repairer(peers, self.throttle, replace_fragment)
         self._relist = relist
         self._relist_versions = relist_versions
         self._now_us = now_us
         self._positions: dict[str, AuditPosition] = {}
+        self._has_fragments: dict[str, bool] = {}
         self._noted_s: dict[str, float] = {}
         """By device: since when last writes wait to be looked at."""
         self._unmended: dict[tuple[int, int, bytes, bytes], _Unmended] = {}
@@ -165,7 +170,7 @@ class Auditor:
             backlog=len(since_s),
             oldest_s=now_s - min(since_s, default=now_s),
             passes=sum(position.passes for position in self._positions.values()),
-            done_part={name: round(self._done_part(position), 4) for name, position in sorted(self._positions.items())},
+            done_part={name: round(self._done_part(name), 4) for name in sorted(self._positions)},
             entries=self._entries,
             bytes=self._bytes,
             suspects=self._suspects,
@@ -177,9 +182,11 @@ class Auditor:
             paused=self.entries_pace.paused,
         )
 
-    @staticmethod
-    def _done_part(position: AuditPosition) -> float:
-        return position.done_part if position.began_us else 1.0
+    def _done_part(self, name: str) -> float:
+        position = self._positions[name]
+        if not position.began_us:
+            return 1.0
+        return position.done_part_with_fragments if self._has_fragments.get(name) else position.done_part
 
     def pause(self) -> None:
         """Hold the scrub; suspects are mended all the same."""
@@ -242,7 +249,7 @@ class Auditor:
             suspects = take_suspects(str(peer.path))
             for hash_, key in suspects:
                 self._suspects += 1
-                await self._mend(peer, Finding(Space.OBJECT, hash_, key, b"", "met by a read"))
+                await self._mend(peer, Finding(_space_of(key), hash_, key, b"", "met by a read"))
             if suspects:
                 forget_suspects(str(peer.path))
 
@@ -305,10 +312,11 @@ class Auditor:
         """One pass over a device, from where it was left to the end."""
         assert peer.path is not None
         position = load_position(peer.path)
+        self._has_fragments[peer.device.name] = _holds_fragments(peer)
         if not position.began_us:
             position = position._replace(began_us=self._now_us())
         saved_s = trio.current_time()
-        while position.space <= Space.ACCOUNT:
+        while position.space <= Space.FRAGMENT:
             self._positions[peer.device.name] = position
             if trio.current_time() - saved_s >= SAVE_S:
                 saved_s = trio.current_time()
@@ -330,7 +338,7 @@ class Auditor:
                 save_position(peer.path, position)
 
     async def _scrub_page(self, peer: Peer, space: int, start: bytes) -> bytes | None:
-        """Some objects or catalogs; where to go on, or None."""
+        """Some objects, catalogs or fragments; where to go on, or None."""
         assert peer.reader is not None
         page = peer.reader.audit(AuditEntries(space, start, PAGE, PAGE_BYTES))
         if not isinstance(page, Audited):
@@ -342,6 +350,8 @@ class Auditor:
         await self._account(peer, page)
         for listed in page.files:
             await self._scrub_file(peer, listed)
+        if space == Space.FRAGMENT:
+            return page.next_start
         ours = []
         for listed in page.entries:
             if space != Space.OBJECT:
@@ -365,7 +375,8 @@ class Auditor:
         assert isinstance(entry, Entry)
         await self.entries_pace.take(0)
         if not await self._repairer.reads_whole(peer, listed.hash, listed.key, entry):
-            await self._mend(peer, Finding(Space.OBJECT, listed.hash, listed.key, b"", "a large object's bytes"))
+            what = "a fragment's bytes" if is_fragment(listed.key) else "a large object's bytes"
+            await self._mend(peer, Finding(_space_of(listed.key), listed.hash, listed.key, b"", what))
         self._bytes += entry.size_bytes
 
     async def _scrub_rows(self, peer: Peer, space: int, hash_: bytes) -> None:
@@ -429,6 +440,16 @@ class Auditor:
             return all(row.deleted or row.timestamp > entry.timestamp for row in rows.values())
         listing = [device for device, row in rows.items() if lists(row, entry)]
         return self._peers.is_majority(self._peers.primaries(container)[0], listing)
+
+
+def _space_of(key: bytes) -> Space:
+    return Space.FRAGMENT if is_fragment(key) else Space.OBJECT
+
+
+def _holds_fragments(peer: Peer) -> bool:
+    assert peer.reader is not None
+    first = peer.reader.read(ListEntries(Space.FRAGMENT, b"", None, 1))
+    return isinstance(first, FoundEntries) and bool(first.entries)
 
 
 def lists(row: Row, entry: Entry) -> bool:

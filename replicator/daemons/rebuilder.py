@@ -28,7 +28,7 @@ from typing import Any, Final, NamedTuple, Protocol
 import trio
 
 from replicator.daemons.daemon import Daemon, Rate
-from replicator.pace import Pace
+from replicator.pace import Pace, Pausable
 from replicator.peers import Peers
 from replicator.retries import backoff_s
 from replicator.throttle import Throttle
@@ -156,6 +156,8 @@ class Work:
     def __init__(self, settings: RebuilderSettings) -> None:
         self.throttle = Throttle(settings.bytes_per_s, settings.device_bytes_per_s)
         self.time = Pace(settings.work_s_per_s)
+        self.pause = Pausable()
+        """It takes effect between two bodies, so that no transfer is left open and counting goes on."""
         self.changed = trio.Event()
         """Devices or rings have changed since the round began."""
         self.rebuilt = self.moved = self.read_bytes = self.written_bytes = 0
@@ -169,7 +171,7 @@ class Work:
         """Rest for the work since the last step. False: repair nothing more in this round."""
         await self.time.take(min(max(0.0, trio.current_time() - self._since_s), STEP_S_MAX))
         self._since_s = trio.current_time()
-        return not self.changed.is_set() and not self.throttle.paused
+        return not self.changed.is_set() and not self.pause.paused
 
     async def after_read(self, size_bytes: int) -> None:
         """So many bytes were read."""
@@ -250,7 +252,7 @@ class Rebuilder:
             bytes_per_s=work.throttle.bytes_per_s,
             device_bytes_per_s=work.throttle.device_bytes_per_s,
             work_s_per_s=work.time.rate_per_s,
-            paused=work.throttle.paused,
+            paused=work.pause.paused,
         )
 
     def daemon(self) -> Daemon:
@@ -263,8 +265,8 @@ class Rebuilder:
             run=self.run,
             statistics=self.statistics,
             counters=frozenset(("rebuilt", "moved", "read_bytes", "written_bytes", "passes")),
-            pause=throttle.pause,
-            resume=throttle.resume,
+            pause=self._work.pause.pause,
+            resume=self._work.pause.resume,
             rates=(
                 Rate(
                     "bytes_per_s",
@@ -304,7 +306,7 @@ class Rebuilder:
         """End the round and begin the next when devices, rings or pauses change."""
         before: Hashable = None
         while True:
-            now = self._groups.connections(), self._obey(), self._work.throttle.paused
+            now = self._groups.connections(), self._obey(), self._work.pause.paused
             if before not in (None, now):
                 self._work.changed.set()
             before = now

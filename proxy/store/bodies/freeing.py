@@ -53,14 +53,18 @@ class Freeing:
             return "gone"
         home = self._home(Body(body_id, 0).group)
         fragments = await find_fragments(self._cluster, body_id, among=home)
-        return await self.free_if_unused(fragments, released=released) if fragments else "gone"
+        if fragments:
+            return await self.free_if_unused(fragments, released=released)
+        return "gone" if not home or any(map(stores_fragments, home)) else "unknown"
 
-    async def free_if_unused(self, fragments: Sequence[Fragment], *, released: bool = False) -> Outcome:
-        """The same for the body of these listed fragments."""
+    async def free_if_unused(
+        self, fragments: Sequence[Fragment], *, released: bool = False, postpone: bool = False
+    ) -> Outcome:
+        """The same for the body of these listed fragments. With `postpone` an unused body stays, as a young one does."""
         use = await use_of(self._cluster, fragments[0])
         if use in (Use.NAMED, Use.UNKNOWN):
             return "named" if use is Use.NAMED else "unknown"
-        if use is Use.UNNAMED and not released and self._is_in_grace(fragments[0]):
+        if postpone or (use is Use.UNNAMED and not released and self._is_in_grace(fragments[0])):
             return "young"
         return "freed" if await remove_fragments(fragments) else "unknown"
 

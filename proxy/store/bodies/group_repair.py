@@ -8,7 +8,7 @@ Invariants: an unused body is freed instead of repaired, and is not counted; err
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
@@ -36,7 +36,7 @@ class Work(Meter, Protocol):
     """The daemon's side of a visit."""
 
     async def step(self) -> bool:
-        """Rest as the pace demands. False: repair nothing more, because the devices or rings have changed."""
+        """Rest as the pace demands. False: change nothing more, because of a pause or other devices or rings."""
 
     def note_repair(self, rebuilt_count: int, moved_count: int) -> None:
         """So many fragments of a body were written."""
@@ -47,7 +47,7 @@ class Comparison(NamedTuple):
 
     view: Hashable
     complete: bool
-    groups: dict[int, tuple[int, Hashable]]
+    groups: Mapping[int, tuple[int, Hashable]]
 
 
 @dataclass
@@ -71,7 +71,7 @@ class GroupReport:
         self.critical += plan.missing_count > 0 and plan.redundancy == 0
         self.unreadable += plan.redundancy < 0
         self.misplaced += plan.misplaced_count
-        self.moving |= plan.has_work or plan.misplaced_count > 0
+        self.moving |= plan.has_work or plan.stranded
 
 
 class GroupRepair:
@@ -141,7 +141,7 @@ class GroupRepair:
         devices = {number: replica.device for number, replica in self._cluster.replicas.items()}
         self._replicas, self._states = replicas, DeviceStates(devices, self._all_groups(), *sets, moves_paused)
         groups = {group: (self._rank(group), wrong) for group, wrong in survey.syndromes.items()}
-        return Comparison((changes, sets, moves_paused), not away_s, dict(groups))
+        return Comparison((changes, sets, moves_paused), not away_s, groups)
 
     def _note_absences(self, answering: frozenset[int]) -> dict[int, float]:
         """How long each silent device has been away. One that the newest ring lacks was given up, and is left out."""
@@ -196,6 +196,7 @@ class GroupRepair:
         plan = self._plan(fragments)
         if not plan.missing_count and not plan.misplaced_count:
             return
+        report.moving |= self._states.moves_paused and plan.misplaced_count > 0
         if self._is_young(fragments[0]):
             report.undecided = report.moving = True
             return
@@ -219,10 +220,9 @@ class GroupRepair:
         self, fragments: Sequence[Fragment], plan: RepairPlan, work: Work, report: GroupReport
     ) -> bool:
         """Free the body if it is unused. In doubt a readable body is needed, and an unreadable one raises no alarm."""
-        await work.step()
-        outcome = await self._freeing.free_if_unused(fragments)
-        report.undecided |= outcome in ("young", "unknown") or plan.redundancy < 0
-        report.moving |= outcome == "unknown" and plan.misplaced_count > 0
+        outcome = await self._freeing.free_if_unused(fragments, postpone=not await work.step())
+        report.undecided |= outcome != "named" or plan.redundancy < 0
+        report.moving |= outcome == "unknown" and plan.redundancy < 0 and plan.stranded
         return outcome == "named" or (outcome == "unknown" and plan.redundancy >= 0)
 
     async def _repair(self, fragments: Sequence[Fragment], plan: RepairPlan, work: Work, report: GroupReport) -> None:
@@ -235,6 +235,7 @@ class GroupRepair:
             report.failed = True
             report.count(plan)
             return
+        report.undecided = True  # if the same digests come back, the fragments were lost again
         work.note_repair(len(plan.rebuilds), len(plan.moves))
         copies = {*_copies(fragments), *plan.rebuilds, *plan.moves} - {surplus for surplus, _ in plan.removals}
         body = fragments[0].body

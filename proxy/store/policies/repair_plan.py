@@ -58,6 +58,8 @@ class RepairPlan(NamedTuple):
     """Copies that are not the one fragment of a home device."""
     vacant: bool
     """A home device answers and has none of its fragments."""
+    stranded: bool
+    """An index lies only on devices that the newest ring has drained, removed or given another class."""
     rebuilds: tuple[Copy, ...]
     moves: tuple[Copy, ...]
     """To be copied from a device that has that index."""
@@ -95,6 +97,7 @@ def plan_repair(states: DeviceStates, group: int, data_count: int, copies: Colle
         len(missing),
         len(copies) - len(_match(copies, list(position), position)),
         any(device in states.answering and device not in holders for device in position),
+        _is_stranded(states.groups[0], group, [copy for copy in copies if copy.number not in kept]),
         tuple(copy for copy in writes if copy.number not in present),
         tuple(copy for copy in writes if copy.number in present),
         () if states.moves_paused else _removals(states, home, {*copies, *writes}, keepers),
@@ -118,6 +121,13 @@ def _targets(states: DeviceStates, group: int, holders: set[int], awaited: froze
         taken += groups.extend(group, taken, lambda device: device.id in holders)
         taken += groups.extend(group, taken, lambda device: device.id in states.writable)
     return [device.id for device in taken]
+
+
+def _is_stranded(groups: Groups, group: int, copies: Collection[Copy]) -> bool:
+    def has_a_place(number: int) -> bool:
+        return bool(groups.extend(group, (), lambda device: Copy(device.id, number) in copies))
+
+    return not all(has_a_place(number) for number in {copy.number for copy in copies})
 
 
 def _match(copies: Collection[Copy], targets: Sequence[int], position: Mapping[int, int]) -> dict[int, int]:

@@ -17,6 +17,7 @@ from proxy.conversion.work import ConversionWork
 from proxy.removal.orphans import AGE_S
 from proxy.store.bodies.freeing import Freeing
 from proxy.store.bodies.group_repair import GroupRepair
+from proxy.store.bodies.rewriting import replace_fragment
 from proxy.store.store import ObjectStore
 from replicator.daemons.aborter import Aborter, AborterSettings
 from replicator.daemons.auditor import Auditor, AuditorSettings
@@ -115,6 +116,7 @@ def make_store_daemons(
             settings.auditor,
             relist=partial(mend_row, store, now_us=reached_us, orphan_age_s=settings.orphan_age_s),
             relist_versions=partial(mend_versions, store),
+            replace_fragment=partial(replace_fragment, store.cluster),
             now_us=now_us,
         ),
         Updater(peers, clock, settings.updater),
