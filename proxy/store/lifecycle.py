@@ -44,6 +44,17 @@ _BEHIND: Final = b"\xff"
 Tags = frozenset[tuple[str, str]]
 
 
+class Transition(NamedTuple):
+    """When objects or noncurrent versions get a storage class (lifecycle_transitions). Stored by position."""
+
+    storage_class: str
+    days: int = 0
+    date_s: int | None = None
+    """In place of `days`; not for noncurrent versions."""
+    newer_versions: int = 0
+    """So many of the newest noncurrent versions stay."""
+
+
 @dataclass(frozen=True, slots=True)
 class Rule:
     """One rule. Its fields are what is stored: a new one needs a default, and none is renamed."""
@@ -68,6 +79,16 @@ class Rule:
     expired_delete_marker: bool = False
     noncurrent_days: int = 0
     newer_noncurrent_versions: int = 0
+    transitions: tuple[Transition, ...] = ()
+    noncurrent_transitions: tuple[Transition, ...] = ()
+    archives_small_objects: bool = False
+    """S3's `varies_by_storage_class`. Only rules with transitions have it: earlier releases ignore all rules of a bucket
+    if one has a field that they do not know, and transitions are accepted only once none of them is left."""
+
+    @property
+    def moves_objects(self) -> bool:
+        """Whether objects or noncurrent versions get another storage class by it."""
+        return self.enabled and bool(self.transitions or self.noncurrent_transitions)
 
     @property
     def ends_objects(self) -> bool:
@@ -104,7 +125,7 @@ def ending(rules: Iterable[Rule], candidate: Candidate, day_us: int = DAY_US) ->
     """The first moment at which a rule ends the object; None: no rule does."""
     first: Ending | None = None
     for rule in rules:
-        if not rule.ends_objects or not _covers(rule, candidate):
+        if not rule.ends_objects or not covers(rule, candidate):
             continue
         at_us = end_of_age(candidate.modified_us, rule.days, day_us) if rule.days else (rule.date_s or 0) * 1_000_000
         if first is None or at_us < first.at_us:
@@ -119,10 +140,7 @@ def noncurrent_ending(
     endings = [
         Ending(end_of_age(covered_us, rule.noncurrent_days, day_us), rule)
         for rule in rules
-        if rule.enabled
-        and rule.noncurrent_days
-        and newer >= rule.newer_noncurrent_versions
-        and _covers(rule, candidate)
+        if rule.enabled and rule.noncurrent_days and newer >= rule.newer_noncurrent_versions and covers(rule, candidate)
     ]
     return min(endings, key=lambda found: found.at_us, default=None)
 
@@ -131,7 +149,7 @@ def marker_ending(rules: Iterable[Rule], marker: Candidate, day_us: int = DAY_US
     """The same of a delete marker that is the only version left: at once by a rule about those, or by its age."""
     rules = [rule for rule in rules if not rule.tags and rule.above_bytes is None and rule.below_bytes is None]
     for rule in rules:
-        if rule.enabled and rule.expired_delete_marker and _covers(rule, marker):
+        if rule.enabled and rule.expired_delete_marker and covers(rule, marker):
             return Ending(marker.modified_us, rule)
     return ending(rules, marker, day_us)
 
@@ -151,7 +169,8 @@ def end_of_age(since_us: int, days: int, day_us: int) -> int:
     return ((since_us + days * day_us) // day_us + 1) * day_us
 
 
-def _covers(rule: Rule, candidate: Candidate) -> bool:
+def covers(rule: Rule, candidate: Candidate) -> bool:
+    """Whether the rule's filter matches."""
     name, size_bytes, _, tags = candidate
     return (
         (not rule.prefix or name.startswith(rule.prefix.encode()))
@@ -169,9 +188,13 @@ def prefixes_of(rules: Iterable[Rule], *, versions: bool = False) -> Sequence[by
 
     `versions`: those of which a noncurrent version or a delete marker can end.
     """
+    return outermost(rule.prefix for rule in rules if (rule.ends_versions if versions else rule.ends_objects))
+
+
+def outermost(prefixes: Iterable[str]) -> Sequence[bytes]:
+    """The prefixes in order, without those that begin with another."""
     found: list[bytes] = []
-    ending_rules = [rule for rule in rules if (rule.ends_versions if versions else rule.ends_objects)]
-    for prefix in sorted({rule.prefix.encode() for rule in ending_rules}):
+    for prefix in sorted({prefix.encode() for prefix in prefixes}):
         if not found or not prefix.startswith(found[-1]):
             found.append(prefix)
     return found
@@ -216,4 +239,6 @@ def unpack(packed: str) -> Rules:
 
 def _rule(told: dict[str, Any]) -> Rule:
     tags = tuple((str(key), str(value)) for key, value in told.pop("tags", ()))
+    for name in ("transitions", "noncurrent_transitions"):
+        told[name] = tuple(Transition(*one) for one in told.get(name, ()))
     return Rule(**told, tags=tags)

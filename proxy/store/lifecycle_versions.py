@@ -15,7 +15,8 @@ Invariant: pure.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 from typing import Final, NamedTuple
 
@@ -45,6 +46,18 @@ def complete_names(items: Sequence[ListedVersion], *, truncated: bool) -> Sequen
     return [item for item in items if item.name != last]
 
 
+def aged_versions(
+    items: Iterable[ListedVersion], behind: tuple[bytes, str], behind_us: int
+) -> Iterator[tuple[ListedVersion, int, int]]:
+    """Each version, how many noncurrent ones are newer (-1: it is current), and when it was covered. See `due_versions`."""
+    behind_us = max(behind_us, microseconds(parse_id(behind[1])))
+    for name, versions in groupby(items, lambda item: item.name):
+        newer, covered_us = (KEPT_MAX, behind_us) if name == behind[0] else (-1, 0)
+        for version in versions:
+            yield version, newer, covered_us
+            newer, covered_us = newer + 1, microseconds(version.row.timestamp)
+
+
 def due_versions(
     rules: Iterable[Rule],
     items: Iterable[ListedVersion],
@@ -61,23 +74,18 @@ def due_versions(
     more of the last name may follow now. `behind_us`: the time that the row of `behind` shows, which for a rule's delete
     marker is later than its id.
     """
-    rules = tuple(rules)
-    behind_us = max(behind_us, microseconds(parse_id(behind[1])))
+    rules, items = tuple(rules), tuple(items)
+    counts = Counter(item.name for item in items)
     due: list[DueVersion] = []
-    for name, group in groupby(items, lambda item: item.name):
-        versions = list(group)
-        newer, covered_us = (KEPT_MAX, behind_us) if name == behind[0] else (-1, 0)
-        for version in versions:
-            modified_us = microseconds(version.row.timestamp)
-            found: Ending | None = None
-            candidate = Candidate(name, version.row.size_bytes, modified_us)
-            if newer >= 0:
-                found = noncurrent_ending(rules, candidate, covered_us, newer, day_us)
-            elif version.delete_marker and len(versions) == 1 and not open_end:
-                found = marker_ending(rules, candidate, day_us)
-            if found is not None and found.at_us <= until_us:
-                due.append(DueVersion(name, version.version, covered_us))
-            newer, covered_us = newer + 1, modified_us
+    for version, newer, covered_us in aged_versions(items, behind, behind_us):
+        found: Ending | None = None
+        candidate = Candidate(version.name, version.row.size_bytes, microseconds(version.row.timestamp))
+        if newer >= 0:
+            found = noncurrent_ending(rules, candidate, covered_us, newer, day_us)
+        elif version.delete_marker and counts[version.name] == 1 and not open_end:
+            found = marker_ending(rules, candidate, day_us)
+        if found is not None and found.at_us <= until_us:
+            due.append(DueVersion(version.name, version.version, covered_us))
     return due
 
 

@@ -1,4 +1,4 @@
-"""The lifecycle daemon: goes through the buckets that have lifecycle rules, once a day, and has what is due deleted.
+"""The lifecycle daemon: goes through the buckets that have lifecycle rules, once a day, and carries out what is due.
 
 Problem: a rule concerns objects that were there before it, so whoever carries it out must go through whole listings, of
 millions of names perhaps. That must not take the cluster from its clients, must be done by one machine for each bucket,
@@ -8,6 +8,8 @@ Idea: ages end at midnight, so one walk a day through each bucket finds everythi
 own devices (`replicator.comparing.container_watch`) and knows which have rules. The node with the first device of a bucket
 that can be reached walks through it; where that device is not the bucket's first, only after `takeover_s`, so that a restart
 costs no second walk. New rules begin a new walk at once. Buckets take turns, a page each, so that a large one holds up none.
+
+Transitions have walks of their own, in another task: copying terabytes must not hold up the next day's deletions.
 
 How far each walk has come is in a small file, written now and then. Losing it costs walks that begin anew, and no more: what
 was deleted is gone, and reading is paced.
@@ -108,6 +110,38 @@ class Buckets(Protocol):
         """Delete what was due by `until_us` in the page behind `marker` (b"": the first); None: not to be done now."""
 
 
+class TransitionPage(Protocol):
+    """What became of a page of a bucket's transitions. `marker`, `row_count` and `failed` are as in `Page`."""
+
+    @property
+    def marker(self) -> bytes | None: ...
+
+    @property
+    def row_count(self) -> int: ...
+
+    @property
+    def failed(self) -> int: ...
+
+    @property
+    def transitioned(self) -> Mapping[str, int]:
+        """Versions that got another storage class, by the rule's id."""
+
+    @property
+    def copied_bytes(self) -> int: ...
+
+
+class Transitions(Protocol):
+    """The transitions among the buckets' rules."""
+
+    async def transitions_version(self, bucket: Bucket) -> int | None:
+        """As `Buckets.rules_version`, but 0 for rules without transitions."""
+
+    async def transition_page(
+        self, bucket: Bucket, marker: bytes, until_us: int, take: Callable[[float], Awaitable[None]]
+    ) -> TransitionPage | None:
+        """As `Buckets.expire_page`. `take` is waited for before so many bytes are copied."""
+
+
 @dataclass(frozen=True)
 class LifecycleSettings:
     """When, and how fast."""
@@ -119,6 +153,8 @@ class LifecycleSettings:
     rows_per_s_max: float = 20_000.0
     takeover_s: float = 60.0
     """How long the devices before this node's must be away until it goes through a bucket in their place."""
+    bytes_per_s_max: float = 64.0 * 1024 * 1024
+    """Copied by transitions."""
 
 
 class LifecycleStatistics(NamedTuple):
@@ -143,6 +179,9 @@ class LifecycleStatistics(NamedTuple):
     objects_per_s: float
     rows_per_s: float
     paused: bool
+    transitioned: Mapping[str, int] = {}
+    """Versions that got another storage class, by account, bucket and rule."""
+    transitioned_bytes: int = 0
 
 
 @dataclass
@@ -164,6 +203,43 @@ class _Walk:
     """From when on this node goes through it, by trio's clock."""
 
 
+class _Walks:
+    """The walks of one kind: for deletions, or for transitions. `step` does a page."""
+
+    def __init__(
+        self, path: Path | None, step: Callable[[Bucket, bytes, int], Awaitable[Page | TransitionPage | None]]
+    ) -> None:
+        self.step = step
+        self.by_bucket: dict[Bucket, _Walk] = load_walks(path) if path is not None else {}
+        self.retries: Retries[Bucket] = Retries(RETRY_FIRST_S, RETRY_MAX_S, BUCKETS_MAX)
+        self.finished = 0
+        self.changed = False
+        """Since they were written down."""
+        self._path = path
+        self._saved_s = -math.inf
+
+    def follow(self, bucket: Bucket, version: int, now_us: int) -> None:
+        """Begin a new walk if the rules are not those of the last one."""
+        walk = self.by_bucket.get(bucket)
+        if not version:
+            self.by_bucket.pop(bucket, None)
+            self.retries.forget(bucket)
+        elif walk is None or walk.rules != version:
+            self.retries.forget(bucket)
+            self.by_bucket[bucket] = _Walk(version, new_us=now_us)
+            self.changed = True
+
+    async def save(self) -> None:
+        """Write down how far all walks are, if that was long enough ago."""
+        if self._path is None or not self.changed or trio.current_time() < self._saved_s + SAVE_S:
+            return
+        self._saved_s, self.changed = trio.current_time(), False
+        try:
+            await trio.to_thread.run_sync(replace_file, self._path, packed_walks(self.by_bucket))
+        except OSError as error:
+            log.warning("how far the walks are can't be written down", path=str(self._path), reason=str(error))
+
+
 class Lifecycle:
     """One node's. Without a path every start begins all walks anew.
 
@@ -178,43 +254,44 @@ class Lifecycle:
         *,
         path: Path | None = None,
         now_us: Callable[[], int] = wall_clock_us,
+        transitions: Transitions | None = None,
     ) -> None:
         self.settings = settings
         self.pace = Pace(settings.objects_per_s_max)
         self.row_pace = Pace(settings.rows_per_s_max)
+        self.byte_pace = Pace(settings.bytes_per_s_max)
         self._watch_pace = Pace(CONTAINERS_PER_S)
         self._peers = peers
         self._buckets = buckets
-        self._path = path
+        self._transitions = transitions
         self._now_us = now_us
         self._day_us = int(settings.day_s * 1_000_000)
         self._error_us = int(self._day_us * CLOCK_ERROR_DAYS)
         self._watches: dict[Peer, ContainerWatch] = {}
         self._noted: dict[Bucket, int] = {}
         """Buckets whose rules are to be read, and at how many looks."""
-        self._walks: dict[Bucket, _Walk] = load_walks(path) if path is not None else {}
-        self._saved_s = -math.inf
-        self._changed = False
-        """Since that was written down."""
-        self._retries: Retries[Bucket] = Retries(RETRY_FIRST_S, RETRY_MAX_S, BUCKETS_MAX)
+        self._deleting = _Walks(path, self._expire_page)
+        self._converting = _Walks(path and path.with_stem(f"{path.stem}-transitions"), self._transition_page)
         self._expired: Counter[str] = Counter()
         self._aborted: Counter[str] = Counter()
-        self._finished = self._rows = self._failed = 0
+        self._transitioned: Counter[str] = Counter()
+        self._rows = self._failed = self._transitioned_bytes = 0
 
     def statistics(self) -> LifecycleStatistics:
         """As of now. To be called inside trio."""
         now_us, now_s, today = self._now_us(), trio.current_time(), self._today()
         due_us = max(0, today * self._day_us + self._error_us)
-        waits_s = [
-            min((now_us - max(due_us, walk.new_us)) / 1e6, now_s - walk.ours_from_s)
-            for walk in self._walks.values()
+        waits_s = {
+            bucket: min((now_us - max(due_us, walk.new_us)) / 1e6, now_s - walk.ours_from_s)
+            for walks in (self._converting, self._deleting)
+            for bucket, walk in walks.by_bucket.items()
             if walk.done_day != today and walk.ours_from_s <= now_s
-        ]
+        }
         return LifecycleStatistics(
             backlog=len(waits_s),
-            oldest_s=max(0.0, *waits_s, 0.0),
-            buckets=len(self._walks),
-            walks=self._finished,
+            oldest_s=max(0.0, *waits_s.values(), 0.0),
+            buckets=len(self._deleting.by_bucket),
+            walks=self._deleting.finished,
             rows=self._rows,
             expired=dict(self._expired),
             aborted=dict(self._aborted),
@@ -222,56 +299,77 @@ class Lifecycle:
             objects_per_s=self.pace.rate_per_s,
             rows_per_s=self.row_pace.rate_per_s,
             paused=self.pace.paused,
+            transitioned=dict(self._transitioned),
+            transitioned_bytes=self._transitioned_bytes,
         )
 
     def daemon(self) -> Daemon:
         """As a service runs it."""
         return Daemon(
             name="lifecycle",
-            text="Deletes what buckets' lifecycle rules say, once a day.",
+            text="Deletes and converts what buckets' lifecycle rules say, once a day.",
             waits="buckets that today's walk is not through with",
             run=self.run,
             statistics=self.statistics,
-            counters=frozenset(("walks", "rows", "expired", "aborted", "failed")),
+            counters=frozenset(("walks", "rows", "expired", "aborted", "failed", "transitioned", "transitioned_bytes")),
             pause=self.pause,
             resume=self.resume,
             rates=(
                 Rate.of(self.pace, "objects_per_s", "Objects looked at because they may be due, and parts deleted."),
                 Rate.of(self.row_pace, "rows_per_s", "Rows read from the listings of buckets with rules."),
+                Rate.of(self.byte_pace, "bytes_per_s", "Bytes copied by transitions."),
             ),
         )
 
     def pause(self) -> None:
-        """Hold reading and deleting."""
-        self.pace.pause()
-        self.row_pace.pause()
+        """Hold reading, deleting and converting."""
+        for pace in (self.pace, self.row_pace, self.byte_pace):
+            pace.pause()
 
     def resume(self) -> None:
-        """Let both go on."""
-        self.pace.resume()
-        self.row_pace.resume()
+        """Let them go on."""
+        for pace in (self.pace, self.row_pace, self.byte_pace):
+            pace.resume()
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Work until cancelled."""
-        task_status.started()
+        async with trio.open_nursery() as nursery:
+            task_status.started()
+            converting = False
+            while True:
+                await self._look_for_rules()
+                if self._converting.by_bucket and not converting:
+                    converting = True
+                    nursery.start_soon(self._keep_converting)
+                await self._work(self._deleting)
+                await trio.sleep(0 if self._due(self._deleting) else self.settings.interval_s)
+
+    async def _keep_converting(self) -> None:
         while True:
-            await self.look()
-            await trio.sleep(0 if self._due() else self.settings.interval_s)
+            await self._work(self._converting)
+            await trio.sleep(0 if self._due(self._converting) else self.settings.interval_s)
 
     async def look(self) -> None:
         """Find new rules, then go on with what is due: to its end, or until it is time to look for rules again."""
+        await self._look_for_rules()
+        await self._work(self._deleting)
+        await self._work(self._converting)
+
+    async def _look_for_rules(self) -> None:
         for watch in self._follow_devices():
             await watch.look()
         for bucket in list(self._noted):
             await self._read_rules(bucket)
+
+    async def _work(self, walks: _Walks) -> None:
         until_s = trio.current_time() + self.settings.interval_s
-        while due := self._due():
-            for bucket in due:
-                await self._go_on(bucket)
-            await self._save()
+        while due := self._due(walks):
+            for bucket, walk in due:
+                await self._go_on(walks, bucket, walk)
+            await walks.save()
             if trio.current_time() >= until_s:
                 break
-        await self._save()
+        await walks.save()
 
     # ------------------------------------------------------------------------------------------------------ which buckets
 
@@ -295,33 +393,28 @@ class Lifecycle:
     async def _read_rules(self, bucket: Bucket) -> None:
         """Begin a new walk where the rules are not those of the last one."""
         version = await self._buckets.rules_version(bucket)
-        if version is None:
+        moving = await self._transitions.transitions_version(bucket) if version and self._transitions else 0
+        if version is None or moving is None:
             return  # noted still
         self._noted[bucket] -= 1
         if not self._noted[bucket]:
             del self._noted[bucket]
-        walk = self._walks.get(bucket)
-        if not version:
-            self._walks.pop(bucket, None)
-            self._retries.forget(bucket)
-        elif walk is None or walk.rules != version:
-            self._retries.forget(bucket)
-            self._walks[bucket] = _Walk(version, new_us=self._now_us())
-            self._changed = True
+        self._deleting.follow(bucket, version, self._now_us())
+        self._converting.follow(bucket, moving, self._now_us())
 
     def _today(self) -> int:
         """The number of the day whose beginning is certainly over."""
         return (self._now_us() - self._error_us) // self._day_us
 
-    def _due(self) -> list[Bucket]:
+    def _due(self, walks: _Walks) -> list[tuple[Bucket, _Walk]]:
         """The buckets of this node that today's walk is not through with, but for those that failed a moment ago."""
         if not self._now_us():
             return []
         today = self._today()
         return [
-            bucket
-            for bucket, walk in self._walks.items()
-            if walk.done_day != today and self._is_ours(bucket, walk) and self._retries.may_try(bucket)
+            (bucket, walk)
+            for bucket, walk in walks.by_bucket.items()
+            if walk.done_day != today and self._is_ours(bucket, walk) and walks.retries.may_try(bucket)
         ]
 
     def _is_ours(self, bucket: Bucket, walk: _Walk) -> bool:
@@ -334,59 +427,60 @@ class Lifecycle:
 
     # ------------------------------------------------------------------------------------------------------------ walking
 
-    async def _go_on(self, bucket: Bucket) -> None:
+    async def _go_on(self, walks: _Walks, bucket: Bucket, walk: _Walk) -> None:
         """One page of a bucket."""
-        walk = self._walks[bucket]
-        self._changed = True
+        walks.changed = True
         if not walk.marker:
             walk.day, walk.failed = self._today(), 0
         await self.row_pace.take(0)
-        page = await self._buckets.expire_page(bucket, walk.marker, self._now_us() - self._error_us, self.pace.take)
+        page = await walks.step(bucket, walk.marker, self._now_us() - self._error_us)
         if page is None:
-            self._fail(bucket, 1)
+            self._fail(walks, bucket, 1)
             return
         await self.row_pace.take(page.row_count)
         self._rows += page.row_count
-        self._count("objects were deleted by a lifecycle rule", bucket, page.expired, self._expired)
-        self._count("unfinished uploads were aborted by a lifecycle rule", bucket, page.aborted, self._aborted)
         walk.failed += page.failed
         if page.marker is not None:
             walk.marker = page.marker
             return
         walk.marker = b""
         if walk.failed:
-            self._fail(bucket, walk.failed)
+            self._fail(walks, bucket, walk.failed)
             return
         walk.done_day = walk.day
-        self._finished += 1
-        self._retries.forget(bucket)
+        walks.finished += 1
+        walks.retries.forget(bucket)
 
-    def _fail(self, bucket: Bucket, count: int) -> None:
+    async def _expire_page(self, bucket: Bucket, marker: bytes, until_us: int) -> Page | None:
+        page = await self._buckets.expire_page(bucket, marker, until_us, self.pace.take)
+        if page is not None:
+            self._count("objects were deleted by a lifecycle rule", bucket, page.expired, self._expired)
+            self._count("unfinished uploads were aborted by a lifecycle rule", bucket, page.aborted, self._aborted)
+        return page
+
+    async def _transition_page(self, bucket: Bucket, marker: bytes, until_us: int) -> TransitionPage | None:
+        if self._transitions is None:
+            return None
+        page = await self._transitions.transition_page(bucket, marker, until_us, self.byte_pace.take)
+        if page is not None:
+            self._count("objects were converted by a lifecycle rule", bucket, page.transitioned, self._transitioned)
+            self._transitioned_bytes += page.copied_bytes
+        return page
+
+    def _fail(self, walks: _Walks, bucket: Bucket, count: int) -> None:
         self._failed += count
-        if self._retries.note(bucket) == 3:
+        if walks.retries.note(bucket) == 3:
             log.warning(
                 "a bucket's lifecycle rules can't be carried out yet", account=bucket[0], bucket=_text(bucket[1])
             )
 
     def _count(self, event: str, bucket: Bucket, found: Mapping[str, int], total: Counter[str]) -> None:
-        """Log deletions, and add them up by rule."""
+        """Log what rules have done, and add it up by rule."""
         account, name = bucket[0], _text(bucket[1])
         for rule, count in found.items():
             log.info(event, account=account, bucket=name, rule=rule, count=count)
             label = f"{account}/{name}/{rule}"
             total[label if label in total or len(total) < RULES_MAX else OTHERS] += count
-
-    # ------------------------------------------------------------------------------------------------------------- saving
-
-    async def _save(self) -> None:
-        """Write down how far all walks are, if that was long enough ago."""
-        if self._path is None or not self._changed or trio.current_time() < self._saved_s + SAVE_S:
-            return
-        self._saved_s, self._changed = trio.current_time(), False
-        try:
-            await trio.to_thread.run_sync(replace_file, self._path, packed_walks(self._walks))
-        except OSError as error:
-            log.warning("how far the walks are can't be written down", path=str(self._path), reason=str(error))
 
 
 def packed_walks(walks: Mapping[Bucket, _Walk]) -> bytes:

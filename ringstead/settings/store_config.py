@@ -316,6 +316,11 @@ class DaemonsConfig(ServiceConfig):
     lifecycle_objects_per_s: float = setting(
         200.0, "How many objects lifecycle rules delete in a second, for each node.", minimum=0.1
     )
+    lifecycle_bytes_per_s: float = setting(
+        64.0 * 1024 * 1024,
+        "How many bytes the transitions of lifecycle rules copy in a second, for each node.",
+        minimum=1024.0,
+    )
     lifecycle_rows_per_s: float = setting(
         20_000.0, "How many names are read in a second from the listings of buckets with lifecycle rules.", minimum=1.0
     )

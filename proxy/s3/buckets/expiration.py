@@ -36,6 +36,7 @@ from xxhash import xxh3_64_intdigest
 
 from proxy.removal.expiry import Expiry
 from proxy.removal.markers import cover_version
+from proxy.s3.buckets.version_pages import read_version_page
 from proxy.s3.errors import S3Error
 from proxy.s3.objects.upload_store import UploadStore
 from proxy.s3.request.headers import tags_of
@@ -58,7 +59,7 @@ from proxy.store.lifecycle import (
     unpack,
     upload_ending,
 )
-from proxy.store.lifecycle_versions import DueVersion, complete_names, due_versions, lines_needed, still_due
+from proxy.store.lifecycle_versions import DueVersion, due_versions, lines_needed, still_due
 from proxy.store.model import (
     ListedObject,
     ListQuery,
@@ -85,8 +86,7 @@ CONCURRENCY: Final = 16
 ATTEMPTS: Final = 3
 """At an object that changes while it is looked at."""
 _IN_VERSIONS: Final = b"\x00v"
-"""How the marker of a page of versions begins: the object's name follows, NUL, and perhaps a version's id, NUL and the time
-that its row shows."""
+"""How the marker of a page of versions begins. That of `version_pages` follows."""
 _VERSIONS_DONE: Final = b"\x00"
 """The marker of the first page of objects, where versions were gone through before."""
 _ROWS_A_TURN: Final = 100
@@ -133,12 +133,17 @@ class Expiration:
         packed = await self._packed_rules(account, bucket)
         return xxh3_64_intdigest(packed.encode()) or 1 if unpack(packed) else 0
 
+    async def transitions_version(self, account: str, bucket: bytes) -> int:
+        """`rules_version`, but 0 unless a rule has transitions."""
+        packed = await self._packed_rules(account, bucket)
+        return xxh3_64_intdigest(packed.encode()) or 1 if any(rule.moves_objects for rule in unpack(packed)) else 0
+
     async def expire_page(self, account: str, bucket: bytes, marker: bytes, until_us: int, take: Take) -> Page:
         """Delete what ended by `until_us` among the next names behind `marker`; at b"" unfinished uploads as well.
 
         Raises StoreError, CorruptEntry. `take` is waited for before each object that is looked at.
         """
-        rules = await self._current_rules(account, bucket)
+        rules = await self.current_rules(account, bucket)
         page = Page(marker)
         if not marker and any(rule.enabled and rule.abort_days for rule in rules):
             page = await self._abort_uploads(account, bucket, until_us, take)
@@ -171,7 +176,7 @@ class Expiration:
         # Rules wait for the end of a migration: they see only part of the bucket, and what they delete would come back.
         return "" if SOURCE in items else items.get(LIFECYCLE, "")
 
-    async def _current_rules(self, account: str, bucket: bytes) -> Rules:
+    async def current_rules(self, account: str, bucket: bytes) -> Rules:
         """The rules as a majority has them, or had them `RULES_S` ago. Raises Unavailable."""
         place = (account, bucket)
         began_s = trio.current_time()
@@ -184,7 +189,7 @@ class Expiration:
 
     async def _confirm(self, target: ObjectName, rules: Rules, kept: bool) -> None:
         """Raise PreconditionFailed if the rules have changed since a decision, or whether the bucket keeps versions."""
-        if await self._keeps_versions(target) != kept or await self._current_rules(*target[:2]) != rules:
+        if await self._keeps_versions(target) != kept or await self.current_rules(*target[:2]) != rules:
             raise PreconditionFailed("the bucket's settings have changed", "", racing=True)
 
     # ----------------------------------------------------------------------------------------------------------- objects
@@ -235,7 +240,7 @@ class Expiration:
                 else find_version(self._store.cluster, target.key, data=False)
             )
             version = await newest
-            rules = await self._current_rules(target.account, target.container)
+            rules = await self.current_rules(target.account, target.container)
             if not version.degraded and self._ended_by(rules, target, version, until_us) is None:
                 return None  # tags that are not the rule's: most objects, perhaps
         for _ in range(ATTEMPTS - 1):
@@ -258,7 +263,7 @@ class Expiration:
         if entry.deleted:
             await store.list_again(version.key)  # whoever deleted it died before its row went
             return None
-        rules = await self._current_rules(target.account, target.container)
+        rules = await self.current_rules(target.account, target.container)
         rule_id = self._ended_by(rules, target, version, until_us)
         if rule_id is None:
             return None
@@ -293,37 +298,29 @@ class Expiration:
     async def _expire_versions(self, page: Page, account: str, bucket: bytes, until_us: int, take: Take) -> Page:
         """Delete covered versions and delete markers that ended, of the next names."""
         assert page.marker is not None
-        name, _, rest = page.marker[len(_IN_VERSIONS) :].partition(b"\x00")
-        behind_id, _, behind_time = rest.partition(b"\x00")
-        rules = await self._current_rules(account, bucket)
-        prefix = next_prefix(prefixes_of(rules, versions=True), name)
-        if prefix is None:
-            return page._replace(marker=_VERSIONS_DONE)
-        inside = name.startswith(prefix)
-        query = ListQuery(prefix=prefix, marker=name if inside else b"", limit=PAGE)
-        begun = (name, behind_id.decode()) if inside and behind_id else (b"", "")
+        rules = await self.current_rules(account, bucket)
+        prefixes, marker = prefixes_of(rules, versions=True), page.marker[len(_IN_VERSIONS) :]
         try:
-            listing = await list_versions(self._store.containers, account, bucket, query, begun[1])
+            found = await read_version_page(self._store.containers, account, bucket, prefixes, marker, PAGE)
         except NoSuchContainer:
             return page._replace(marker=None)
-        items = [item for item in listing.items if isinstance(item, ListedVersion)]
-        whole = complete_names(items, truncated=listing.truncated)
-        open_end = listing.truncated and len(whole) == len(items)
-        behind_us = int(behind_time or 0)
+        if found is None:
+            return page._replace(marker=_VERSIONS_DONE)
         due = due_versions(
-            rules, whole, begun, open_end=open_end, until_us=until_us, day_us=self._day_us, behind_us=behind_us
+            rules,
+            found.items,
+            found.behind,
+            open_end=found.open_end,
+            until_us=until_us,
+            day_us=self._day_us,
+            behind_us=found.behind_us,
         )
         expired, failed = await self._delete_versions(account, bucket, due, until_us, take)
-        if open_end:
-            last, version = listing.next_marker
-            following = b"%b\x00%b\x00%d" % (last, version.encode(), microseconds(items[-1].row.timestamp))
-        else:
-            following = whole[-1].name + b"\x00" if listing.truncated else behind(prefix)
         return page._replace(
-            marker=_IN_VERSIONS + following,
-            row_count=page.row_count + len(items),
+            marker=_IN_VERSIONS + found.next_marker,
+            row_count=page.row_count + found.row_count,
             expired=expired,
-            failed=page.failed + failed + listing.container.consistency.degraded,
+            failed=page.failed + failed + found.degraded,
         )
 
     async def _delete_versions(
@@ -356,7 +353,7 @@ class Expiration:
 
     async def _settle_version(self, target: ObjectName, due: DueVersion, until_us: int, take: Take) -> str | None:
         """Delete a version if it has ended as it is now; -> by which rule. Raises StoreError, CorruptEntry."""
-        rules = await self._current_rules(target.account, target.container)
+        rules = await self.current_rules(target.account, target.container)
         stored = stored_name(target, due.version)
         assert stored is not None
         version = await find_certainly(self._store.cluster, stored.key)
@@ -395,11 +392,11 @@ class Expiration:
                 count += 1
                 key, upload_id = split_marker(item.name)
                 for_upload = (key, initiated_us(upload_id), self._day_us)
-                found = upload_ending(await self._current_rules(account, bucket), *for_upload)
+                found = upload_ending(await self.current_rules(account, bucket), *for_upload)
                 if found is None or found.at_us > until_us:
                     continue
                 await take()
-                found = upload_ending(await self._current_rules(account, bucket), *for_upload)
+                found = upload_ending(await self.current_rules(account, bucket), *for_upload)
                 if found is None or found.at_us > until_us:
                     continue
                 try:

@@ -4,11 +4,11 @@ Problem: by these rules objects are deleted. A configuration that is understood 
 its owner relies on to go.
 
 Idea: the document is read whole, element by element, into the rules of `proxy.store.lifecycle`. An element that is none of
-those named here is refused by its name, transitions to other storage classes among them, and the rules that were in force
+those named here is refused by its name, and so is a storage class that no storage policy has. The rules that were in force
 stay. What concerns noncurrent versions and expired delete markers is accepted and kept: tools write it into every
 configuration, AWS accepts it for buckets that never had versions, and has nothing to do there either.
 
-Deleting is the work of `proxy.s3.buckets.expiration`.
+Deleting is the work of `proxy.s3.buckets.expiration`, converting that of `proxy.s3.buckets.transitions`.
 
 Source: PutBucketLifecycleConfiguration in the Amazon S3 API Reference; "Lifecycle configuration elements" of the S3 User
 Guide.
@@ -18,8 +18,10 @@ Invariant: a configuration is stored whole or not at all.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime
+from itertools import pairwise
 from typing import Any, Final
 from xml.etree.ElementTree import Element
 
@@ -32,7 +34,9 @@ from proxy.s3.errors import S3Error
 from proxy.s3.request.tags import tags_in
 from proxy.s3.settings import LIFECYCLE_BYTES_MAX, LIFECYCLE_RULES_MAX, TAG_COUNT_MAX, XML_BODY_BYTES_MAX
 from proxy.s3.xml import CONTENT_TYPE, MalformedDocument, child_text, document, element, local_name
-from proxy.store.lifecycle import LIFECYCLE, Rule, Rules, pack, unpack
+from proxy.store.lifecycle import LIFECYCLE, Rule, Rules, Transition, pack, unpack
+from proxy.store.lifecycle_transitions import TARGETS, coldness
+from proxy.store.model import NoSuchPolicy
 from proxy.store.store import ObjectStore
 
 _ROOT: Final = "LifecycleConfiguration"
@@ -41,10 +45,15 @@ _DAYS_MAX: Final = 2**31 - 1
 _BYTES_MAX: Final = 2**63 - 1
 _NONCURRENT_VERSIONS_MAX: Final = 100
 _DAY_S: Final = 86_400
-_MINIMUM_SIZE: Final = (b"x-amz-transition-default-minimum-object-size", b"all_storage_classes_128K")
-"""About transitions, of which there are none. Terraform waits until the answer has it."""
+_MINIMUM_SIZE: Final = b"x-amz-transition-default-minimum-object-size"
+"""Terraform waits until the answer has it."""
+_ALL_CLASSES: Final = b"all_storage_classes_128K"
+_VARIES: Final = b"varies_by_storage_class"
+_INFREQUENT: Final = ("STANDARD_IA", "ONEZONE_IA")
+_INFREQUENT_DAYS_MIN: Final = 30
+_TRANSITIONS: Final = ("Transition", "NoncurrentVersionTransition")
 _CONDITIONS: Final = ("Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan")
-_ACTIONS: Final = ("Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload")
+_ACTIONS: Final = ("Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload", *_TRANSITIONS)
 
 
 class Lifecycle:
@@ -67,21 +76,41 @@ class Lifecycle:
         rules = unpack(info.metadata.get(LIFECYCLE, ""))
         if not rules:
             raise S3Error("NoSuchLifecycleConfiguration", fields=(("BucketName", call.bucket_text),))
-        return Response(200, [CONTENT_TYPE, _MINIMUM_SIZE], document(_ROOT, "".join(map(_render, rules))))
+        return Response(200, [CONTENT_TYPE, _minimum_size(rules)], document(_ROOT, "".join(map(_render, rules))))
 
     async def put(self, call: Call) -> Response:
         """PutBucketLifecycleConfiguration: replaces all rules."""
         await self._store.head_container(call.account, call.bucket)
-        packed = pack(read_rules(await call.document(_ROOT, XML_BODY_BYTES_MAX)))
+        rules = read_rules(await call.document(_ROOT, XML_BODY_BYTES_MAX))
+        await self._check_classes(rules)
+        if call.request.headers.get(_MINIMUM_SIZE) == _VARIES:
+            rules = tuple(replace(rule, archives_small_objects=bool(_transitions_of(rule))) for rule in rules)
+        packed = pack(rules)
         if len(packed) > LIFECYCLE_BYTES_MAX:
             raise S3Error("InvalidRequest", "The rules are too long to be kept: shorten or join some.")
         await change_settings(self._store, call, {LIFECYCLE: packed})
-        return Response(200, [_MINIMUM_SIZE])
+        return Response(200, [_minimum_size(rules)])
+
+    async def _check_classes(self, rules: Rules) -> None:
+        """A class has a policy only in a cluster whose nodes all know transitions."""
+        for storage_class in sorted({one.storage_class for rule in rules for one in _transitions_of(rule)}):
+            try:
+                (await self._store.policies.table()).for_class(storage_class)
+            except NoSuchPolicy as error:
+                raise S3Error("InvalidStorageClass", f"Invalid transition: {error}.") from None
 
     async def delete(self, call: Call) -> Response:
         """DeleteBucketLifecycle."""
         await self._store.update_container(call.account, call.bucket, {LIFECYCLE: ""})
         return Response(204)
+
+
+def _transitions_of(rule: Rule) -> tuple[Transition, ...]:
+    return rule.transitions + rule.noncurrent_transitions
+
+
+def _minimum_size(rules: Rules) -> tuple[bytes, bytes]:
+    return _MINIMUM_SIZE, _VARIES if any(rule.archives_small_objects for rule in rules) else _ALL_CLASSES
 
 
 # ------------------------------------------------------------------------------------------------------------- reading
@@ -125,6 +154,9 @@ def _read_rule(node: Element, id_: str) -> Rule:
         elif local_name(action) == "AbortIncompleteMultipartUpload":
             _check_names(action, ("DaysAfterInitiation",))
             actions["abort_days"] = _number(action, "DaysAfterInitiation", 1, _DAYS_MAX)
+        elif local_name(action) in _TRANSITIONS:
+            field = "transitions" if local_name(action) == "Transition" else "noncurrent_transitions"
+            actions[field] = (*actions.get(field, ()), _read_transition(action))
     if not actions:
         raise S3Error("InvalidRequest", "At least one action needs to be specified in a rule.")
     rule = Rule(id_, status == "Enabled", **scope, **actions)
@@ -133,6 +165,8 @@ def _read_rule(node: Element, id_: str) -> Rule:
         raise S3Error("InvalidRequest", "AbortIncompleteMultipartUpload cannot be specified with tags or object sizes.")
     if rule.expired_delete_marker and rule.tags:
         raise S3Error("InvalidRequest", "ExpiredObjectDeleteMarker cannot be specified with tags.")
+    _check_order("Transition", rule.transitions, rule.days, rule.date_s)
+    _check_order("NoncurrentVersionTransition", rule.noncurrent_transitions, rule.noncurrent_days, None)
     return rule
 
 
@@ -195,13 +229,51 @@ def _read_noncurrent(node: Element) -> dict[str, Any]:
     }
 
 
+def _read_transition(node: Element) -> Transition:
+    action, current = local_name(node), local_name(node) == "Transition"
+    days = "Days" if current else "NoncurrentDays"
+    _check_names(node, ("StorageClass", days, "Date" if current else "NewerNoncurrentVersions"))
+    storage_class, date = (child_text(node, "StorageClass") or "").strip(), child_text(node, "Date")
+    if (child_text(node, days) is None) == (date is None):
+        raise _malformed(f"A {action} has {'either Days or a Date' if current else days}.")
+    date_s = None if date is None else _read_date(date)
+    if storage_class not in TARGETS:
+        raise _malformed(f"The StorageClass of a {action} is one of {', '.join(TARGETS)}, not {storage_class[:64]!r}.")
+    if date_s is not None:
+        return Transition(storage_class, date_s=date_s)
+    age = _number(node, days, 0, _DAYS_MAX)
+    if storage_class in _INFREQUENT and age < _INFREQUENT_DAYS_MIN:
+        raise S3Error(
+            "InvalidArgument", f"'{days}' in a {action} to {storage_class} must be at least {_INFREQUENT_DAYS_MIN}"
+        )
+    kept = _optional(node, "NewerNoncurrentVersions", 1, _NONCURRENT_VERSIONS_MAX)
+    return Transition(storage_class, age, newer_versions=kept or 0)
+
+
+def _check_order(action: str, transitions: Sequence[Transition], end_days: int, end_date_s: int | None) -> None:
+    """Raise unless each colder class comes later than the one before it, and the expiration last."""
+    if len({one.storage_class for one in transitions}) < len(transitions):
+        raise S3Error("InvalidRequest", f"'StorageClass' must be different for the {action} actions of a rule.")
+    steps = sorted(transitions, key=lambda one: coldness(one.storage_class))
+    if end_days or end_date_s is not None:
+        steps.append(Transition("the expiration", end_days, end_date_s))
+    if len({one.date_s is None for one in steps}) > 1:
+        raise S3Error("InvalidRequest", "The Expiration and Transition actions of a rule can't mix 'Date' and 'Days'.")
+    for first, then in pairwise(steps):
+        if (then.date_s or then.days) <= (first.date_s or first.days):
+            raise S3Error(
+                "InvalidArgument",
+                f"In a rule, {then.storage_class} must come later than the {action} to {first.storage_class}",
+            )
+
+
 def _read_date(text: str) -> int:
     """A midnight, in seconds since 1970."""
     try:
         moment = datetime.fromisoformat(text.strip())
         at_s = (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
     except (ValueError, OverflowError):
-        raise _malformed("The Date of an Expiration is an ISO 8601 date.") from None
+        raise _malformed("A Date is an ISO 8601 date.") from None
     if at_s < 0 or at_s % _DAY_S:
         raise S3Error("InvalidArgument", "'Date' must be at midnight GMT")
     return int(at_s)
@@ -226,7 +298,7 @@ def _check_names(node: Element, allowed: tuple[str, ...]) -> None:
     for name in map(local_name, node):
         if name not in allowed:
             raise S3Error("NotImplemented", f"{name[:64]} in the {local_name(node)} of a lifecycle is not implemented.")
-        if name in seen and name not in ("Rule", "Tag"):
+        if name in seen and name not in ("Rule", "Tag", *_TRANSITIONS):
             raise _malformed(f"{local_name(node)} has more than one {name}.")
         seen.add(name)
 
@@ -239,7 +311,11 @@ def _malformed(message: str) -> S3Error:
 
 
 def _render(rule: Rule) -> str:
-    actions = [_render_expiration(rule)]
+    actions = [_render_transition("Transition", "Days", one) for one in rule.transitions]
+    actions.append(_render_expiration(rule))
+    actions += [
+        _render_transition("NoncurrentVersionTransition", "NoncurrentDays", one) for one in rule.noncurrent_transitions
+    ]
     if rule.noncurrent_days:
         kept = rule.newer_noncurrent_versions
         content = element("NoncurrentDays", str(rule.noncurrent_days)) + (
@@ -265,6 +341,16 @@ def _render_scope(rule: Rule) -> str:
         conditions.append(element("ObjectSizeLessThan", str(rule.below_bytes)))
     content = "".join(conditions)
     return f"<Filter>{f'<And>{content}</And>' if rule.scope == 'Filter/And' else content}</Filter>"
+
+
+def _render_transition(action: str, days: str, transition: Transition) -> str:
+    if transition.date_s is None:
+        content = element(days, str(transition.days))
+    else:
+        content = element("Date", iso_date(transition.date_s * SECOND_US))
+    if transition.newer_versions:
+        content += element("NewerNoncurrentVersions", str(transition.newer_versions))
+    return f"<{action}>{content}{element('StorageClass', transition.storage_class)}</{action}>"
 
 
 def _render_expiration(rule: Rule) -> str:

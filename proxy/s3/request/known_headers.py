@@ -45,7 +45,7 @@ _PREFIXES = (b"x-amz-meta-", b"x-amz-checksum-")
 _NEUTRAL: dict[bytes, tuple[bytes, ...]] = {
     b"x-amz-bucket-namespace": (b"global",),
     b"x-amz-object-annotation-directive": (b"COPY", b"EXCLUDE"),
-    b"x-amz-transition-default-minimum-object-size": (b"all_storage_classes_128K",),
+    b"x-amz-transition-default-minimum-object-size": (b"all_storage_classes_128K", b"varies_by_storage_class"),
 }
 """Headers that are accepted with a value that asks for what is so anyway."""
 _USUAL = _KNOWN | frozenset(

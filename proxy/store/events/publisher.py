@@ -71,6 +71,8 @@ class Event(NamedTuple):
     version: str = ""
     size_bytes: int | None = None
     etag: str = ""
+    storage_class: str = ""
+    """That a transition has given it."""
 
 
 class Publisher:
@@ -144,4 +146,6 @@ def message(event: Event, origin: Origin, rule: Rule) -> bytes:
             "object": {name: value for name, value in described.items() if value not in (None, "")},
         },
     }
+    if event.storage_class:
+        record["lifecycleEventData"] = {"transitionEventData": {"destinationStorageClass": event.storage_class}}
     return orjson.dumps({"Records": [record]})

@@ -18,7 +18,7 @@ EVENTS: Final = (
     "ObjectAccessed:Get", "ObjectAccessed:Head", "ObjectAcl:Put",
     "ObjectCreated:CompleteMultipartUpload", "ObjectCreated:Copy", "ObjectCreated:Post", "ObjectCreated:Put",
     "ObjectRemoved:Delete", "ObjectRemoved:DeleteMarkerCreated", "ObjectTagging:Delete", "ObjectTagging:Put",
-    "LifecycleExpiration:Delete", "LifecycleExpiration:DeleteMarkerCreated",
+    "LifecycleExpiration:Delete", "LifecycleExpiration:DeleteMarkerCreated", "LifecycleTransition",
 )  # fmt: skip
 KINDS: Final = ("Topic", "Queue")
 """AWS's two kinds of destination. Either can name any target here."""

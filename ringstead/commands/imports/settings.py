@@ -78,7 +78,8 @@ _UNSUPPORTED: Final = re.compile(
     rb"<(Transition|NoncurrentVersionTransition|DelMarkerExpiration|ExcludedPrefixes)>(?!</)"
     rb"|<(ExpiredObjectAllVersions|ExcludeFolders)>true|<(MfaDelete)>Enabled"
 )
-"""Parts of lifecycle and versioning that Ringstead lacks. botocore would drop MinIO's extensions silently."""
+"""Parts of lifecycle and versioning that Ringstead lacks, and transitions, whose storage classes are the old server's.
+botocore would drop MinIO's extensions silently."""
 _ARN: Final = "arn:aws:s3:::"
 
 

@@ -89,7 +89,7 @@ def make_store_daemons(
 ) -> StoreDaemons:
     """The daemons of one node, on the clock of `store`. The keyword arguments go to `Replicator` and `Lifecycle`."""
     clock, now_us, reached_us = store.cluster.clock, store.now_us, store.reached_us
-    day_us = int(settings.lifecycle.day_s * 1_000_000)
+    rules = StoreRules(store, int(settings.lifecycle.day_s * 1_000_000), reached_us)
     freeing = Freeing(store.cluster, settings.collector.grace_s)
     repair = GroupRepair(
         store.cluster,
@@ -121,9 +121,7 @@ def make_store_daemons(
         ),
         Updater(peers, clock, settings.updater),
         Expirer(StoreQueue(store, reached_us), settings.expirer, now_us=reached_us),
-        Lifecycle(
-            peers, StoreRules(store, day_us, reached_us), settings.lifecycle, path=lifecycle_file, now_us=reached_us
-        ),
+        Lifecycle(peers, rules, settings.lifecycle, path=lifecycle_file, now_us=reached_us, transitions=rules),
         Aborter(peers, StoreUploads(store, reached_us), settings.aborter),
         Reaper(StoreDeletedAccounts(store, reached_us), settings.reaper, now_us=reached_us),
         Reclaimer(peers, settings.reclaimer, now_us=reached_us),

@@ -149,6 +149,7 @@ def _settings_of(config: DaemonsConfig) -> DaemonSettings:
             interval_s=config.lifecycle_interval_s,
             objects_per_s_max=config.lifecycle_objects_per_s,
             rows_per_s_max=config.lifecycle_rows_per_s,
+            bytes_per_s_max=config.lifecycle_bytes_per_s,
         ),
         AborterSettings(
             age_s=config.aborter_age_s,

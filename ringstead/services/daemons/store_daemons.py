@@ -23,6 +23,7 @@ from proxy.removal.orphans import (
     remove_orphan,
 )
 from proxy.s3.buckets.expiration import Expiration, Page
+from proxy.s3.buckets.transitions import LifecycleTransitions, TransitionPage
 from proxy.s3.objects.unfinished import Held, Unfinished, bucket_of
 from proxy.store.catalogs import is_live
 from proxy.store.entry import CorruptEntry
@@ -162,10 +163,11 @@ class StoreUploads:
 
 
 class StoreRules:
-    """The buckets with lifecycle rules (a `replicator.daemons.lifecycle.Buckets`)."""
+    """The buckets with lifecycle rules (a `replicator.daemons.lifecycle.Buckets` and `Transitions`)."""
 
     def __init__(self, store: ObjectStore, day_us: int = DAY_US, now_us: Callable[[], int] = wall_clock_us) -> None:
         self._expiration = Expiration(store, day_us, now_us)
+        self._transitions = LifecycleTransitions(store, self._expiration, day_us)
 
     def state_of(self, container: Catalog) -> int:
         """See Buckets."""
@@ -189,6 +191,24 @@ class StoreRules:
             return None
         try:
             return await self._expiration.expire_page(*bucket, marker, until_us, take)
+        except _NOT_NOW:
+            return None
+
+    async def transitions_version(self, bucket: tuple[str, bytes]) -> int | None:
+        """See Transitions."""
+        try:
+            return await self._expiration.transitions_version(*bucket)
+        except _NOT_NOW:
+            return None
+
+    async def transition_page(
+        self, bucket: tuple[str, bytes], marker: bytes, until_us: int, take: Callable[[float], Awaitable[None]]
+    ) -> TransitionPage | None:
+        """See Transitions."""
+        if until_us <= 0:
+            return None
+        try:
+            return await self._transitions.transition_page(*bucket, marker, until_us, take)
         except _NOT_NOW:
             return None
 

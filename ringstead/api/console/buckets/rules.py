@@ -32,6 +32,7 @@ _ROOTS: Final = {
     "notification": "NotificationConfiguration",
 }
 _SIZES: Final = {"ObjectSizeGreaterThan": "larger than", "ObjectSizeLessThan": "smaller than"}
+_TRANSITIONS: Final = {"Transition": "objects", "NoncurrentVersionTransition": "old versions"}
 
 
 def _id_of(rule: Element) -> str:
@@ -87,7 +88,8 @@ async def lifecycle(visit: Visit) -> Page:
             "Rule": lambda rule: _text(rule, "ID"),
             "State": lambda rule: Badge("on", "good") if _text(rule, "Status") == "Enabled" else Badge("off"),
             "Applies to": lambda rule: ", ".join(_scope(rule)) or "all objects",
-            "Deletes": lambda rule: "; ".join(_effects(rule)),
+            "Deletes": lambda rule: "; ".join(_effects(_without_transitions(rule))),
+            **({"Moves": lambda rule: "; ".join(_moves(rule))} if any(map(_transitions, rules.values())) else {}),
         },
         empty="No rules. A rule deletes objects, old versions or unfinished uploads when they reach an age.",
         key=lambda rule: {**bucket.query, "rule": _id_of(rule)},
@@ -125,8 +127,26 @@ def _effects(rule: Element) -> Iterator[str]:
             yield phrase.format(text).replace(" 1 days", " 1 day")
 
 
+def _transitions(rule: Element) -> list[Element]:
+    return [child for child in rule if child.tag in _TRANSITIONS]
+
+
+def _without_transitions(rule: Element) -> Element:
+    """Transitions have elements of the same names as expirations."""
+    rest = Element(rule.tag)
+    rest.extend(child for child in rule if child.tag not in _TRANSITIONS)
+    return rest
+
+
+def _moves(rule: Element) -> Iterator[str]:
+    for one in _transitions(rule):
+        what = _TRANSITIONS[one.tag]
+        yield ", ".join(_effects(one)).replace(what, f"{what} to {_text(one, 'StorageClass')}", 1)
+
+
 async def _lifecycle_form(visit: Visit) -> Form:
-    rule = await _rule(visit, "lifecycle")
+    whole = await _rule(visit, "lifecycle")
+    rule = _without_transitions(whole)
 
     def number(tag: str, label: str, advanced: bool = False) -> Field:
         return Field(tag, label, "number", value=_text(rule, tag), advanced=advanced)
@@ -145,7 +165,8 @@ async def _lifecycle_form(visit: Visit) -> Form:
         pairs_field("tags", "Only objects with these tags", _tags(rule), advanced=True),
         *(Field(tag, f"Only objects {words}", value=_size(rule, tag), advanced=True) for tag, words in _SIZES.items()),
     ]
-    return Form(fields, "A rule also applies to the objects that exist now.", submit="Save")
+    kept = " Its transitions stay as they are; change them with an S3 client." if _transitions(whole) else ""
+    return Form(fields, f"A rule also applies to the objects that exist now.{kept}", submit="Save")
 
 
 @routes.action("/buckets/lifecycle/add", "Add rule", MEMBER, form=_lifecycle_form)
@@ -163,6 +184,7 @@ async def save_lifecycle_rule(visit: Visit) -> Done:
         + _within("Expiration", _given(visit, "Days", "Date") + markers)
         + _within("NoncurrentVersionExpiration", _given(visit, "NoncurrentDays", "NewerNoncurrentVersions"))
         + _within("AbortIncompleteMultipartUpload", _given(visit, "DaysAfterInitiation"))
+        + "".join(tostring(one, "unicode") for one in _transitions(await _rule(visit, "lifecycle")))
     )
     await _replace(visit, "lifecycle", _within("Rule", content))
     return Done("Saved the lifecycle rule")
@@ -241,6 +263,7 @@ _EVENTS: Final = {
     "s3:ObjectCreated:*": "created",
     "s3:ObjectRemoved:*": "deleted",
     "s3:LifecycleExpiration:*": "expired",
+    "s3:LifecycleTransition": "moved to another storage class",
     "s3:ObjectTagging:*": "tags changed",
     "s3:ObjectAcl:Put": "ACL changed",
     "s3:ObjectAccessed:*": "read",

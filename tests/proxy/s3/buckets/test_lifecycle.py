@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from proxy.store.policies.policy import StoragePolicy
+from ring.layouts import Layout
 from storage_node.wire.operations import META_BYTES_MAX
 from tests.proxy.s3.client import S3World
 
@@ -18,6 +20,10 @@ def configuration(*rules: str) -> bytes:
     return (
         f"<LifecycleConfiguration>{''.join(f'<Rule>{rule}</Rule>' for rule in rules)}</LifecycleConfiguration>".encode()
     )
+
+
+def transition(storage_class: str, when: str = "<Days>1</Days>", action: str = "Transition") -> str:
+    return f"<{action}>{when}<StorageClass>{storage_class}</StorageClass></{action}>"
 
 
 BOTH = (
@@ -54,11 +60,38 @@ async def test_what_is_set_is_shown(world: S3World) -> None:
     assert (await main("GET", "/bucket", query="lifecycle")).code == "NoSuchLifecycleConfiguration"
 
 
+async def test_transitions_are_shown_as_they_were_set(world: S3World) -> None:
+    """In their order, and with the choice of the minimum size."""
+    for storage_class in ("GLACIER", "STANDARD_IA"):
+        await world.store.policies.create(StoragePolicy(storage_class, Layout(1, 0), zone_safe=False), storage_class)
+    kept = "<NoncurrentDays>0</NoncurrentDays><NewerNoncurrentVersions>2</NewerNoncurrentVersions>"
+    steps = transition("GLACIER", "<Days>90</Days>") + transition("STANDARD_IA", "<Days>30</Days>")
+    old = transition("GLACIER", kept, "NoncurrentVersionTransition")
+    rules = (
+        f"<ID>a</ID>{ALL}{STATUS}{steps}<Expiration><Days>91</Days></Expiration>{old}",
+        f"<ID>b</ID>{ALL}{STATUS}{transition('GLACIER', '<Date>2030-01-01T00:00:00.000Z</Date>')}",
+    )
+    minimum = {"x-amz-transition-default-minimum-object-size": "varies_by_storage_class"}
+    assert (await world.main("PUT", "/bucket", configuration(*rules), query="lifecycle", headers=minimum)).status == 200
+    shown = await world.main("GET", "/bucket", query="lifecycle")
+    assert "".join(f"<Rule>{rule}</Rule>" for rule in rules) in shown.body.decode()
+    assert minimum.items() <= shown.headers.items()
+
+
 @pytest.mark.parametrize(
     ("rule", "code", "names"),
     [
-        (f"{ALL}{STATUS}<Transition><Days>1</Days></Transition>", "NotImplemented", "Transition"),
-        (f"{ALL}{STATUS}{DAYS}<NoncurrentVersionTransition/>", "NotImplemented", "NoncurrentVersionTransition"),
+        (f"{ALL}{STATUS}<Transition><Days>1</Days></Transition>", "MalformedXML", "StorageClass"),
+        (f"{ALL}{STATUS}{DAYS}<NoncurrentVersionTransition/>", "MalformedXML", "NoncurrentDays"),
+        (ALL + STATUS + transition("TAPE"), "MalformedXML", "TAPE"),
+        (ALL + STATUS + transition("GLACIER"), "InvalidStorageClass", "GLACIER"),
+        (ALL + STATUS + transition("GLACIER", "<Days>-1</Days>"), "InvalidArgument", "Days"),
+        (ALL + STATUS + transition("GLACIER", "<Date>2030-01-01T05:00:00Z</Date>"), "InvalidArgument", "midnight"),
+        (ALL + STATUS + transition("STANDARD_IA", "<Days>29</Days>"), "InvalidArgument", "30"),
+        (ALL + STATUS + transition("GLACIER") * 2, "InvalidRequest", "different"),
+        (ALL + STATUS + transition("GLACIER") + transition("DEEP_ARCHIVE"), "InvalidArgument", "DEEP_ARCHIVE"),
+        (ALL + STATUS + transition("GLACIER") + DAYS, "InvalidArgument", "expiration"),
+        (ALL + STATUS + transition("GLACIER", "<Date>2030-01-01</Date>") + DAYS, "InvalidRequest", "mix"),
         (f"<Filter><Suffix>x</Suffix></Filter>{STATUS}{DAYS}", "NotImplemented", "Suffix"),
         (f"{STATUS}{DAYS}", "MalformedXML", "Filter"),
         (f"{ALL}<Prefix>a</Prefix>{STATUS}{DAYS}", "MalformedXML", "Filter"),
