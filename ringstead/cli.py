@@ -178,6 +178,7 @@ def serve(service: str, config_path: Path) -> None:
 @click.option("--port", type=int, help="Port to serve at.  [8080 at first]")
 @click.option("--zones", type=int, help="Failure domains.  [3; may grow]")
 @click.option("--devices-per-zone", type=int, help="Devices in each.  [2; may grow]")
+@click.option("--device-classes", metavar="LIST", help="Of each zone's devices in a new cluster, such as ssd,hdd,hdd.")
 @click.option("--workers", type=int, help="HTTP processes that share the port.  [2 at first]")
 @click.option(
     "--hypervisor",

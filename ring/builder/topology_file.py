@@ -19,6 +19,7 @@ lie at present is not in here: that is the builder's memory (`ring.builder.memor
     [region.1.zone.2.node."10.0.0.1"]
     devices = [
       { id = 0, name = "sdb", port = 6200, weight = 100.0 },
+      { id = 2, name = "sdc", port = 6201, weight = 800.0, class = "hdd", bodies_only = true },
       { id = 1, name = "xen1", port = 443, weight = 64.0, kind = "host", meta = { rack = "A1" } },
     ]
 
@@ -38,6 +39,8 @@ from dataclasses import dataclass, replace
 from itertools import groupby
 from typing import Any, NamedTuple, TypeAlias, get_args
 
+from ring.device_classes import device_class, is_bodies_only, weight_of, with_class
+from ring.layouts import BODY_WEIGHT_KEY, CLASS_KEY
 from ring.ring import PART_POWER_MAX, REPLICA_COUNT_MAX, SEED_MAX
 from ring.text import toml_document
 from ring.topology import Device, Kind, Topology, TopologyError
@@ -185,16 +188,23 @@ def _text(value: str) -> str:
 
 
 def _line(device: Device) -> str:
+    meta = dict(device.meta)
+    is_disk = device.kind == "disk"
+    bodies_only = is_disk and is_bodies_only(device) and meta[BODY_WEIGHT_KEY] == repr(float(weight_of(device)))
     fields = [
         f"id = {device.id}",
         f"name = {_text(device.name)}",
         f"port = {device.port}",
-        f"weight = {float(device.weight)!r}",
+        f"weight = {meta.pop(BODY_WEIGHT_KEY) if bodies_only else repr(float(device.weight))}",
     ]
+    if is_disk and device_class(device):
+        fields.append(f"class = {_text(meta.pop(CLASS_KEY))}")
+    if bodies_only:
+        fields.append("bodies_only = true")
     if device.kind != "disk":
         fields.append(f"kind = {_text(device.kind)}")
-    if device.meta:
-        entries = ", ".join(f"{_text(key)} = {_text(value)}" for key, value in sorted(device.meta.items()))
+    if meta:
+        entries = ", ".join(f"{_text(key)} = {_text(value)}" for key, value in sorted(meta.items()))
         fields.append(f"meta = {{ {entries} }}")
     return "{ " + ", ".join(fields) + " }"
 
@@ -254,7 +264,11 @@ def _arguments(line: object, region: int, zone: int, node: str) -> dict[str, Any
         "weight": float(_number(values.pop("weight", None), float, f"{where}: weight")),
         "kind": values.pop("kind", "disk"),
         "meta": meta,
+        "class": values.pop("class", None),
+        "bodies_only": values.pop("bodies_only", None),
     }
+    if not isinstance(arguments["bodies_only"], bool | None):
+        raise TopologyFileError(f"{where}: bodies_only is neither true nor false")
     if values:
         raise TopologyFileError(f"{where}: a device has no `{next(iter(values))}`")
     return arguments
@@ -271,8 +285,10 @@ def _numbered(rows: list[dict[str, Any]], known: Mapping[Place, int]) -> list[De
         if number is None:
             number = known.get((row["node"], row["port"], row["name"]))
             number = next(free) if number is None or number in used else number
+        fields = {**row, "id": number}
+        name, bodies_only = fields.pop("class"), fields.pop("bodies_only")
         try:
-            devices.append(Device(**{**row, "id": number}))
+            devices.append(with_class(Device(**fields), name, bodies_only=bodies_only))
         except TopologyError as error:
             place = f"region {row['region']}, zone {row['zone']}, node {row['node']}, device {row['name']}"
             raise TopologyFileError(f"{place}: {error}") from error

@@ -147,3 +147,14 @@ def run_command(command: Callable[[], Awaitable[T]]) -> T:
 
 async def _call(command: Callable[[], Awaitable[T]]) -> T:
     return await command()
+
+
+def with_store(data: Path, config: Path | None, work: Callable[[ObjectStore], Awaitable[T]]) -> T:
+    """Do something with the store of a running cluster. Raises RingsteadError."""
+    settings = Target(data, config).settings()
+
+    async def run() -> T:
+        async with open_store(settings) as store:
+            return await work(store)
+
+    return run_command(run)

@@ -81,6 +81,29 @@ def json_option(function: F) -> F:
     return click.option("--json", "as_json", is_flag=True, help="Print JSON.")(function)
 
 
+class DeviceClassType(click.Choice[str]):
+    """`ssd`, `hdd`, or `none`, which gives the empty class."""
+
+    def __init__(self) -> None:
+        super().__init__(["ssd", "hdd", "none"], case_sensitive=False)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        name = super().convert(value or "none", param, ctx)
+        return "" if name == "none" else name
+
+
+DEVICE_CLASS = DeviceClassType()
+
+
+def bodies_only_option(function: F) -> F:
+    """`--bodies-only`, or its reverse; None without either."""
+    return click.option(
+        "--bodies-only/--with-records",
+        default=None,
+        help="Keep records and listings off these disks: they hold only bodies of storage policies.",
+    )(function)
+
+
 class ImportedChoice(click.Choice[str]):
     """The values of an enum, or the keys of a table. Its module is imported only if the option is used or explained."""
 

@@ -35,7 +35,7 @@ from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.node import peers, protocol
 from ringstead.node.compute import host_report
 from ringstead.node.planning import plan_change
-from ringstead.node.record import NewDisk, Place, Record
+from ringstead.node.record import NewDisk, Place, Record, as_plain, without_classes
 from ringstead.node.registry import Registry, put_in_force
 from ringstead.node.settings import inheritable
 from ringstead.node.state import AGENT, Node
@@ -203,7 +203,17 @@ class Agent:
     async def _admit(self, request: Mapping[str, Any]) -> Mapping[str, Any]:
         at = request["place"]
         place = Place(str(ipaddress.ip_address(at["address"])), int(at["port"]), int(at["region"]), int(at["zone"]))
-        disks = [NewDisk(str(disk["label"]), float(disk["weight"])) for disk in request["disks"]]
+        disks = [
+            NewDisk(
+                str(disk["label"]),
+                float(disk["weight"]),
+                str(disk.get("device_class", "")),
+                bool(disk.get("bodies_only")),
+            )
+            for disk in request["disks"]
+        ]
+        if not self._registry.takes_classes():
+            disks = without_classes(disks)
 
         def admit(record: Record) -> Record:
             admitted = record.admit(request["secret"], time.time(), place, disks)
@@ -216,7 +226,7 @@ class Agent:
         member = (await self._registry.change(admit)).members[-1]
         log.info("a node has joined", node=member.name, address=place.address)
         return {
-            "member": asdict(member),
+            "member": as_plain(member),
             "key": load_cluster_key(key_file),
             "master_keys": master_keys,
             "rings": [ring.dumps() for ring in self._follower.rings],

@@ -6,12 +6,14 @@ Invariant: what is stored is the plan that was shown. If nodes or ring have chan
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence, Set
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
 from proxy.monitoring.health.asking import ask_statistics
+from proxy.store.policy_table import PolicyTable
 from proxy.store.replicas.cluster import Cluster
+from proxy.store.store import ObjectStore
 from ring.builder.move_preview import MovePreview, preview
 from ring.moves import give_orders
 from ring.ring import Ring
@@ -21,6 +23,7 @@ from ringstead.node.protocol import Report, ask_reports
 from ringstead.node.record import Disk, Member, Record
 from ringstead.node.registry import Registry, put_in_force
 from ringstead.rings.change import now_us
+from ringstead.rings.policy_advice import known_policies, policy_warnings
 from ringstead.settings.sizes import size_text
 from storage_node.wire.operations import Statistics
 
@@ -37,6 +40,7 @@ class Survey:
     """By number, for the members that answer."""
     hosts: Collection[int] = ()
     """The numbers of the compute hosts."""
+    policies: PolicyTable = field(default_factory=PolicyTable)
 
     def missing(self, members: Sequence[Member]) -> list[tuple[Member, Disk]]:
         """New disks that do not answer. A move to one would never end."""
@@ -55,6 +59,18 @@ class Survey:
                 f"{down[0]} of {member} does not answer; start it, or use `ringstead node leave --dead`"
             )
         disks = tuple(replace(each, draining=not undo) if each in chosen else each for each in member.disks)
+        return self.record.with_member(replace(member, disks=disks)).members
+
+    def classified(
+        self, member: Member, chosen: Sequence[Disk], name: str, bodies_only: bool | None
+    ) -> tuple[Member, ...]:
+        """All members, with another class for these disks. With None they go on holding what they hold."""
+        disks = tuple(
+            replace(each, device_class=name, bodies_only=each.bodies_only if bodies_only is None else bodies_only)
+            if each in chosen
+            else each
+            for each in member.disks
+        )
         return self.record.with_member(replace(member, disks=disks)).members
 
     def without(self, member: Member, disk: str | None, *, dead: bool) -> tuple[Member, ...]:
@@ -137,6 +153,10 @@ class Survey:
             if device.id not in old and moved.into.get(device.id, 0.0) > device.weight * 1e9
         ]
 
+    def policy_warnings(self, change: Change) -> list[str]:
+        """Whether fragments move, and each storage policy that would lack devices or zones."""
+        return policy_warnings(self.policies, change.before, change.end)
+
     def approved(self, record: Record, members: tuple[Member, ...], change: Change | None) -> Record:
         """The stored record with a plan that was made from this survey. Raises RingsteadError."""
         if record.members != self.record.members or record.epoch > self.rings[0].epoch:
@@ -160,4 +180,5 @@ async def take_survey(registry: Registry, cluster: Cluster, key_file: Path) -> S
     record = await registry.read()
     reports = await ask_reports(record.members, key_file, of_hosts=True)
     hosts = (await registry.read_hosts()).ports.keys()
-    return Survey(record, cluster.rings, await ask_statistics(cluster), reports, frozenset(hosts))
+    policies = await known_policies(ObjectStore(cluster))
+    return Survey(record, cluster.rings, await ask_statistics(cluster), reports, frozenset(hosts), policies)

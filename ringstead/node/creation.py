@@ -19,6 +19,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from ring.device_classes import device_class, is_bodies_only, weight_of
 from ring.durable import replace_file
 from ring.generations import finish, install
 from ring.moves import locked
@@ -28,6 +29,7 @@ from ringstead.errors import RingsteadError, UsageError
 from ringstead.node import disks, protocol
 from ringstead.node.certificates import Authority
 from ringstead.node.compute import HostCheck, check_host
+from ringstead.node.disks import DETECTED, Classes
 from ringstead.node.hosts import compute_port
 from ringstead.node.launch import hand_over
 from ringstead.node.location import default_state
@@ -56,6 +58,7 @@ class Request:
     document: Mapping[str, Any]
     on_host: Callable[[HostCheck], None] = lambda found: None
     """Called with what a compute host offers, once it is set up."""
+    classes: Classes = DETECTED
 
 
 def new_token(node: Node) -> Token:
@@ -72,7 +75,12 @@ def found(request: Request, replicas: int, part_power: int) -> tuple[Node, list[
     """Make the first node of a new cluster; -> it, and tokens for the next ones. Raises RingsteadError, OSError."""
     settings = _check(request, {"run_controller": True})
     host = _check_host(settings, request.place)
-    record = Record(replicas).with_node(request.place, disks.describe(request.disks))
+    described = disks.describe(request.disks, request.classes)
+    if all(disk.bodies_only for disk in described):
+        raise UsageError(
+            f"the first node needs a disk for records, and none has the class {request.classes.records_on}"
+        )
+    record = Record(replicas).with_node(request.place, described)
     node = Node(settings, record.members[0])
     _make_folders(settings)
     make_cluster_key(node.directory.key_file)
@@ -87,8 +95,8 @@ async def join(request: Request, token: Token) -> Node:
     """Make a node of the cluster that issued the token. Raises RingsteadError, OSError."""
     host = _check_host(_check(request, {}), request.place)
     settings = _check(request, await protocol.ask_with_token(token, {"do": "settings"}))
+    described = [asdict(disk) for disk in disks.describe(request.disks, request.classes)]
     _make_folders(settings)
-    described = [asdict(disk) for disk in disks.describe(request.disks)]
     answer = await protocol.ask_with_token(token, {"do": "join", "place": asdict(request.place), "disks": described})
     node = Node(settings, Member.of(answer["member"]))
     directory = node.directory
@@ -118,7 +126,15 @@ def convert(request: Request, directory: DataDirectory, replicas: int) -> tuple[
         sizes = disks.describe([directory.devices_dir / device.name for device in old])
         record = Record(replicas, ring.epoch + 1, next_device_id=len(ring.devices)).with_node(request.place, [])
         own = tuple(
-            Disk(device.id, device.name, port, size.weight, draining=device.weight == 0)
+            Disk(
+                device.id,
+                device.name,
+                port,
+                size.weight,
+                not weight_of(device),
+                device_class(device),
+                is_bodies_only(device),
+            )
             for port, (device, size) in enumerate(zip(old, sizes, strict=True), request.place.port + 1)
         )
         node = Node(settings, replace(record.members[0], disks=own))

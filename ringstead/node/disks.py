@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -87,13 +88,41 @@ def check_disks(paths: Sequence[Path], in_use: Sequence[Path], *, allow_folders:
             raise UsageError(f"{path} is not empty: it holds {what}; empty it, or name another disk")
 
 
-def describe(paths: Sequence[Path]) -> list[NewDisk]:
-    """Their labels and sizes. Folders on one file system share its size."""
+@dataclass(frozen=True)
+class Classes:
+    """What the operator has said about the classes of new disks."""
+
+    device_class: str | None = None
+    """Of all of them. None: as the kernel reports each."""
+    records_on: str | None = None
+    """Disks of any other class hold only bodies. None: all hold records."""
+
+
+DETECTED: Final = Classes()
+
+
+def detect_class(device_number: int, sys: Path = Path("/sys")) -> str:
+    """`hdd` if the kernel says that the block device rotates, `ssd` if not. Empty for Btrfs, ZFS and others without one."""
+    block = sys / "dev" / "block" / f"{os.major(device_number)}:{os.minor(device_number)}"
+    for disk in (block, block / ".."):  # a partition has no queue of its own
+        with suppress(OSError):
+            return "hdd" if (disk / "queue" / "rotational").read_bytes().strip() == b"1" else "ssd"
+    return ""
+
+
+def describe(paths: Sequence[Path], classes: Classes = DETECTED) -> list[NewDisk]:
+    """Their labels, sizes and classes. Folders on one file system share its size. Raises UsageError."""
     systems = [path.stat().st_dev for path in paths]
     disks = []
     for path, system in zip(paths, systems, strict=True):
         space = os.statvfs(path)
-        disks.append(NewDisk(path.name, round(space.f_blocks * space.f_frsize / systems.count(system) / 1e9, 3)))
+        weight = round(space.f_blocks * space.f_frsize / systems.count(system) / 1e9, 3)
+        name = detect_class(system) if classes.device_class is None else classes.device_class
+        if classes.records_on and not name:
+            raise UsageError(
+                f"--records-on needs the class of {path}, which is unknown; give --device-class ssd or hdd"
+            )
+        disks.append(NewDisk(path.name, weight, name, classes.records_on not in (None, name)))
     return disks
 
 

@@ -21,12 +21,15 @@ from ring.builder.memory import Memory
 from ring.builder.new_ring import build_ring
 from ring.builder.rebalance import make_plan, rebalance
 from ring.builder.topology_file import OVERLOAD_MAX, Design, Settings
+from ring.device_classes import is_bodies_only
 from ring.generations import GENERATIONS_MAX
+from ring.layouts import body_weight
 from ring.ring import NO_DEVICE, Ring
 from ring.topology import Topology
 from ringstead.errors import RingsteadError
 from ringstead.node.record import Member, Record, Rollout
 
+_ADVICE_PART_POWER: Final = 10
 _NOW_MIN: Final = 0
 """The builder's clock stands still: a partition rests until its move is done, not for some hours."""
 
@@ -55,7 +58,19 @@ class Change:
 def first_ring(record: Record, part_power: int, seed: int) -> Ring:
     """The ring of a new cluster."""
     devices = [device for member in record.members for device in member.devices()]
-    return build_ring(devices, part_power, min(record.replicas, len(devices)), seed, overload=OVERLOAD_MAX)
+    replicas = min(record.replicas, sum(not is_bodies_only(device) for device in devices))
+    return build_ring(devices, part_power, replicas, seed, overload=OVERLOAD_MAX)
+
+
+def ring_of_equals(member: Member, zone_count: int, replicas: int) -> Ring:
+    """The ring that there would be with a machine like this one in each zone. It serves for advice."""
+    own = member.devices()
+    devices = [
+        replace(device, id=zone * len(own) + index, zone=zone, node=f"node{zone}")
+        for zone in range(zone_count)
+        for index, device in enumerate(own)
+    ]
+    return build_ring(devices, _ADVICE_PART_POWER, replicas, seed=0, overload=OVERLOAD_MAX)
 
 
 def plan_change(members: tuple[Member, ...], replicas: int, rings: Sequence[Ring]) -> Change | None:
@@ -83,6 +98,10 @@ def plan_change(members: tuple[Member, ...], replicas: int, rings: Sequence[Ring
 def _design(members: Sequence[Member], replicas: int, ring: Ring, *, hold: bool) -> Design:
     disks = [device for member in members for device in member.devices()]
     usable = sum(disk.weight > 0 for disk in disks)
+    if usable < ring.replica_count <= sum(body_weight(disk) > 0 for disk in disks):
+        raise RingsteadError(
+            f"that leaves {usable} of the {ring.replica_count:g} disks that records need; the others hold only bodies"
+        )
     if usable < ring.replica_count:
         raise RingsteadError(
             f"that leaves {usable} of the {ring.replica_count:g} disks that the copies of an object need; "
@@ -95,8 +114,9 @@ def _design(members: Sequence[Member], replicas: int, ring: Ring, *, hold: bool)
 
 
 def holders(rings: Sequence[Ring]) -> set[int]:
-    """The ids of the devices that have partitions under any of these rings."""
-    return {int(number) for ring in rings for number in np.unique(ring.table)} - {int(NO_DEVICE)}
+    """The ids of the devices that have partitions or take bodies under any of these rings."""
+    with_partitions = {int(number) for ring in rings for number in np.unique(ring.table)} - {int(NO_DEVICE)}
+    return with_partitions | {device.id for ring in rings for device in ring.disks if body_weight(device) > 0}
 
 
 def warnings(change: Change) -> list[str]:

@@ -26,6 +26,7 @@ from typing import Any, Final
 
 import msgpack
 
+from ring.device_classes import with_class
 from ring.topology import Device
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.settings.config import COMMAND_WRITER_FIRST
@@ -37,6 +38,7 @@ DISKS_MAX: Final = 99
 """Of one node; they listen at the ports after the node's own."""
 INVITATIONS_MAX: Final = 256
 TOKEN_LIFE_S: Final = 3600
+NO_CLASSES_YET: Final = "disks get a class only after `ringstead upgrade finish`"
 
 
 @dataclass(frozen=True)
@@ -48,6 +50,8 @@ class Disk:
     port: int
     weight: float
     draining: bool = False
+    device_class: str = ""
+    bodies_only: bool = False
 
 
 @dataclass(frozen=True)
@@ -56,6 +60,8 @@ class NewDisk:
 
     label: str
     weight: float
+    device_class: str = ""
+    bodies_only: bool = False
 
 
 @dataclass(frozen=True)
@@ -84,7 +90,7 @@ class Member:
 
     @classmethod
     def of(cls, plain: Mapping[str, Any]) -> Member:
-        """The reverse of `dataclasses.asdict`. Raises KeyError, TypeError."""
+        """The reverse of `as_plain`. Raises KeyError, TypeError."""
         disks = tuple(Disk(**disk) for disk in plain["disks"])
         return cls(plain["number"], plain["slot"], Place(**plain["place"]), disks)
 
@@ -102,7 +108,13 @@ class Member:
         """Its disks, as the ring should have them. Raises TopologyError."""
         at = self.place
         return [
-            Device(disk.id, at.region, at.zone, at.address, disk.port, disk.name, 0.0 if disk.draining else disk.weight)
+            with_class(
+                Device(
+                    disk.id, at.region, at.zone, at.address, disk.port, disk.name, 0.0 if disk.draining else disk.weight
+                ),
+                disk.device_class,
+                bodies_only=disk.bodies_only,
+            )
             for disk in self.disks
         ]
 
@@ -217,7 +229,14 @@ class Record:
         if len(disks) > len(ports):
             raise RingsteadError(f"a node has at most {DISKS_MAX} disks")
         added = tuple(
-            Disk(number, f"{re.sub(r'[^A-Za-z0-9]', '', disk.label)[:24] or 'disk'}-{number}", port, disk.weight)
+            Disk(
+                number,
+                f"{re.sub(r'[^A-Za-z0-9]', '', disk.label)[:24] or 'disk'}-{number}",
+                port,
+                disk.weight,
+                device_class=disk.device_class,
+                bodies_only=disk.bodies_only,
+            )
             for number, disk, port in zip(itertools.count(self.next_device_id), disks, ports)
         )
         counted = replace(self, next_device_id=self.next_device_id + len(added))
@@ -233,7 +252,7 @@ class Record:
 
     def dumps(self) -> bytes:
         """As it is stored."""
-        return bytes(msgpack.packb({"version": VERSION, **asdict(self)}))
+        return bytes(msgpack.packb({"version": VERSION, **as_plain(self)}))
 
     @classmethod
     def loads(cls, data: bytes) -> Record:
@@ -246,6 +265,19 @@ class Record:
         plain["members"] = tuple(map(Member.of, plain["members"]))
         plain["invitations"] = tuple(Invitation(**invitation) for invitation in plain["invitations"])
         return cls(**plain)
+
+
+def as_plain(value: Record | Member) -> dict[str, Any]:
+    """As it is stored and sent. Earlier versions refuse fields that they do not know, so unused ones are left out."""
+    unused = (("device_class", ""), ("bodies_only", False))
+    return asdict(value, dict_factory=lambda items: dict(item for item in items if item not in unused))
+
+
+def without_classes(disks: Sequence[NewDisk]) -> list[NewDisk]:
+    """New disks for a cluster whose upgrade is not finished: its older nodes could not read a class. Raises UsageError."""
+    if any(disk.bodies_only for disk in disks):
+        raise UsageError(NO_CLASSES_YET)
+    return [replace(disk, device_class="") for disk in disks]
 
 
 def canonical(name: str) -> str:

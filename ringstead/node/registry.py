@@ -21,6 +21,7 @@ from ring.ring import loads
 from ringstead.node.hosts import HostPorts
 from ringstead.node.record import Member, Record
 from ringstead.rings.files import RingFiles
+from storage_node.fragments import PROTOCOL_OF_FRAGMENTS
 
 RECORD: Final = ObjectName(RESERVED_ACCOUNT, b"\x00nodes", b"record")
 HOSTS: Final = ObjectName(RESERVED_ACCOUNT, b"\x00nodes", b"hosts")
@@ -31,6 +32,12 @@ class Registry:
 
     def __init__(self, store: ObjectStore) -> None:
         self._records = store.records
+        self._cluster = store.cluster
+
+    def takes_classes(self) -> bool:
+        """Whether disks in the record may have a class. Nodes of earlier versions could not read such a record."""
+        clients = [replica.client for replica in self._cluster.replicas.values() if replica.client.connected]
+        return bool(clients) and all(client.version >= PROTOCOL_OF_FRAGMENTS for client in clients)
 
     async def create(self, record: Record) -> None:
         """Store the first record, unless there is one."""

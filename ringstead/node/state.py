@@ -19,7 +19,7 @@ from __future__ import annotations
 import json
 import socket
 from collections.abc import Iterator
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
@@ -28,7 +28,7 @@ from ring.durable import sync_directory
 from ringstead.errors import ConfigError
 from ringstead.node.certificates import issue_all, issue_date
 from ringstead.node.hosts import compute_port
-from ringstead.node.record import Member
+from ringstead.node.record import Member, as_plain
 from ringstead.node.settings import NodeSettings, load_settings
 from ringstead.one_machine.layout import DataDirectory, Shape, common_settings, load_shape, write_shape
 from ringstead.processes.sockets import tcp_address
@@ -172,7 +172,7 @@ class Node:
 
     def write_member(self) -> None:
         """Write node.json."""
-        write_private(self.directory.member_file, json.dumps(asdict(self.member), indent=1) + "\n")
+        write_private(self.directory.member_file, json.dumps(as_plain(self.member), indent=1) + "\n")
 
     def write_services(self) -> Shape:
         """Write `config/` and cluster.toml; -> what the latter says."""

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from ring.builder.files import BuilderFiles
 from ring.builder.topology_file import with_settings
+from ring.device_classes import with_class, with_weight
 from ring.ring import Ring
 from ring.topology import Device, Topology
 from ringstead.errors import ClusterDown, UsageError
@@ -45,8 +46,16 @@ class DeviceChanges:
         """With 0 the device is emptied."""
         self._change(
             f"set_weight {name} {weight:g}",
+            lambda topology: [with_weight(one, weight) if one.name == name else one for one in _disks(topology, name)],
+        )
+
+    def set_class(self, name: str, device_class: str, *, bodies_only: bool) -> None:
+        """An empty class is none."""
+        self._change(
+            f"set_class {name} {device_class or 'none'}{' --bodies-only' * bodies_only}",
             lambda topology: [
-                replace(one, weight=weight) if one.name == name else one for one in _disks(topology, name)
+                with_class(one, device_class, bodies_only=bodies_only) if one.name == name else one
+                for one in _disks(topology, name)
             ],
         )
 

@@ -106,8 +106,14 @@ class Shape:
     """Port of the simulated hosts, each at an address of its own; 0: not chosen yet, or there are none."""
     hypervisor: str = SIMULATOR
     """SIMULATOR: simulated Xen pools, one a zone. LIBVIRT: real guests; simulated pools stay only while they are in use."""
+    device_classes: str = ""
+    """The classes of each zone's devices in a new cluster, such as `ssd,hdd,hdd`. Afterwards only the ring has them."""
 
     def __post_init__(self) -> None:
+        if self.device_classes and not set(self.device_classes.split(",")) <= {"ssd", "hdd"}:
+            raise UsageError(
+                f"device-classes {self.device_classes!r}: write ssd or hdd for each device, as ssd,hdd,hdd"
+            )
         for name, most in (
             ("port", 65535),
             ("zones", ZONES_MAX),
@@ -213,7 +219,8 @@ def open_directory(directory: DataDirectory, asked: dict[str, Any]) -> tuple[Sha
     `asked` holds the options that were given. Raises RingsteadError where the directory is something else.
     """
     if not directory.exists:
-        shape = with_xen_port(Shape(**asked))
+        listed = {"devices_per_zone": asked["device_classes"].count(",") + 1} if asked.get("device_classes") else {}
+        shape = with_xen_port(Shape(**listed | asked))
         _make(directory, shape)
         return shape, []
     made = load_shape(directory)
@@ -236,7 +243,9 @@ def reconcile(made: Shape, asked: dict[str, Any]) -> tuple[Shape, list[str]]:
         option = name.replace("_", "-")
         if name == "hypervisor" and was == LIBVIRT:
             raise UsageError("this cluster has real hosts, and keeps them; choose another --data for the simulator")
-        if name in ("zones", "devices_per_zone") and value < was:
+        if name == "device_classes":
+            notes.append(f"--{option} is for a new cluster; `ringstead ring set_class` changes this one.")
+        elif name in ("zones", "devices_per_zone") and value < was:
             notes.append(
                 f"--{option} {value} is not done: this cluster has {was}, and its data lies accordingly; to empty what "
                 "is too much: `ringstead ring drain`, then `ringstead rebalance start`."
@@ -330,12 +339,15 @@ def _make(directory: DataDirectory, shape: Shape) -> None:
 
 def _write_ring(directory: DataDirectory, shape: Shape, places: list[DevicePlace]) -> None:
     from ring.builder.new_ring import build_ring
+    from ring.device_classes import with_class
     from ring.ring import save
     from ring.topology import Device
 
     devices = [
         Device(index, 1, place.zone, NODE, place.port, place.name, DEVICE_WEIGHT) for index, place in enumerate(places)
     ]
+    classes = shape.device_classes.split(",")
+    devices = [with_class(one, classes[min(one.id % shape.devices_per_zone, len(classes) - 1)]) for one in devices]
     ring = build_ring(devices, PART_POWER, shape.replicas, secrets.randbits(63))
     save(directory.ring_file, ring)
 
@@ -459,6 +471,7 @@ def write_shape(directory: DataDirectory, shape: Shape) -> None:
         f"version = {FORMAT_VERSION}",
     ]
     values = dataclasses.asdict(shape)
+    del values["device_classes"]
     if shape.hypervisor == SIMULATOR:
         del values["hypervisor"]  # earlier versions refuse the key
     lines += [f"{name} = {literal(value)}" for name, value in values.items()]

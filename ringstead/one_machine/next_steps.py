@@ -39,6 +39,7 @@ def next_steps(running: Running) -> list[tuple[str, str]]:
     size = f"{_count(shape.zones, 'zone')}, {_count(shape.devices_per_zone, 'device')} in each, "
     size += f"{'one copy' if shape.replicas == 1 else f'{shape.replicas} copies'} of everything."
     console = f"Web console: {running.api_url}  (user admin; the password is OS_PASSWORD in {credentials})"
+    codes = running.is_new and shape.zones >= 3 and shape.zones * shape.devices_per_zone >= 6  # 4+2 fits
     return [
         ("title", f"Ringstead is up at {running.endpoint}"),
         ("text", f"{size} Ctrl-C stops it; the data stays in {data}."),
@@ -52,6 +53,11 @@ def next_steps(running: Running) -> list[tuple[str, str]]:
         ("command", "  swift upload photos FILE && swift list photos"),
         ("command", f"  ringstead status{option}"),
         ("command", f"  ringstead user add NAME{option}"),
+        *(
+            [("command", f"  ringstead storage-policy plan{option}  # erasure coding halves the space")]
+            if codes
+            else []
+        ),
         *([("command", f"  ringstead az list{option}")] if shape.xen else []),
         *(("command", f"  ringstead {line}{option}") for line in (FIRST_SERVER if shape.has_hosts else ())),
     ]

@@ -84,6 +84,8 @@ class Running:
     credentials: Mapping[str, str]
     api_url: str = ""
     """Of the web console and the OpenStack APIs; empty where they are switched off."""
+    is_new: bool = False
+    """This start has made the cluster."""
 
 
 def run_up(
@@ -134,6 +136,7 @@ def _run(
     former = lock_owner(directory)
     with lock(directory), fork_servers(loads, say) as servers:
         notes = settle_in(directory, former)
+        is_new = not directory.exists
         shape, more_notes = open_directory(directory, asked)
         note_home(directory)
         for note in (*notes, *more_notes):
@@ -149,8 +152,12 @@ def _run(
         _check_device_ports(directory)
         logs.set_up(SUPERVISOR, file=directory.logs_dir / f"{SUPERVISOR}.log")
         supervisor = Supervisor(service_specs(directory, shape), servers)
+
+        def announce_start(running: Running) -> None:
+            announce(replace(running, is_new=is_new))
+
         with one_failure():
-            run_until_stopped(lambda stop: _supervise(supervisor, directory, shape, stop, say, announce))
+            run_until_stopped(lambda stop: _supervise(supervisor, directory, shape, stop, say, announce_start))
 
 
 @contextlib.contextmanager

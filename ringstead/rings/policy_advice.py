@@ -8,12 +8,15 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
+from proxy.store.model import Unavailable
 from proxy.store.policies.policy import StoragePolicy
 from proxy.store.policy_table import PolicyTable
 from proxy.store.replicas.cluster import Cluster
+from proxy.store.store import ObjectStore
+from ring.device_classes import device_class
 from ring.layout_checks import shortcoming
-from ring.layout_plan import Assessment, LayoutPlan
-from ring.layouts import Layout
+from ring.layout_plan import Assessment, LayoutPlan, plan_layouts
+from ring.layouts import Layout, body_weight
 from ring.ring import Ring
 from storage_node.wire.operations import Statistics
 
@@ -35,6 +38,14 @@ def device_sizes(cluster: Cluster, answers: Mapping[int, Statistics | None]) -> 
     }
 
 
+async def known_policies(store: ObjectStore) -> PolicyTable:
+    """The table, or an empty one if it can't be read: advice must not stop the repair of a cluster."""
+    try:
+        return await store.policies.table()
+    except Unavailable:
+        return PolicyTable()
+
+
 def layout_text(one: Assessment) -> str:
     """A row's name in the plan."""
     return f"{one.layout} (built-in)" if one.built_in else str(one.layout)
@@ -47,12 +58,16 @@ def writes_text(data_count: int, *, kept: bool) -> str:
     return "replicated" if kept else "built-in"
 
 
+def suggested_name(layout: Layout) -> str:
+    """Such as `ec-4-2`."""
+    return f"ec-{layout.data_count}-{layout.parity_count}-{layout.device_class}".removesuffix("-")
+
+
 def create_command(layout: Layout) -> str:
     """The command that creates a coded policy and makes it the default."""
     code = f"{layout.data_count}+{layout.parity_count}"
-    name = "-".join(filter(None, ("ec", code.replace("+", "-"), layout.device_class)))
     limit = f" --device-class {layout.device_class}" if layout.device_class else ""
-    return f"{CREATE} {name} --ec {code}{limit} --default"
+    return f"{CREATE} {suggested_name(layout)} --ec {code}{limit} --default"
 
 
 def recommendation(plan: LayoutPlan) -> str:
@@ -75,14 +90,34 @@ def has_code(table: PolicyTable) -> bool:
     return any(policy.layout.data_count > 1 for policy in table.policies)
 
 
+def suggestion(table: PolicyTable, ring: Ring) -> str:
+    """The recommendation with its command, if a code suits the ring and no policy has one; else empty."""
+    plan = None if has_code(table) else plan_layouts(ring, {})
+    if plan is None or plan.recommended is None:
+        return ""
+    return f"{recommendation(plan)}\n  {create_command(plan.recommended.layout)}"
+
+
+def moves_fragments(table: PolicyTable, before: Ring, after: Ring) -> bool:
+    """Whether a ring change can move fragments, which the plans of partitions do not count."""
+    old, new = (
+        {(device.tiers, device_class(device), body_weight(device)) for device in ring.disks if body_weight(device)}
+        for ring in (before, after)
+    )
+    return bool(table.policies or table.deleted) and old != new
+
+
 def problem_of(ring: Ring, policy: StoragePolicy) -> str:
     """What a ring lacks for a policy; empty if nothing."""
     return shortcoming(ring, policy.layout, zone_safe=policy.zone_safe)
 
 
 def policy_warnings(table: PolicyTable, before: Ring, after: Ring) -> list[str]:
-    """A warning for each policy that a ring change harms. Deleted ones count, since buckets may still have them."""
-    return [
+    """What a ring change means for the policies. Deleted ones count, since buckets may still have them."""
+    moving = ["fragments of storage policies move too, and are not counted here"] * moves_fragments(
+        table, before, after
+    )
+    return moving + [
         f"after this change the storage policy {policy.name} ({policy.layout}) {problem}; add devices, or first move "
         "its objects to another policy with `ringstead bucket convert`"
         for policy in (*table.policies, *table.deleted)

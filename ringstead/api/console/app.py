@@ -22,6 +22,7 @@ from ringstead.api.console.cluster import (
     server_metrics,
     services,
     storage,
+    storage_policies,
     topology,
 )
 from ringstead.api.console.frame.site import Site
@@ -37,6 +38,7 @@ ROUTES: Final = (
     *usage.routes,
     *nodes.routes,
     *devices.routes,
+    *storage_policies.routes,
     *ring_changes.routes,
     *hosts.routes,
     *fencing.routes,

@@ -8,7 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from ringstead.commands.cluster import bucket_policies
 from ringstead.commands.cluster.bucket_convert import convert
+from ringstead.commands.cluster.project_check import check_project as check_project
 from ringstead.commands.figures import size_text
 from ringstead.commands.options import config_option, data_option, json_option
 from ringstead.commands.output import print_table
@@ -21,12 +23,9 @@ if TYPE_CHECKING:
     from proxy.store.store import ObjectStore
 
 
-@click.group()
+@click.group(commands=[*bucket_policies.COMMANDS, convert])
 def bucket() -> None:
     """Usage, quotas and storage policies of buckets."""
-
-
-bucket.add_command(convert)
 
 
 @bucket.command()
@@ -99,16 +98,6 @@ async def _of_bucket(
     except NoSuchContainer:
         raise UsageError(f"the project has no bucket {name!r}; `--project` alone lists its buckets") from None
     return _line(account, name, await bucket_usage(store.containers, account, container), settings.quota)
-
-
-async def check_project(store: ObjectStore, project: str) -> None:
-    """Raises UsageError unless the project has an account or a user."""
-    from proxy.identity.user_store import UserStore
-
-    if not project or (
-        await store.account_metadata(f"AUTH_{project}") is None and not await UserStore(store).has_project(project)
-    ):
-        raise UsageError(f"there is no project {project!r}; `ringstead user list` shows PROJECT:NAME of every user")
 
 
 async def _of_project(store: ObjectStore, project: str, limits: tuple[int | None, int | None]) -> list[dict[str, Any]]:

@@ -30,6 +30,7 @@ from ringstead.errors import RingsteadError, UsageError
 from ringstead.rings.progress_text import DEFAULT_RATES, progress_text
 
 if TYPE_CHECKING:
+    from proxy.store.policy_table import PolicyTable
     from ring.builder.move_preview import MovePreview
     from ring.moves import MoveOrders
     from ringstead.commands.cluster.device_status import DeviceStatus
@@ -127,6 +128,7 @@ def plan(home: RingHome, as_json: bool, rate: str | None, device_rate: str | Non
     """Show what the next start would copy, with the data that there is; nothing changes."""
     planned, waiting = _planned(home)
     _say_plan(planned, waiting, _rates(home, rate, device_rate), as_json)
+    _warn_of_policies(home)
 
 
 @command("start")
@@ -141,6 +143,7 @@ def start(home: RingHome, as_json: bool, rate: str | None, device_rate: str | No
     planned, waiting = _planned(home)
     if not as_json:
         _say_plan(planned, waiting, _rates(home, rate, device_rate), as_json=False)
+        _warn_of_policies(home)
         if sys.stdin.isatty() and not yes and not click.confirm("Begin?", default=True):
             raise RingsteadError("nothing was changed")
     epoch = _begin(home, rate, device_rate)
@@ -158,6 +161,23 @@ def _planned(home: RingHome) -> tuple[MovePreview, int]:
     ring = home.generations().newest
     step = next_step(home.files, ring, int(time.time()) // 60)
     return step.preview(ring, held_bytes(home.settings)), step.waiting
+
+
+def _warn_of_policies(home: RingHome) -> None:
+    """Say on standard error what the next step means for the storage policies."""
+    from proxy.store.store import ObjectStore
+    from ringstead.commands.access import open_cluster, run_command
+    from ringstead.rings.change import next_step
+    from ringstead.rings.policy_advice import known_policies, policy_warnings
+
+    async def read() -> PolicyTable:
+        async with open_cluster(home.settings) as cluster:
+            return await known_policies(ObjectStore(cluster))
+
+    table, ring = run_command(read), home.generations().newest
+    if table.policies or table.deleted:
+        for warning in policy_warnings(table, ring, next_step(home.files, ring, int(time.time()) // 60).ring):
+            click.echo(f"Warning: {warning}.", err=True)
 
 
 def _begin(home: RingHome, rate: str | None, device_rate: str | None) -> int:

@@ -310,12 +310,6 @@ def _notes(one: dict[str, Any]) -> list[str]:
 
 
 def _run(data: Path, config: Path | None, work: Callable[[ObjectStore], Awaitable[T]]) -> T:
-    from ringstead.commands.access import Target, open_store, run_command
+    from ringstead.commands.access import with_store
 
-    settings = Target(data, config).settings()
-
-    async def run() -> T:
-        async with open_store(settings) as store:
-            return await work(store)
-
-    return run_command(run)
+    return with_store(data, config, work)

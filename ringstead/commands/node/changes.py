@@ -1,4 +1,4 @@
-"""`ringstead node plan|apply|drain|leave`: changes that move data. Each shows its plan and asks first."""
+"""`ringstead node plan|apply|drain|set-class|leave`: changes that move data. Each shows its plan and asks first."""
 
 from __future__ import annotations
 
@@ -10,18 +10,21 @@ from typing import Any, Final, TypeVar
 
 import click
 
+from ring.device_classes import class_text, weight_of
+from ring.topology import Device
 from ringstead.commands.figures import age_text, parse_rate, size_text
-from ringstead.commands.node.session import change_record, connected, survey, this_node
-from ringstead.commands.options import RateCommand, json_option
+from ringstead.commands.node.session import change_record, connected, survey, takes_classes, this_node
+from ringstead.commands.options import DEVICE_CLASS, RateCommand, bodies_only_option, json_option
 from ringstead.commands.output import count_text, print_table
 from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.node.approval import Survey
 from ringstead.node.planning import Change, plan_change, warnings
-from ringstead.node.record import Member
+from ringstead.node.record import NO_CLASSES_YET, Member
 from ringstead.node.state import Node
 from ringstead.rings.change import progress
 from ringstead.rings.files import RingFiles
 from ringstead.rings.in_force import load_generations
+from ringstead.rings.policy_advice import suggestion
 from ringstead.rings.progress_text import DEFAULT_RATES, progress_text
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -65,9 +68,11 @@ def apply(yes: bool, rate: str | None, wait: bool) -> None:
             break
         threading.Event().wait(_LOOK_S)
         found = survey(node)
-    _carry_out(node, found, found.record.members, yes, rate)
+    change = _carry_out(node, found, found.record.members, yes, rate)
     if wait:
         _wait(node)
+    if change is not None and (advice := suggestion(found.policies, change.end)):
+        click.echo(advice)
 
 
 @click.command(cls=RateCommand)
@@ -92,6 +97,26 @@ def drain(name: str, disk: str | None, undo: bool, yes: bool, rate: str | None, 
         click.echo(f"{'Now' if wait else 'When it is drained,'} `ringstead node leave {words}` takes it out.")
 
 
+@click.command("set-class", cls=RateCommand)
+@click.argument("name", metavar="NODE")
+@click.argument("device_class", type=DEVICE_CLASS)
+@_disk_option
+@bodies_only_option
+@_approval_options
+def set_class(
+    name: str, device_class: str, disk: str | None, bodies_only: bool | None, yes: bool, rate: str | None, wait: bool
+) -> None:
+    """Set the class of the disks of NODE. Storage policies can be limited to a class."""
+    node = this_node()
+    if not takes_classes(node):
+        raise RingsteadError(NO_CLASSES_YET)
+    found = survey(node)
+    member = found.record.member(name)
+    _carry_out(node, found, found.classified(member, member.disks_named(disk), device_class, bodies_only), yes, rate)
+    if wait:
+        _wait(node)
+
+
 @click.command(cls=RateCommand)
 @click.argument("name", metavar="NODE")
 @_disk_option
@@ -112,12 +137,12 @@ def leave(name: str, disk: str | None, dead: bool, yes: bool, rate: str | None, 
     click.echo(f"{f'{disk} of {member}' if disk else member} has left the cluster.")
 
 
-def _carry_out(node: Node, found: Survey, members: tuple[Member, ...], yes: bool, rate: str | None) -> None:
+def _carry_out(node: Node, found: Survey, members: tuple[Member, ...], yes: bool, rate: str | None) -> Change | None:
     bytes_per_s = None if rate is None else parse_rate(rate)
     change = found.plan(members)
     if change is None and members == found.record.members:
         click.echo(_NOTHING)
-        return
+        return None
     if change is None:
         click.echo("No data moves.")
     else:
@@ -129,6 +154,7 @@ def _carry_out(node: Node, found: Survey, members: tuple[Member, ...], yes: bool
         found.begin(record, change, node.directory.ring_file, bytes_per_s)
         when = "after the move that is under way" if change.now is change.before else "in the background"
         click.echo(f"Approved. It is carried out {when}; `ringstead rebalance` shows how far it is.")
+    return change
 
 
 def _describe(node: Node, found: Survey, change: Change, bytes_per_s: float | None) -> dict[str, Any]:
@@ -142,13 +168,7 @@ def _describe(node: Node, found: Survey, change: Change, bytes_per_s: float | No
             "address": device.node,
             "zone": f"r{device.region}z{device.zone}",
             "disk": device.name,
-            "change": "added"
-            if number not in old
-            else "removed"
-            if number not in new
-            else ""
-            if device.weight
-            else "drained",
+            "change": _change_text(old.get(number), new.get(number)),
             "partitions_before": int((before.table == number).sum()),
             "partitions_after": int((end.table == number).sum()),
             "receives_bytes": moved.into.get(number, 0.0),
@@ -163,8 +183,16 @@ def _describe(node: Node, found: Survey, change: Change, bytes_per_s: float | No
         "bytes": moved.size_bytes,
         "bytes_per_s": rate,
         "duration_s": moved.duration_s(rate, orders.device_bytes_per_s or DEFAULT_RATES[1]),
-        "warnings": warnings(change) + found.too_small(change, moved),
+        "warnings": warnings(change) + found.too_small(change, moved) + found.policy_warnings(change),
     }
+
+
+def _change_text(old: Device | None, new: Device | None) -> str:
+    if old is None or new is None:
+        return "removed" if new is None else "added"
+    if not weight_of(new):
+        return "drained"
+    return "" if class_text(old) == class_text(new) else f"now {class_text(new) or 'without a class'}"
 
 
 def _print(plan: dict[str, Any]) -> None:
@@ -213,4 +241,4 @@ def _wait(node: Node) -> None:
         threading.Event().wait(_LOOK_S)
 
 
-COMMANDS: Final = (plan, apply, drain, leave)
+COMMANDS: Final = (plan, apply, drain, set_class, leave)

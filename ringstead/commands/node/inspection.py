@@ -49,22 +49,28 @@ def list_(as_json: bool) -> None:
         return
     own = ("node", "address", "zone", "state", "version")
     host = ("host",) if any(node["host"] for node in nodes) else ()
+    classes = ("class",) if any(_class_text(disk) for node in nodes for disk in node["disks"]) else ()
     rows = []
     for node in nodes:
         cells = [*(node[name] or "" for name in own), "yes" if node["controller"] else ""]
         cells += [node["host"]] * len(host)
         if not node["disks"]:
-            rows.append([*cells, "", "", "", ""])
+            rows.append([*cells, *[""] * (4 + len(classes))])
         for disk in node["disks"]:
             used = "" if disk["used_bytes"] is None else size_text(disk["used_bytes"])
             rows.append([*cells, disk["name"], disk["state"], used, size_text(disk["size_bytes"])])
+            rows[-1] += [_class_text(disk)] * len(classes)
             cells = [""] * len(cells)
     left = (*own, "controller", *host, "disk", "disk state")
-    print_table((*left, "used", "size"), rows, left=left)
+    print_table((*left, "used", "size", *classes), rows, left=(*left, *classes))
     if moving:
         click.echo("Data is moving; `ringstead rebalance` shows how far it is.")
     if pending:
         click.echo("Changes wait for approval: `ringstead node apply`.")
+
+
+def _class_text(disk: dict[str, Any]) -> str:
+    return ", ".join(filter(None, (disk["class"], "bodies only" * disk["bodies_only"])))
 
 
 def _describe(found: Survey, member: Member, placed: Set[int]) -> dict[str, Any]:
@@ -83,6 +89,8 @@ def _describe(found: Survey, member: Member, placed: Set[int]) -> dict[str, Any]
                 "state": found.disk_state(disk, placed),
                 "used_bytes": (figures := found.devices.get(disk.id)) and figures.log_live_bytes + figures.blob_bytes,
                 "size_bytes": round(disk.weight * 1e9),
+                "class": disk.device_class or None,
+                "bodies_only": disk.bodies_only,
             }
             for disk in member.disks
         ],

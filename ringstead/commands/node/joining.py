@@ -13,28 +13,40 @@ from typing import Any, Final, TypeVar
 
 import click
 
+from proxy.store.policy_table import PolicyTable
+from ring.device_classes import class_text
 from ring.text import plain_utf8, toml_document
 from ring.topology import ZONE_MAX
 from ringstead.commands.access import run_command
 from ringstead.commands.node.running import start_and_say
-from ringstead.commands.node.session import change_record, has_active_controller, survey, this_node
-from ringstead.commands.options import json_option
+from ringstead.commands.node.session import change_record, has_active_controller, survey, takes_classes, this_node
+from ringstead.commands.options import DEVICE_CLASS, json_option
 from ringstead.errors import RingsteadError, UsageError
 from ringstead.node import creation, launch
 from ringstead.node.compute import HostCheck
-from ringstead.node.disks import check_disks, describe
+from ringstead.node.disks import Classes, check_disks, describe, detect_class
 from ringstead.node.location import node_file
-from ringstead.node.record import DISKS_MAX, Place, Record, canonical
+from ringstead.node.planning import ring_of_equals
+from ringstead.node.record import DISKS_MAX, NO_CLASSES_YET, Member, Place, Record, canonical, without_classes
 from ringstead.node.settings import merged
 from ringstead.node.state import Node
 from ringstead.node.tokens import Token
 from ringstead.one_machine.layout import PART_POWER, DataDirectory
+from ringstead.rings.policy_advice import suggestion
 
 F = TypeVar("F", bound=Callable[..., Any])
 _PATH: Final = click.Path(path_type=Path, resolve_path=True)
 _TOKEN_BYTES_MAX: Final = 4096
 _APPLY: Final = "`ringstead node apply` on any node shows the plan and moves data."
 _folders_option = click.option("--allow-folders", is_flag=True, help="Accept folders that are not disks of their own.")
+_class_option = click.option(
+    "--device-class", type=DEVICE_CLASS, help="Of all these disks.  [as the kernel reports each]"
+)
+_records_option = click.option(
+    "--records-on",
+    type=click.Choice(["ssd", "hdd"]),
+    help="Keep records and listings on this class; the other disks hold only bodies of storage policies.",
+)
 bridge_option = click.option(
     "--bridge", "bridges", multiple=True, metavar="NAME", help="A bridge that servers may be on; may be repeated."
 )
@@ -69,6 +81,8 @@ def _machine_options(function: F) -> F:
         ),
         click.option("--set", "assignments", multiple=True, metavar="SERVICE.NAME=VALUE", help="A service's setting."),
         _folders_option,
+        _class_option,
+        _records_option,
         click.option("--no-start", is_flag=True, help="Only write the files."),
         json_option,
     )
@@ -97,6 +111,8 @@ def init(
             raise UsageError(
                 "--from keeps the cluster's folder, devices and partitions: no DISK, --state or --part-power"
             )
+        if request.classes != Classes():
+            raise UsageError("--from keeps the classes of the devices; `ringstead node set-class` changes them later")
         node, tokens = creation.convert(request, DataDirectory(data), replicas)
     elif request.disks:
         node, tokens = creation.found(request, replicas, part_power or PART_POWER)
@@ -109,6 +125,8 @@ def init(
         for zone, token in enumerate(tokens, request.place.zone + 1):
             click.echo(_join_command(token, f"z{zone}", no_start=no_start))
         click.echo(f"\nThen {_APPLY}")
+        if advice := suggestion(PolicyTable(), ring_of_equals(node.member, len(tokens) + 1, replicas)):
+            click.echo(f"\nOnce {len(tokens) + 1} machines like this one are in {len(tokens) + 1} zones:\n{advice}")
 
 
 @click.command()
@@ -170,19 +188,28 @@ def replace(name: str, as_json: bool) -> None:
 @click.command("add-disk")
 @click.argument("disks", nargs=-1, required=True, type=_PATH, metavar="DISK...")
 @_folders_option
-def add_disk(disks: Sequence[Path], allow_folders: bool) -> None:
+@_class_option
+@_records_option
+def add_disk(disks: Sequence[Path], allow_folders: bool, device_class: str | None, records_on: str | None) -> None:
     """Give this node more disks."""
     node = this_node(stay_root=True)
     _take(node, disks, list(node.disk_paths().values()), allow_folders)
+    described = describe(disks, Classes(device_class, records_on))
+    if not takes_classes(node):
+        if device_class:
+            raise RingsteadError(NO_CLASSES_YET)
+        described = without_classes(described)
 
     def add(record: Record) -> Record:
         served = [disk.port for disk in node.member.disks]
-        return record.with_disks(record.member(node.member.name), describe(disks), served)
+        return record.with_disks(record.member(node.member.name), described, served)
 
-    added = change_record(node, add).member(node.member.name).disks[-len(disks) :]
+    member = change_record(node, add).member(node.member.name)
+    added = member.disks[-len(disks) :]
     for disk, path in zip(added, disks, strict=True):
         node.attach(disk.name, path)
         click.echo(f"{path} is the disk {disk.name} of {node.member}.")
+    _say_classes(member)
     click.echo(_APPLY)
 
 
@@ -193,7 +220,7 @@ def add_disk(disks: Sequence[Path], allow_folders: bool) -> None:
 def replace_disk(name: str, disk: Path, allow_folders: bool) -> None:
     """Put the empty DISK in the place of this node's failed disk NAME. It is filled from the other copies."""
     node = this_node(stay_root=True)
-    node.member.disks_named(name)
+    (replaced,) = node.member.disks_named(name)
     others = node.disk_paths()
     old = others.pop(name)
     if old != disk and (old / "device.json").exists():
@@ -201,6 +228,17 @@ def replace_disk(name: str, disk: Path, allow_folders: bool) -> None:
     _take(node, [disk], list(others.values()), allow_folders)
     node.attach(name, disk)
     click.echo(f"{disk} is now {name}. It is filled from the other copies; `ringstead status` shows when that is done.")
+    detected = detect_class(disk.stat().st_dev)
+    if replaced.device_class and detected not in ("", replaced.device_class):
+        click.echo(
+            f"It keeps the class {replaced.device_class}, though the kernel reports {detected}; "
+            f"`ringstead node set-class {node.member.name} {detected} --disk {name}` changes that."
+        )
+
+
+def _say_classes(member: Member) -> None:
+    if classes := [f"{device.name} ({class_text(device)})" for device in member.devices() if class_text(device)]:
+        click.echo(f"Device classes: {', '.join(classes)}; `ringstead node set-class` changes them.")
 
 
 def _take(node: Node, disks: Sequence[Path], in_use: Sequence[Path], allow_folders: bool) -> None:
@@ -238,6 +276,7 @@ def _start(node: Node, hosts: Sequence[HostCheck], no_start: bool, as_json: bool
         start_and_say(node)
     for host in hosts:
         click.echo(host.text)
+    _say_classes(node.member)
     click.echo(f"Settings: {node.settings.file}\nCA certificate for clients: {node.tls.authority}")
 
 
@@ -252,6 +291,8 @@ def _request(
     hostnames: Sequence[str],
     compute: bool,
     bridges: Sequence[str],
+    device_class: str | None,
+    records_on: str | None,
     **settings: Any,
 ) -> creation.Request:
     given = {
@@ -263,7 +304,13 @@ def _request(
         given |= {"run_compute": True, "compute": {"bridges": list(dict.fromkeys(bridges))}}
     place = Place(parse_address(address, "--address"), node_port, *_zone(zone))
     return creation.Request(
-        node_file(), place, disks, allow_folders, merged(given, *map(parse_assignment, assignments)), on_host
+        node_file(),
+        place,
+        disks,
+        allow_folders,
+        merged(given, *map(parse_assignment, assignments)),
+        on_host,
+        Classes(device_class, records_on),
     )
 
 

@@ -47,6 +47,15 @@ def change_record(node: Node, change: Callable[[Record], Record]) -> Record:
     return connected(node, lambda registry, _: registry.change(change))
 
 
+def takes_classes(node: Node) -> bool:
+    """See `Registry.takes_classes`. Raises RingsteadError."""
+
+    async def ask(registry: Registry, _: Cluster) -> bool:
+        return registry.takes_classes()
+
+    return connected(node, ask)
+
+
 def has_active_controller(node: Node, member: Member) -> bool:
     """Whether `member` was the last to copy the scheduler's database to the store; False if that can't be read."""
     key = load_cluster_key(node.directory.key_file)

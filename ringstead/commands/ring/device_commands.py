@@ -25,8 +25,10 @@ from ring.builder.device_text import (
 )
 from ring.builder.measure import balances, device_counts
 from ring.builder.topology_file import Design
+from ring.device_classes import class_text, weight_of, with_class, with_weight
 from ring.ring import NO_DEVICE
 from ring.topology import Device, Kind, Topology
+from ringstead.commands.options import DEVICE_CLASS, bodies_only_option
 from ringstead.commands.ring.devices import (
     ask,
     describe,
@@ -51,8 +53,17 @@ def changed(design: Design, devices: Sequence[Device]) -> Design:
 @click.argument("devices", nargs=-1, metavar="[DEVICE WEIGHT]...")
 @search_options
 @click.option("--set", "entries", multiple=True, metavar="KEY=VALUE", help="Metadata; may be repeated.")
+@click.option("--device-class", type=DEVICE_CLASS, help="Storage policies can be limited to a class.")
+@bodies_only_option
 @pass_operator
-def add(operator: Operator, devices: tuple[str, ...], entries: tuple[str, ...], **options: Any) -> None:
+def add(
+    operator: Operator,
+    devices: tuple[str, ...],
+    entries: tuple[str, ...],
+    device_class: str | None,
+    bodies_only: bool | None,
+    **options: Any,
+) -> None:
     """Add devices: `r1z2-10.0.0.1:6200/sdb 100`, as many as you like, or one by options.
 
     The form is [rREGION]zZONE-IP:PORT[RREPLICATION_IP:PORT]/NAME[_NOTE] WEIGHT.
@@ -60,6 +71,10 @@ def add(operator: Operator, devices: tuple[str, ...], entries: tuple[str, ...], 
     refuse_options(devices)
     kind: Kind = options.get("kind") or "disk"
     meta = dict(_entry(entry) for entry in entries)
+
+    def described(device: Device) -> Device:
+        return with_class(replace(device, meta={**device.meta, **meta}), device_class, bodies_only=bodies_only)
+
     with operator.changing() as state:
         ring = None if state.memory is None else state.memory.ring
         if ring is not None and ring.transition_power is not None:
@@ -74,16 +89,16 @@ def add(operator: Operator, devices: tuple[str, ...], entries: tuple[str, ...], 
                 raise RingCommandError(f"{devices[-1]!r} has no weight: write DEVICE WEIGHT for each device")
             for text, weight in zip(devices[::2], devices[1::2], strict=True):
                 device = parse_device(text, weight, topology.next_id(taken), kind)
-                fresh.append(replace(device, meta={**device.meta, **meta}))
+                fresh.append(described(device))
                 topology = Topology.of([*topology, fresh[-1]])
         else:
             device = _device_of_options(options, topology.next_id(taken), kind)
-            fresh.append(replace(device, meta={**device.meta, **meta}))
+            fresh.append(described(device))
             topology = Topology.of([*topology, fresh[-1]])
         operator.write(state, replace(state.design, topology=topology), state.memory)
     operator.answer(
         {"added": [describe(device) for device in fresh]},
-        [f"Device d{device.id}{device} with {device.weight:g} weight got id {device.id}" for device in fresh],
+        [f"Device d{device.id}{device} with {weight_of(device):g} weight got id {device.id}" for device in fresh],
     )
 
 
@@ -184,9 +199,9 @@ def set_weight(operator: Operator, words: tuple[str, ...], yes: bool, **options:
     pairs: list[tuple[Search, Callable[[Device], Device]]] = []
     for search, text in _pairs(words, options, "weight"):
         weight = parse_weight(text)
-        pairs.append((search, lambda device, weight=weight: replace(device, weight=weight)))  # type: ignore[misc]
+        pairs.append((search, lambda device, weight=weight: with_weight(device, weight)))  # type: ignore[misc]
     _change(
-        operator, pairs, "update the weight for", yes, lambda _, new: f"d{new.id}{new} weight set to {new.weight:g}"
+        operator, pairs, "update the weight for", yes, lambda _, new: f"d{new.id}{new} weight set to {weight_of(new):g}"
     )
 
 
@@ -201,9 +216,33 @@ def drain(operator: Operator, words: tuple[str, ...], yes: bool, **options: Any)
     `rebalance` (of a running cluster: `ringstead rebalance start`) moves what they hold; `remove` them when they are empty.
     """
     pairs: list[tuple[Search, Callable[[Device], Device]]] = [
-        (search, lambda device: replace(device, weight=0.0)) for search in searches(words, options, names=True)
+        (search, lambda device: with_weight(device, 0.0)) for search in searches(words, options, names=True)
     ]
     _change(operator, pairs, "drain", yes, lambda _, new: f"d{new.id}{new} will be emptied")
+
+
+@click.command(cls=RingCommand)
+@click.argument("words", nargs=-1, metavar="[SEARCH]... CLASS")
+@search_options
+@bodies_only_option
+@yes_option
+@pass_operator
+def set_class(operator: Operator, words: tuple[str, ...], bodies_only: bool | None, yes: bool, **options: Any) -> None:
+    """Set the class of disks to ssd, hdd or none: `set_class z1 ssd`, `set_class sdc hdd --bodies-only`.
+
+    It takes effect with the next `rebalance` (of a running cluster: `ringstead rebalance start`).
+    """
+    refuse_options(words)
+    if not words or words[-1].lower() not in DEVICE_CLASS.choices:
+        raise RingCommandError("write SEARCH CLASS, where CLASS is ssd, hdd or none")
+    name = DEVICE_CLASS.convert(words[-1], None, None)
+    pairs: list[tuple[Search, Callable[[Device], Device]]] = [
+        (search, lambda device: with_class(device, name, bodies_only=bodies_only))
+        for search in searches(words[:-1], options, names=True)
+    ]
+    _change(
+        operator, pairs, "set the class for", yes, lambda _, new: f"d{new.id}{new}: {class_text(new) or 'no class'}"
+    )
 
 
 def _number_command(name: str) -> click.Command:
@@ -324,4 +363,4 @@ def list_parts(operator: Operator, words: tuple[str, ...], **options: Any) -> No
     click.echo("\n".join(f"{p:9d}   {matches[p]:7d}" for p in order.tolist()))
 
 
-COMMANDS = (add, remove, set_weight, drain, set_region, set_zone, set_info, search, list_parts)
+COMMANDS = (add, remove, set_weight, drain, set_class, set_region, set_zone, set_info, search, list_parts)

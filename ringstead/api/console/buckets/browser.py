@@ -10,7 +10,10 @@ from starlette.responses import Response, StreamingResponse
 
 from proxy.access.actions import Action
 from proxy.s3.errors import S3Error
-from proxy.store.model import ListedContainer, ListQuery, NoSuchAccount, NoSuchContainer, Unavailable
+from proxy.s3.request.names import check_bucket
+from proxy.store.model import ListedContainer, ListQuery, NoSuchAccount, NoSuchContainer, NoSuchPolicy, Unavailable
+from proxy.store.policies.policy import STORAGE_POLICY, pack_policy
+from proxy.store.policy_table import name_of
 from proxy.store.settings import ENABLED, ContainerSettings
 from ringstead.api.console.buckets import archive
 from ringstead.api.console.buckets.access import readers
@@ -19,7 +22,7 @@ from ringstead.api.console.buckets.copies import of_version
 from ringstead.api.console.buckets.listing import PAGE_NAMES, Entry, list_page
 from ringstead.api.console.buckets.objects import OBJECT_ACTIONS, offers, query_of, version_badge
 from ringstead.api.console.buckets.previews import disposition
-from ringstead.api.console.buckets.settings import set_versioning
+from ringstead.api.console.buckets.settings import policy_text, set_versioning
 from ringstead.api.console.frame.routes import MEMBER, SIGNED_IN, Menu, Routes
 from ringstead.api.console.frame.view import (
     Badge,
@@ -39,6 +42,7 @@ from ringstead.api.console.frame.view import (
     url,
 )
 from ringstead.api.console.frame.visit import Visit
+from ringstead.rings.policy_advice import known_policies
 from storage_node.timestamp import microseconds
 
 routes = Routes()
@@ -101,7 +105,8 @@ async def _badges(bucket: Bucket) -> Cell:
         "encrypted": settings.encryption and bucket.may(Action.GET_ENCRYPTION_CONFIGURATION),
     }
     access = "" if found is None else Badge("public", "warn") if found.public else Badge("not public")
-    return (access, *(Badge(name) for name, on in features.items() if on))
+    policy = settings.storage_policy and bucket.may(Action.LIST_BUCKET) and Badge(settings.storage_policy.name)
+    return (access, *(Badge(name) for name, on in features.items() if on), policy or "")
 
 
 _CREATE: Final = Form(
@@ -113,17 +118,45 @@ _CREATE: Final = Form(
 )
 
 
-@routes.action("/buckets/create", "Create bucket", MEMBER, form=_CREATE)
+async def _create_form(visit: Visit) -> Form:
+    table = await known_policies(visit.backend.store)
+    if not table.policies:
+        return _CREATE
+    choices = {name_of(policy): policy_text(visit, policy) for policy in (None, *table.policies)}
+    help_text = "How large objects are stored. Only an operator can change it later."
+    policy = Field("policy", "Storage policy", "select", value=name_of(table.default), choices=choices, help=help_text)
+    return Form([_CREATE.fields[0], policy, *_CREATE.fields[1:]])
+
+
+async def _chosen_policy(visit: Visit, bucket: str) -> dict[str, str]:
+    """The metadata for the policy that the form names. Raises Refused."""
+    store, name = visit.backend.store, visit.text("policy", "")
+    if not name:
+        return {}
+    Bucket(visit, ContainerSettings(visit.user.account, check_bucket(bucket.encode()))).require(Action.CREATE_BUCKET)
+    with suppress(NoSuchContainer, NoSuchAccount):  # whoever may create buckets need not be able to see them
+        await store.head_container(visit.user.account, bucket.encode())
+        raise Refused(f"There is a bucket {bucket} already.", 409, field="name")
+    try:
+        return {STORAGE_POLICY: pack_policy(await store.policies.choose(lambda table: table.named(name)))}
+    except NoSuchPolicy:
+        raise Refused("There is no such storage policy.", field="policy") from None
+
+
+@routes.action("/buckets/create", "Create bucket", MEMBER, form=_create_form)
 async def create(visit: Visit) -> Done:
     s3 = client_of(visit, visit.text("name"))
     with suppress(S3Error):  # CreateBucket succeeds for a bucket that one has
         await s3.ask("HEAD")
         raise Refused(f"There is a bucket {s3.name} already.", 409, field="name")
     try:
+        policy = await _chosen_policy(visit, s3.name)
         await s3.ask("PUT", "", {"x-amz-bucket-object-lock-enabled": "true"} if visit.flag("lock") else {})
     except S3Error as error:
         message = f"A name has {_NAME_RULE}" if error.code == "InvalidBucketName" else error.message
         raise Refused(message, error.status, field="name") from None
+    if policy:  # S3 has no way to say it
+        await visit.backend.store.update_container(visit.user.account, s3.name.encode(), policy)
     if visit.flag("versioning"):
         try:
             await set_versioning(s3, True)

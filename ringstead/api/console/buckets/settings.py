@@ -9,9 +9,12 @@ from xml.etree.ElementTree import tostring
 from proxy.access.actions import Action
 from proxy.s3.xml import document, element
 from proxy.store.object_lock import BucketLock
+from proxy.store.policies.policy import StoragePolicy
+from proxy.store.policy_table import name_of
 from proxy.store.quota_limits import Quota
 from proxy.store.quotas.usage import bucket_usage
 from proxy.store.settings import ENABLED, SUSPENDED
+from ring.layout_plan import ring_layout
 from ringstead.api.console.buckets.bucket import Bucket, bucket_of, client_of
 from ringstead.api.console.buckets.client import BucketClient
 from ringstead.api.console.buckets.copies import tags_in
@@ -44,6 +47,13 @@ async def set_versioning(s3: BucketClient, on: bool) -> None:
     await s3.ask("PUT", "", {"versioning": ""}, document("VersioningConfiguration", status))
 
 
+def policy_text(visit: Visit, policy: StoragePolicy | None) -> str:
+    """A storage policy with its layout."""
+    layout = policy.layout if policy else ring_layout(visit.backend.cluster.ring)
+    warning = ", lost with a zone" * bool(policy and not policy.zone_safe)
+    return f"{name_of(policy)}: {'erasure coding ' * (layout.data_count > 1)}{layout}{warning}"
+
+
 @routes.page("/buckets/settings", "Settings", SIGNED_IN)
 async def show(visit: Visit) -> Page:
     bucket = (await bucket_of(visit)).require(Action.LIST_BUCKET)
@@ -53,6 +63,7 @@ async def show(visit: Visit) -> Page:
         cards.append(Facts(title, facts, bucket.button(action, path, "Edit")))
 
     card("Quota", await _usage(bucket), Action.MANAGE_BUCKET, "/buckets/quota")
+    cards.append(Facts("Storage policy", {"New objects": policy_text(visit, settings.storage_policy)}))
     if bucket.may(Action.GET_BUCKET_VERSIONING):
         state = Badge("on", "good") if settings.versioning == ENABLED else Badge(settings.versioning.lower() or "off")
         card("Versioning", {"State": state}, Action.PUT_BUCKET_VERSIONING, "/buckets/versioning")

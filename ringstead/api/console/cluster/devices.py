@@ -7,6 +7,7 @@ from typing import Final
 
 import trio
 
+from ring.device_classes import class_text, device_class, is_bodies_only, weight_of
 from ringstead.api.console.cluster.ring_changes import approval_form, approve
 from ringstead.api.console.cluster.ring_plans import (
     NODES,
@@ -17,6 +18,7 @@ from ringstead.api.console.cluster.ring_plans import (
     plan_of_nodes,
     with_topology,
 )
+from ringstead.api.console.cluster.storage_policies import suggestions
 from ringstead.api.console.cluster.survey import Disk, inquire, order, survey
 from ringstead.api.console.frame.routes import ADMIN, Menu, Routes
 from ringstead.api.console.frame.view import (
@@ -34,17 +36,20 @@ from ringstead.api.console.frame.view import (
     url,
 )
 from ringstead.api.console.frame.visit import Visit
+from ringstead.node.planning import holders
 from ringstead.one_machine.layout import DEVICE_WEIGHT, ZONES_MAX
 
 routes = Routes()
 
 REASON_CHARS_MAX: Final = 200
+_CLASSES: Final = {"": "None", "ssd": "ssd", "hdd": "hdd"}
 _PLAN_FIRST: Final = "You see the plan before any data moves."
 
 
 @routes.page("/devices", "Devices", ADMIN, menu=Menu("Cluster", "circle-stack", 20))
 async def devices(visit: Visit) -> Page:
     blocks: list[Block] = [disk_table(visit, (await survey(visit)).disks)]
+    blocks += await suggestions(visit)
     if is_node(visit):
         advice = "To add a disk, run this on its machine. Then approve the plan."
         blocks.append(
@@ -59,7 +64,7 @@ def disk_table(visit: Visit, disks: Sequence[Disk], title: str = "") -> Table[Di
 
     def offers(disk: Disk, path: str) -> bool:
         if path not in ("/devices/fence", "/devices/release"):
-            return path != ("/devices/refill" if disk.device.weight else "/devices/drain")
+            return path != ("/devices/refill" if weight_of(disk.device) else "/devices/drain")
         if disk.figures is None or disk.device.node != visit.backend.proxy.node:
             return False
         return bool(disk.figures.fenced) == (path == "/devices/release")
@@ -70,7 +75,8 @@ def disk_table(visit: Visit, disks: Sequence[Disk], title: str = "") -> Table[Di
             "Device": lambda disk: disk.title,
             "Zone": lambda disk: disk.zone,
             "State": lambda disk: (disk.state, disk.figures.fenced or disk.figures.full if disk.figures else ""),
-            "Weight": lambda disk: f"{disk.device.weight:g}",
+            "Weight": lambda disk: f"{weight_of(disk.device):g}",
+            **({"Class": lambda disk: class_text(disk.device)} if any(class_text(one.device) for one in disks) else {}),
             "Objects": lambda disk: disk.figures.object_count if disk.figures else "",
             "Data": lambda disk: Size(disk.used_bytes) if disk.figures else "",
             "File system": lambda disk: disk.usage,
@@ -80,6 +86,7 @@ def disk_table(visit: Visit, disks: Sequence[Disk], title: str = "") -> Table[Di
         key=lambda disk: {"name": disk.title},
         actions=[
             "/devices/weight",
+            "/devices/class",
             "/devices/drain",
             "/devices/refill",
             "/devices/release",
@@ -122,7 +129,7 @@ async def add(visit: Visit) -> Done:
 
 
 async def _weight_form(visit: Visit) -> Form:
-    return Form([_weight_field((await _disk(visit)).device.weight)], _PLAN_FIRST)
+    return Form([_weight_field(weight_of((await _disk(visit)).device))], _PLAN_FIRST)
 
 
 @routes.action("/devices/weight", "Change weight", ONE_MACHINE, form=_weight_form)
@@ -132,10 +139,27 @@ async def set_weight(visit: Visit) -> Done:
     return Done(f"Planned the weight {weight:g} for {name}", go=url("/ring"))
 
 
+async def _class_form(visit: Visit) -> Form:
+    device = (await _disk(visit)).device
+    only = "It gets no records or listings, only the bodies of storage policies."
+    fields = [
+        Field("class", "Class", "select", value=device_class(device), choices=_CLASSES),
+        Field("bodies_only", "Bodies only", "checkbox", value=is_bodies_only(device), help=only),
+    ]
+    return Form(fields, _PLAN_FIRST)
+
+
+@routes.action("/devices/class", "Change class", ONE_MACHINE, form=_class_form)
+async def set_class(visit: Visit) -> Done:
+    name, chosen = (await _disk(visit)).device.name, visit.choice("class", _CLASSES, "")
+    await with_topology(visit, lambda changes: changes.set_class(name, chosen, bodies_only=visit.flag("bodies_only")))
+    return Done(f"Planned the class of {name}", go=url("/ring"))
+
+
 @routes.action("/devices/remove", "Remove", ONE_MACHINE, form=Form(intro=_PLAN_FIRST), danger=True)
 async def remove(visit: Visit) -> Done:
     disk = await _disk(visit)
-    holds = any((ring.table == disk.device.id).any() for ring in visit.backend.cluster.rings)
+    holds = disk.device.id in holders(visit.backend.cluster.rings)
     if holds and disk.figures is not None and not disk.figures.fenced:
         raise Refused(f"{disk.title} works and holds data. Change its weight to 0 and move the data first.", 409)
     await with_topology(visit, lambda changes: changes.remove(disk.device.name))

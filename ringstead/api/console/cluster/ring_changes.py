@@ -13,6 +13,7 @@ import trio
 
 from proxy.store.model import StoreError
 from ring.builder.measure import device_counts
+from ring.device_classes import class_text, weight_of
 from ring.moves import MoveOrders, give_orders
 from ring.ring import Ring
 from ring.topology import Device, tier_name
@@ -84,7 +85,7 @@ def _distribution(ring: Ring) -> Table[Device]:
         {
             "Device": lambda disk: disk.name,
             "Zone": lambda disk: tier_name(disk.tiers[1]),
-            "Weight": lambda disk: f"{disk.weight:g}",
+            "Weight": lambda disk: f"{weight_of(disk):g}",
             "Partitions": lambda disk: counts[disk.id],
             "Has a copy of": lambda disk: Meter(shares[disk.id], f"{shares[disk.id]:.1%} of all data", progress=True),
         },
@@ -126,7 +127,9 @@ def plan_table(plan: Plan) -> Table[Device]:
     def change(disk: Device) -> Cell:
         if disk.id not in old or disk.id not in new:
             return Badge("added", "good") if disk.id in new else Badge("removed", "bad")
-        return "" if old[disk.id].weight == disk.weight else Badge(f"weight {disk.weight:g}", "warn")
+        if weight_of(old[disk.id]) != weight_of(disk):
+            return Badge(f"weight {weight_of(disk):g}", "warn")
+        return "" if class_text(old[disk.id]) == class_text(disk) else Badge(class_text(disk) or "no class", "warn")
 
     return Table(
         sorted((old | new).values(), key=lambda disk: disk.tiers),

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, TypeVar
 
 import trio
@@ -30,6 +30,7 @@ from ringstead.one_machine.device_changes import DeviceChanges, start_new_servic
 from ringstead.one_machine.layout import DataDirectory
 from ringstead.rings.change import NothingToMove, begin, next_step
 from ringstead.rings.in_force import load_generations
+from ringstead.rings.policy_advice import known_policies, policy_warnings
 
 T = TypeVar("T")
 
@@ -84,7 +85,11 @@ async def next_plan(visit: Visit) -> Plan | None:
     """None if the ring in force is the one that is wanted. Raises Refused, RingsteadError, StoreError."""
     held_bytes = {disk.device.id: disk.used_bytes for disk in (await survey(visit)).disks}
     if ONE_MACHINE.allows(visit):
-        return await with_topology(visit, lambda changes: _plan_of_file(visit, changes, held_bytes))
+        plan = await with_topology(visit, lambda changes: _plan_of_file(visit, changes, held_bytes))
+        if plan is None:
+            return None
+        said = policy_warnings(await known_policies(visit.backend.store), plan.before, plan.after)
+        return replace(plan, notes=[*plan.notes, *(f"Warning: {text}." for text in said)])
     return await plan_of_nodes(visit) if is_node(visit) else None
 
 
@@ -121,7 +126,10 @@ async def plan_for(visit: Visit, found: Survey, members: tuple[Member, ...]) -> 
     if change is None:
         return Plan(found.rings[0], found.rings[0], found.moves(found.rings[0]), [], start)
     moves = found.moves(change.end)
-    notes = [f"Warning: {text}." for text in (*warnings(change), *found.too_small(change, moves))]
+    notes = [
+        f"Warning: {text}."
+        for text in (*warnings(change), *found.too_small(change, moves), *found.policy_warnings(change))
+    ]
     return Plan(change.before, change.end, moves, notes, start)
 
 

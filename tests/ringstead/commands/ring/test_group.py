@@ -15,6 +15,7 @@ import pytest
 
 from ring.builder.new_ring import build_ring
 from ring.builder.swift_ring_file import dumps as dump_swift
+from ring.layouts import body_weight
 from ring.ring import Ring
 from ringstead.commands.ring.group import ring
 from ringstead.one_machine.layout import DataDirectory, open_directory
@@ -456,3 +457,17 @@ def test_a_ring_that_was_not_named_is_shown_before_it_changes(
     assert "Changing" not in run("set_overload 0.3 --json").error
     assert "Changing" not in run(f"--file {topology} set_overload 0.4").error
     assert run("undo").error.strip() == f"Changing {topology}"
+
+
+def test_a_bodies_only_device_gets_no_partitions_and_can_be_drained(made: Run) -> None:
+    """Each change of class or body weight makes a new ring, though no partition moves."""
+    rings = [Ring.load("ring.ring")]
+    for line in ("add z1-10.0.0.1:6200/slow 900 --device-class hdd --bodies-only", "set_class slow ssd", "drain slow"):
+        assert made(line).code == 0
+        made("rebalance")
+        rings.append(Ring.load("ring.ring"))
+    assert [ring.epoch - rings[0].epoch for ring in rings] == [0, 1, 2, 3]
+    assert all((ring.table == rings[0].table).all() for ring in rings)
+    found = [(ring.devices[5].meta["class"], body_weight(ring.devices[5])) for ring in rings[1:]]
+    assert found == [("hdd", 900), ("ssd", 900), ("ssd", 0)]
+    assert "ssd, hdd or none" in made("set_class slow tape").error
