@@ -6,6 +6,8 @@ by the handler at any point.
 Idea: three small classes behind `BodyReader`. A body with a Content-Length is read from the socket straight into the
 pieces that the handler gets; a chunked one goes through the decoder only where there is framing.
 
+Between calls of `read`, a thread may take what has come with `try_read`. Timeouts and 100 Continue are left to `read`.
+
 Invariants:
 - A body never takes a byte beyond its end: what was read ahead goes back to the connection's buffer.
 - After an error, or when it was left unread, `can_be_drained` tells whether the connection may be used again.
@@ -90,6 +92,26 @@ class _Body:
             raise ClientDisconnected("the connection ended before the body did")
         return data
 
+    def _try_receive(self, size_max: int) -> bytes | None:
+        """`_receive` without waiting. None: nothing has come. b"": call `_receive`."""
+        wire = self._wire
+        if self._must_continue or self._broken or wire.expired:
+            return b""
+        if wire.buffer:
+            data, wire.buffer = wire.buffer[:size_max], wire.buffer[size_max:]
+            return data
+        try:
+            return wire.take(size_max)
+        except BlockingIOError:
+            return None
+        except ClientGone as error:
+            self._broken = True
+            raise ClientDisconnected("the connection broke before the body's end") from error
+
+    def fileno(self) -> int:
+        """What to wait for when `try_read` gives None."""
+        return self._wire.socket.fileno()
+
 
 class LengthBody(_Body):
     """A body whose Content-Length is given and not 0."""
@@ -108,6 +130,12 @@ class LengthBody(_Body):
             return b""
         data = await self._receive(left if left < PIECE_BYTES_MAX else PIECE_BYTES_MAX)
         self._left = left - len(data)
+        return data
+
+    def try_read(self) -> bytes | None:
+        """The next piece, in any thread. None: nothing has come. b"": only `read` can go on."""
+        data = self._try_receive(min(self._left, PIECE_BYTES_MAX)) if self._left else b""
+        self._left -= len(data or b"")
         return data
 
     @property
@@ -147,23 +175,39 @@ class ChunkedBody(_Body):
         """See `BodyReader`."""
         decoder = self._decoder
         while not decoder.done:
-            if decoder.payload_left:
-                data = await self._receive(min(decoder.payload_left, PIECE_BYTES_MAX))
-                decoder.skip(len(data))
-                return data
-            framed = await self._receive(FRAMED_READ_BYTES)
-            try:
-                data = decoder.feed(framed)
-            except BodyError:
-                self._broken = True
-                raise
-            # Framing is worked on in Python: a body of tiny chunks must not keep everybody else waiting.
-            self._wire.budget -= 4 * len(framed)
-            if self.finished:
-                self._wire.buffer = decoder.rest + self._wire.buffer
-            if data:
+            if data := self._decode(await self._receive(self._wanted_bytes)):
                 return data
         return b""
+
+    def try_read(self) -> bytes | None:
+        """See `LengthBody`."""
+        while not self._decoder.done:
+            if not (received := self._try_receive(self._wanted_bytes)):
+                return received
+            if data := self._decode(received):
+                return data
+        return b""
+
+    @property
+    def _wanted_bytes(self) -> int:
+        return min(self._decoder.payload_left, PIECE_BYTES_MAX) or FRAMED_READ_BYTES
+
+    def _decode(self, received: bytes) -> bytes:
+        """The payload in at most `_wanted_bytes`."""
+        decoder = self._decoder
+        if decoder.payload_left:
+            decoder.skip(len(received))
+            return received
+        try:
+            data = decoder.feed(received)
+        except BodyError:
+            self._broken = True
+            raise
+        # Framing is worked on in Python: a body of tiny chunks must not keep everybody else waiting.
+        self._wire.budget -= 4 * len(received)
+        if decoder.done:
+            self._wire.buffer = decoder.rest + self._wire.buffer
+        return data
 
     @property
     def finished(self) -> bool:

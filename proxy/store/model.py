@@ -26,7 +26,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple, Protocol, TypeAlias
+from typing import NamedTuple, Protocol, TypeAlias, cast
 
 from proxy.store.envelope import Encryption, Envelope
 from proxy.store.policies.policy import REPLICATED, Storage, StoragePolicy
@@ -284,6 +284,21 @@ class BodySource(Protocol):
 
         Whatever it raises (a bad digest found at the end, a client that went away) aborts the write with nothing stored.
         """
+
+
+class SocketBody(Protocol):
+    """A `BodySource` that a thread can read between calls of `read`, without the event loop."""
+
+    def try_read(self) -> bytes | None:
+        """The next piece. None: wait for `fileno`. b"": only `read` can go on, as at the end. Raises as `read`."""
+
+    def fileno(self) -> int:
+        """The socket that the bytes come from."""
+
+
+def as_socket_body(body: object) -> SocketBody | None:
+    """`body` if it is one. `isinstance` with a protocol would take as long as reading a piece."""
+    return cast("SocketBody", body) if hasattr(body, "try_read") else None
 
 
 class ObjectStream(Protocol):

@@ -3,11 +3,15 @@
 A session holds one chunk of memory and at most one open BlobWriter or ObjectReader. Whatever ends it (the peer, a broken
 frame, a stall, the server's close), the writer is aborted: without its PutBlob nothing has a name.
 
-Data is collected in the writer's buffer, and each full buffer goes to the disk in a thread. An object that fits the buffer
-needs one thread for writing, syncing and renaming. The file is created in place while that is quick, as syncs are.
+Data is received straight into the writer's buffer. The first full buffer goes to the disk in a thread, and that thread keeps
+the transfer while the peer keeps up (wire/bursts.py). An object that fits the buffer needs one thread for writing, syncing
+and renaming. The file is created in place while that is quick, as syncs are. Only the event loop commits.
 """
 
 from __future__ import annotations
+
+from functools import partial
+from math import inf
 
 import trio
 
@@ -16,6 +20,7 @@ from storage_node.errors import CorruptData, DeviceError, DeviceFull
 from storage_node.server.group_commit import GroupCommit, InlinePolicy
 from storage_node.server.stopwatch import Stopwatch
 from storage_node.wire.bulk import CHUNK_BYTES, REQUESTS, BulkReader, Kind, as_bytes_view, message
+from storage_node.wire.bursts import Burst, Bursts
 from storage_node.wire.codec import VERSION, decode_message
 from storage_node.wire.fields import OpenRead, PutBlobHeader, TransferEnd
 from storage_node.wire.frames import MESSAGE_BYTES_MAX, ProtocolError, raw_header
@@ -110,56 +115,67 @@ class BulkSession:
 
     async def _write(self, transfer_id: int) -> None:
         writer: BlobWriter | None = None
-        failure: Written | None = None
         try:
             try:
                 writer = self.device.open_write()
+                header = await self._receive(transfer_id, writer)
             except DeviceError as error:
-                failure = _failure(error)
-                await self._send_written(transfer_id, failure)
-            frame_count = 0
-            while not isinstance(received := await self._next_of_write(transfer_id), PutBlobHeader):
-                frame_count += 1
-                if not frame_count % FRAMES_A_TURN:
-                    self._allow_silence()
-                    await trio.lowlevel.checkpoint()
-                if writer is not None and failure is None and not writer.try_write(received):
-                    try:
-                        await self._store(writer, received)
-                    except DeviceError as error:
-                        failure = _failure(error)
-                        await self._send_written(transfer_id, failure)
-            if writer is not None and failure is None:
-                await self._send_written(transfer_id, await self._commit(writer, received))
+                await self._send_written(transfer_id, _failure(error))
+                await self._receive(transfer_id, None)
+            else:
+                await self._send_written(transfer_id, await self._commit(writer, header))
         finally:
             if writer is not None:
                 writer.abort()
 
-    async def _next_of_write(self, transfer_id: int) -> memoryview | PutBlobHeader:
-        """The next data of a write, or its end."""
-        received = await self._reader.next()
-        if received is None:
-            raise ConnectionResetError("the peer closed the connection in the middle of a write")
-        is_data, payload = received
-        if is_data:
-            return payload
-        commit_id, kind, value = decode_message(payload, REQUESTS)
-        if kind != Kind.COMMIT or commit_id != transfer_id:
-            raise ProtocolError("neither data nor the commit of this transfer")
-        assert isinstance(value, PutBlobHeader)
-        return value
+    async def _receive(self, transfer_id: int, writer: BlobWriter | None) -> PutBlobHeader:
+        """Take a write's data up to its commit; without a writer, skip it. Raises DeviceError."""
+        bursts, frame_count = Bursts(), 0
+        self._reader.place = None if writer is None else writer.space
+        try:
+            while not isinstance(received := _of_write(transfer_id, await self._reader.next()), PutBlobHeader):
+                frame_count += 1
+                if not frame_count % FRAMES_A_TURN:
+                    self._allow_silence()
+                    await trio.lowlevel.checkpoint()
+                if writer is None or writer.try_write(received):
+                    continue
+                if writer.fits(len(received)):
+                    await self._grow(writer, received)
+                    continue
+                self._scope.deadline = inf  # a burst ends by itself when nothing moves
+                header = await bursts.run(partial(self._pour, transfer_id, writer, received))
+                self._allow_silence()
+                if header is not None:
+                    return header
+            return received
+        finally:
+            self._reader.place = None
 
-    async def _store(self, writer: BlobWriter, data: memoryview) -> None:
-        if not writer.fits(len(data)):
-            self._allow_silence()
-            await trio.to_thread.run_sync(writer.write, data)
-        elif self._policy.inline:
+    def _pour(self, transfer_id: int, writer: BlobWriter, data: memoryview, burst: Burst) -> PutBlobHeader | None:
+        """In a thread: write `data` and what follows it. A step is one buffer. Gives the commit if that has come."""
+        while True:
+            flushes = not writer.fits(len(data))
+            writer.write(data)
+            if not (burst.next_step() if flushes else burst.goes_on()):
+                return None
+            while (frame := self._reader.try_next()) is None:
+                if not burst.wait_readable(self._transport.fileno()):
+                    return None
+            received = _of_write(transfer_id, frame)
+            if isinstance(received, PutBlobHeader):
+                return received
+            data = received
+
+    async def _grow(self, writer: BlobWriter, data: memoryview) -> None:
+        """Write data that fits the buffer, but needs a file or more room in it."""
+        if self._policy.inline:
             self._policy.record(_write(writer, data))
         else:
             self._policy.record(await trio.to_thread.run_sync(_write, writer, data))
 
     async def _commit(self, writer: BlobWriter, header: PutBlobHeader) -> Written:
-        self._scope.deadline = float("inf")  # the disk takes the time that it takes
+        self._scope.deadline = inf  # the disk takes the time that it takes
         try:
             if writer.in_memory:
                 writer.finish()
@@ -231,6 +247,20 @@ class BulkSession:
             await trio.lowlevel.checkpoint()  # a fast peer must not keep all others waiting
             start = piece_stop
         return TransferEnd(Status.FOUND)
+
+
+def _of_write(transfer_id: int, frame: tuple[bool, memoryview] | None) -> memoryview | PutBlobHeader:
+    """The data in a write's next frame, or its commit."""
+    if frame is None:
+        raise ConnectionResetError("the peer closed the connection in the middle of a write")
+    is_data, payload = frame
+    if is_data:
+        return payload
+    commit_id, kind, value = decode_message(payload, REQUESTS)
+    if kind != Kind.COMMIT or commit_id != transfer_id:
+        raise ProtocolError("neither data nor the commit of this transfer")
+    assert isinstance(value, PutBlobHeader)
+    return value
 
 
 def _write(writer: BlobWriter, data: memoryview) -> float:

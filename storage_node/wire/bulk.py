@@ -68,6 +68,10 @@ def message(transfer_id: int, kind: Kind, value: tuple[object, ...], version: in
     return frame(pack((transfer_id, int(kind), spoken(value, version))))
 
 
+class StreamEnded(ConnectionResetError):
+    """The peer closed the connection between two frames."""
+
+
 class BulkReader:
     """Reads frames from a bulk connection, the payload straight to where it stays.
 
@@ -75,7 +79,10 @@ class BulkReader:
     `before_wait` is called once for each frame that has to be waited for, so that only those pay for a deadline.
     """
 
-    __slots__ = ("_before_wait", "_buffer", "_header", "_header_bytes", "_keep", "_transport")
+    __slots__ = (
+        "_before_wait", "_buffer", "_checksum", "_header", "_header_bytes", "_keep", "_payload", "_payload_bytes",
+        "_transport", "_word", "place",
+    )  # fmt: skip
 
     def __init__(self, transport: Transport, keep: bool, before_wait: Callable[[], None] = lambda: None) -> None:
         self._before_wait = before_wait
@@ -83,52 +90,69 @@ class BulkReader:
         self._keep = keep
         self._buffer = memoryview(bytearray(CHUNK_BYTES))
         self._header = memoryview(bytearray(HEADER_BYTES))
-        self._header_bytes = 0
+        self._payload: memoryview | None = None
+        """Of the frame whose header has come."""
+        self._header_bytes = self._payload_bytes = self._word = self._checksum = 0
+        self.place: Callable[[int], memoryview | None] | None = None
+        """Gives the memory for a DATA payload of that length, or None to leave it to the reader."""
 
     @property
     def idle(self) -> bool:
         """Whether nothing of a next frame has come."""
-        return not self._header_bytes
+        return not self._header_bytes and self._payload is None
 
     async def next(self) -> tuple[bool, memoryview] | None:
         """The next frame: (whether it is DATA, payload), verified; None if the stream ended in order before it.
 
         Raises OSError when the connection breaks, ProtocolError for what is no frame.
         """
-        transport, waited = self._transport, False
-        while self._header_bytes < HEADER_BYTES:
-            count = transport.try_receive_into((self._header[self._header_bytes :],))
-            if count:
+        try:
+            if (received := self.try_next()) is None:
+                self._before_wait()
+            while received is None:
+                await self._transport.wait_readable()
+                received = self.try_next()
+        except StreamEnded:
+            return None
+        return received
+
+    def try_next(self) -> tuple[bool, memoryview] | None:
+        """`next` without waiting, in any thread: None if the frame has not come whole. Also raises StreamEnded."""
+        if self._payload is None:
+            while self._header_bytes < HEADER_BYTES:
+                if not (count := self._receive(self._header[self._header_bytes :])):
+                    return None
                 self._header_bytes += count
-            elif count == 0 and not self._header_bytes:
+            self._payload = self._begin_payload()
+        payload = self._payload
+        while self._payload_bytes < len(payload):  # the same calls take what has come of the next header
+            if not (count := self._receive(payload[self._payload_bytes :], self._header)):
                 return None
-            else:
-                await self._wait(count, waited)
-                waited = True
-        word, checksum = HEADER.unpack(self._header)
-        self._header_bytes = 0
-        is_data, length = bool(word & RAW_FLAG), word & ~RAW_FLAG
+            self._payload_bytes += count
+        self._header_bytes, self._payload = self._payload_bytes - len(payload), None
+        check_payload(self._word, self._checksum, payload)
+        return bool(self._word & RAW_FLAG), payload
+
+    def _begin_payload(self) -> memoryview:
+        self._word, self._checksum = HEADER.unpack(self._header)
+        self._header_bytes = self._payload_bytes = 0
+        length = self._word & ~RAW_FLAG
         if length > CHUNK_BYTES:
             raise ProtocolError(f"a frame of {length} bytes on a bulk connection; at most {CHUNK_BYTES} are allowed")
-        payload = memoryview(bytearray(length)) if is_data and self._keep else self._buffer[:length]
-        have = 0
-        while have < length:  # the same calls take what has come of the next header
-            if count := transport.try_receive_into((payload[have:], self._header)):
-                have += count
-            else:
-                await self._wait(count, waited)
-                waited = True
-        self._header_bytes = have - length
-        check_payload(word, checksum, payload)
-        return is_data, payload
+        if self._word & RAW_FLAG:
+            if self.place is not None and (placed := self.place(length)) is not None:
+                return placed
+            if self._keep:
+                return memoryview(bytearray(length))
+        return self._buffer[:length]
 
-    async def _wait(self, count: int | None, waited: bool) -> None:
-        """After a read that gave nothing."""
+    def _receive(self, *buffers: memoryview) -> int | None:
+        count = self._transport.try_receive_into(buffers)
+        if count == 0 and self.idle:
+            raise StreamEnded("the peer closed the connection")
         if count == 0:
             raise ConnectionResetError("the peer closed the connection in the middle of a frame")
-        if not waited:
-            self._before_wait()
-        await self._transport.wait_readable()
+        return count
 
 
 class Block(NamedTuple):

@@ -221,6 +221,8 @@ class BulkWrite(_Transfer):
         super().__init__(pool, connection)
         self._answers = FrameReader(ANSWER_FRAME_BYTES_MAX)
         self._unsent: list[Buffer] = [message(self._id, Kind.BEGIN_WRITE, BeginWrite(), self._version)]
+        self.failure: BulkFailed | None = None
+        """What `push` has met. The next `offer` raises it."""
         self.rests_since_s = trio.current_time()
 
     async def begin(self) -> None:
@@ -246,18 +248,35 @@ class BulkWrite(_Transfer):
         """Queue blocks and send what the socket takes at once. False: call `flush` next. Raises BulkFailed."""
         if self._connection is None:
             raise BulkFailed(Status.REFUSED, "this transfer is over")
+        self.rests_since_s = trio.current_time()
+        sent = self.push(blocks)
+        if self.failure is not None:
+            self._discard()
+            raise self.failure
+        return sent
+
+    def lend(self) -> None:
+        """Leave the connection to a thread that calls `push`, until the next `offer` or `abort`."""
+        self.rests_since_s = inf
+
+    def push(self, blocks: Iterable[Block] = ()) -> bool:
+        """`offer` for a thread: whether nothing is left to send. Sets `failure` instead of raising."""
+        if self.failure is not None:
+            return False
         for block in blocks:
             self._unsent += block
-        self.rests_since_s = trio.current_time()
         try:
             self._look_for_failure()
             return self._push()
         except (OSError, ProtocolError) as error:
-            self._discard()
-            raise BulkFailed(Status.UNREACHABLE, f"{self._pool.peer.address}: {error}") from None
-        except BulkFailed:
-            self._discard()
-            raise
+            self.failure = BulkFailed(Status.UNREACHABLE, f"{self._pool.peer.address}: {error}")
+        except BulkFailed as error:
+            self.failure = error
+        return False
+
+    def fileno(self) -> int:
+        """The socket that `push` needs room in."""
+        return self._transport.fileno()
 
     async def flush(self) -> None:
         """Wait until all that was offered is sent. Raises BulkFailed."""

@@ -214,6 +214,13 @@ class HashLane:
         else:
             self._running = self._executor.submit(job)
 
+    def run_here(self, job: Callable[[], None]) -> None:
+        """Run a job in the calling thread, which blocks until the job before it is done. Raises as `run`."""
+        running, self._running = self._running, None
+        if running is not None:
+            running.result()
+        job()
+
     async def wait(self) -> None:
         """Until all jobs are done. Raises what the last one raised."""
         running = self._running

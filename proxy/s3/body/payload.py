@@ -7,7 +7,7 @@ may make the body be read twice, and hashing at 1 GB/s must not stand in the way
 Idea: `open_payload` reads the announcements and refuses what contradicts itself. `Payload` is then a `BodySource`: each
 piece goes to the consumer at once, and to one lane of jobs that hash it beside (see `checksums.HashLane`). The last piece
 is handed out only after every check has passed, so that not even a consumer that counts bytes can take a bad body for
-whole.
+whole. A thread that reads with `try_read` hashes the pieces itself, and leaves the last one to `read`.
 
 Invariants:
 - What `read` raises is an `S3Error` for the client, or the `BodyError` of a connection that broke; afterwards it raises
@@ -18,6 +18,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final, NamedTuple
 
 from proxy.http.message import BodyReader, ClientDisconnected
@@ -42,7 +43,7 @@ from proxy.s3.signature.sigv4 import (
     UNSIGNED,
     ChunkSigning,
 )
-from proxy.store.model import Metadata
+from proxy.store.model import Metadata, SocketBody, as_socket_body
 
 _PREFIX: Final = b"x-amz-checksum-"
 _OTHER_CHECKSUM_HEADERS: Final = frozenset(
@@ -268,6 +269,7 @@ class Payload:
         "_examiner",
         "_finished",
         "_lane",
+        "_last",
         "_metadata",
         "_received",
         "_source",
@@ -283,6 +285,8 @@ class Payload:
         self._decoder = decoder
         self._lane = lane
         self._received = 0
+        self._last = b""
+        """The last piece, if `try_read` has met it."""
         self._finished = False
         self._error: Exception | None = None
         self._metadata: Metadata = _NO_METADATA
@@ -309,7 +313,7 @@ class Payload:
         if self._finished:
             return b""
         try:
-            data = await self._next()
+            data, self._last = self._last or await self._next(), b""
             self._received += len(data)
             if not data or self._received == self.announced.length:
                 await self._complete()
@@ -317,6 +321,36 @@ class Payload:
             self._error = error
             raise
         return data
+
+    def try_read(self) -> bytes | None:
+        """See `SocketBody`."""
+        source = as_socket_body(self._source)
+        if source is None or self._error is not None or self._finished or self._last:
+            return b""
+        try:
+            data = self._try_next(source)
+        except Exception as error:
+            self._error = error
+            raise
+        if data and self._received + len(data) == self.announced.length:
+            self._last = data
+            return b""
+        self._received += len(data or b"")
+        return data
+
+    def fileno(self) -> int:
+        """See `SocketBody`."""
+        source = as_socket_body(self._source)
+        assert source is not None
+        return source.fileno()
+
+    def _try_next(self, source: SocketBody) -> bytes | None:
+        while raw := source.try_read():
+            events: list[Event] = [raw] if self._decoder is None else self._decoder.feed(raw)
+            self._lane.run_here(partial(self._examiner.take, events))
+            if data := _payload_of(events):
+                return data
+        return raw
 
     async def _next(self) -> bytes:
         """The next bytes of payload, handed to the examiner; b"" at the end."""
@@ -329,9 +363,8 @@ class Payload:
                 return raw
             events = decoder.feed(raw)
             await self._examine(events, len(raw))
-            pieces = [event for event in events if isinstance(event, bytes)]
-            if pieces:
-                return pieces[0] if len(pieces) == 1 else b"".join(pieces)
+            if data := _payload_of(events):
+                return data
 
     async def _examine(self, events: list[Event], size_bytes: int) -> None:
         examiner = self._examiner
@@ -349,6 +382,10 @@ class Payload:
         await self._lane.wait()
         self._metadata = self._examiner.finish(trailers)
         self._finished = True
+
+
+def _payload_of(events: list[Event]) -> bytes:
+    return b"".join([event for event in events if isinstance(event, bytes)])
 
 
 def open_payload(

@@ -1,15 +1,16 @@
 """Sends a large body to several devices at once, as copies or as fragments, while its MD5 is computed.
 
-Problem: a body of any size must reach three devices with bounded memory; one that stalls must not hold up the others for
-ever, and the MD5 (the slowest part: about 0.7 GB/s a core) must not wait for the network nor the network for it.
+Problem: a body of any size must reach its devices with bounded memory and little processor time, and a device that stalls
+must not hold up the others for ever.
 
-Idea: the body is taken in rounds of about 2 MiB. In each round the last round's bytes go to all devices and into the MD5
-(in a thread: hashlib lets go of the interpreter) while the next round is read. What came in small pieces is put together
-first, since a copy in memory costs less than a frame for each piece to each device; the frames' checksums are made once for
-all devices. A device that fails or stalls is dropped; while enough are left the upload goes on. Nothing is visible
-before `commit`, which sends each device the metadata: it then syncs the file and logs it.
+Idea: the body is taken in rounds of about 2 MiB. A thread encrypts, encodes, sends and hashes a round, and reads the next
+one itself while client and devices keep up (storage_node.wire.bursts). The sockets' buffers keep the network busy meanwhile.
+Everything else happens in the event loop: it waits for a slow client or device, and drops a device that fails or stalls.
+While enough are left the upload goes on. Nothing is visible before `commit`, which sends each device the metadata: it then
+syncs the file and logs it.
 
-A round leaves in one system call for each device. Only a device that has to be waited for gets a task and a deadline.
+Small pieces are put together first, since a copy in memory costs less than a frame for each piece to each device. A round
+leaves in one system call for each device. Only a device that has to be waited for gets a task and a deadline.
 
 Rejected: stopping at the first failed device (a retry of 5 GiB costs more than a copy that the replicator makes later);
 chaining devices (latency adds up, and one slow device stops all behind it).
@@ -24,14 +25,16 @@ import hashlib
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Protocol
 
 import trio
 
-from proxy.store.model import OBJECT_SIZE_BYTES_MAX, BodySource, EntityTooLarge, Unavailable
+from proxy.store.model import OBJECT_SIZE_BYTES_MAX, BodySource, EntityTooLarge, Unavailable, as_socket_body
 from proxy.store.replicas.cluster import Cluster, Replica
 from proxy.store.replicas.quorum import shortage
 from storage_node.wire.bulk import Block
+from storage_node.wire.bursts import Burst, Bursts
 from storage_node.wire.client import BulkFailed, BulkWrite
 from storage_node.wire.frames import Buffer
 from storage_node.wire.operations import Status
@@ -69,6 +72,48 @@ class Target:
     """Its own, or those of the primary in whose place it stands."""
 
 
+class _Round:
+    """Collects the next round of a body."""
+
+    def __init__(self, body: BodySource, first: Sequence[bytes]) -> None:
+        self._body = body
+        self._pieces = list(first)
+        self._held_bytes = sum(map(len, first))
+        self.last = False
+        """The body has ended."""
+
+    async def fill(self) -> None:
+        """Read until the round is full or the last."""
+        while self._held_bytes < ROUND_BYTES and not self.last:
+            piece = await self._body.read()
+            self.last = not piece
+            self._add(piece)
+
+    def try_fill(self, burst: Burst) -> bool:
+        """In a thread: read until the round is full. False: `fill` has to go on."""
+        body = as_socket_body(self._body)
+        if body is None:
+            return False
+        while self._held_bytes < ROUND_BYTES:
+            if piece := body.try_read():
+                self._add(piece)
+                if not burst.goes_on():
+                    return False
+            elif piece is not None or not burst.wait_readable(body.fileno()):
+                return False
+        return True
+
+    def _add(self, piece: bytes) -> None:
+        if piece:
+            self._pieces.append(piece)
+            self._held_bytes += len(piece)
+
+    def take(self) -> list[bytes]:
+        """What was collected, with small pieces put together."""
+        pieces, self._pieces, self._held_bytes = self._pieces, [], 0
+        return _joined(pieces)
+
+
 class Sender(ABC):
     """What all uploads share. A subclass opens the targets, says what each gets, and commits."""
 
@@ -82,7 +127,7 @@ class Sender(ABC):
 
     @abstractmethod
     def _blocks(self, stored: Sequence[Buffer], *, last: bool) -> Sequence[Sequence[Block]]:
-        """What to send for the next stored bytes, by `Target.index`."""
+        """What to send for the next stored bytes, by `Target.index`. Called in a thread."""
 
     @abstractmethod
     def _check(self) -> None:
@@ -108,45 +153,45 @@ class Sender(ABC):
 
         Raises what the body raises, EntityTooLarge, Unavailable.
         """
-        pieces, ended = await _read_round(body, first)
-        raised: list[Exception] = []
+        round_, bursts = _Round(body, first), Bursts()
+        while not round_.last:
+            await round_.fill()
+            for _, write in self._writes():
+                write.lend()
+            await bursts.run(partial(self._pour, round_, encryptor))
+            await self._catch_up()
 
-        async def send_and_read(stored: Sequence[bytes]) -> None:
-            nonlocal pieces, ended
-            await trio.lowlevel.checkpoint()  # lets the MD5's thread start: what follows may never wait
-            try:
-                await self._send_round(stored, last=False)
-                pieces, ended = await _read_round(body, ())
-            except Exception as error:  # the nursery would wrap it in a group
-                raised.append(error)
+    def _writes(self) -> list[tuple[Target, BulkWrite]]:
+        return [(target, target.write) for target in self._targets if target.write is not None]
 
-        while not ended:
-            stored = self._admit(pieces, encryptor)
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(send_and_read, stored)
-                await trio.to_thread.run_sync(_update, self._md5, pieces)
-            if raised:
-                raise raised[0]
-        stored = self._admit(pieces, encryptor)
-        await self._send_round(stored if encryptor is None else [*stored, encryptor.finish()], last=True)
-        if pieces:
-            await trio.to_thread.run_sync(_update, self._md5, pieces)
+    def _pour(self, round_: _Round, encryptor: Encrypting | None, burst: Burst) -> None:
+        """In a thread: send the round that is collected, and further ones until somebody is slow or fails."""
+        writes = self._writes()
+        while True:
+            pieces = round_.take()
+            blocks = self._blocks(self._admit(pieces, encryptor, last=round_.last), last=round_.last)
+            behind = [write for target, write in writes if not write.push(blocks[target.index])]
+            for piece in pieces:
+                self._md5.update(piece)
+            del pieces, blocks
+            if round_.last or not (burst.next_step() and _drain(behind, burst) and round_.try_fill(burst)):
+                return
 
-    def _admit(self, pieces: Sequence[bytes], encryptor: Encrypting | None) -> Sequence[bytes]:
+    def _admit(self, pieces: Sequence[bytes], encryptor: Encrypting | None, *, last: bool) -> Sequence[bytes]:
         """Count a round of plaintext; what the devices get for it. Raises EntityTooLarge."""
         self.size_bytes += sum(map(len, pieces))
         if self.size_bytes > self._size_bytes_max:
             raise EntityTooLarge(f"one upload holds at most {OBJECT_SIZE_BYTES_MAX} bytes; use several parts")
-        return [encryptor.update(pieces)] if encryptor is not None and pieces else pieces
+        if encryptor is None:
+            return pieces
+        return [encryptor.update(pieces), encryptor.finish()] if last else [encryptor.update(pieces)]
 
-    async def _send_round(self, stored: Sequence[bytes], *, last: bool) -> None:
-        """Send to every device, and drop those that fail. Raises Unavailable if too few are left."""
-        blocks = self._blocks(stored, last=last)
+    async def _catch_up(self) -> None:
+        """Wait for the devices that are behind, and drop those that fail. Raises Unavailable if too few are left."""
         behind = []
-        for target in self._targets:
-            assert target.write is not None
+        for target, write in self._writes():
             try:
-                if not target.write.offer(blocks[target.index]):
+                if not write.offer(()):
                     behind.append(target)
             except BulkFailed as error:
                 self._failed(error)
@@ -197,17 +242,12 @@ class Sender(ABC):
             await stalled.abort()
 
 
-async def _read_round(body: BodySource, first: Sequence[bytes]) -> tuple[list[bytes], bool]:
-    """`first` and more of the body, about ROUND_BYTES with small pieces put together; and whether the body has ended."""
-    pieces = list(first)
-    held = sum(map(len, pieces))
-    while held < ROUND_BYTES:
-        piece = await body.read()
-        if not piece:
-            break
-        pieces.append(piece)
-        held += len(piece)
-    return _joined(pieces), held < ROUND_BYTES
+def _drain(behind: Sequence[BulkWrite], burst: Burst) -> bool:
+    """In a thread: send what is left of a round. False: a device has failed or is slow."""
+    while behind := [write for write in behind if not write.push()]:
+        if any(write.failure for write in behind) or not burst.wait_writable(write.fileno() for write in behind):
+            return False
+    return True
 
 
 def _joined(pieces: Sequence[bytes]) -> list[bytes]:
@@ -227,8 +267,3 @@ def _joined(pieces: Sequence[bytes]) -> list[bytes]:
     if held:
         joined.append(b"".join(small))
     return joined
-
-
-def _update(md5: hashlib._Hash, pieces: Sequence[bytes]) -> None:
-    for piece in pieces:
-        md5.update(piece)

@@ -239,6 +239,7 @@ class BlobWriter:
         self._direct = direct
         self._buffers = buffers or BufferPool(inline_bytes_max)
         self._buffer = self._buffers.take()
+        self._space: memoryview | None = None
         self._buffered = 0
         self._written = 0
         self._data = b""
@@ -263,12 +264,19 @@ class BlobWriter:
         """Whether the buffer has room for so many bytes: write() then at most creates the file and reserves room."""
         return self._buffered + length <= len(self._buffer)
 
+    def space(self, length: int) -> memoryview | None:
+        """Where the next bytes will stand, if they fit the buffer. Fill it and write this very view: it is not copied."""
+        self._space = self._buffer[self._buffered : self._buffered + length] if self.fits(length) else None
+        return self._space
+
     def try_write(self, data: bytes | bytearray | memoryview) -> bool:
         """Take the next bytes if that needs no system call. False: none were taken, call write()."""
         size_bytes, end = self.size_bytes + len(data), self._buffered + len(data)
         if end > len(self._buffer) or size_bytes > (self._reserved or self._inline_bytes_max) or self._state != "open":
             return False
-        self._buffer[self._buffered : end] = data
+        if data is not self._space:
+            self._buffer[self._buffered : end] = data
+        self._space = None
         self.size_bytes, self._buffered = size_bytes, end
         return True
 
@@ -278,7 +286,7 @@ class BlobWriter:
             raise ValueError(f"write to a {self._state} BlobWriter")
         if self.size_bytes + len(data) > BLOB_BYTES_MAX:
             raise DeviceFull(f"an object of more than {BLOB_BYTES_MAX} bytes")
-        rest = memoryview(data)
+        rest = data if isinstance(data, memoryview) else memoryview(data)
         try:
             self._reserve(self.size_bytes + len(rest))
             while not self.try_write(rest):
@@ -376,7 +384,7 @@ class BlobWriter:
         disk.close(fd)
 
     def _release_buffer(self) -> None:
-        buffer, self._buffer = self._buffer, _NO_BUFFER
+        buffer, self._buffer, self._space = self._buffer, _NO_BUFFER, None
         if buffer is not _NO_BUFFER:
             self._buffers.give_back(buffer)
 
