@@ -32,7 +32,9 @@ CHUNK_BUCKETS = 64
 """Buckets that are stored as one value in the index: 1 KiB."""
 CHUNK_COUNT = BUCKET_COUNT // CHUNK_BUCKETS
 FOLDS_MAX = 16
-"""Answers that are kept until the next change."""
+"""Answers about the whole table that are kept."""
+TOGGLES_MAX = 4096
+"""Changes that are applied to kept answers. After more, folding the table again is as quick."""
 _CHUNK_WORDS = CHUNK_BUCKETS * 2
 _MASK = (1 << 64) - 1
 
@@ -66,13 +68,15 @@ def catalog_digest(hash_: bytes, created: int, deleted: int, rows: int, meta: by
 class DigestTable:
     """The buckets of one space, and which chunks of them changed since `clean()`."""
 
-    __slots__ = ("_folds", "changed", "words")
+    __slots__ = ("_folds", "_toggles", "changed", "words")
 
     def __init__(self) -> None:
         self.words = array("Q", bytes(BUCKET_COUNT * DIGEST_BYTES))
         self.changed: set[int] = set()
-        self._folds: dict[tuple[int, int, int], tuple[bytes, ...]] = {}
-        """What was folded since the last change: every replicator of a cluster asks for the same."""
+        self._folds: dict[int, list[bytes]] = {}
+        """Of the whole table, by fan-out: every replicator of a cluster asks for the same, and each takes milliseconds."""
+        self._toggles: list[tuple[int, int]] = []
+        """Bucket and digest of the changes that `_folds` lack."""
 
     def toggle(self, bucket: int, digest: int) -> None:
         """XOR `digest` into a bucket: both how an entry goes in and how it goes out."""
@@ -81,7 +85,9 @@ class DigestTable:
         words[index] ^= digest >> 64
         words[index + 1] ^= digest & _MASK
         if self._folds:
-            self._folds.clear()
+            self._toggles.append((bucket, digest))
+            if len(self._toggles) > TOGGLES_MAX:
+                self._forget_folds()
         self.changed.add(bucket >> 6)
 
     def load_chunk(self, chunk: int, stored: bytes) -> None:
@@ -89,7 +95,11 @@ class DigestTable:
         if not 0 <= chunk < CHUNK_COUNT or len(stored) != CHUNK_BUCKETS * DIGEST_BYTES:
             raise ValueError(f"digest chunk {chunk} of {len(stored)} bytes")
         self.words[chunk * _CHUNK_WORDS : (chunk + 1) * _CHUNK_WORDS] = array("Q", stored)
+        self._forget_folds()
+
+    def _forget_folds(self) -> None:
         self._folds.clear()
+        self._toggles.clear()
 
     def snapshot(self) -> list[tuple[int, bytes]]:
         """The chunks that changed since the last snapshot, as they are now."""
@@ -102,17 +112,23 @@ class DigestTable:
 
     def fold(self, bits: int, prefix: int, fan_out_bits: int) -> tuple[bytes, ...]:
         """One digest for each continuation by `fan_out_bits` of a prefix; both together are at most BUCKET_BITS."""
-        asked = (bits, prefix, fan_out_bits)
-        known = self._folds.get(asked)
-        if known is not None:
-            return known
+        if bits:
+            return tuple(self._fold(bits, prefix, fan_out_bits))
+        for kept_bits, digests in self._folds.items():
+            for bucket, digest in self._toggles:
+                at = bucket >> BUCKET_BITS - kept_bits
+                digests[at] = (int.from_bytes(digests[at], "big") ^ digest).to_bytes(DIGEST_BYTES, "big")
+        self._toggles.clear()
+        found = self._folds.get(fan_out_bits) or self._fold(0, 0, fan_out_bits)
+        if len(self._folds) < FOLDS_MAX:
+            self._folds[fan_out_bits] = found
+        return tuple(found)
+
+    def _fold(self, bits: int, prefix: int, fan_out_bits: int) -> list[bytes]:
         below = BUCKET_BITS - bits
         part = memoryview(self.words).cast("B")[prefix << below << 4 : (prefix + 1) << below << 4]
         length = len(part) >> fan_out_bits
-        found = tuple(_xor_all(part[at : at + length]) for at in range(0, len(part), length))
-        if len(self._folds) < FOLDS_MAX:
-            self._folds[asked] = found
-        return found
+        return [_xor_all(part[at : at + length]) for at in range(0, len(part), length)]
 
 
 def _xor_all(buckets: memoryview) -> bytes:

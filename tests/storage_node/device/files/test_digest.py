@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import reduce
 from pathlib import Path
+from random import Random
 
 import pytest
 from hypothesis import given, settings
@@ -13,6 +14,7 @@ from storage_node.device.device import Device
 from storage_node.device.files.digest import (
     BUCKET_BITS,
     CHUNK_COUNT,
+    TOGGLES_MAX,
     DigestTable,
     bucket_of,
     catalog_digest,
@@ -107,6 +109,21 @@ def test_a_table_folds_to_what_was_put_in(toggles: list[tuple[int, int]], bits: 
         copy.load_chunk(chunk, stored)
     assert copy.words == table.words
     assert table.snapshot() == []
+
+
+@pytest.mark.parametrize("count", [1, 300, TOGGLES_MAX + 1])
+def test_kept_folds_follow_changes(count: int) -> None:
+    """They equal those of a table that was never asked before, after few changes and after many."""
+    random, asked, fresh = Random(count), DigestTable(), DigestTable()
+    for _ in range(2):
+        for fan_out_bits in (0, 6, 12):
+            asked.fold(0, 0, fan_out_bits)
+        for _ in range(count):
+            change = random.getrandbits(16), random.getrandbits(128)
+            asked.toggle(*change)
+            fresh.toggle(*change)
+    for fan_out_bits in (8, 12, 6, 0):
+        assert asked.fold(0, 0, fan_out_bits) == fresh.fold(0, 0, fan_out_bits)
 
 
 def test_a_chunk_that_is_none_is_refused() -> None:
