@@ -7,7 +7,8 @@ Idea: background work (`prepare_ahead`) fills the file with zeros some megabytes
 makes the next segment when this one is half full. The batch then overwrites blocks that exist: its fdatasync is the
 data and nothing else. Measured on ext4, three devices on one disk: 2,900 syncs a second each instead of 1,400, at half the
 processor time. The price is that the log is written twice; `zero_ahead_bytes` 0 switches it off, for file systems that copy
-on write and gain nothing.
+on write and gain nothing. It also pauses while batches are large, as with fragments of bodies: writing those twice costs
+more than their few syncs save.
 
 Invariants:
 - Whatever is written at or behind `_zeroed` is written under `_ahead`: the thread that fills zeros in never meets a batch.
@@ -36,6 +37,10 @@ from storage_node.device.files.log import (
 ZERO_STEP_BYTES = 1 << 20
 """Zeros written and synced at once: what a batch may have to wait behind."""
 _ZEROS = bytes(ZERO_STEP_BYTES)
+LARGE_BATCH_BYTES = 64 * 1024
+"""No zeros are written while the average batch is longer than this."""
+_BATCH_WEIGHT = 1 / 32
+"""Of the latest batch in that average."""
 
 
 class AppendStuck(Exception):
@@ -75,6 +80,7 @@ class LogWriter:
         self._prepared: _Prepared | None = None
         self._zeroed = 0
         """Bytes of this segment's file that exist: written, or zeros."""
+        self._batch_bytes = 0.0
         self.next_number = next_number
         self.number = -1
         """Of the segment being written; -1 before the first write."""
@@ -90,30 +96,34 @@ class LogWriter:
         """Where the next record will stand, a segment not yet begun included."""
         return Position(self.next_number, SEGMENT_HEADER_BYTES) if self.fd < 0 else Position(self.number, self.offset)
 
+    @property
+    def _wanted_zero_bytes(self) -> int:
+        return 0 if self._batch_bytes > LARGE_BATCH_BYTES else self._zero_ahead_bytes
+
     def wants_ahead(self, low: bool = True) -> bool:
         """prepare_ahead has something to do; with `low`, only if it is time to begin with it."""
         if self.fd < 0:
             return False
-        wanted = self._zero_ahead_bytes // 4 if low else self._zero_ahead_bytes
+        wanted = self._wanted_zero_bytes // 4 if low else self._wanted_zero_bytes
         if self._zeroed < min(self.offset + wanted, self._segment_bytes):
             return True
         if self.offset * 2 <= self._segment_bytes:
             return False
         prepared = self._prepared
-        return prepared is None or prepared.zeroed < min(self._zero_ahead_bytes, self._segment_bytes)
+        return prepared is None or prepared.zeroed < min(self._wanted_zero_bytes, self._segment_bytes)
 
     def prepare_ahead(self) -> None:
         """Do one step of what is wanted ahead. May run in another thread; blocks. Raises OSError."""
         with self._ahead:
             zeroed = max(self._zeroed, self.offset)
-            stop = min(self.offset + self._zero_ahead_bytes, self._segment_bytes)
+            stop = min(self.offset + self._wanted_zero_bytes, self._segment_bytes)
             if self.fd >= 0 and zeroed < stop:
                 self._zeroed = self._fill(self.fd, zeroed, stop)
             elif self._prepared is None:
                 self._prepared = self._create_segment()
             else:
                 prepared = self._prepared
-                stop = min(self._zero_ahead_bytes, self._segment_bytes)
+                stop = min(self._wanted_zero_bytes, self._segment_bytes)
                 if prepared.zeroed < stop:
                     prepared.zeroed = self._fill(prepared.fd, prepared.zeroed, stop)
 
@@ -184,6 +194,7 @@ class LogWriter:
             self._take_back()
             raise
         self.offset = end
+        self._batch_bytes += _BATCH_WEIGHT * (length - self._batch_bytes)
 
     def _take_back(self) -> None:
         """Nothing of the last batch may stay."""

@@ -322,3 +322,15 @@ def test_zeros_never_meet_a_batch(memory_path: Path) -> None:
     assert log.number == 1
     assert [record.offset for record in scan_of(memory_path).records()] == wanted
     log.close()
+
+
+def test_no_zeros_are_written_ahead_of_large_batches(memory_path: Path) -> None:
+    """They would double what is written. Small batches get them again."""
+    log = LogWriter(DISK, str(memory_path), UUID, 1 << 26, 1, zero_ahead_bytes=4096)
+    for _ in range(16):
+        append(log, 256 * 1024)
+    assert not log.wants_ahead(low=False)
+    for _ in range(32):
+        append(log, 100)
+    assert log.wants_ahead()
+    log.close()
