@@ -3,7 +3,8 @@
 `BodyStream` joins the units of a body's stripes. `StoredStream` reads either that or the record's own data, and follows a
 transition: if the bytes disappear and the same version is now stored another way, it goes on there at the same offset.
 
-Invariants: no byte is sent twice or left out; all bytes are of one version; at most one stripe is held.
+Invariants: no byte is sent twice or left out; all bytes are of one version; at most one stripe is held, or four
+after a read from the disk.
 """
 
 from __future__ import annotations

@@ -5,7 +5,8 @@ the fragments that hold the wanted bytes.
 
 Idea: ask the wanted fragments first, on the devices where the ring puts them. If one fails or takes longer than `SLOW_S`,
 ask others until K have answered, and derive the rest. A slow read is not cancelled: it still counts if it ends first. All
-devices are asked what they hold only when a fragment is not where it was expected.
+devices are asked what they hold only when a fragment is not where it was expected. A local fragment that has to come from
+the disk is read `READ_BYTES_MAX` at a time, so that one thread serves several stripes.
 
 Invariants: every unit was verified by whoever read the disk; a reader is closed only when no task is using it.
 """
@@ -13,6 +14,7 @@ Invariants: every unit was verified by whoever read the disk; a reader is closed
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -22,7 +24,7 @@ from proxy.store.model import Unavailable
 from proxy.store.policies.body import Body
 from proxy.store.policies.coding import derive
 from proxy.store.replicas.cluster import Cluster, Replica
-from storage_node.device.device import ObjectReader
+from storage_node.device.device import READ_BYTES_MAX, ObjectReader
 from storage_node.errors import CorruptData
 from storage_node.fragments import fragment_key
 from storage_node.wire.client import BulkFailed, BulkRead
@@ -43,12 +45,16 @@ class _FragmentReader:
         self._local: ObjectReader | None = None
         self._bulk: BulkRead | None = None
         self._position = self._bulk_stop = 0
+        self._ahead, self._ahead_start = memoryview(b""), 0
+        """What was read from the disk before it was asked for."""
         self._tried_locally = False
         self.missing = False
         """The device has said that it has no such fragment."""
 
     def try_read(self, start: int, stop: int) -> Buffer | None:
         """The bytes, if they are in this machine's memory and sound."""
+        if self._ahead_start == start and stop - start <= len(self._ahead):
+            return self._take_ahead(start, stop)
         if not self._tried_locally and self._replica.reader is not None:
             self._tried_locally = True
             opened = self._replica.reader.open_read(self._hash, self._key)
@@ -62,10 +68,15 @@ class _FragmentReader:
         """The bytes, or None if this copy cannot give them. The caller means to go on reading up to `until`."""
         try:
             if self._local is not None:
-                return await trio.to_thread.run_sync(self._local.read, start, stop)
+                self._ahead = memoryview(await trio.to_thread.run_sync(_read_ahead, self._local, start, stop, until))
+                return self._take_ahead(start, stop)
             return await self._read_far(start, stop, max(stop, until))
         except (CorruptData, OSError, BulkFailed):
             return None
+
+    def _take_ahead(self, start: int, stop: int) -> Buffer:
+        unit, self._ahead, self._ahead_start = self._ahead[: stop - start], self._ahead[stop - start :], stop
+        return unit
 
     async def _read_far(self, start: int, stop: int, until: int) -> Buffer | None:
         if self._bulk is None or start != self._position or stop > self._bulk_stop:
@@ -89,6 +100,15 @@ class _FragmentReader:
             local.close()
         if bulk is not None:
             await bulk.aclose()
+
+
+def _read_ahead(reader: ObjectReader, start: int, stop: int, until: int) -> Buffer:
+    """Bytes from `start` to `stop` or further. Damage behind `stop` must not cost the units before it."""
+    ahead_stop = min(until, start + READ_BYTES_MAX)
+    if ahead_stop > stop:
+        with suppress(CorruptData):
+            return reader.read(start, ahead_stop)
+    return reader.read(start, stop)
 
 
 class UnitReader:
