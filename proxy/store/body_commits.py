@@ -34,13 +34,13 @@ class BodyCommits:
         self._cluster = cluster
         self._commits = commits
 
-    async def open_upload(self, target: ObjectName, policy: StoragePolicy) -> FragmentUpload | None:
+    async def open_upload(self, target: ObjectName, policy: StoragePolicy, length: int | None) -> FragmentUpload | None:
         """An upload under this policy. None: too many devices are away, and the object has to be stored replicated."""
         placement = self._cluster.place(target.key)
         connected = [replica for replica in placement.primaries if replica.reachable]
         if not placement.suffices(connected) or not all(map(stores_fragments, connected)):
             return None
-        upload = FragmentUpload(self._cluster, policy)
+        upload = FragmentUpload(self._cluster, policy, length)
         return upload if await upload.open() else None
 
     async def put(

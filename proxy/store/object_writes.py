@@ -438,7 +438,7 @@ class Writes:
         key: DataKey | None,
         storage: Storage,
     ) -> ObjectInfo:
-        coded = None if storage.policy is None else await self._bodies.open_upload(target, storage.policy)
+        coded = None if storage.policy is None else await self._bodies.open_upload(target, storage.policy, body.length)
         upload = coded or await self._commits.open_upload(target)
         try:
             await upload.send(pieces, body, None if key is None else key.encryptor())

@@ -173,7 +173,7 @@ class Transitions:
         # Devices end a transfer that is idle, so the wait for the rate comes before it.
         await order.take(size_bytes)
         if policy is not None and layout_for(info, policy) is not None:
-            upload = FragmentUpload(self._cluster, policy)
+            upload = FragmentUpload(self._cluster, policy, size_bytes)
             if not await upload.open() or upload.target_count < policy.layout.width:
                 await upload.abort()
                 raise Unavailable(f"too few devices are up for the storage policy {policy.name}; retry")

@@ -29,7 +29,7 @@ import trio
 
 from storage_node.device.device import Batch, Device, DeviceWrite, PutBlob
 from storage_node.server.stopwatch import Stopwatch
-from storage_node.wire.operations import Answer, Locked, LockObject, PutObject, PutRow, Status, Written
+from storage_node.wire.operations import Answer, Locked, LockObject, PutFragment, PutObject, PutRow, Status, Written
 from storage_node.wire.settings import ServerSettings
 
 _WEIGHT = 0.2
@@ -250,7 +250,7 @@ class GroupCommit:
 
 def _data_bytes(operation: DeviceWrite) -> int:
     """What it adds to the log beyond its few hundred bytes."""
-    if type(operation) is PutObject:
+    if type(operation) is PutObject or type(operation) is PutFragment:
         return len(operation.data)
     if type(operation) is PutBlob and operation.writer.in_memory:
         return operation.writer.size_bytes

@@ -80,6 +80,7 @@ from storage_node.wire.operations import (
     MarkFilled,
     Operation,
     PutCatalog,
+    PutFragment,
     PutObject,
     PutRow,
     RewriteRecord,
@@ -199,6 +200,11 @@ class DeviceClient:
         return self._usable is not None
 
     @property
+    def waiting_bytes(self) -> int:
+        """Of the requests that are not answered yet."""
+        return self._waiting_bytes
+
+    @property
     def checked(self) -> bool:
         """Whether the device is there, and has said whether it has come as far as is remembered of it."""
         return self._connection is not None and self._checked
@@ -276,6 +282,7 @@ class DeviceClient:
         | DeleteObject
         | UpdateObject
         | UpdateHeldObject
+        | PutFragment
         | DeleteReleased
         | UnlockObject
         | PutCatalog

@@ -74,6 +74,7 @@ from storage_node.wire.operations import (
     MarkFilled,
     Operation,
     PutCatalog,
+    PutFragment,
     PutObject,
     PutRow,
     RewriteRecord,
@@ -130,10 +131,11 @@ _ANSWERS: dict[type, type] = {
     GetNewest: FoundNewest,
     UpdateHeldObject: Written,
     DeleteReleased: Written,
+    PutFragment: Written,
 }
 """In the order of the opcodes: new ones go to the end, and into SINCE."""
 
-SINCE: dict[type, int] = {CheckProgress: 2, GetNewest: 3, UpdateHeldObject: 3, DeleteReleased: 3}
+SINCE: dict[type, int] = {CheckProgress: 2, GetNewest: 3, UpdateHeldObject: 3, DeleteReleased: 3, PutFragment: 4}
 """Operations that version 1 of the protocol does not have, and the version that brought them."""
 
 ROUTES: dict[type, Route] = {

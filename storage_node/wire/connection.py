@@ -60,7 +60,7 @@ class Connection:
         """`on_payload` may raise ProtocolError: the connection is then closed and `on_lost` gets that error.
 
         `on_drained` is called when the peer has taken all that it had not taken at once. `receive_bytes` is the most that
-        is read before others get their turn.
+        is read before others get their turn, unless one frame lacks more.
         """
         self._hub = hub
         self._transport = transport
@@ -152,7 +152,7 @@ class Connection:
             self._send_backlog()
         if events & READABLE and not self.closed:
             try:
-                data = self._transport.try_receive(self._receive_bytes)
+                data = self._transport.try_receive(max(self._receive_bytes, self._reader.lacking_bytes))
             except OSError as error:
                 self._lost(error)
                 return

@@ -70,6 +70,11 @@ class FrameReader:
         """Bytes of a frame that has not come whole."""
         return len(self._held)
 
+    @property
+    def lacking_bytes(self) -> int:
+        """What is known to be missing of the next frame."""
+        return self._need_bytes - len(self._held)
+
     def feed(self, data: Buffer) -> list[memoryview]:
         """The payloads that are complete with `data`. They may share memory with it.
 

@@ -36,6 +36,8 @@ META_BYTES_MAX = 64 * 1024
 """Metadata of one object or catalog, packed. Clients are limited to far less by the proxy."""
 SMALL_BYTES_MAX = 128 * 1024
 """Object data that travels inside a frame. What is longer goes over a bulk connection."""
+SHORT_FRAGMENT_BYTES_MAX = 512 * 1024
+"""The same for a fragment of a body."""
 LIST_ROWS_MAX = 10_000
 """Rows of one answer to ListRows."""
 RING_PIECE_BYTES = 1024 * 1024
@@ -109,6 +111,17 @@ class PutObject(NamedTuple):
 
     A write with the timestamp of what is there replaces it if this is later and `meta` names another body: a transition.
     """
+
+
+class PutFragment(NamedTuple):
+    """Store a short fragment of a body (storage_node.fragments), by the rules of PutObject. -> Written"""
+
+    hash: bytes
+    key: bytes
+    timestamp: int
+    meta: bytes
+    data: bytes
+    """At most SHORT_FRAGMENT_BYTES_MAX."""
 
 
 class DeleteObject(NamedTuple):
@@ -308,6 +321,7 @@ WriteOperation: TypeAlias = (
     | DeleteObject
     | UpdateObject
     | UpdateHeldObject
+    | PutFragment
     | DeleteReleased
     | LockObject
     | UnlockObject

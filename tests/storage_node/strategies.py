@@ -39,6 +39,7 @@ from storage_node.wire.operations import (
     Locked,
     LockObject,
     PutCatalog,
+    PutFragment,
     PutObject,
     PutRow,
     RewriteRecord,
@@ -85,6 +86,7 @@ statistics = st.builds(
 
 operations: st.SearchStrategy[Any] = st.one_of(
     st.builds(PutObject, hashes, keys, timestamps, blobs, blobs, st.booleans(), locks, timestamps),
+    st.builds(PutFragment, hashes, keys, timestamps, blobs, blobs),
     st.builds(DeleteObject, hashes, keys, timestamps, locks),
     st.builds(DeleteReleased, hashes, keys, timestamps, locks),
     st.builds(UpdateObject, hashes, keys, timestamps, timestamps, blobs),

@@ -21,12 +21,13 @@ from proxy.store.policies.policy import StoragePolicy
 from proxy.store.policies.stripes import Striper
 from proxy.store.replicas.cluster import Cluster, Replica
 from proxy.store.replicas.sender import COMMIT_TIMEOUT_S, Sender, Target
+from proxy.store.replicas.short_write import ShortWrite
 from ring.topology import Device
 from storage_node.fragments import BODY_ID_BYTES, fragment_key
 from storage_node.wire.bulk import Block, make_block
 from storage_node.wire.client import BulkFailed, PutBlobHeader
 from storage_node.wire.frames import Buffer
-from storage_node.wire.operations import Status
+from storage_node.wire.operations import SHORT_FRAGMENT_BYTES_MAX, Status
 
 STRAGGLER_S: Final = 3.0
 """How long `commit` waits for more fragments once K are stored. The record's lock must outlast it."""
@@ -35,12 +36,13 @@ SPARE_S: Final = 0.5
 
 
 class FragmentUpload(Sender):
-    """One body on its way to its devices."""
+    """One body on its way to its devices. `length`: of the body, if it is known beforehand."""
 
-    def __init__(self, cluster: Cluster, policy: StoragePolicy) -> None:
+    def __init__(self, cluster: Cluster, policy: StoragePolicy, length: int | None = None) -> None:
         super().__init__(cluster)
         self.policy = policy
         self._id = new_body_id(policy.layout, os.urandom(BODY_ID_BYTES))
+        self._short = length is not None and length <= policy.layout.data_count * SHORT_FRAGMENT_BYTES_MAX
         self._striper = Striper(policy.layout)
 
     @property
@@ -84,7 +86,9 @@ class FragmentUpload(Sender):
         for index, replica in wanted.items():
             if not stores_fragments(replica):
                 continue
-            if (kept := replica.client.try_open_write()) is None:
+            if self._short:
+                self._targets.append(Target(replica, ShortWrite(replica.client, COMMIT_TIMEOUT_S), index))
+            elif (kept := replica.client.try_open_write()) is None:
                 unconnected.append((index, replica))
             else:
                 self._targets.append(Target(replica, kept, index))

@@ -33,6 +33,7 @@ import trio
 from proxy.store.model import OBJECT_SIZE_BYTES_MAX, BodySource, EntityTooLarge, Unavailable, as_socket_body
 from proxy.store.replicas.cluster import Cluster, Replica
 from proxy.store.replicas.quorum import shortage
+from proxy.store.replicas.short_write import ShortWrite
 from storage_node.wire.bulk import Block
 from storage_node.wire.bursts import Burst, Bursts
 from storage_node.wire.client import BulkFailed, BulkWrite
@@ -63,7 +64,7 @@ class Target:
     """A device that takes the upload."""
 
     replica: Replica
-    write: BulkWrite | None
+    write: BulkWrite | ShortWrite | None
     """None once it has failed."""
     index: int = 0
     """Which of the sender's lists of blocks it gets."""
@@ -162,7 +163,8 @@ class Sender(ABC):
             await self._catch_up()
 
     def _writes(self) -> list[tuple[Target, BulkWrite]]:
-        return [(target, target.write) for target in self._targets if target.write is not None]
+        """The transfers that are under way."""
+        return [(t, t.write) for t in self._targets if t.write is not None and not isinstance(t.write, ShortWrite)]
 
     def _pour(self, round_: _Round, encryptor: Encrypting | None, burst: Burst) -> None:
         """In a thread: send the round that is collected, and further ones until somebody is slow or fails."""
@@ -171,6 +173,9 @@ class Sender(ABC):
             pieces = round_.take()
             blocks = self._blocks(self._admit(pieces, encryptor, last=round_.last), last=round_.last)
             behind = [write for target, write in writes if not write.push(blocks[target.index])]
+            for target in self._targets:
+                if isinstance(target.write, ShortWrite):
+                    target.write.push(blocks[target.index])
             for piece in pieces:
                 self._md5.update(piece)
             del pieces, blocks
@@ -192,14 +197,14 @@ class Sender(ABC):
         for target, write in self._writes():
             try:
                 if not write.offer(()):
-                    behind.append(target)
+                    behind.append((target, write))
             except BulkFailed as error:
                 self._failed(error)
                 target.write = None
         if behind:
             async with trio.open_nursery() as nursery:
-                for target in behind:
-                    nursery.start_soon(self._flush, target)
+                for target, write in behind:
+                    nursery.start_soon(self._flush, target, write)
         if self._failures:
             self._drop_failed()
 
@@ -227,19 +232,18 @@ class Sender(ABC):
         self._failures.append(error.status)
         self._cluster.note_failure()
 
-    async def _flush(self, target: Target) -> None:
-        assert target.write is not None
+    async def _flush(self, target: Target, write: BulkWrite) -> None:
         try:
             with trio.fail_after(STALL_S):
-                await target.write.flush()
+                await write.flush()
         except BulkFailed as error:
             self._failed(error)
             target.write = None
         except trio.TooSlowError:
             self._failures.append(Status.UNREACHABLE)
             self._cluster.note_failure()
-            stalled, target.write = target.write, None
-            await stalled.abort()
+            target.write = None
+            await write.abort()
 
 
 def _drain(behind: Sequence[BulkWrite], burst: Burst) -> bool:

@@ -65,6 +65,7 @@ from storage_node.wire.operations import (
     Locked,
     LockObject,
     PutCatalog,
+    PutFragment,
     PutObject,
     PutRow,
     RewriteRecord,
@@ -112,6 +113,7 @@ class Decider(Applier):
         replica = ReplicaOperations(self)
         self.handlers: dict[type, Callable[[Any], Written | Locked]] = {
             PutObject: self._put_object,
+            PutFragment: self._put_fragment,
             DeleteObject: self._delete_object,
             DeleteReleased: self._delete_object,
             UpdateObject: self._update_object,
@@ -212,6 +214,11 @@ class Decider(Applier):
         if len(data) > self._small_bytes_max:
             return Written(Status.REFUSED, detail=f"{len(data)} bytes of data in a PutObject")
         return self._put(operation, OBJECT, len(data), data)
+
+    def _put_fragment(self, operation: PutFragment) -> Written:
+        if not is_fragment(operation.key):
+            return Written(Status.REFUSED, detail="the key of a PutFragment is not a fragment's")
+        return self._put(PutObject(*operation), OBJECT, len(operation.data), operation.data)
 
     def _put_blob(self, operation: PutBlob) -> Written:
         """Like PutObject, its data in a finished writer."""

@@ -19,7 +19,9 @@ from proxy.store.policies.body import UNIT_BYTES
 from proxy.store.policies.policy import StoragePolicy
 from proxy.store.streams import EMPTY_BODY
 from ring.layouts import Layout
+from storage_node.device.files.blob import BlobReader
 from storage_node.device.files.suspects import RELEASED_NAME, take_suspects
+from storage_node.wire.operations import PutFragment, Status
 from tests.support.bodies import ACCOUNT, BUCKET, CODED, MIB, all_fragments, get, make_bucket, put, some_bytes
 from tests.support.small_cluster import small_cluster
 
@@ -85,6 +87,26 @@ async def test_reads_survive_damaged_fragments(small):
                 file.seek(UNIT_BYTES + 5)
                 file.write(b"rot")
     assert await get(small, b"o") == DATA
+
+
+async def test_a_read_from_the_disk_takes_several_units_at_once(monkeypatch):
+    """Each fragment is read in steps of 1 MiB, and not beyond the unit in which the range ends."""
+    data, reads, read = some_bytes(6 * MIB + 5), [], BlobReader.read
+    async with small_cluster() as small:
+        await make_bucket(small)
+        await put(small, b"o", data)
+        monkeypatch.setattr(BlobReader, "try_read", lambda *_: None)
+        monkeypatch.setattr(BlobReader, "read", lambda self, *span: reads.append(span) or read(self, *span))
+        monkeypatch.setattr(units, "SLOW_S", 60)
+        assert await get(small, b"o", 0, 5 * MIB - 7) == data[: 5 * MIB - 7]
+        assert sorted(reads) == [(0, MIB)] * 4 + [(MIB, MIB + UNIT_BYTES)] * 4
+        assert await get(small, b"o", 300_000) == data[300_000:]
+
+
+async def test_only_fragments_may_be_longer_than_a_small_object(small):
+    """A PutFragment under an object's key is refused."""
+    answer = await small.cluster.replicas[0].client.call(PutFragment(bytes(16), b"/a/c/o", 1, b"", DATA[:UNIT_BYTES]))
+    assert answer.status == Status.REFUSED
 
 
 async def test_a_read_does_not_wait_for_a_frozen_device(monkeypatch):
