@@ -40,8 +40,8 @@ _ENCRYPTED_META_VERSION = 2
 _MANIFEST_VERSION = 1
 _PLAIN = b"\x95"
 """msgpack: an array of five, which metadata begin with unless they have a lock or a body in front."""
-_LONG_ROWS = (b"\x94", b"\x95")
-"""msgpack: arrays of four and five. A row's fourth item says when its object was modified, its fifth the storage class."""
+_ROW_DEFAULTS: dict[int, list[int | str]] = {0x93: [0, ""], 0x94: [""], 0x95: []}
+"""What a row's payload leaves out, by its first byte (msgpack: an array of three, four or five): its time, its class."""
 _CONTAINER = b"sys:container"
 """The item with the creation timestamp of the object's container, 8 bytes."""
 _ENVELOPE = b"sys:envelope"
@@ -183,22 +183,21 @@ def listed_objects(rows: Sequence[Row]) -> tuple[ListedObject, ...]:
                 for etag, content_type, algorithm in (_unpack(payload),)
             ]
         )
-    except (ValueError, TypeError, msgpack.UnpackException) as error:
-        if len(rows) > 1 or (len(rows) == 1 and rows[0].payload[:1] in _LONG_ROWS):
-            return tuple(_listed_object(row) for row in rows)
-        raise CorruptEntry(f"a listing's row does not unpack: {error}") from error
+    except (ValueError, TypeError, msgpack.UnpackException):
+        return tuple(
+            [listed_object(name, max(one, other), size, payload) for name, one, other, _, _, size, payload in rows]
+        )
 
 
-def _listed_object(row: Row) -> ListedObject:
-    """The same for one row, which may say itself when its object was modified, and its storage class."""
-    if row.payload[:1] not in _LONG_ROWS:
-        return listed_objects((row,))[0]
+def listed_object(name: bytes, timestamp: int, size_bytes: int, payload: bytes) -> ListedObject:
+    """One row of any form: it may also say when its object was modified, and its storage class. Raises CorruptEntry."""
     try:
-        etag, content_type, algorithm, modified, *storage_class = _unpack(row.payload)
-    except (ValueError, TypeError, msgpack.UnpackException) as error:
+        etag, content_type, algorithm, modified, storage_class = _unpack(payload) + _ROW_DEFAULTS[payload[0]]
+    except (ValueError, TypeError, KeyError, msgpack.UnpackException) as error:
         raise CorruptEntry(f"a listing's row does not unpack: {error}") from error
-    timestamp = modified or max(row.timestamp, row.sub_timestamp)
-    return ListedObject(row.name, timestamp, row.size_bytes, etag, content_type, algorithm, *storage_class)
+    return tuple.__new__(
+        ListedObject, (name, modified or timestamp, size_bytes, etag, content_type, algorithm, storage_class)
+    )
 
 
 def row_payload(

@@ -23,15 +23,18 @@ from typing import Final, overload
 
 import msgpack
 
-from proxy.store.entry import CorruptEntry, listed_objects
+from proxy.store.entry import CorruptEntry, listed_object, listed_objects
 from proxy.store.model import ListedObject
 from proxy.store.shared_text import InternedText
-from storage_node.device.reads.stored_rows import Pair, StoredRows, row_of, row_struct
+from storage_node.device.files.index import ROW_BYTES
+from storage_node.device.files.rows import BASE_BYTES
+from storage_node.device.reads.stored_rows import Pair, StoredRows, row_struct
 
 PLAIN: Final = row_struct("3s32s")
 """timestamp, sub_timestamp, size_bytes, mark, ETag. Behind it stands the tail."""
 PLAIN_MARK: Final = b"\x93\xd9\x20"
 """msgpack: an array of three, of which the first is a text of 32 bytes."""
+_HEAD: Final = row_struct("")
 _TAIL_HEAD: Final = b"\x92"
 """msgpack: an array of two."""
 TAILS_MAX: Final = 1_000
@@ -71,7 +74,10 @@ class ObjectPage(Sequence[ListedObject]):
 
 def object_of(pair: Pair) -> ListedObject:
     """One row as a listing shows it. Raises CorruptEntry."""
-    return listed_objects((row_of(pair),))[0]
+    key, value = pair
+    timestamp, sub_timestamp, size_bytes = _HEAD.unpack_from(value)
+    latest = timestamp if timestamp > sub_timestamp else sub_timestamp
+    return listed_object(key[BASE_BYTES:], latest, size_bytes, value[ROW_BYTES:])
 
 
 def spelled_tails(spell: Callable[[str, str], bytes]) -> InternedText[bytes]:
