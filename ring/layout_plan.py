@@ -205,19 +205,22 @@ def _can_write(layout: Layout, zones: Sequence[int], *, zone_safe: bool) -> bool
 
 
 def _recommend(assessments: Sequence[Assessment], built_in: Assessment) -> Assessment | None:
-    """The roomiest code that survives a zone, and two devices where the ring does. Slow devices are preferred."""
-    for name in ("hdd", "", "ssd"):
-        safe = [
-            one
-            for one in assessments
-            if one.layout.device_class == name
-            and one.layout.data_count > 1
-            and one.zones_survived
-            and one.devices_survived >= min(2, built_in.devices_survived)
-            and one.usable >= _GAIN_MIN * built_in.usable * min(1.0, one.raw / built_in.raw)
-        ]
-        if safe:
-            enough = _NEARLY * max(one.usable for one in safe)
-            spared = [one for one in safe if one.usable >= enough and one.kept_with_device_down and one.overhead <= 1.5]
-            return max(spared or safe, key=lambda one: one.usable)
-    return None
+    """The roomiest code that survives a zone, and two devices where the ring does.
+
+    Bodies are kept to the slow devices if those give at least half of the room.
+    """
+    safe = [
+        one
+        for one in assessments
+        if one.layout.data_count > 1
+        and one.zones_survived
+        and one.devices_survived >= min(2, built_in.devices_survived)
+        and one.usable >= _GAIN_MIN * built_in.usable * min(1.0, one.raw / built_in.raw)
+    ]
+    if not safe:
+        return None
+    most = max(one.usable for one in safe)
+    safe = [one for one in safe if one.layout.device_class == "hdd" and one.usable >= most / 2] or safe
+    enough = _NEARLY * max(one.usable for one in safe)
+    spared = [one for one in safe if one.usable >= enough and one.kept_with_device_down and one.overhead <= 1.5]
+    return max(spared or safe, key=lambda one: one.usable)

@@ -8,6 +8,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Final
 
+import trio
+
 from proxy.store.model import Unavailable
 from proxy.store.policies.policy import StoragePolicy
 from proxy.store.policy_table import PolicyTable
@@ -20,6 +22,7 @@ from ring.layouts import Layout, body_weight
 from ring.ring import Ring
 from storage_node.wire.operations import Statistics
 
+_PATIENCE_S: Final = 5.0
 CREATE: Final = "ringstead storage-policy create"
 
 
@@ -40,10 +43,9 @@ def device_sizes(cluster: Cluster, answers: Mapping[int, Statistics | None]) -> 
 
 async def known_policies(store: ObjectStore) -> PolicyTable:
     """The table, or an empty one if it can't be read: advice must not stop the repair of a cluster."""
-    try:
+    with trio.move_on_after(_PATIENCE_S), suppress(Unavailable):
         return await store.policies.table()
-    except Unavailable:
-        return PolicyTable()
+    return PolicyTable()
 
 
 def layout_text(one: Assessment) -> str:
@@ -80,8 +82,8 @@ def recommendation(plan: LayoutPlan) -> str:
         )
     lost = f"{best.devices_survived} devices" if best.devices_survived > 1 else "a device"
     return (
-        f"Erasure coding with {best.layout} stores {best.usable / built_in.usable:.1f} times as much as "
-        f"{built_in.layout}, and survives the loss of a zone or of {lost}."
+        f"Erasure coding with {best.layout} takes {best.overhead:.3g} bytes on disk for each byte instead of "
+        f"{built_in.overhead:g}, and survives the loss of a zone or of {lost}."
     )
 
 
@@ -114,7 +116,7 @@ def problem_of(ring: Ring, policy: StoragePolicy) -> str:
 
 def policy_warnings(table: PolicyTable, before: Ring, after: Ring) -> list[str]:
     """What a ring change means for the policies. Deleted ones count, since buckets may still have them."""
-    moving = ["fragments of storage policies move too, and are not counted here"] * moves_fragments(
+    moving = ["this plan counts only replicas; fragments of storage policies may move as well"] * moves_fragments(
         table, before, after
     )
     return moving + [

@@ -87,7 +87,7 @@ def storage_policy(
             raise UsageError(f"there is no bucket {name!r}; for a container that Swift made, add --project")
         try:
             if policy is not None:
-                await store.update_container(account, container, await _metadata_of(store, policy))
+                await _set_policy(store, account, container, policy)
             return [await _describe(store, account, container)]
         except NoSuchContainer:
             raise UsageError(f"the project has no bucket {name!r}; `--project` alone lists its buckets") from None
@@ -101,6 +101,15 @@ def storage_policy(
     else:
         columns = ["BUCKET", "POLICY", "LAYOUT"]
         print_table(columns, [[line[column.lower()] for column in columns] for line in lines], left=columns)
+
+
+async def _set_policy(store: ObjectStore, account: str, container: bytes, name: str) -> None:
+    from proxy.conversion.progress import BucketConversions
+    from proxy.store.settings import CONVERSION
+
+    if await BucketConversions(store).is_under_way(await store.settings(account, container)):
+        raise RingsteadError(f"the bucket is being converted; wait, or use `ringstead bucket convert --policy {name}`")
+    await store.update_container(account, container, {**await _metadata_of(store, name), CONVERSION: ""})
 
 
 async def _metadata_of(store: ObjectStore, name: str) -> dict[str, str]:

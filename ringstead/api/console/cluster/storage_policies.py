@@ -117,7 +117,7 @@ def _plan_table(plan: LayoutPlan) -> Table[Assessment]:
     def survives(one: Assessment) -> Cell:
         counts = {"device": one.devices_survived, "node": one.nodes_survived, "zone": one.zones_survived}
         text = " or ".join(f"{count} {what}{'s' * (count > 1)}" for what, count in counts.items() if count)
-        return text if one.zones_survived else (text, Badge("no zone", "warn"))
+        return text if one.zones_survived else (text, Badge("not zone-safe", "warn"))
 
     return Table(
         plan.assessments,
