@@ -54,7 +54,10 @@ class ConversionWork:
             return None
         due = [one for one in ours if not one.paused and one.progress.next_pass_us <= store.now_us()]
         return {
-            f"{one.account}/{one.bucket}": (max(1, one.total_objects - one.progress.checked_objects), one.started_us)
+            f"{one.account}/{one.bucket}": (
+                max(1, one.total_objects - one.progress.checked_objects),
+                one.progress.updated_us or one.started_us,
+            )
             for one in due[:BUCKETS_MAX]
         }
 

@@ -65,6 +65,7 @@ class ConverterStatistics(NamedTuple):
     backlog: int
     """`waiting`, and the versions that this node's running conversions of buckets have not reached."""
     oldest_s: float
+    """A bucket counts from its last progress: a conversion that takes days is not late."""
     waiting: int
     """Objects and parts in this node's part of the queue. The sum over all nodes is the cluster's."""
     buckets: int

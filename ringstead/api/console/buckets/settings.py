@@ -7,6 +7,7 @@ from typing import Final
 from xml.etree.ElementTree import tostring
 
 from proxy.access.actions import Action
+from proxy.conversion.progress import BucketConversions
 from proxy.s3.xml import document, element
 from proxy.store.object_lock import BucketLock
 from proxy.store.policies.policy import StoragePolicy
@@ -63,7 +64,7 @@ async def show(visit: Visit) -> Page:
         cards.append(Facts(title, facts, bucket.button(action, path, "Edit")))
 
     card("Quota", await _usage(bucket), Action.MANAGE_BUCKET, "/buckets/quota")
-    cards.append(Facts("Storage policy", {"New objects": policy_text(visit, settings.storage_policy)}))
+    cards.append(Facts("Storage policy", await _storage(bucket)))
     if bucket.may(Action.GET_BUCKET_VERSIONING):
         state = Badge("on", "good") if settings.versioning == ENABLED else Badge(settings.versioning.lower() or "off")
         card("Versioning", {"State": state}, Action.PUT_BUCKET_VERSIONING, "/buckets/versioning")
@@ -92,6 +93,16 @@ async def show(visit: Visit) -> Page:
         Action.DELETE_BUCKET, "/buckets/delete"
     )
     return bucket.page([Beside(cards)], buttons)
+
+
+async def _storage(bucket: Bucket) -> dict[str, Cell]:
+    store = bucket.visit.backend.store
+    facts: dict[str, Cell] = {"New objects": policy_text(bucket.visit, bucket.settings.storage_policy)}
+    conversion = await BucketConversions(store).of_bucket(bucket.settings)
+    if conversion is not None:
+        text = f"{conversion.share:.0%} converted, {conversion.state(store.now_us())}"
+        facts["Older objects"] = "converted" if conversion.finished else Meter(conversion.share, text, progress=True)
+    return facts
 
 
 async def _usage(bucket: Bucket) -> dict[str, Cell]:
