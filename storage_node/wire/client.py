@@ -42,11 +42,11 @@ import structlog
 import trio
 
 from storage_node.wire.bulk_client import BulkFailed, BulkPool, BulkRead, BulkWrite, open_read, open_write
-from storage_node.wire.codec import ROUTES, Route, decode_answers, pack, refusal, spoken
+from storage_node.wire.codec import ROUTES, Route, decode_answers, pack, pack_before_data, refusal, spoken
 from storage_node.wire.connect import Opened, Peer, dial
 from storage_node.wire.connection import Connection
 from storage_node.wire.fields import OpenRead, Ping, PutBlobHeader
-from storage_node.wire.frames import ANSWER_FRAME_BYTES_MAX, ProtocolError
+from storage_node.wire.frames import ANSWER_FRAME_BYTES_MAX, Buffer, ProtocolError
 from storage_node.wire.handshake import Agreed, HandshakeError, Purpose, check_key
 from storage_node.wire.hub import TICK_S, EpollHub, Hub
 from storage_node.wire.operations import (
@@ -257,11 +257,14 @@ class DeviceClient:
         packed: bytes = b"",
     ) -> None:
         request_id = self._next_id
+        data: Buffer | None = None
         if packed and self.version > 1:
             message = _ARRAY_OF_3 + pack(request_id) + packed
+        elif type(operation) is PutFragment:
+            message, data = pack_before_data(request_id, operation), operation.data
         else:
             message = pack((request_id, route.opcode, spoken(operation, self.version)))
-        size_bytes = len(message)
+        size_bytes = len(message) if data is None else len(message) + len(data)
         waiting, settings = self._waiting, self._settings
         if len(waiting) >= settings.in_flight_max or self._waiting_bytes + size_bytes > settings.in_flight_bytes_max:
             on_answer(route.answer(Status.BUSY, detail="too many requests to this device wait for an answer"))
@@ -273,7 +276,10 @@ class DeviceClient:
         if not waiting or deadline_tick < self._next_deadline_tick:
             self._next_deadline_tick = deadline_tick
         waiting[request_id] = tuple.__new__(_Waiting, (on_answer, route, now_tick, deadline_tick, size_bytes))
-        connection.queue(message)
+        if data is None:
+            connection.queue(message)
+        else:
+            connection.send_long(message, data)
 
     @overload
     async def call(

@@ -90,6 +90,8 @@ from storage_node.wire.operations import (
 VERSION: Final = 4
 """The newest version of the protocol that this release speaks; handshake.py agrees on one with each peer."""
 
+_EMPTY_BIN, _BIN_32 = b"\xc4\x00", b"\xc6"
+
 
 class Route(NamedTuple):
     """How one type of operation travels."""
@@ -193,6 +195,12 @@ def pack_for_all(operation: Operation) -> bytes:
     """A request behind its id, checked and packed once for all replicas; empty if it breaks a limit."""
     route = ROUTES[type(operation)]
     return pack(route.opcode) + pack(operation) if route.valid(operation) else b""
+
+
+def pack_before_data(request_id: int, fragment: PutFragment) -> bytes:
+    """A request up to its data, which is its last field and follows uncopied."""
+    empty = pack((request_id, ROUTES[PutFragment].opcode, (*fragment[:-1], b"")))
+    return empty.removesuffix(_EMPTY_BIN) + _BIN_32 + len(fragment.data).to_bytes(4, "big")
 
 
 def _unpack(payload: Buffer, array_count_max: int) -> object:

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from storage_node.wire.frames import FrameReader, Outbox, ProtocolError
+from storage_node.wire.frames import Buffer, FrameReader, Outbox, ProtocolError, lone_frame_head
 from storage_node.wire.hub import READABLE, WRITABLE, Hub
 from storage_node.wire.transport import Transport
 
@@ -124,6 +124,27 @@ class Connection:
             self._backlog.append(memoryview(data))
             self._backlog_bytes += len(data)
         self._wait_for(self._events | WRITABLE)
+
+    def send_long(self, head: bytes, data: Buffer) -> None:
+        """Send a message now, behind what is queued. Its `data` is not copied, and must not change."""
+        self.flush()
+        if self.closed:
+            return
+        parts, count = (lone_frame_head(head, data), data), 0
+        if not self._backlog:
+            try:
+                count = self._transport.try_send_vector(parts)
+            except OSError:
+                self._transport.shut_down()
+                return
+            self.sent_bytes += count
+        for part in parts:
+            if count < len(part):
+                self._backlog.append(memoryview(part)[count:])
+                self._backlog_bytes += len(part) - count
+            count = max(0, count - len(part))
+        if self._backlog or self._transport.holds_output:
+            self._wait_for(self._events | WRITABLE)
 
     def pause_reading(self) -> None:
         """Read no more for now: what the peer sends piles up at the peer."""

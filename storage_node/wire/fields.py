@@ -192,7 +192,7 @@ _FIELDS: dict[type, dict[str, str]] = {
         "key": _KEY,
         "timestamp": _TIMESTAMP,
         "meta": _META,
-        "data": _bytes(SHORT_FRAGMENT_BYTES_MAX),
+        "data": f"(type({{0}}) in (bytes, memoryview) and len({{0}}) <= {SHORT_FRAGMENT_BYTES_MAX})",
     },
     DeleteObject: {"hash": _HASH, "key": _KEY, "timestamp": _TIMESTAMP, "lock": _LOCK},
     DeleteReleased: {"hash": _HASH, "key": _KEY, "timestamp": _TIMESTAMP, "lock": _LOCK},

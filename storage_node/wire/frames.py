@@ -27,7 +27,7 @@ from collections.abc import Sequence
 from struct import Struct
 from typing import TypeAlias
 
-from xxhash import xxh3_64_intdigest
+from xxhash import xxh3_64, xxh3_64_intdigest
 
 Buffer: TypeAlias = bytes | bytearray | memoryview
 
@@ -138,6 +138,15 @@ def batch_frame(messages: Sequence[bytes]) -> bytes:
     payload = b"".join((_ARRAY_32, len(messages).to_bytes(4, "big"), *messages))
     word = len(payload)
     return HEADER.pack(word, xxh3_64_intdigest(payload, word)) + payload
+
+
+def lone_frame_head(head: bytes, data: Buffer) -> bytes:
+    """What comes before `data` in a frame of one message, which is `head` and then `data`."""
+    start = _ARRAY_32 + (1).to_bytes(4, "big") + head
+    word = len(start) + len(data)
+    checksum = xxh3_64(start, word)
+    checksum.update(data)
+    return HEADER.pack(word, checksum.intdigest()) + start
 
 
 class Outbox:

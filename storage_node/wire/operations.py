@@ -120,8 +120,8 @@ class PutFragment(NamedTuple):
     key: bytes
     timestamp: int
     meta: bytes
-    data: bytes
-    """At most SHORT_FRAGMENT_BYTES_MAX."""
+    data: bytes | memoryview
+    """At most SHORT_FRAGMENT_BYTES_MAX. It is sent uncopied."""
 
 
 class DeleteObject(NamedTuple):

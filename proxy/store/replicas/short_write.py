@@ -40,7 +40,7 @@ class ShortWrite:
             write = await client.open_write()
             write.offer(blocks)
             return await write.commit(header)
-        data = b"".join([block.data for block in blocks])
+        data = blocks[0].data if len(blocks) == 1 else b"".join([block.data for block in blocks])
         request = PutFragment(header.hash, header.key, header.timestamp, header.meta, data)
         answer = await client.call(request, self._commit_timeout_s)
         if answer.status == Status.UNREACHABLE:

@@ -218,7 +218,8 @@ class Decider(Applier):
     def _put_fragment(self, operation: PutFragment) -> Written:
         if not is_fragment(operation.key):
             return Written(Status.REFUSED, detail="the key of a PutFragment is not a fragment's")
-        return self._put(PutObject(*operation), OBJECT, len(operation.data), operation.data)
+        data = bytes(operation.data)
+        return self._put(PutObject(*operation[:4], data), OBJECT, len(data), data)
 
     def _put_blob(self, operation: PutBlob) -> Written:
         """Like PutObject, its data in a finished writer."""

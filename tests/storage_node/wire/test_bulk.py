@@ -13,13 +13,14 @@ import trio.testing
 from storage_node.device.device import Device
 from storage_node.device.files.disk import RealDisk
 from storage_node.device.settings import DeviceSettings
+from storage_node.fragments import fragment_key
 from storage_node.wire.bulk import CHUNK_BYTES, BulkReader, Kind, as_bytes_view, message
 from storage_node.wire.client import BulkFailed, BulkRead, BulkWrite, DeviceClient, PutBlobHeader
 from storage_node.wire.connect import Opened
 from storage_node.wire.fields import BeginWrite, OpenRead
 from storage_node.wire.frames import ProtocolError, frame, raw_header
 from storage_node.wire.handshake import Purpose
-from storage_node.wire.operations import Found, GetObject, Status, Written
+from storage_node.wire.operations import Found, GetObject, PutFragment, Status, Written
 from storage_node.wire.settings import ClientSettings, ServerSettings
 from storage_node.wire.sockets import connect, listen
 from storage_node.wire.transport import SocketTransport, receive, send_all
@@ -643,3 +644,23 @@ async def test_the_types_of_the_api(address: str, device: Device) -> None:
         assert reading.entry.size_bytes == len(BIG)
         assert reading.entry.meta == b"meta"
         await reading.aclose()
+
+
+@pytest.mark.parametrize("tls", [False, True], ids=["tcp", "tls"])
+async def test_short_fragments_arrive_whole_among_other_requests(tls: bool, tmp_path: Path, device: Device) -> None:
+    """More of them than a socket takes at once keep their bytes. A longer one is refused."""
+    server_context, client_context = tls_contexts(tmp_path) if tls else (None, None)
+    address, data = free_port_address(), memoryview(BIG)[: 2 * CHUNK_BYTES]
+    answers: list[Written] = []
+    async with (
+        serving(device, address, ssl_context=server_context),
+        connected(address, ssl_context=client_context) as client,
+    ):
+        for number in range(16):
+            client.submit(an_object(number), answers.append, 60)
+            client.submit(PutFragment(hash_of(number), fragment_key(b"/a/c/o"), NOW, b"", data), answers.append, 60)
+        await until(lambda: len(answers) == 32)
+        assert {answer.status for answer in answers} == {Status.APPLIED}
+        too_long = PutFragment(hash_of(0), fragment_key(b"/a/c/o"), NOW + 1, b"", BIG[: len(data) + 1])
+        assert (await client.call(too_long)).status == Status.REFUSED
+        assert device.open_read(hash_of(15), fragment_key(b"/a/c/o")).read(0, len(data)) == data
