@@ -134,6 +134,13 @@ def homes(devices: Sequence[Device], layout: Layout, seed: int) -> NDArray[np.in
     return chosen
 
 
+def home_ids(ring: Ring, layout: Layout) -> NDArray[np.intp]:
+    """For each group of the layout the ids of its devices: all of the class, if it has too few."""
+    devices = holders(ring, layout.device_class)
+    ids = np.array([device.id for device in devices], dtype=np.intp)
+    return np.tile(ids, (len(layout.groups), 1)) if len(ids) <= layout.width else ids[homes(devices, layout, ring.seed)]
+
+
 def _assess(ring: Ring, layout: Layout, sizes: Mapping[int, float], records: Assessment) -> Assessment:
     devices = holders(ring, layout.device_class)
     chosen = homes(devices, layout, ring.seed)

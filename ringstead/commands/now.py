@@ -16,6 +16,7 @@ from ringstead.processes.logs import load_structlog
 
 if TYPE_CHECKING:
     from proxy.monitoring.health.availability import DeviceState
+    from proxy.monitoring.health.bodies import Census
     from proxy.monitoring.health.verdict import Verdict
     from ring.ring import Ring
 
@@ -30,6 +31,8 @@ class Now:
     """By id."""
     used_bytes: Mapping[int, int]
     """By logs and blobs of the devices that answered; empty where none was asked."""
+    census: Census | None = None
+    """Of the fragments, with their sizes; None where no device was asked."""
 
     @classmethod
     def assumed(cls, ring: Ring) -> Now:
@@ -57,9 +60,21 @@ class Now:
 
     def verdict_without(self, ids: Collection[int]) -> Verdict:
         """What would be said of the cluster if these devices went away too."""
+        from proxy.monitoring.health.bodies import NO_CENSUS
         from proxy.monitoring.health.verdict import judge
 
-        return judge(self.rings, {number: state for number, state in self.states.items() if number not in ids})
+        states = {number: state for number, state in self.states.items() if number not in ids}
+        return judge(self.rings, states, census=self.census or NO_CENSUS)
+
+    def bodies_without(self, ids: Collection[int]) -> list[str]:
+        """What would become of the objects of storage policies if these devices were lost for good."""
+        from proxy.monitoring.health.body_loss import loss_texts
+
+        return loss_texts(self.census, self.rings[0], self.states, ids) if self.census else []
+
+    def replica_bytes(self, device: int) -> int:
+        """What a device holds for the ring's partitions: all but its fragments."""
+        return max(0, self.used_bytes[device] - (self.census.held_by(device).size_bytes if self.census else 0))
 
 
 def cluster_now(data: Path, config: Path | None) -> Now | None:
@@ -69,6 +84,8 @@ def cluster_now(data: Path, config: Path | None) -> Now | None:
 
     async def ask() -> Now | None:
         from proxy.monitoring.health.asking import ask_statistics, states_of
+        from proxy.monitoring.health.census import CensusTaker
+        from proxy.store.store import ObjectStore
 
         async with open_cluster(settings) as cluster:
             answers = await ask_statistics(cluster)
@@ -77,6 +94,7 @@ def cluster_now(data: Path, config: Path | None) -> Now | None:
                 for number, figures in answers.items()
                 if figures is not None
             }
-            return Now(cluster.rings, states_of(cluster, answers), used_bytes) if used_bytes else None
+            census = await CensusTaker(ObjectStore(cluster)).take(used_bytes.keys(), sizes=True)
+            return Now(cluster.rings, states_of(cluster, answers), used_bytes, census) if used_bytes else None
 
     return run_command(ask)

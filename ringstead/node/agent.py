@@ -27,6 +27,7 @@ from typing import Any, Final
 import structlog
 import trio
 
+from proxy.monitoring.health.bodies import BodyCounts
 from proxy.store.model import StoreError
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
@@ -237,8 +238,10 @@ class Agent:
             return {} if service in silent else self._status(service)
 
         open_disks = [disk.name for disk in self._node.member.disks if status(f"storage-{disk.name}").get("devices")]
-        replicator = status("daemons").get("daemons", {}).get("replicator", {}).get("statistics", {})
-        return protocol.Report(self._version, self._node.settings.config.run_controller, open_disks, replicator, silent)
+        daemons = status("daemons").get("daemons", {})
+        replicator, bodies = daemons.get("replicator", {}).get("statistics", {}), BodyCounts.of_daemons(daemons)
+        controller = self._node.settings.config.run_controller
+        return protocol.Report(self._version, controller, open_disks, replicator, silent, bodies=bodies._asdict())
 
     def _status(self, service: str) -> Mapping[str, Any]:
         try:

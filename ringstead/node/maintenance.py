@@ -4,6 +4,8 @@ The health verdict says what clients would experience without it. That is not en
 was restarted before answers again, but lacks the writes that it missed. So every replicator must also have finished a
 round that included all running devices, and have left nothing undone.
 
+Fragments need no such round: a thorough census has just seen where they are, and what a device missed or lost is not in it.
+
 The command reads rings and devices anew, while running proxies learn of a change seconds later. So a yes counts only if it
 is repeated after that time.
 """
@@ -15,6 +17,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from proxy.monitoring.health.availability import DOWN, DeviceState, Tables
+from proxy.monitoring.health.bodies import NO_CENSUS, Census, unit_of
 from proxy.monitoring.health.verdict import Level, judge
 from ring.ring import Ring
 
@@ -32,21 +35,36 @@ class Permission:
 
 
 def may_stop(
-    address: str, rings: Sequence[Ring], states: Mapping[int, DeviceState], replicators: Mapping[str, Mapping[str, Any]]
+    address: str,
+    rings: Sequence[Ring],
+    states: Mapping[int, DeviceState],
+    replicators: Mapping[str, Mapping[str, Any]],
+    census: Census = NO_CENSUS,
 ) -> Permission:
     """`replicators` has the statistics of nodes' replicators by address; empty ones for those that do not answer."""
     running = {disk.id: disk.node for ring in reversed(rings) for disk in ring.disks if states.get(disk.id, DOWN).up}
     own = {number for number, node in running.items() if node == address}
     if not own and running:
         return Permission(True, "none of its disks is in use")
-    verdict = judge(rings, {**states, **dict.fromkeys(own, DOWN)})
+    verdict = judge(rings, {**states, **dict.fromkeys(own, DOWN)}, census=census)
     if verdict.level == Level.FAILING:
         return Permission(False, f"without it, {verdict.text}")
+    if not census.finished:
+        return Permission(False, "the fragments of storage policies could not be compared in time")
+    fewest = sorted(census.fewest(running.keys() - own).items(), key=lambda item: item[1] - item[0].data_count)
+    for layout, count in fewest:
+        if count < layout.data_count:
+            return Permission(
+                False,
+                f"without it, some objects of {layout} have {count} of the {layout.data_count} {unit_of(layout)} that they need",
+            )
     for node, figures in replicators.items():
         if node in running.values() and (reason := _behind(figures, running)):
             return Permission(False, f"the replicator of {node} {reason}")
     left = int(Tables(rings).service(states, without=own).copies.min())
-    return Permission(True, f"clients are served without it, and all data keeps {left} of {verdict.wanted} copies")
+    kept = [f"{left} of {verdict.wanted} copies"]
+    kept += [f"{count} of {layout.width} {unit_of(layout)} in {layout}" for layout, count in fewest]
+    return Permission(True, f"clients are served without it, and all data keeps {', or '.join(kept)}")
 
 
 def wait_for_permission(

@@ -50,6 +50,8 @@ class Report:
     """The pids of its services that are there and do not answer, by name. Earlier versions report none."""
     host: HostReport | None = None
     """Of a compute host, if that was asked for."""
+    bodies: Mapping[str, int] = field(default_factory=dict)
+    """Its `BodyCounts` by name. Earlier versions report none."""
 
 
 def member_proof(key_file: Path) -> bytes:
@@ -112,6 +114,7 @@ async def ask_reports(
                 said["replicator"],
                 said.get("silent", {}),
                 host,
+                said.get("bodies", {}),
             )
 
     async with trio.open_nursery() as nursery:

@@ -28,7 +28,7 @@ from proxy.metering.counters import Counters
 from proxy.metering.ledger import Ledger
 from proxy.migration.read_through import ReadThrough
 from proxy.monitoring.health.asking import is_readable
-from proxy.monitoring.health.watch import HealthWatch, replicator_backlog
+from proxy.monitoring.health.watch import HealthWatch, rebuilder_counts, replicator_backlog
 from proxy.monitoring.metrics import Metrics
 from proxy.monitoring.rejections import Rejections
 from proxy.reports.activity import Activity
@@ -108,7 +108,13 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
 
     identity = Identity(store, key, clock=now_s)
     metrics = Metrics(config.title, config.socket_dir)
-    health = HealthWatch(cluster, partial(replicator_backlog, config.socket_dir, time.time), lambda: follower.problem)
+    health = HealthWatch(
+        cluster,
+        partial(replicator_backlog, config.socket_dir, time.time),
+        lambda: follower.problem,
+        store,
+        partial(rebuilder_counts, config.socket_dir, time.time),
+    )
     metrics.show_families(health.families)
     s3_settings = S3Settings(
         region=config.s3_region,

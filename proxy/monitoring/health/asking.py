@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from typing import Final
 
 import trio
@@ -37,6 +38,11 @@ def states_of(cluster: Cluster, statistics: dict[int, Statistics | None]) -> dic
         number: _state_of(figures, cluster.replicas.get(number), cluster.all_local)
         for number, figures in statistics.items()
     }
+
+
+def up_in(states: Mapping[int, DeviceState]) -> set[int]:
+    """The ids of the devices that answer."""
+    return {number for number, state in states.items() if state.up}
 
 
 def is_readable(replica: Replica | None) -> bool:

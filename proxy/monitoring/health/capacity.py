@@ -3,6 +3,9 @@
 Hashing gives each device its share of the ring's partitions, whatever room it has. So the disk that is smallest beside its
 share fills first; from then on its data goes to stand-ins, and copies no longer lie where the ring wants them.
 
+The same holds for each layout of bodies, with placement groups in the place of partitions. Layouts compete for the same
+disks, so each figure is the room if all new data had that layout.
+
 Devices that share a file system share its room. Which do is known of this machine. Of others it is taken from their figures:
 two devices of a node that report the same size and, but for what was written between two answers, the same free space.
 Separate disks that are alike and empty look the same, so the result is a lower bound then (`at_least`).
@@ -15,8 +18,11 @@ from dataclasses import dataclass
 from typing import Final
 
 import numpy as np
+from numpy.typing import NDArray
 
 from proxy.monitoring.health.availability import DeviceState
+from ring.layout_plan import home_ids
+from ring.layouts import Layout
 from ring.ring import NO_DEVICE, Ring
 from ring.topology import Device
 from storage_node.device.settings import DeviceSettings
@@ -27,7 +33,7 @@ ALIKE_BYTES: Final = 16 * 1024**2
 
 @dataclass(frozen=True, slots=True)
 class Room:
-    """What still fits, in bytes that clients write: their copies are counted in."""
+    """What still fits, in bytes that clients write: their copies or parity are counted in."""
 
     size_bytes: int
     first_full: Device
@@ -42,6 +48,20 @@ def room_of(ring: Ring, devices: Mapping[int, DeviceState]) -> Room | None:
     What belongs to devices that are down or fenced is counted as written to the others, as it is.
     """
     counts = np.bincount(ring.table[ring.table != NO_DEVICE], minlength=len(ring.devices))
+    return _room(ring, devices, counts, ring.part_count)
+
+
+def layout_room(ring: Ring, devices: Mapping[int, DeviceState], layout: Layout) -> Room | None:
+    """The same for bodies of one layout; also None if the ring has too few devices for it."""
+    homes = home_ids(ring, layout)
+    if homes.shape[1] < layout.width:
+        return None
+    counts = np.bincount(homes.ravel(), minlength=len(ring.devices))
+    return _room(ring, devices, counts, len(homes) * layout.data_count)
+
+
+def _room(ring: Ring, devices: Mapping[int, DeviceState], counts: NDArray[np.intp], data_count: int) -> Room | None:
+    """Of all pieces of equal size each device gets its `counts`, and clients' data amounts to `data_count` of them."""
     disks: dict[object, list[Device]] = {}
     guessed: set[object] = set()
     for device in ring.devices:
@@ -63,7 +83,7 @@ def room_of(ring: Ring, devices: Mapping[int, DeviceState]) -> Room | None:
         state = devices[disks[disk][0].id]
         kept_back, _ = DeviceSettings().kept_back_bytes(state.total_bytes)
         free = 0 if state.full else max(0, state.free_bytes - kept_back)
-        return free * ring.part_count / (held[disk] * spread)
+        return free * data_count / (held[disk] * spread)
 
     fullest = min(disks, key=room)
     return Room(int(room(fullest)), disks[fullest][0], fullest in guessed)

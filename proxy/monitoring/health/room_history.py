@@ -2,6 +2,8 @@
 
 The table has one row for each hour of 30 days, and is overwritten in a circle: it never grows and needs no cleaner.
 
+Each layout of a storage policy has a table of its own, because it may fill other disks than the ring's replicas do.
+
 Invariant: no sample is taken while data moves or a device is down, fenced or filling. Free space then shows the work of
 the replicator, not that of clients.
 """
@@ -17,11 +19,13 @@ import trio
 
 from proxy.monitoring.health.asking import ask_statistics, states_of
 from proxy.monitoring.health.availability import DeviceState
-from proxy.monitoring.health.capacity import Room, room_of
+from proxy.monitoring.health.bodies import LayoutHealth
+from proxy.monitoring.health.capacity import Room, layout_room, room_of
 from proxy.monitoring.health.forecast import HOUR_S, Forecast, Sample, forecast
 from proxy.store.model import StoreError
 from proxy.store.row_table import RowTable
 from proxy.store.store import ObjectStore
+from ring.layouts import Layout
 from ring.ring import Ring
 
 log = structlog.get_logger("proxy.monitoring.health")
@@ -29,14 +33,18 @@ log = structlog.get_logger("proxy.monitoring.health")
 HOURS_KEPT: Final = 30 * 24
 SAMPLE_INTERVAL_S: Final = 1200.0
 READ_TIMEOUT_S: Final = 5.0
+_ALIKE: Final = 1.05
+"""Forecasts for the same disks differ by less."""
 _FORMAT: Final = 1
 _HEAD: Final = struct.Struct(">BdQ")
 """Format, time, room. The layout follows."""
 
 
-def sample_of(rings: Sequence[Ring], states: Mapping[int, DeviceState], now_s: float) -> Sample | None:
-    """The sample for this moment; None if it would mislead."""
-    room = room_of(rings[0], states)
+def sample_of(
+    rings: Sequence[Ring], states: Mapping[int, DeviceState], now_s: float, layout: Layout | None = None
+) -> Sample | None:
+    """The sample for this moment, of the ring's replicas or of a layout; None if it would mislead."""
+    room = room_of(rings[0], states) if layout is None else layout_room(rings[0], states, layout)
     if room is None or len(rings) > 1 or any(not one.up or one.fenced or one.filling for one in states.values()):
         return None
     # Two digits, because ZFS and btrfs report a slightly different size each time.
@@ -44,11 +52,11 @@ def sample_of(rings: Sequence[Ring], states: Mapping[int, DeviceState], now_s: f
 
 
 class RoomHistory:
-    """The samples of one cluster."""
+    """The samples of one cluster: those of the ring's replicas, or of `layout`."""
 
-    def __init__(self, store: ObjectStore) -> None:
+    def __init__(self, store: ObjectStore, layout: Layout | None = None) -> None:
         self._store = store
-        self._table = RowTable(store.containers, b"\x00room-history")
+        self._table = RowTable(store.containers, b"\x00room-history" + (f" {layout}".encode() if layout else b""))
 
     async def add(self, sample: Sample) -> None:
         """Keep it as the sample of its hour. Raises StoreError."""
@@ -75,12 +83,28 @@ class RoomHistory:
                     return None
         return None
 
+    async def soonest(self, room: Room | None, layouts: Sequence[LayoutHealth]) -> Forecast | None:
+        """The earliest forecast of all. On shared disks they agree, and a layout's then has the truer bytes a day."""
+        found = await self.forecast(room)
+        for one in layouts:
+            coded = None if one.fragments is None else await RoomHistory(self._store, one.layout).forecast(one.room)
+            if coded is None or coded.full_in_s is None:
+                continue
+            if found is None or found.full_in_s is None or coded.full_in_s <= found.full_in_s * _ALIKE:
+                found = coded
+        return found
+
     async def measure(self) -> None:
-        """Ask the devices and keep a sample. Raises StoreError."""
+        """Ask the devices, and keep a sample for the ring's replicas and for each policy. Raises StoreError."""
         cluster = self._store.cluster
-        sample = sample_of(cluster.rings, states_of(cluster, await ask_statistics(cluster)), self._now_s())
-        if sample is not None:
-            await self.add(sample)
+        rings, states = cluster.rings, states_of(cluster, await ask_statistics(cluster))
+        if (sample := sample_of(rings, states, self._now_s())) is None:
+            return
+        await self.add(sample)
+        table = await self._store.policies.table()
+        for layout in {policy.layout for policy in (*table.policies, *table.deleted)}:
+            if (sample := sample_of(rings, states, self._now_s(), layout)) is not None:
+                await RoomHistory(self._store, layout).add(sample)
 
     async def run(self) -> None:
         """Take samples until cancelled. Every machine runs this, and one of them does the work."""

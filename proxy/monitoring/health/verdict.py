@@ -8,6 +8,8 @@ experience if one more zone stopped: those zones are named. Where requests fail 
 machine, releasing a device, making room) and names what does. `ringstead status`, /healthcheck and /metrics all show this
 verdict.
 
+Objects of storage policies are judged in the same way, from a census of their fragments (bodies.py).
+
 Rejected: counting devices that are up (says nothing about which partitions they share); one word per daemon; a score.
 
 Invariant: `level` is FAILING exactly if some request fails that would succeed with every device up.
@@ -22,6 +24,7 @@ from itertools import combinations
 from typing import Final
 
 from proxy.monitoring.health.availability import DOWN, DeviceState, Service, Tables
+from proxy.monitoring.health.bodies import NO_CENSUS, BodyCounts, Census, LayoutHealth, layout_health, unit_of
 from proxy.monitoring.health.capacity import Room, room_of
 from proxy.monitoring.health.names import Names, listed
 from ring.ring import Ring
@@ -36,7 +39,7 @@ class Level(IntEnum):
     ATTENTION = 1
     """Clients are served and no copy is known to be missing, but something waits for the operator or the replicator."""
     FEWER_COPIES = 2
-    """Clients are served, and some data has fewer copies than it should."""
+    """Clients are served, and some data has fewer copies or fragments than it should."""
     FAILING = 3
     """Some requests fail."""
 
@@ -64,13 +67,25 @@ class Verdict:
     """What can still be stored; None where no device tells."""
     readable: bool = True
     """All data can be read, even if writes fail."""
+    layouts: tuple[LayoutHealth, ...] = ()
+    """The objects of storage policies."""
+
+    @property
+    def lost(self) -> bool:
+        """Whether objects are lost. That alone is not FAILING: load balancers would stop serving all others."""
+        return any(one.lost for one in self.layouts)
 
     def __str__(self) -> str:
         return f"{self.text}; {self.remedy}" if self.remedy else self.text
 
 
 def judge(
-    rings: Sequence[Ring], devices: Mapping[int, DeviceState], *, unsettled: int = 0, problem: str = ""
+    rings: Sequence[Ring],
+    devices: Mapping[int, DeviceState],
+    *,
+    unsettled: int = 0,
+    problem: str = "",
+    census: Census = NO_CENSUS,
 ) -> Verdict:
     """The verdict on a cluster with these rings in force (newest first) and its devices in these states.
 
@@ -84,20 +99,27 @@ def judge(
     tables = Tables(rings)
     service = tables.service(states)
     kept = frozenset(device.id for device in rings[0].devices if device)
-    case = _Case(Names(known.values()), known, kept, states, tables, service)
+    layouts = layout_health(census, rings[0], states)
+    case = _Case(Names(known.values()), known, kept, states, tables, service, census, layouts)
     fewest = int(service.copies.argmin()) if service.copies.size else 0
     copies, wanted = int(service.copies[fewest]), int(service.wanted[fewest])
     remedy = ""
-    if any(service.failing):
+    if any(service.failing) or not all(one.readable for one in layouts):
         level, text, remedy = Level.FAILING, case.failing(), case.remedy()
-    elif (service.copies < service.wanted).any():
+    elif lost := [one.title for one in layouts if one.lost]:
+        level, text = Level.FEWER_COPIES, f"some objects of {listed(lost, 'and')} are lost: too few fragments are left"
+    elif (service.copies < service.wanted).any() or any(one.degraded for one in layouts):
         level, text = Level.FEWER_COPIES, case.fewer(copies, wanted)
+    elif census.counts.degraded:
+        level, text = Level.FEWER_COPIES, f"{BodyCounts(*census.counts[:3]).text}, as of the rebuilder's last round"
     else:
         reason = case.reason(unsettled if len(rings) == 1 else 0, problem)
         level = Level.ATTENTION if reason else Level.WELL
-        text = f"all data has {_copies(service)}" + (f", but {reason}" if reason else "")
-    readable = not (service.silent or service.unsure)
-    return Verdict(level, text, remedy, case.detail(level), copies, wanted, room_of(rings[0], states), readable)
+        coded = " or all its fragments" * any(one.fragments is not None for one in layouts)
+        text = f"all data has {_copies(service)}{coded}" + (f", but {reason}" if reason else "")
+    readable = not (service.silent or service.unsure) and all(one.readable for one in layouts)
+    room = room_of(rings[0], states)
+    return Verdict(level, text, remedy, case.detail(level), copies, wanted, room, readable, layouts)
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,6 +133,8 @@ class _Case:
     states: Mapping[int, DeviceState]
     tables: Tables
     service: Service
+    census: Census
+    layouts: Sequence[LayoutHealth]
 
     # ------------------------------------------------------------------------------------------------------------ failing
 
@@ -122,10 +146,12 @@ class _Case:
         """Which requests are meant, or what is to become of a device that is down."""
         if level == Level.FAILING:
             service = self.service
-            if service.silent or service.unsure or service.unwritable:
+            if service.silent or service.unsure or service.unwritable or self._unreadable():
                 return ""
             return "conditional writes and changes of settings fail; reads and other writes work"
         names = list(self.names.largest(self._down() & self.kept))
+        if not names and not self._down() and any(one.degraded for one in self.layouts):
+            return "missing fragments are rebuilt from the others (`ringstead daemon rebuilder`)"
         if not names:
             return "data is on its way to where the newest ring wants it" if self._down() else ""
         one = len(names) == 1
@@ -137,12 +163,19 @@ class _Case:
         unread = service.silent + service.unsure
         if service.silent == parts:
             return "reads and writes fail"
+        if not unread and (titles := self._unreadable()):
+            others = ("writes fail", "some writes fail")[service.unwritable < parts]
+            also = f", {others}" if service.unwritable else ", some other requests fail" * bool(service.undecided)
+            return f"objects of {listed(titles, 'and')} can't be read{also}"
         if service.unwritable == parts:
             return "writes fail" + (f", and {_share(unread, parts)} of the data can't be read" if unread else "")
         if unread:
             writes = ", some writes fail" if service.unwritable else ""
             return f"{_share(unread, parts)} of the data can't be read{writes}"
         return "some writes fail" if service.unwritable else "some requests fail"
+
+    def _unreadable(self) -> list[str]:
+        return [one.title for one in self.layouts if not one.readable]
 
     def _causes(self) -> str:
         """What is wrong, by kind: `z3 is down`, `10.0.0.1/sdb and 10.0.0.2/sdb are full`."""
@@ -201,20 +234,25 @@ class _Case:
 
     def _ends(self, mended: Set[int]) -> bool:
         """Whether nothing fails any more once these devices are well."""
-        return not any(self.tables.service({**self.states, **dict.fromkeys(mended, DeviceState())}).failing)
+        states = {**self.states, **dict.fromkeys(mended, DeviceState())}
+        return not any(self.tables.service(states).failing) and not self.census.unreadable(states)
 
     # -------------------------------------------------------------------------------------------------------- fewer copies
 
     def fewer(self, copies: int, wanted: int) -> str:
-        """`2 of 3 copies: do not stop z1 or z2`."""
+        """`2 of 3 copies, 4 of 6 fragments: do not stop z1 or z2`."""
         up = self.states.keys() - self._down()
         needed = [
             name
             for name, ids in self.names.domains(up).items()
             if self.tables.service(self.states, without=ids).worse_than(self.service)
+            or self.census.unreadable(self.states, without=ids)
         ]
-        text = f"{copies} of {wanted} copies"
-        return f"{text}: do not stop {listed(needed, 'or')}" if needed else f"{text}: {self._causes()}"
+        counts = [f"{copies} of {wanted} copies"] * bool((self.service.copies < self.service.wanted).any())
+        if worst := min((one for one in self.layouts if one.degraded), key=lambda one: one.spare or 0, default=None):
+            counts.append(f"{worst.fragments} of {worst.layout.width} {unit_of(worst.layout)} in {worst.title}")
+        why = f"do not stop {listed(needed, 'or')}" if needed else self._causes()
+        return ": ".join(filter(None, (", ".join(counts), why)))
 
     # ----------------------------------------------------------------------------------------------------------- attention
 
@@ -224,6 +262,10 @@ class _Case:
         if not all(state.takes_data for state in self.states.values()):
             taken, wanted = service.fewest_taken, int(service.wanted.min())
             return self._causes() + (f"; new data gets {taken} of {wanted}" if taken < wanted else "")
+        if diverted := [one.title for one in self.layouts if one.diverted]:
+            return f"{listed(diverted, 'and')} can't be placed safely, so new large objects are stored replicated"
+        if not self.census.finished:
+            return "the fragments of storage policies could not be compared in time"
         if problem:
             return f"not every node can follow the ring: {problem}"
         if unsettled:

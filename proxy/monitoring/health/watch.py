@@ -6,12 +6,15 @@ machine that is dead can't report itself, so those that live have to.
 Idea: a task asks all devices every few seconds, and at once when a connection comes or goes. Pages show the last verdict.
 The metrics name every device of the ring, not only this machine's.
 
+A census of the fragments is taken when a device's state changes, and otherwise less often than the devices are asked.
+
 The verdict is worked out in a thread, and only when a state has changed: with a million partitions it takes a while.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import math
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -19,19 +22,24 @@ from typing import Final
 import structlog
 import trio
 
-from proxy.monitoring.health.asking import ask_statistics, states_of
+from proxy.monitoring.health.asking import ask_statistics, states_of, up_in
 from proxy.monitoring.health.availability import DeviceState
+from proxy.monitoring.health.bodies import NO_CENSUS, BodyCounts, Census, LayoutHealth, layout_health
 from proxy.monitoring.health.capacity import room_of
+from proxy.monitoring.health.census import CensusTaker
 from proxy.monitoring.health.clocks import clock_problem, deletion_waits, with_clocks, wrong_clocks
 from proxy.monitoring.health.verdict import Verdict, judge
 from proxy.monitoring.node_metrics import GAUGE, Family, left_here
 from proxy.store.replicas.cluster import Cluster
+from proxy.store.store import ObjectStore
 from storage_node.cluster_time import ClockReport
 
 log = structlog.get_logger("proxy.monitoring.health")
 
 ASK_S: Final = 5.0
 """How often the devices are asked."""
+CENSUS_S: Final = 30.0
+"""How often fragments are compared while all are there and no device changes."""
 LOOK_S: Final = 0.5
 """How often to look whether a connection has come or gone."""
 
@@ -40,17 +48,28 @@ class HealthWatch:
     """The verdict on the cluster as this process reaches it.
 
     `unsettled()` counts partitions that the replicator knows to differ, and is called in a thread; `problem()` says why the
-    newest ring is not followed here.
+    newest ring is not followed here. Without `store` it makes one of its own, to read the storage policies. `counts()`
+    are those of this machine's rebuilder, and are asked for in a thread.
     """
 
     def __init__(
-        self, cluster: Cluster, unsettled: Callable[[], int] = lambda: 0, problem: Callable[[], str] = lambda: ""
+        self,
+        cluster: Cluster,
+        unsettled: Callable[[], int] = lambda: 0,
+        problem: Callable[[], str] = lambda: "",
+        store: ObjectStore | None = None,
+        counts: Callable[[], BodyCounts] = BodyCounts,
     ) -> None:
         self._cluster = cluster
         self._unsettled = unsettled
         self._problem = problem
+        self._counts = counts
         self._states: Mapping[int, DeviceState] = {}
         self._judged: object = None
+        self._taker = CensusTaker(store or ObjectStore(cluster))
+        self._census = NO_CENSUS
+        self._census_of: object = None
+        self._census_s = -math.inf
         self._of_devices: Verdict | None = None
         """The verdict without the clocks."""
         self._logged_clocks: tuple[frozenset[str], bool] = frozenset(), False
@@ -78,23 +97,35 @@ class HealthWatch:
         rings = self._cluster.rings
         states = states_of(self._cluster, await ask_statistics(self._cluster))
         unsettled, problem = await trio.to_thread.run_sync(self._unsettled), self._problem()
-        case = (
-            tuple(ring.epoch for ring in rings),
-            {number: _condition(state) for number, state in states.items()},
-            unsettled,
-            problem,
-        )
+        conditions = tuple(ring.epoch for ring in rings), {number: _condition(one) for number, one in states.items()}
+        census = await self._census_for(conditions, states)
+        if census.spreads:
+            census = replace(census, counts=await trio.to_thread.run_sync(self._counts))
+        case = conditions, unsettled, problem, census
         if self._of_devices is None or case != self._judged:
             self._of_devices = await trio.to_thread.run_sync(
-                lambda: judge(rings, states, unsettled=unsettled, problem=problem)
+                lambda: judge(rings, states, unsettled=unsettled, problem=problem, census=census)
             )
             self._judged = case
         else:
-            self._of_devices = replace(self._of_devices, room=room_of(rings[0], states))
+            layouts = await trio.to_thread.run_sync(layout_health, census, rings[0], states) if census.layouts else ()
+            self._of_devices = replace(self._of_devices, room=room_of(rings[0], states), layouts=layouts)
         clocks = self._cluster.time.report()
         self.verdict = with_clocks(self._of_devices, clocks)
         self._states = states
         self._log_clocks(clocks)
+
+    async def _census_for(self, conditions: object, states: Mapping[int, DeviceState]) -> Census:
+        """One that was broken off does not replace what is known."""
+        now_s = trio.current_time()
+        lacking = any(len(one.holders) < one.layout.width for one in self._census.spreads)
+        if conditions != self._census_of or now_s - self._census_s >= (2 * ASK_S if lacking else CENSUS_S):
+            census = await self._taker.take(up_in(states))
+            if census.finished:
+                self._census, self._census_of, self._census_s = census, conditions, now_s
+            else:
+                self._census = replace(self._census, finished=False)
+        return self._census
 
     def _log_clocks(self, clocks: ClockReport) -> None:
         """One line for each change."""
@@ -138,7 +169,7 @@ class HealthWatch:
                 "zone": str(device.zone),
             }
             up.add(state is not None and state.up, **labels)
-        families = [status, copies, wanted, followed, up, *self._clock_families()]
+        families = [status, copies, wanted, followed, up, *self._clock_families(), *_layout_families(verdict.layouts)]
         if verdict.room is not None:
             room = Family("ringstead_cluster_room_bytes", "Data that fits before the first disk is full.", GAUGE)
             room.add(verdict.room.size_bytes)
@@ -161,6 +192,26 @@ class HealthWatch:
         return [offsets, known]
 
 
+def _layout_families(layouts: Sequence[LayoutHealth]) -> list[Family]:
+    """Those that have a sample."""
+    families = [
+        Family(f"ringstead_layout_{name}", text, GAUGE)
+        for name, text in (
+            ("fragments", "Fragments that answer, of the body that has fewest."),
+            ("spare_fragments", "Fragments that this body can still lose; negative if too few answer."),
+            ("lost", "1 if some bodies have too few fragments, even with the devices that are down."),
+            ("diverted", "1 while new large objects are stored replicated instead."),
+            ("room_bytes", "Data of this layout that fits before the first disk is full."),
+        )
+    ]
+    for one in layouts:
+        figures = one.fragments, one.spare, one.lost, one.diverted, one.room.size_bytes if one.room else None
+        for family, value in zip(families, figures, strict=True):
+            if value is not None:
+                family.add(value, layout=str(one.layout))
+    return [family for family in families if family.samples]
+
+
 def _condition(state: DeviceState) -> tuple[bool, ...]:
     """What of a device's state the verdict depends on; its room is looked up each time."""
     return state.up, state.readable, bool(state.fenced), bool(state.full), state.filling
@@ -172,3 +223,13 @@ def replicator_backlog(folder: Path, now_s: Callable[[], float]) -> int:
         if family.name == "ringstead_daemon_backlog":
             return sum(int(value) for labels, value in family.samples if labels.get("daemon") == "replicator")
     return 0
+
+
+def rebuilder_counts(folder: Path, now_s: Callable[[], float]) -> BodyCounts:
+    """What this machine's rebuilder has counted, as its service has left it in the folder."""
+    figures = {
+        family.name.removeprefix("ringstead_rebuilder_"): value
+        for family in left_here(folder, now_s())
+        for _, value in family.samples
+    }
+    return BodyCounts.total([figures])

@@ -46,6 +46,7 @@ def zone_show(name: str, data: Path, config: Path | None, as_json: bool) -> None
     click.echo(
         f"data     {len(data_part['devices'])} devices, {data_part['replicas']:,} of {data_part['replicas_all']:,} "
         f"replicas of partitions"
+        + (f", about {short_size_text(size)} of fragments" if (size := data_part["fragment_bytes"]) else "")
     )
     if compute is None:
         click.echo(f"servers  unknown: {answer['compute_problem']}")
@@ -85,6 +86,7 @@ def zone_lose(name: str, data: Path, config: Path | None, as_json: bool) -> None
     click.echo(f"  {lost['verdict']}")
     if lost["down"] is None:
         click.echo("  no device answers: this is from the ring alone, as if all other devices were up")
+        click.echo("  what would become of the objects of storage policies is unknown")
     elif lost["down"]:
         click.echo(f"  counted in, since they are down already: {', '.join(lost['down'])}")
     if lost["gone"]:
@@ -99,6 +101,8 @@ def zone_lose(name: str, data: Path, config: Path | None, as_json: bool) -> None
         click.echo(f"  {lost['repairs']:,} replicas would be made again on the other devices")
     if lost["obstacle"]:
         click.echo(f"  the lost replicas could not all be made again: {lost['obstacle']}")
+    for line in lost["storage_policies"]:
+        click.echo(f"  {line}")
     compute = answer["compute"]
     if compute is None:
         click.echo(f"servers\n  unknown: {answer['compute_problem']}")
@@ -198,6 +202,7 @@ def _data_of(wanted: tuple[int, int], data: Path, config: Path | None) -> dict[s
         "devices": [{"id": device.id, "name": device.name, "node": device.node} for device in inside],
         "replicas": int(np.count_nonzero(np.isin(ring.table, ids) & present)),
         "replicas_all": int(np.count_nonzero(present)),
+        "fragment_bytes": sum(now.census.held_by(number).size_bytes for number in lost) if now.census else None,
         "loss": {
             "partitions": ring.part_count,
             "gone": len(found.gone),
@@ -208,6 +213,7 @@ def _data_of(wanted: tuple[int, int], data: Path, config: Path | None) -> dict[s
             "obstacle": found.obstacle,
             "down": now.titles(now.down - lost) if now.asked else None,
             "verdict": now.verdict_without(lost).text,
+            "storage_policies": now.bodies_without(lost),
         },
     }
 

@@ -19,6 +19,7 @@ from ringstead.processes.control import ask
 if TYPE_CHECKING:
     from rich.table import Table
 
+    from proxy.monitoring.health.bodies import Census
     from proxy.store.replicas.cluster import Cluster
     from ring.topology import Device
     from ringstead.settings.config import ProxyConfig
@@ -59,6 +60,9 @@ class DeviceStatus:
     """What people call it: its name, behind its node where there are several."""
     closed: str = ""
     """Why its process can't open it; empty where it is open, or on another machine."""
+    fragments: int = 0
+    """Of its objects, those that are fragments. Estimated from a sample, if there are many."""
+    fragment_bytes: int = 0
 
     @property
     def well(self) -> bool:
@@ -100,8 +104,12 @@ class DeviceStatus:
 async def ask_devices(cluster: Cluster) -> list[DeviceStatus]:
     """All devices of the rings in force, by region, zone and id; asked at once."""
     from proxy.monitoring.health.asking import ask_statistics
+    from proxy.monitoring.health.census import CensusTaker
+    from proxy.store.store import ObjectStore
 
-    return device_statuses(cluster, await ask_statistics(cluster, ASK_TIMEOUT_S))
+    devices = device_statuses(cluster, await ask_statistics(cluster, ASK_TIMEOUT_S))
+    up = [device.id for device in devices if device.up]
+    return with_fragments(devices, await CensusTaker(ObjectStore(cluster)).take(up, sizes=True))
 
 
 def device_statuses(cluster: Cluster, answers: Mapping[int, Statistics | None]) -> list[DeviceStatus]:
@@ -112,6 +120,19 @@ def device_statuses(cluster: Cluster, answers: Mapping[int, Statistics | None]) 
     names = Names(devices)
     found = [_status_of(device, names.device(device), answers[device.id]) for device in devices]
     return sorted(found, key=lambda device: (device.region, device.zone, device.id))
+
+
+def with_fragments(devices: Sequence[DeviceStatus], census: Census) -> list[DeviceStatus]:
+    """The same, and the fragments that each holds. No estimate exceeds what the device has counted."""
+    held = [(device, census.held_by(device.id)) for device in devices]
+    return [
+        replace(
+            device,
+            fragments=min(device.objects, own.fragment_count),
+            fragment_bytes=min(device.used_bytes, own.size_bytes),
+        )
+        for device, own in held
+    ]
 
 
 def with_reasons(devices: Sequence[DeviceStatus], settings: ProxyConfig) -> list[DeviceStatus]:
@@ -160,6 +181,9 @@ def device_table(devices: Sequence[DeviceStatus]) -> Table:
     from rich.table import Table
 
     table = Table(box=None, pad_edge=False, header_style="bold")
+    if any(device.fragments for device in devices):
+        table.caption = f"OBJECTS include fragments: about {sum(device.fragments for device in devices):,} in all"
+        table.caption_justify, table.caption_style = "left", "none"
     for heading in ("ZONE", "DEVICE", "ADDRESS", "STATE", "USED", "FREE", "OBJECTS", "CONTAINERS"):
         table.add_column(heading, justify="right" if heading in ("USED", "FREE", "OBJECTS", "CONTAINERS") else "left")
     for device in devices:

@@ -36,6 +36,12 @@ def describe(report: Report) -> list[str]:
         f"{figures['tombstones']} tombstones, {figures['containers']} containers, {figures['accounts']} accounts, "
         f"{figures['rows']} rows; {figures['log_records']} log records read"
     )
+    if fragments := figures.get("fragments"):
+        lines.append(f"  {fragments} of these objects are fragments of objects in storage policies")
+    if any(finding.what.startswith("fragment ") for finding in report.findings):
+        lines.append(
+            "  a damaged fragment is rebuilt from the object's other fragments when a read or the auditor finds it"
+        )
     if figures["orphans_removed"]:
         lines.append(f"  {figures['orphans_removed']} unfinished uploads cleared away")
     lines.append("  clean" if report.clean else f"  {len(report.findings)} problems: repair it from its peers")
@@ -44,7 +50,7 @@ def describe(report: Report) -> list[str]:
 
 @click.command
 @click.argument("device", type=click.Path(path_type=Path))
-@click.option("--deep", is_flag=True, help="Read every byte of every large object as well.")
+@click.option("--deep", is_flag=True, help="Read every byte of every large object and fragment as well.")
 @json_option
 def fsck(device: Path, deep: bool, as_json: bool) -> None:
     """Check the device in the directory DEVICE.

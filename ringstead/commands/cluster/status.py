@@ -8,9 +8,9 @@ down, not waited for.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
@@ -26,6 +26,7 @@ from ringstead.commands.cluster.device_status import (
     device_statuses,
     device_table,
     require_one_up,
+    with_fragments,
     with_reasons,
 )
 from ringstead.commands.figures import size_text
@@ -39,6 +40,7 @@ from ringstead.settings.config import ProxyConfig
 from storage_node.cluster_time import ClockReport
 
 if TYPE_CHECKING:
+    from proxy.monitoring.health.capacity import Room
     from proxy.monitoring.health.verdict import Verdict
     from proxy.store.replicas.cluster import Cluster
     from ringstead.commands.cluster.status_findings import Finding
@@ -85,6 +87,8 @@ class ClusterStatus:
     """How far each machine's clock is off."""
     devices_failing: bool = False
     """Requests fail for want of devices. Then daemons wait, and the room that is left means nothing."""
+    bodies: Mapping[str, int] = field(default_factory=dict)
+    """The `BodyCounts` of the nodes that answer, by name."""
 
     @property
     def healthy(self) -> bool:
@@ -118,8 +122,10 @@ def _is_node(settings: ProxyConfig) -> bool:
 
 
 async def _gather(settings: ProxyConfig) -> ClusterStatus:
-    from proxy.monitoring.health.asking import ask_statistics, states_of
+    from proxy.monitoring.health.asking import ask_statistics, states_of, up_in
+    from proxy.monitoring.health.bodies import BodyCounts, layout_health
     from proxy.monitoring.health.capacity import room_of
+    from proxy.monitoring.health.census import CensusTaker
     from proxy.monitoring.health.clocks import with_clocks
     from proxy.monitoring.health.room_history import RoomHistory
     from proxy.monitoring.health.verdict import judge
@@ -146,8 +152,10 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         devices, states = device_statuses(cluster, answers), states_of(cluster, answers)
         rings, clocks = cluster.rings, cluster.time.report()
         behind = await _who_is_behind(cluster)
-        forecast = await RoomHistory(ObjectStore(cluster)).forecast(room_of(rings[0], states))
-        pending, elsewhere = await _ask_nodes(settings, cluster, devices) if on_node else (None, [])
+        store = ObjectStore(cluster)
+        census = await CensusTaker(store).take(up_in(states), sizes=True)
+        forecast = await RoomHistory(store).soonest(room_of(rings[0], states), layout_health(census, rings[0], states))
+        pending, elsewhere, counted = await _ask_nodes(settings, cluster, devices) if on_node else (None, [], [])
 
     def ask_process(name: str, operation: str) -> dict[str, Any]:
         return {} if any(service.name == name for service in here) else _ask_process(settings, name, operation)
@@ -155,7 +163,8 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
     daemons = ask_process("daemons", "status").get("daemons", {})
     unsettled = daemons.get("replicator", {}).get("statistics", {}).get("backlog", 0)
     problem = _ring_problem(settings, ask_process) or behind
-    verdict = with_clocks(judge(rings, states, unsettled=unsettled, problem=problem), clocks)
+    census = replace(census, counts=BodyCounts.total([BodyCounts.of_daemons(daemons)._asdict(), *counted]))
+    verdict = with_clocks(judge(rings, states, unsettled=unsettled, problem=problem, census=census), clocks)
     devices_failing = EXIT_CODES[verdict.level] == EXIT_FAILING
     silent = [*here, *elsewhere]
     findings = [of_silent(one, is_proxy=one.name == settings.title or one.name.startswith("proxy")) for one in silent]
@@ -173,7 +182,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         f"{scheme}://{tcp_address(host, settings.port)}",
         rings[0].epoch,
         rings[0].replica_count,
-        with_reasons(devices, settings),
+        with_reasons(with_fragments(devices, census), settings),
         ask_process("supervisor", "status").get("services", []),
         progress(settings, load_generations(settings.ring_file), ask_replicator=bool(daemons)),
         daemons,
@@ -186,13 +195,14 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
         findings,
         clocks,
         devices_failing,
+        census.counts._asdict(),
     )
 
 
 async def _ask_nodes(
     settings: ProxyConfig, cluster: Cluster, devices: list[DeviceStatus]
-) -> tuple[Pending | None, list[SilentService]]:
-    """What waits for approval, and the silent services of other nodes. Nothing where the record can't be read."""
+) -> tuple[Pending | None, list[SilentService], list[Mapping[str, int]]]:
+    """What waits for approval, and other nodes' silent services and counts of bodies. Nothing where the record can't be read."""
     from proxy.store.model import StoreError
     from proxy.store.store import ObjectStore
     from ringstead.node.pending import pending_changes
@@ -204,7 +214,7 @@ async def _ask_nodes(
     with suppress(StoreError), trio.move_on_after(ASK_TIMEOUT_S):
         record = await Registry(ObjectStore(cluster)).read()
     if record is None:
-        return None, []
+        return None, [], []
     up = {device.node for device in devices if device.up} - {settings.node}
     running = [member for member in record.members if member.place.address in up]
     reports = await ask_reports(running, settings.cluster_key_file, PROBE_TIMEOUT_S + ASK_TIMEOUT_S)
@@ -213,7 +223,7 @@ async def _ask_nodes(
         for member in running
         for name, pid in (reports[member.number].silent if member.number in reports else {AGENT: 0}).items()
     ]
-    return pending_changes(record, cluster.rings[0]), silent
+    return pending_changes(record, cluster.rings[0]), silent, [report.bodies for report in reports.values()]
 
 
 async def _who_is_behind(cluster: Cluster) -> str:
@@ -277,6 +287,8 @@ def _print(found: ClusterStatus) -> None:
     console.print(f"{found.endpoint}  ring epoch {found.epoch}, {found.replicas:g} replicas{_room_text(found)}")
     if found.forecast is not None:
         say(_forecast_line(found.forecast), "yellow" if found.forecast.soon else "")
+    for line, style in _policy_lines(found):
+        say(line, style)
     console.print()
     console.print(device_table(found.devices))
     for device in found.devices:
@@ -308,6 +320,23 @@ def _print(found: ClusterStatus) -> None:
         say(_marks_line(pool, reason), "yellow")
 
 
+def _policy_lines(found: ClusterStatus) -> list[tuple[str, str]]:
+    """One for each layout and one for the daemons' counts, with their colours."""
+    from proxy.monitoring.health.bodies import BodyCounts
+
+    lines = []
+    for one in found.verdict.layouts:
+        room = f"; room for {_amount(one.room)}" if one.room and not found.devices_failing else ""
+        style = "red" if one.lost or not one.readable else "yellow" * (one.degraded or one.diverted)
+        lines.append((f"{one.title}: {one.text}{room}", style))
+    counts = BodyCounts.total([found.bodies])
+    return lines + [(counts.text, "red" if counts.unreadable else "yellow" * bool(counts.degraded))] * any(counts)
+
+
+def _amount(room: Room) -> str:
+    return f"{'at least ' * room.at_least}{size_text(room.size_bytes)}"
+
+
 def _marks_line(pool: str, reason: str) -> str:
     """No finding: a pool's user may have a lesser role on purpose."""
     return (
@@ -332,7 +361,7 @@ def _room_text(found: ClusterStatus) -> str:
     room = found.verdict.room
     if room is None or found.devices_failing:
         return ""
-    return f", room for {'at least ' * room.at_least}{size_text(room.size_bytes)} more data"
+    return f", room for {_amount(room)} more {'replicated ' * bool(found.verdict.layouts)}data"
 
 
 def _forecast_line(forecast: Forecast) -> str:
@@ -351,6 +380,7 @@ def _verdict_json(verdict: Verdict) -> dict[str, Any]:
         "copies_wanted": verdict.wanted,
         "room_bytes": room.size_bytes if room else None,
         "full_first": {"node": room.first_full.node, "device": room.first_full.name} if room else None,
+        "layouts": [one.as_json() for one in verdict.layouts],
     }
 
 

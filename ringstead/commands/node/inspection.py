@@ -12,7 +12,8 @@ from typing import Any, Final
 
 import click
 
-from proxy.monitoring.health.asking import ask_statistics, states_of
+from proxy.monitoring.health.asking import ask_statistics, states_of, up_in
+from proxy.monitoring.health.census import CensusTaker
 from proxy.store.model import StoreError
 from proxy.store.store import ObjectStore
 from ringstead.commands.access import cluster_settings, open_cluster, run_command
@@ -151,7 +152,9 @@ async def _permission(settings: ProxyConfig, name: str, *, has_record: bool) -> 
             with suppress(ClusterDown, KeyError):
                 status = ask(control_path(settings.socket_dir, "daemons"), "status")
                 replicators[settings.node] = status["daemons"]["replicator"]["statistics"]
-        return maintenance.may_stop(name, cluster.rings, states_of(cluster, await ask_statistics(cluster)), replicators)
+        states = states_of(cluster, await ask_statistics(cluster))
+        census = await CensusTaker(ObjectStore(cluster)).take(up_in(states), thorough=True)
+        return maintenance.may_stop(name, cluster.rings, states, replicators, census)
 
 
 COMMANDS: Final = (list_, may_stop)

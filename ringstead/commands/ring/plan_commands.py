@@ -164,7 +164,8 @@ def lose(
     """Show what happens if a zone (`z2`), a node (`10.0.0.1`) or a device (`d7`) is lost; nothing is changed.
 
     Devices that are down already are counted in where the cluster can be asked: that of `ringstead up` beside the topology
-    file, or the one that --config names. Exit code 1 if some partition would fall under a majority.
+    file, or the one that --config names. Exit code 1 if some partition would fall under a majority, or objects of a
+    storage policy could not be read.
     """
     state = operator.files.read()
     ring = need_ring(state)
@@ -175,18 +176,20 @@ def lose(
     loss = loss_of(state.design, ring, ids, operator.now_min, now.down)
     replica_bytes = _replica_bytes(ring, now) if data is None else data / ring.part_count
     down, verdict = now.titles(now.down - ids), now.verdict_without(ids).text
+    bodies = now.bodies_without(ids)
     if operator.as_json:
         found = _loss_json(loss, lost, replica_bytes)
-        operator.answer({**found, "down": down if now.asked else None, "verdict": verdict})
+        operator.answer({**found, "down": down if now.asked else None, "verdict": verdict, "storage_policies": bodies})
     else:
-        click.echo(f"{verdict}\n")
+        click.echo("\n".join([verdict, *bodies, ""]))
         _print_loss(loss, lost, ring, replica_bytes, list_all)
         _print_survivors(loss, state.design, replica_bytes, now)
         if down:
             click.echo(f"Counted in, since they are down already: {', '.join(down)}.")
         elif not now.asked:
             click.echo("No device was asked (--config FILE names a service that can): all others are taken for up.")
-    finish(EXIT_WARNING if len(loss.below) or len(loss.gone) else EXIT_DONE)
+    unreadable = now.census is not None and now.census.unreadable(now.states, ids)
+    finish(EXIT_WARNING if len(loss.below) or len(loss.gone) or unreadable else EXIT_DONE)
 
 
 def _now(operator: Operator, state: State, ring: Ring, config: Path | None) -> Now:
@@ -208,7 +211,7 @@ def _now(operator: Operator, state: State, ring: Ring, config: Path | None) -> N
 def _replica_bytes(ring: Ring, now: Now) -> float | None:
     """What a replica of a partition takes on average, as measured; None where nothing was."""
     replicas = int(np.count_nonzero(np.isin(ring.table, list(now.used_bytes))))
-    return sum(now.used_bytes.values()) / replicas if replicas else None
+    return sum(map(now.replica_bytes, now.used_bytes)) / replicas if replicas else None
 
 
 def _loss_json(loss: Loss, lost: list[Device], replica_bytes: float | None) -> dict[str, Any]:

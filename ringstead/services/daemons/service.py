@@ -25,7 +25,7 @@ import structlog
 import trio
 
 from proxy.monitoring.health.room_history import RoomHistory
-from proxy.monitoring.health.watch import HealthWatch, replicator_backlog
+from proxy.monitoring.health.watch import HealthWatch, rebuilder_counts, replicator_backlog
 from proxy.reports.inventory import Inventories
 from proxy.reports.notifier import Notifier
 from proxy.store.replicas.cluster import Cluster
@@ -89,7 +89,13 @@ async def run_daemons(config: DaemonsConfig, stop: Stop, ready: Callable[[], Non
     store = ObjectStore(cluster, master_keys=MasterKeyFile(config).load)
     daemons = _make_daemons(config, peers, follower.generations, store)
     control = DaemonControl(daemons, DaemonState(config.state_file))
-    health = HealthWatch(cluster, partial(replicator_backlog, config.socket_dir, time.time), lambda: follower.problem)
+    health = HealthWatch(
+        cluster,
+        partial(replicator_backlog, config.socket_dir, time.time),
+        lambda: follower.problem,
+        store,
+        partial(rebuilder_counts, config.socket_dir, time.time),
+    )
 
     async def rings(_: Mapping[str, Any]) -> Answer:
         return {"epochs": [ring.epoch for ring in follower.rings], "ring_problem": follower.problem}

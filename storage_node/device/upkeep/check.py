@@ -11,7 +11,7 @@ Idea: walk each of them once and derive what the others must be:
     blobs -> index    no file that nothing names
     index -> digests, counters, live bytes of segments, totals of catalogs: counted anew, compared
 
-A finding is a sentence and says where. Nothing is repaired here: the replicator restores it from other devices.
+A finding is a sentence and says where. Nothing is repaired here: replicator and rebuilder restore it from other devices.
 
 Cost: one read of the log, one random read per entry, one look at each blob. Memory: a few hundred bytes a segment, and the
 1 MiB of digests of a space.
@@ -56,6 +56,7 @@ from storage_node.device.upkeep.unused_files import blob_ids_in
 from storage_node.device.writes.batch import Counters
 from storage_node.device.writes.state import SPACES
 from storage_node.errors import CorruptData
+from storage_node.fragments import is_fragment, record_key_of
 from storage_node.wire.operations import Space
 
 if TYPE_CHECKING:
@@ -95,6 +96,8 @@ class Checker:
         """Records of the log that verified."""
         self.entries = 0
         """Values of the index that were compared."""
+        self.fragments = 0
+        """Of the objects, those that are fragments."""
 
     def run(self) -> list[Finding]:
         """All findings, at most FINDINGS_MAX."""
@@ -212,13 +215,14 @@ class Checker:
                 counters.tombstones += 1
             else:
                 counters.objects += 1
+                self.fragments += space == Space.FRAGMENT
             try:
                 record = self._record_of(view, value)
             except (CorruptData, PlaceGone, OSError) as error:
-                yield f"object {item.key!r}: {error}"
+                yield f"{_named(hash_, item.key)}: {error}"
                 continue
             if not same_entry(item, hash_, record):
-                yield f"object {item.key!r}: its record says something else"
+                yield f"{_named(hash_, item.key)}: its record says something else"
             if item.blob_id:
                 yield from self._check_blob(view, hash_, item)
 
@@ -227,7 +231,7 @@ class Checker:
         self._counters.blob_bytes += item.size
         self._blob_ids.add(item.blob_id)
         if view.value(BLOB_TAG + item.blob_id) != hash_:
-            yield f"object {item.key!r}: its blob is listed as another's"
+            yield f"{_named(hash_, item.key)}: its blob is listed as another's"
         try:
             path = blob_path(self._parts.layout.blobs, item.blob_id)
             reader = BlobReader(self._parts.disk, path, item.blob_id, item.blob_checksum, item.entry())
@@ -235,9 +239,9 @@ class Checker:
                 for at in range(0, item.size if self._deep else 0, READ_BYTES_MAX):
                     reader.read(at, min(at + READ_BYTES_MAX, item.size))
         except PlaceGone:
-            yield f"object {item.key!r}: its blob {item.blob_id.hex()} is missing"
+            yield f"{_named(hash_, item.key)}: its blob {item.blob_id.hex()} is missing"
         except (CorruptData, OSError) as error:
-            yield f"object {item.key!r}: {error}"
+            yield f"{_named(hash_, item.key)}: {error}"
 
     def _check_blobs(self, view: View) -> Iterator[str]:
         for key, _ in _raw(view, BLOB_TAG, BLOB_TAG[0]):
@@ -357,6 +361,11 @@ class Checker:
         for number in sorted(kept.keys() | self._live.keys()):
             if kept.get(number, 0) != self._live.get(number, 0):
                 yield f"segment {number}: {kept.get(number, 0)} bytes counted as live, {self._live.get(number, 0)} are"
+
+
+def _named(hash_: bytes, key: bytes) -> str:
+    """An entry in a finding. The last byte of a fragment's hash is its index."""
+    return f"fragment {hash_[-1]} of object {record_key_of(key)!r}" if is_fragment(key) else f"object {key!r}"
 
 
 def _raw(view: View, start: bytes, last_tag: int) -> Iterator[tuple[bytes, bytes]]:

@@ -94,6 +94,7 @@ def examine(
                 "log_records": checker.records,
                 "index_entries": checker.entries,
                 "objects": counters.objects,
+                "fragments": checker.fragments,
                 "tombstones": counters.tombstones,
                 "containers": counters.containers,
                 "accounts": counters.accounts,
