@@ -17,6 +17,29 @@ groups:
         annotations:
           summary: Some data has fewer copies than it should
           description: The first line of `ringstead status` says what must not be stopped now.
+      - alert: RingsteadObjectsUnreadable
+        expr: max(ringstead_layout_lost) == 1 or sum(ringstead_rebuilder_unreadable) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: Some objects have too few fragments to be read
+          description: Start every device that is down, and wipe none. `ringstead status` says whether that is enough.
+      - alert: RingsteadNoFragmentToSpare
+        expr: >-
+          max by (layout) (ringstead_layout_spare_fragments) == 0
+          and max by (layout) (ringstead_layout_fragments) < max by (layout) (ringstead_layout_fragments_wanted)
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "Objects of {{ $labels.layout }} are lost if one more device fails"
+          description: Start or replace the devices that are down. `ringstead daemon rebuilder` shows the repair.
+      - alert: RingsteadPolicyDiverted
+        expr: min by (layout) (ringstead_layout_diverted) == 1
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "New objects of {{ $labels.layout }} are stored replicated"
+          description: They take more room until they are converted. Start the devices that are down, or add some.
       - alert: RingsteadDeviceDown
         expr: max by (node, device) (ringstead_cluster_device_up) == 0
         for: 5m
@@ -60,7 +83,9 @@ groups:
           summary: "The {{ $labels.daemon }} of {{ $labels.instance }} is more than an hour behind"
           description: A device is down, full or fenced, the daemon is paused, or an event target or an inventory's destination fails.
       - alert: RingsteadFullWithinAWeek
-        expr: predict_linear(ringstead_cluster_room_bytes[1d], 7 * 86400) < 0
+        expr: >-
+          predict_linear(ringstead_cluster_room_bytes[1d], 7 * 86400) < 0
+          or predict_linear(ringstead_layout_room_bytes[1d], 7 * 86400) < 0
         for: 1h
         labels: {severity: warning}
         annotations:

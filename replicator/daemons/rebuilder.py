@@ -84,6 +84,10 @@ class RebuilderStatistics(NamedTuple):
     """Those with fewer."""
     misplaced: int
     """Fragments to move or to remove."""
+    open_groups: int
+    """Placement groups of the whole cluster that are out of order, whoever leads them."""
+    open_groups_max: int
+    """The most that were, since the rings last changed."""
     rebuilt: int
     """Fragments that were derived from others."""
     moved: int
@@ -227,7 +231,7 @@ class Rebuilder:
         self._work = Work(settings)
         self._open: dict[int, _Group] = {}
         self._view: Hashable = None
-        self._passes = 0
+        self._passes = self._open_max = 0
         self._epochs: tuple[int, ...] = ()
         self._complete_s = -math.inf
         """When the last round under these rings began in which every device answered."""
@@ -244,6 +248,8 @@ class Rebuilder:
             critical=sum(report.critical for report in reports),
             unreadable=sum(report.unreadable for report in reports),
             misplaced=sum(report.misplaced for report in reports),
+            open_groups=len(self._open),
+            open_groups_max=self._open_max,
             rebuilt=work.rebuilt,
             moved=work.moved,
             read_bytes=work.read_bytes,
@@ -348,10 +354,11 @@ class Rebuilder:
     def _take_note(self, comparison: Comparison, epochs: tuple[int, ...]) -> None:
         now_s, before = trio.current_time(), self._open
         if epochs != self._epochs:
-            self._epochs, self._complete_s = epochs, -math.inf
+            self._epochs, self._complete_s, self._open_max = epochs, -math.inf, 0
             for group in before.values():
                 group.in_place_s = -math.inf
         self._open, self._view = {}, comparison.view
+        self._open_max = max(self._open_max, len(comparison.groups))
         for number, (rank, syndrome) in comparison.groups.items():
             group = self._open[number] = before.get(number) or _Group(rank, syndrome, now_s, self._complete_s)
             if group.syndrome != syndrome:

@@ -54,10 +54,8 @@ def may_stop(
     fewest = sorted(census.fewest(running.keys() - own).items(), key=lambda item: item[1] - item[0].data_count)
     for layout, count in fewest:
         if count < layout.data_count:
-            return Permission(
-                False,
-                f"without it, some objects of {layout} have {count} of the {layout.data_count} {unit_of(layout)} that they need",
-            )
+            needed = f"{count} of the {layout.data_count} {unit_of(layout)} that they need"
+            return Permission(False, f"without it, some objects of {layout} are known to have only {needed}")
     for node, figures in replicators.items():
         if node in running.values() and (reason := _behind(figures, running)):
             return Permission(False, f"the replicator of {node} {reason}")

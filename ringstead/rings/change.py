@@ -16,7 +16,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 from ring.builder.files import BuilderFiles, State
 from ring.builder.move_preview import MovePreview, preview
@@ -27,6 +27,8 @@ from ring.ring import Ring
 from ringstead.errors import ClusterDown, RingsteadError
 from ringstead.processes.control import ask, control_path
 from ringstead.settings.config import ProxyConfig
+
+_MOVERS: Final = ("replicator", "rebuilder")
 
 
 class NothingToMove(RingsteadError):
@@ -166,6 +168,11 @@ class Progress:
     """What keeps the rings here from being followed."""
     nothing_to_copy: bool = False
     """The rings in force want every replica at the same devices: it ends when every node follows."""
+    groups_left: int = 0
+    """Placement groups whose fragments do not all lie where the newest ring says, as this node's rebuilder knows it."""
+    groups: int = 0
+    """Of so many. In `share` a group counts like a cell."""
+    rebuilder_paused: bool = False
 
     @property
     def under_way(self) -> bool:
@@ -175,7 +182,8 @@ class Progress:
     @property
     def share(self) -> float:
         """How much has moved, 0 to 1."""
-        return self.moved / self.moving if self.moving else 0.0
+        total = self.moving + self.groups
+        return (self.moved + self.groups - self.groups_left) / total if total else 0.0
 
     @property
     def left_bytes(self) -> float:
@@ -184,10 +192,10 @@ class Progress:
 
     def left_s(self) -> float | None:
         """How long it still takes, at the speed so far; None if that says nothing yet."""
-        done = self.moved - self.moved_before
+        done = self.moved - self.moved_before + self.groups - self.groups_left
         if self.paused or done <= 0 or not self.elapsed_s:
             return None
-        return self.elapsed_s * (self.moving - self.moved) / done
+        return self.elapsed_s * (self.moving - self.moved + self.groups_left) / done
 
     def as_json(self) -> dict[str, Any]:
         """For programs."""
@@ -207,6 +215,8 @@ class Progress:
             "answering": self.answering,
             "problem": self.problem,
             "nothing_to_copy": self.nothing_to_copy,
+            "fragment_groups": self.groups,
+            "fragment_groups_left": self.groups_left,
         }
 
 
@@ -216,9 +226,10 @@ def progress(settings: ProxyConfig, generations: Generations, *, ask_replicator:
     orders = generations.state.orders
     try:
         answer = ask(control_path(settings.socket_dir, "daemons"), "status", timeout_s=5.0) if ask_replicator else {}
-        figures = answer.get("daemons", {}).get("replicator", {}).get("statistics", {})
     except ClusterDown:
-        figures = {}
+        answer = {}
+    figures, rebuilder = (answer.get("daemons", {}).get(name, {}).get("statistics", {}) for name in _MOVERS)
+    groups = rebuilder.get("open_groups_max", 0) if generations.moving else 0
     epochs = [ring.epoch for ring in generations.rings]
     current = list(figures.get("epochs", ())) == epochs
     planned = orders.planned_bytes if orders.planned_epoch == epochs[0] else 0.0
@@ -234,7 +245,10 @@ def progress(settings: ProxyConfig, generations: Generations, *, ask_replicator:
         orders.device_bytes_per_s,
         bool(figures),
         generations.problem,
-        generations.moving and _nothing_to_copy(generations.rings),
+        generations.moving and not groups and _nothing_to_copy(generations.rings),
+        min(groups, rebuilder.get("open_groups", 0)),
+        groups,
+        rebuilder.get("paused", False),
     )
 
 

@@ -27,7 +27,7 @@ def progress_text(found: Progress) -> str:
         return line + "the replicator does not answer"
     if found.nothing_to_copy:
         return line + "no data to copy; until every node follows"
-    if not found.moving:
+    if not found.moving and not found.groups:
         return line + ("paused before it began" if found.paused else "about to begin")
     if found.share == 1.0:
         return line + "all has moved; until every node follows"
@@ -35,4 +35,8 @@ def progress_text(found: Progress) -> str:
     if found.planned_bytes:
         line += f", {size_text(found.left_bytes)} of {size_text(found.planned_bytes)} left"
     left_s = found.left_s()
-    return line + (f", about {age_text(left_s)}" if left_s is not None else "")
+    line += f", about {age_text(left_s)}" if left_s is not None else ""
+    if found.groups_left:
+        line += f"; fragments of {found.groups_left:,} of {found.groups:,} placement groups still have to move"
+        line += ", and the rebuilder here is paused" * found.rebuilder_paused
+    return line

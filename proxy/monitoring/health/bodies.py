@@ -98,7 +98,7 @@ class Census:
     """By device id and layout. Empty unless it was asked for."""
     finished: bool = True
     """False: it was broken off, and bodies may be worse off than it says."""
-    counts: BodyCounts = BodyCounts()
+    counts: BodyCounts = field(default_factory=BodyCounts)
     """Filled in by whoever has asked the daemons. They see every body, but later."""
 
     @property
@@ -111,13 +111,18 @@ class Census:
         own = [held for (number, _), held in self.held.items() if number == device]
         return Held(sum(one.fragment_count for one in own), sum(one.size_bytes for one in own))
 
+    @property
+    def fragment_bytes(self) -> dict[tuple[int, Layout], int]:
+        """By device id and layout."""
+        return {key: held.size_bytes for key, held in self.held.items()}
+
     def stored_bytes(self, layout: Layout) -> int:
         """What clients have stored in a layout, as far as devices answer."""
         size_bytes = sum(held.size_bytes for (_, of), held in self.held.items() if of == layout)
         return size_bytes * layout.data_count // layout.width
 
     def unreadable(self, states: Mapping[int, DeviceState], without: Collection[int] = ()) -> set[Spread]:
-        """Bodies that can't be read until devices come back. A device that is not in `states`, or is in `without`, is down."""
+        """Bodies that can't be read until devices come back. Those not in `states`, or in `without`, are down."""
         reached = {number for number, state in states.items() if state.up or state.readable}.difference(without)
         return {one for one in self.spreads if not one.lost and not one.readable_on(reached)}
 

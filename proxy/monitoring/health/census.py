@@ -39,8 +39,9 @@ from ring.layouts import DEVICE_CLASSES, GROUP_BITS, WIDTH_MAX, Layout, width_of
 from storage_node.fragments import BODY_ID_BYTES, body_id_of
 from storage_node.wire.operations import FoundDigests, FoundEntries, GetDigests, ListEntries, Space
 
-PLAIN_S_MAX: Final = 10.0
+USUAL_S_MAX: Final = 10.0
 THOROUGH_S_MAX: Final = 60.0
+"""For a command that nobody but its caller waits for."""
 ANSWER_S_MAX: Final = 2.0
 """For the table of policies, for a record, and for a body's fragments."""
 PLAIN_PAGE: Final = 16
@@ -74,7 +75,12 @@ class CensusTaker:
         self._listed: dict[int, _Listed] = {}
 
     async def take(
-        self, answering: Collection[int] | None = None, *, thorough: bool = False, sizes: bool = False
+        self,
+        answering: Collection[int] | None = None,
+        *,
+        thorough: bool = False,
+        sizes: bool = False,
+        within_s: float = USUAL_S_MAX,
     ) -> Census:
         """A census of the devices with these ids, or of all that are connected. `sizes` fills in `Census.held`."""
         replicas = {
@@ -83,7 +89,7 @@ class CensusTaker:
             if stores_fragments(replica) and (answering is None or number in answering)
         }
         policies = await self._policies() if replicas else ()
-        with trio.move_on_after(THOROUGH_S_MAX if thorough else PLAIN_S_MAX), suppress(Unavailable):
+        with trio.move_on_after(within_s), suppress(Unavailable):
             digests, answered = await _group_digests(replicas)
             await self._list_all(replicas, digests, thorough)
             spreads = self._with_absent(await self._named(replicas, thorough), policies, answered)

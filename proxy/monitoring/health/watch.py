@@ -198,6 +198,7 @@ def _layout_families(layouts: Sequence[LayoutHealth]) -> list[Family]:
         Family(f"ringstead_layout_{name}", text, GAUGE)
         for name, text in (
             ("fragments", "Fragments that answer, of the body that has fewest."),
+            ("fragments_wanted", "Fragments that each body should have."),
             ("spare_fragments", "Fragments that this body can still lose; negative if too few answer."),
             ("lost", "1 if some bodies have too few fragments, even with the devices that are down."),
             ("diverted", "1 while new large objects are stored replicated instead."),
@@ -205,7 +206,14 @@ def _layout_families(layouts: Sequence[LayoutHealth]) -> list[Family]:
         )
     ]
     for one in layouts:
-        figures = one.fragments, one.spare, one.lost, one.diverted, one.room.size_bytes if one.room else None
+        figures = (
+            one.fragments,
+            one.layout.width,
+            one.spare,
+            one.lost,
+            one.diverted,
+            one.room.size_bytes if one.room else None,
+        )
         for family, value in zip(families, figures, strict=True):
             if value is not None:
                 family.add(value, layout=str(one.layout))

@@ -202,7 +202,7 @@ async def _gather(settings: ProxyConfig) -> ClusterStatus:
 async def _ask_nodes(
     settings: ProxyConfig, cluster: Cluster, devices: list[DeviceStatus]
 ) -> tuple[Pending | None, list[SilentService], list[Mapping[str, int]]]:
-    """What waits for approval, and other nodes' silent services and counts of bodies. Nothing where the record can't be read."""
+    """What waits for approval, and other nodes' silent services and counts of bodies. Nothing without the record."""
     from proxy.store.model import StoreError
     from proxy.store.store import ObjectStore
     from ringstead.node.pending import pending_changes

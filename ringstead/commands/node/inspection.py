@@ -13,7 +13,7 @@ from typing import Any, Final
 import click
 
 from proxy.monitoring.health.asking import ask_statistics, states_of, up_in
-from proxy.monitoring.health.census import CensusTaker
+from proxy.monitoring.health.census import THOROUGH_S_MAX, CensusTaker
 from proxy.store.model import StoreError
 from proxy.store.store import ObjectStore
 from ringstead.commands.access import cluster_settings, open_cluster, run_command
@@ -153,7 +153,7 @@ async def _permission(settings: ProxyConfig, name: str, *, has_record: bool) -> 
                 status = ask(control_path(settings.socket_dir, "daemons"), "status")
                 replicators[settings.node] = status["daemons"]["replicator"]["statistics"]
         states = states_of(cluster, await ask_statistics(cluster))
-        census = await CensusTaker(ObjectStore(cluster)).take(up_in(states), thorough=True)
+        census = await CensusTaker(ObjectStore(cluster)).take(up_in(states), thorough=True, within_s=THOROUGH_S_MAX)
         return maintenance.may_stop(name, cluster.rings, states, replicators, census)
 
 

@@ -11,6 +11,8 @@ from typing import Final
 
 import trio
 
+from proxy.monitoring.health.asking import up_in
+from proxy.monitoring.health.census import CensusTaker
 from ringstead.api.console.cluster.ring_changes import approval_form, approve
 from ringstead.api.console.cluster.ring_plans import NODES, Plan, plan_for, survey_of_nodes
 from ringstead.api.console.cluster.survey import sentence, survey
@@ -140,7 +142,10 @@ async def _stopping(visit: Visit, found: Survey, member: Member) -> list[Block]:
         for one in found.record.members
     }
     devices = await survey(visit)
-    answer = await trio.to_thread.run_sync(may_stop, member.place.address, devices.rings, devices.states, replicators)
+    census = await CensusTaker(visit.backend.store).take(up_in(devices.states), thorough=True)
+    answer = await trio.to_thread.run_sync(
+        may_stop, member.place.address, devices.rings, devices.states, replicators, census
+    )
     text = "It can be stopped for maintenance" if answer.may_stop else "Do not stop it now"
     return [Notice(text, "good" if answer.may_stop else "warn", [sentence(answer.reason)])]
 

@@ -14,7 +14,7 @@ from typing import Final
 
 import trio
 
-from proxy.monitoring.health.forecast import forecast, rough_duration
+from proxy.monitoring.health.forecast import rough_duration
 from proxy.monitoring.health.room_history import RoomHistory
 from proxy.monitoring.health.verdict import Level
 from proxy.store.model import NoSuchAccount, StoreError
@@ -22,6 +22,7 @@ from proxy.store.quota_limits import ACCOUNT_QUOTA, quota_of
 from ringstead.api.console.cloud.things import link
 from ringstead.api.console.cluster.backup_summary import BackupSummaries
 from ringstead.api.console.cluster.charts import chart
+from ringstead.api.console.cluster.layouts import layout_tables, stored_bytes
 from ringstead.api.console.cluster.survey import TONES, Survey, sentence, survey
 from ringstead.api.console.frame.routes import SIGNED_IN, Menu, Routes, cloud
 from ringstead.api.console.frame.view import (
@@ -91,7 +92,8 @@ async def overview(visit: Visit) -> Page:
         await _add("Failures", _failures, visit, parts)
         await _add("Tasks", _tasks, visit, parts)
         await _add("Backups", _backups, visit, parts)
-    rows = [Beside(row) for row in (parts.tiles, parts.charts, [*parts.rest, _endpoints(visit)]) if row]
+    rows: list[Block] = [Beside(row) for row in (parts.tiles, parts.charts, [*parts.rest, _endpoints(visit)]) if row]
+    rows[1:1] = layout_tables(parts.survey) if visit.admin else []
     return Page("Overview", [*_statements(visit, parts), *rows], styles=["cluster.css"])
 
 
@@ -115,7 +117,9 @@ def _statements(visit: Visit, parts: _Parts) -> Iterator[Notice]:
     file_systems = {state.disk for state in parts.survey.states.values()}
     if details and len(file_systems) == 1 and all(file_systems):
         details[0] += " All devices share one file system, so the copies don't protect against its loss."
-    if verdict.level == Level.WELL and verdict.copies == 1:
+    if verdict.lost and verdict.level != Level.FAILING:
+        yield Notice("Some objects are lost", "bad", details, [Button("/services")])
+    elif verdict.level == Level.WELL and verdict.copies == 1:
         yield Notice("All data has only one copy", "warn", ["A failing disk loses data."], [Button("/devices")])
     else:
         yield Notice(HEADLINES[verdict.level], TONES[verdict.level], details, [Button("/topology")])
@@ -130,6 +134,8 @@ def _concerns(found: Survey) -> Iterator[Link]:
             yield Link(f"Device {disk.title} is {disk.state.text}.", "/devices")
         elif disk.figures and disk.figures.corrupt:
             yield Link(f"Device {disk.title} has returned damaged data. Check its disk.", "/devices")
+    if counted := found.census.counts.text:
+        yield Link(f"This machine's daemons report: {counted}.", "/services")
     if len(found.rings) > 1:
         yield Link("Data is moving to a new ring.", "/ring")
     if not found.daemons:
@@ -154,21 +160,29 @@ async def _capacity(visit: Visit, parts: _Parts) -> None:
     disks, room, now_s = parts.survey.disks, parts.survey.verdict.room, visit.backend.clock()
     used_bytes = sum(disk.used_bytes for disk in disks)
     up = Link(f"{sum(disk.figures is not None for disk in disks):,} of {len(disks):,}", "/devices")
+    redundancy = "redundancy" if parts.survey.census.held else "copies"
     parts.tiles += [
         Tile("Devices up", up, f"Zones: {len({disk.zone for disk in disks})}"),
-        Tile("Stored", Size(used_bytes / parts.survey.rings[0].replica_count), f"{size_text(used_bytes)} with copies"),
+        Tile("Stored", Size(stored_bytes(parts.survey)), f"{size_text(used_bytes)} with {redundancy}"),
     ]
     if room is None:
         return
-    samples = await RoomHistory(visit.backend.store).samples()
-    ahead, note = forecast(samples, room.size_bytes, now_s), "A forecast needs 6 hours"
+    history, layouts = RoomHistory(visit.backend.store), parts.survey.verdict.layouts
+    samples = await history.samples()
+    ahead, note = await history.soonest(room, layouts), "A forecast needs 6 hours"
     if ahead is not None:
         note = "Not filling up" if ahead.full_in_s is None else f"Full in about {rough_duration(ahead.full_in_s)}"
         if ahead.soon:
             parts.concerns.append(Link(f"{note}: add devices or delete data.", "/devices"))
         left = {"Now": [*(one.room_bytes for one in samples), room.size_bytes]}
         parts.charts.append(chart("Room left", [*(one.time_s for one in samples), now_s], left, size_text, note))
-    parts.tiles.append(Tile("Room left" + ", at least" * room.at_least, Size(room.size_bytes), note))
+    parts.tiles.append(
+        Tile(
+            ("Room if replicated" if layouts else "Room left") + ", at least" * room.at_least,
+            Size(room.size_bytes),
+            note,
+        )
+    )
 
 
 async def _project_storage(visit: Visit, parts: _Parts) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from proxy.monitoring.health.bodies import BodyCounts
 from ringstead.api.console.cluster.survey import order, survey
 from ringstead.api.console.frame.routes import ADMIN, Menu, Routes
 from ringstead.api.console.frame.view import Badge, Cell, Done, Field, Form, Page, Refused, Table
@@ -62,7 +63,10 @@ def _state(daemon: Mapping[str, Any]) -> Cell:
 
 
 def _backlog(figures: Mapping[str, Any]) -> Cell:
-    return f"{figures['backlog']:,} for {age_text(figures['oldest_s'])}" if figures["backlog"] else "0"
+    if not figures["backlog"]:
+        return "0"
+    bodies = BodyCounts.total([figures]).text if "critical" in figures else ""
+    return f"{figures['backlog']:,} for {age_text(figures['oldest_s'])}" + (f": {bodies}" if bodies else "")
 
 
 def _limit(name: str, value: float) -> str:

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final
 
 import trio
 
-from proxy.monitoring.health.asking import ask_statistics, states_of
+from proxy.monitoring.health.asking import ask_statistics, states_of, up_in
 from proxy.monitoring.health.availability import DeviceState
+from proxy.monitoring.health.bodies import NO_CENSUS, BodyCounts, Census, Held
+from proxy.monitoring.health.census import CensusTaker
 from proxy.monitoring.health.clocks import with_clocks
 from proxy.monitoring.health.names import Names
 from proxy.monitoring.health.verdict import Level, Verdict, judge
@@ -45,6 +47,7 @@ class Disk:
     device: Device
     title: str
     figures: Statistics | None
+    fragments: Held = field(default_factory=Held)
 
     @property
     def zone(self) -> str:
@@ -85,11 +88,13 @@ class Survey:
     verdict: Verdict
     daemons: Mapping[str, Any]
     processes: Sequence[Mapping[str, Any]]
+    census: Census = NO_CENSUS
+    """Its counts are those of this machine's daemons."""
 
 
 async def survey(visit: Visit) -> Survey:
     """At most FRESH_S old."""
-    return await visit.shared(_cache).get("", lambda _: _take(visit.backend))
+    return await visit.shared(_cache).get("", lambda _: _take(visit.backend, visit.shared(_taker)))
 
 
 async def order(visit: Visit, process: str, operation: str, /, **arguments: Any) -> dict[str, Any]:
@@ -119,7 +124,11 @@ def _cache(backend: Backend) -> Cache[Survey]:
     return Cache(time.monotonic, FRESH_S)
 
 
-async def _take(backend: Backend) -> Survey:
+def _taker(backend: Backend) -> CensusTaker:
+    return CensusTaker(backend.store)
+
+
+async def _take(backend: Backend, taker: CensusTaker) -> Survey:
     daemons = (await inquire(backend, "daemons")).get("daemons", {})
     processes = (await inquire(backend, "supervisor")).get("services", [])
     problem = (await inquire(backend, backend.proxy.title, "statistics")).get("ring_problem", "")
@@ -128,6 +137,11 @@ async def _take(backend: Backend) -> Survey:
     answers = await ask_statistics(cluster, ASK_S_MAX)
     states, names = states_of(cluster, answers), Names(devices)
     unsettled = daemons.get("replicator", {}).get("statistics", {}).get("backlog", 0)
-    verdict = await trio.to_thread.run_sync(partial(judge, rings, states, unsettled=unsettled, problem=problem))
-    disks = [Disk(device, names.device(device), answers.get(device.id)) for device in devices]
-    return Survey(rings, disks, states, with_clocks(verdict, cluster.time.report()), daemons, processes)
+    census = replace(await taker.take(up_in(states), sizes=True), counts=BodyCounts.of_daemons(daemons))
+    verdict = await trio.to_thread.run_sync(
+        partial(judge, rings, states, unsettled=unsettled, problem=problem, census=census)
+    )
+    disks = [
+        Disk(device, names.device(device), answers.get(device.id), census.held_by(device.id)) for device in devices
+    ]
+    return Survey(rings, disks, states, with_clocks(verdict, cluster.time.report()), daemons, processes, census)

@@ -13,6 +13,7 @@ from typing import Final
 import numpy as np
 import trio
 
+from proxy.monitoring.health.body_loss import destroyed, loss_texts
 from proxy.monitoring.health.verdict import Level, judge
 from ring.ring import NO_DEVICE, Ring
 from ringstead.api.console.cluster.devices import disk_table
@@ -137,11 +138,14 @@ async def topology(visit: Visit) -> Page:
 def data_without(found: Survey, zone: Zone) -> Notice:
     """What would become of the object store."""
     lost, ring = {disk.device.id for disk in zone.disks}, found.rings[0]
-    verdict = judge(found.rings, {number: state for number, state in found.states.items() if number not in lost})
-    details = [sentence(verdict.text)]
+    rest = {number: state for number, state in found.states.items() if number not in lost}
+    verdict = judge(found.rings, rest, census=found.census)
+    details = [sentence(verdict.text), *(f"{text}." for text in loss_texts(found.census, ring, found.states, lost))]
     if gone := int(np.isin(ring.table, [*lost, NO_DEVICE]).all(axis=0).sum()):
         all_here = f"{gone:,} of {ring.part_count:,} partitions have all their copies in this zone."
         return Notice("Objects would be lost", "bad", [all_here, *details])
+    if destroyed(found.census, lost):
+        return Notice("Objects would be lost", "bad", details)
     if verdict.level == Level.FAILING:
         return Notice("Requests for objects would fail", "bad", details)
     return Notice("All objects could still be read and written", "good", details)
@@ -163,7 +167,9 @@ def _servers_without(zone: ZoneDetails) -> Notice:
 
 
 def _tiles(zone: Zone, compute: ZoneDetails | None) -> Iterator[Tile]:
-    yield Tile("Data", Size(sum(disk.used_bytes for disk in zone.disks)), f"{zone.share:.0%} of all replicas")
+    fragment_bytes = sum(disk.fragments.size_bytes for disk in zone.disks)
+    note = f"{zone.share:.0%} of all replicas" + f", {size_text(fragment_bytes)} of fragments" * bool(fragment_bytes)
+    yield Tile("Data", Size(sum(disk.used_bytes for disk in zone.disks)), note)
     if compute:
         yield Tile("Servers", len(compute.servers), f"{size_text(compute.room.needed_memory_mib << 20)} of memory")
         yield Tile("Volumes", len(compute.volumes), Size(sum(one.record.size_bytes for one in compute.volumes)))
