@@ -29,6 +29,7 @@ DASHBOARD = ROOT / "packaging" / "grafana" / "ringstead.json"
 OF_SEVERAL_MACHINES = {"ClockWrong", "DeletionWaitsForClocks"}
 """One machine can't cause these. They are tried on given series."""
 
+OF_POLICIES = {"ObjectsUnreadable", "NoFragmentToSpare", "PolicyDiverted"}
 OF_POOLS = {"HostSilent", "StorageFull"}
 """Tried on given series too."""
 
@@ -79,6 +80,20 @@ def test_the_alerts_on_pools_fire_for_a_silent_host_and_full_storage(tmp_path: P
         'ALERTS{alertname="RingsteadStorageFull", alertstate="firing", severity="warning", storage="full"}',
     ]
     check_alerts(tmp_path, OF_POOLS, series, expected)
+
+
+def test_the_alerts_on_policies_fire_for_missing_fragments(tmp_path: Path) -> None:
+    """A layout without redundancy does not fire while it has all its fragments."""
+    series = {'ringstead_layout_lost{layout="4+2"}': "1x90", 'ringstead_layout_diverted{layout="4+2"}': "1x90"}
+    for layout, left, wanted in (("4+2", 4, 6), ("1 replica", 1, 1)):
+        for name, value in (("fragments", left), ("fragments_wanted", wanted), ("spare_fragments", 0)):
+            series[f'ringstead_layout_{name}{{layout="{layout}"}}'] = f"{value}x90"
+    expected = [
+        'ALERTS{alertname="RingsteadObjectsUnreadable", alertstate="firing", severity="critical"}',
+        'ALERTS{alertname="RingsteadNoFragmentToSpare", alertstate="firing", severity="critical", layout="4+2"}',
+        'ALERTS{alertname="RingsteadPolicyDiverted", alertstate="pending", severity="warning", layout="4+2"}',
+    ]
+    check_alerts(tmp_path, OF_POLICIES, series, expected)
 
 
 def check_alerts(tmp_path: Path, names: set[str], series: dict[str, str], expected: list[str]) -> None:
@@ -173,7 +188,7 @@ def test_each_fault_raises_its_alert(small_disk: Path, tmp_path: Path) -> None: 
                     assert prometheus.query(expression), panel["title"]
             (small_disk / "filler").unlink()
             faults_of_processes(cluster, prometheus, ask)
-        assert prometheus.caused | OF_SEVERAL_MACHINES | OF_POOLS == set(
+        assert prometheus.caused | OF_SEVERAL_MACHINES | OF_POOLS | OF_POLICIES == set(
             re.findall(r"alert: Ringstead(\w+)", RULES.read_text())
         )
     finally:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,8 @@ from ringstead.commands.cluster.fsck import fsck
 from storage_node.device.device import Device
 from storage_node.wire.operations import PutCatalog, PutObject, PutRow
 from tests.storage_node.devices import die, flip_byte, hash_of, make_device
+from tests.support.bodies import MIB, make_bucket, put, some_bytes
+from tests.support.small_cluster import small_cluster
 
 
 @pytest.fixture
@@ -86,3 +89,19 @@ def test_a_fenced_device_says_so(device: Device) -> None:
     result = run(device)
     assert result.exit_code == 0
     assert "for a test" in result.output
+
+
+async def test_a_damaged_fragment_is_named_with_its_object() -> None:
+    """And the operator learns what repairs it."""
+    async with small_cluster(local=False) as small:
+        await small.until_connected(connected=True, nodes=list(small.nodes.values()))
+        await make_bucket(small)
+        await put(small, b"film", some_bytes(4 * MIB))
+        node = small.nodes[0]
+        await small.stop(node)
+        (blob,) = (path for path in node.path.glob("blobs/*/*") if path.is_file())
+        flip_byte(blob, 500_000)
+        result = CliRunner().invoke(fsck, [str(node.path), "--deep"])
+        assert result.exit_code == 1
+        assert re.search(r"fragment \d of object b'/AUTH_test/coded/film'", result.output)
+        assert "is rebuilt from the object's other fragments" in result.output
