@@ -7,23 +7,18 @@ Idea: compare the two tables. A device that a partition gains copies it from the
 that one is still there, else from the first one that stays. All partitions of a device are taken to be equally full; how
 full, the devices themselves say.
 
-Fragments move in the same way, with placement groups in the place of partitions.
-
 Invariants: replicas that only change their row move nothing; every replica that moves is counted once, into one device, out
 of at most one.
 """
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import numpy as np
 from numpy.typing import NDArray
 
-from ring.layout_plan import home_ids
-from ring.layouts import Layout
 from ring.ring import NO_DEVICE, Ring, Table
 from ring.topology import Tier
 
@@ -34,11 +29,10 @@ class MovePreview:
 
     partitions  that have other devices afterwards
     replicas    that are copied
-    size_bytes  of all that is copied, fragments included
-    zones       (replicas, their bytes) from one zone to another, or within one
+    size_bytes  of all that is copied
+    zones       (replicas, bytes) from one zone to another, or within one
     into        bytes by id of the device that they go to
     out_of      bytes by id of the device that they come from
-    fragment_bytes  of the fragments that are copied or rebuilt
     """
 
     partitions: int
@@ -47,7 +41,6 @@ class MovePreview:
     zones: dict[tuple[Tier, Tier], tuple[int, float]]
     into: dict[int, float]
     out_of: dict[int, float]
-    fragment_bytes: float = 0.0
 
     def duration_s(self, bytes_per_s: float, device_bytes_per_s: float) -> float:
         """How long it takes if the cluster copies so much in a second, and any one device is given so much of it."""
@@ -78,28 +71,6 @@ def preview(before: Ring, after: Ring, held_bytes: Mapping[int, float]) -> MoveP
         into={number: float(size) for number, size in enumerate(into) if size},
         out_of={number: float(size) for number, size in enumerate(out_of) if size},
     )
-
-
-def preview_with_fragments(
-    before: Ring, after: Ring, held_bytes: Mapping[int, float], fragment_bytes: Mapping[tuple[int, Layout], int]
-) -> MovePreview:
-    """The same, where so much of `held_bytes` is fragments, by device id and layout."""
-    replicated = dict(held_bytes)
-    for (number, _), size in fragment_bytes.items():
-        replicated[number] = max(0.0, replicated.get(number, 0.0) - size)
-    found = preview(before, after, replicated)
-    into, out_of, moved = dict(found.into), dict(found.out_of), 0.0
-    for layout in {layout for _, layout in fragment_bytes}:
-        sizes = {number: size for (number, of), size in fragment_bytes.items() if of == layout}
-        old, new = home_ids(before, layout), home_ids(after, layout)
-        piece_bytes = sum(sizes.values()) / (int(np.isin(old, list(sizes)).sum()) or len(old) * layout.width)
-        same = old[:, :, None] == new[:, None, :]
-        coming, going = new[~same.any(axis=1)], old[~same.any(axis=2)]
-        for total, ids in ((into, coming), (out_of, going)):
-            for number, count in Counter(ids.tolist()).items():
-                total[number] = total.get(number, 0.0) + count * piece_bytes
-        moved += len(coming) * piece_bytes
-    return replace(found, size_bytes=found.size_bytes + moved, into=into, out_of=out_of, fragment_bytes=moved)
 
 
 def _widened(ring: Ring, power: int) -> Table:

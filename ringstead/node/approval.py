@@ -11,6 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from proxy.monitoring.health.asking import ask_statistics
+from proxy.monitoring.health.bodies import NO_CENSUS, Census
+from proxy.monitoring.health.body_loss import removal_warnings
+from proxy.monitoring.health.census import CensusTaker
 from proxy.store.policy_table import PolicyTable
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
@@ -41,6 +44,7 @@ class Survey:
     hosts: Collection[int] = ()
     """The numbers of the compute hosts."""
     policies: PolicyTable = field(default_factory=PolicyTable)
+    census: Census = NO_CENSUS
 
     def missing(self, members: Sequence[Member]) -> list[tuple[Member, Disk]]:
         """New disks that do not answer. A move to one would never end."""
@@ -154,8 +158,9 @@ class Survey:
         ]
 
     def policy_warnings(self, change: Change) -> list[str]:
-        """Whether fragments move, and each storage policy that would lack devices or zones."""
-        return policy_warnings(self.policies, change.before, change.end)
+        """Objects that would be lost, whether fragments move, and each storage policy that would lack devices or zones."""
+        lost = removal_warnings(self.census, change.before, change.end)
+        return lost + policy_warnings(self.policies, change.before, change.end)
 
     def approved(self, record: Record, members: tuple[Member, ...], change: Change | None) -> Record:
         """The stored record with a plan that was made from this survey. Raises RingsteadError."""
@@ -181,4 +186,6 @@ async def take_survey(registry: Registry, cluster: Cluster, key_file: Path) -> S
     reports = await ask_reports(record.members, key_file, of_hosts=True)
     hosts = (await registry.read_hosts()).ports.keys()
     policies = await known_policies(ObjectStore(cluster))
-    return Survey(record, cluster.rings, await ask_statistics(cluster), reports, frozenset(hosts), policies)
+    devices = await ask_statistics(cluster)
+    census = await CensusTaker(ObjectStore(cluster)).take([number for number, figures in devices.items() if figures])
+    return Survey(record, cluster.rings, devices, reports, frozenset(hosts), policies, census)

@@ -111,11 +111,6 @@ class Census:
         own = [held for (number, _), held in self.held.items() if number == device]
         return Held(sum(one.fragment_count for one in own), sum(one.size_bytes for one in own))
 
-    @property
-    def fragment_bytes(self) -> dict[tuple[int, Layout], int]:
-        """By device id and layout."""
-        return {key: held.size_bytes for key, held in self.held.items()}
-
     def stored_bytes(self, layout: Layout) -> int:
         """What clients have stored in a layout, as far as devices answer."""
         size_bytes = sum(held.size_bytes for (_, of), held in self.held.items() if of == layout)

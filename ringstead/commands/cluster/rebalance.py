@@ -30,6 +30,7 @@ from ringstead.errors import RingsteadError, UsageError
 from ringstead.rings.progress_text import DEFAULT_RATES, progress_text
 
 if TYPE_CHECKING:
+    from proxy.monitoring.health.bodies import Census
     from proxy.store.policy_table import PolicyTable
     from ring.builder.move_preview import MovePreview
     from ring.moves import MoveOrders
@@ -165,18 +166,22 @@ def _planned(home: RingHome) -> tuple[MovePreview, int]:
 
 def _warn_of_policies(home: RingHome) -> None:
     """Say on standard error what the next step means for the storage policies."""
+    from proxy.monitoring.health.body_loss import removal_warnings
+    from proxy.monitoring.health.census import CensusTaker
     from proxy.store.store import ObjectStore
     from ringstead.commands.access import open_cluster, run_command
     from ringstead.rings.change import next_step
     from ringstead.rings.policy_advice import known_policies, policy_warnings
 
-    async def read() -> PolicyTable:
+    async def read() -> tuple[PolicyTable, Census]:
         async with open_cluster(home.settings) as cluster:
-            return await known_policies(ObjectStore(cluster))
+            store = ObjectStore(cluster)
+            return await known_policies(store), await CensusTaker(store).take()
 
-    table, ring = run_command(read), home.generations().newest
-    if table.policies or table.deleted:
-        for warning in policy_warnings(table, ring, next_step(home.files, ring, int(time.time()) // 60).ring):
+    (table, census), ring = run_command(read), home.generations().newest
+    if table.policies or table.deleted or census.spreads:
+        after = next_step(home.files, ring, int(time.time()) // 60).ring
+        for warning in removal_warnings(census, ring, after) + policy_warnings(table, ring, after):
             click.echo(f"Warning: {warning}.", err=True)
 
 

@@ -13,6 +13,7 @@ from typing import Final, TypeVar
 
 import trio
 
+from proxy.monitoring.health.body_loss import removal_warnings
 from ring.builder.files import BuilderFiles
 from ring.builder.move_preview import MovePreview
 from ring.ring import Ring
@@ -88,7 +89,8 @@ async def next_plan(visit: Visit) -> Plan | None:
         plan = await with_topology(visit, lambda changes: _plan_of_file(visit, changes, held_bytes))
         if plan is None:
             return None
-        said = policy_warnings(await known_policies(visit.backend.store), plan.before, plan.after)
+        said = removal_warnings((await survey(visit)).census, plan.before, plan.after)
+        said += policy_warnings(await known_policies(visit.backend.store), plan.before, plan.after)
         return replace(plan, notes=[*plan.notes, *(f"Warning: {text}." for text in said)])
     return await plan_of_nodes(visit) if is_node(visit) else None
 

@@ -23,6 +23,10 @@ COMPARISON = re.compile(r"(ringstead_\w+)\)? (==|>) ([0-9]+)")
 OPERATORS = {"==": operator.eq, ">": operator.gt}
 WITH_A_CERTIFICATE = {"ringstead_proxy_certificate_expiry_time_seconds"}
 """Shown only by proxies that serve HTTPS."""
+WITH_A_POLICY = {
+    f"ringstead_layout_{name}"
+    for name in ("fragments", "fragments_wanted", "spare_fragments", "lost", "diverted", "room_bytes")
+}
 WITH_A_CONTROLLER = {
     "ringstead_controller_active",
     "ringstead_controller_replication_lag_seconds",
@@ -70,7 +74,10 @@ def firing(cluster: TestCluster) -> set[str]:
     names = {name for name, _ in samples}
     fire = set()
     for alert, expression in alerts().items():
-        assert set(re.findall(r"ringstead_\w+", expression)) <= names | WITH_A_CERTIFICATE | WITH_A_CONTROLLER, alert
+        assert (
+            set(re.findall(r"ringstead_\w+", expression))
+            <= names | WITH_A_CERTIFICATE | WITH_A_CONTROLLER | WITH_A_POLICY
+        ), alert
         for name, sign, limit in COMPARISON.findall(expression):
             if any(OPERATORS[sign](value, float(limit)) for known, value in samples if known == name):
                 fire.add(alert)
@@ -90,7 +97,7 @@ def test_one_verdict_everywhere_while_machines_die(make_cluster: Callable[..., T
         name
         for name in explained
         if f"\n# TYPE {name}" not in shown
-        and name not in WITH_A_CERTIFICATE | WITH_A_CONTROLLER
+        and name not in WITH_A_CERTIFICATE | WITH_A_CONTROLLER | WITH_A_POLICY
         and not name.startswith(("ringstead_server_", "ringstead_storage_"))  # these need a controller, too
     ] == []
     lost = cluster.ringstead("zone", "lose", "z1").stdout
