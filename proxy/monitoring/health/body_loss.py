@@ -49,6 +49,8 @@ def _fate(health: LayoutHealth, survivors: Groups, *, gone: bool) -> list[str]:
         said = [f"OBJECTS WOULD BE LOST, with {left} left and {layout.data_count} needed"]
     elif not health.readable:
         said = [f"objects could not be read until the devices that are down come back, with {left} left"]
+    elif health.fragments < layout.data_count:
+        said = [f"objects stay readable only from the files of devices whose processes are down; {left} answer"]
     else:
         said = [f"objects stay readable, with at least {left}" + " and none to spare" * (health.spare == 0)]
     if health.diverted:

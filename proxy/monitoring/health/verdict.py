@@ -240,7 +240,7 @@ class _Case:
     # -------------------------------------------------------------------------------------------------------- fewer copies
 
     def fewer(self, copies: int, wanted: int) -> str:
-        """`2 of 3 copies, 4 of 6 fragments: do not stop z1 or z2`."""
+        """`2 of 3 copies: do not stop z1 or z2`, with the fragments of the layout that is worst off."""
         up = self.states.keys() - self._down()
         needed = [
             name
