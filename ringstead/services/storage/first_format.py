@@ -51,8 +51,9 @@ def _formats_here(config: StorageConfig) -> list[int]:
 
 
 def _formats_elsewhere(config: StorageConfig) -> list[int]:
-    # A process with its own address belongs to `ringstead up`, whose devices are all here. A copy reaches no other node.
-    if config.listen or is_copy(config.cluster_key_file):
+    node = config.listen.rpartition(":")[0].strip("[]") or config.node
+    # The devices of `ringstead up` are all here, and its processes need not load the ring. A copy reaches no other node.
+    if (config.listen and node.startswith("127.")) or is_copy(config.cluster_key_file):
         return []
     from ringstead.rings.in_force import load_generations
 
@@ -60,7 +61,7 @@ def _formats_elsewhere(config: StorageConfig) -> list[int]:
         ring = load_generations(config.ring_file).newest
     except RingsteadError:
         return []
-    others = [device for device in ring.devices if device and device.kind == "disk" and device.node != config.node]
+    others = [device for device in ring.devices if device and device.kind == "disk" and device.node != node]
     with ThreadPoolExecutor(1) as thread:  # the caller's thread may run an event loop
         return thread.submit(trio.run, _ask, config, others[:: len(others) // ASKED_MAX + 1]).result()
 
