@@ -6,7 +6,8 @@
     python -m bench --list                      what there is
 
 Results go to a folder: report.json, report.md, rate.svg, cpu.svg. The other benchmarks, each with its own --help:
-`python -m bench.wire`, `bench.ring`, `bench.replication`, `bench.placement`, `bench.growth`, `bench.soak`.
+`python -m bench.wire`, `bench.ring`, `bench.replication`, `bench.placement`, `bench.growth`, `bench.soak`,
+`bench.erasure`.
 """
 
 from __future__ import annotations
@@ -27,9 +28,9 @@ from bench.load import WrongAnswerError
 from bench.measure import Series, Subject, compare, say
 from bench.others import run_parts
 from bench.plots import draw
-from bench.report import against_limits, machine, markdown, ratios
+from bench.report import OURS, OURS_CODED, against_limits, machine, markdown, ratios
 from bench.systems.base import NotInstalled, SystemFailed
-from bench.systems.registry import SYSTEMS
+from bench.systems.registry import CODED, SYSTEMS
 from bench.workloads import SUITES, Workload
 
 
@@ -94,10 +95,14 @@ def _arguments() -> argparse.Namespace:
     arguments = parser.parse_args()
     if arguments.seconds < 1 or arguments.rounds < 1:
         parser.error("a run takes a second at least, and there is one at least")
-    asked = list(SYSTEMS) if arguments.systems == "all" else list(dict.fromkeys(arguments.systems.split(",")))
+    asked = (
+        [name for name in SYSTEMS if name not in CODED] if arguments.systems == "all" else arguments.systems.split(",")
+    )
+    if arguments.suite == "targets" and OURS in asked:
+        asked.insert(asked.index(OURS) + 1, OURS_CODED)
     if unknown := [name for name in asked if name not in SYSTEMS]:
         parser.error(f"no such system: {unknown[0]!r}; there are {', '.join(SYSTEMS)}")
-    arguments.systems = asked
+    arguments.systems = list(dict.fromkeys(asked))
     return arguments
 
 

@@ -29,7 +29,7 @@ from bench.load import NothingAnsweredError, Result, WrongAnswerError, run_plan,
 from bench.plan import listed_name, make_plan, object_name
 from bench.systems.base import NotSupported, System, SystemFailed, wait_s
 from bench.systems.usage import disk_written_bytes
-from bench.verify import ask, verify
+from bench.verify import ask, verify, verify_coded
 from bench.workloads import KIB, MIB, Names, Workload, in_s3, with_s3
 
 WARM_UP_S: Final = 2.0
@@ -117,6 +117,8 @@ class Subject:
                 verify(self.system.port, dialect_of(self.system, dialect))
             except NotSupported:
                 continue
+        if self.system.coded:
+            verify_coded(self.system.port, dialect_of(self.system, "s3"), self.system.folder)
 
     @property
     def speaks_s3_alone(self) -> bool:
@@ -132,15 +134,15 @@ class Subject:
     def prepare(self, workload: Workload) -> None:
         """Put there what the workload reads. Raises NotSupported."""
         dialect_of(self.system, workload.dialect)
-        self._make_container(_container(workload))
+        self._make_container(container_of(workload))
         if workload.names is not None and workload.names not in self._filled:
             self._make_container(workload.names.container)
             names = workload.names
             self._fill(names.container, range(names.count), names.size_bytes)
             self._filled.add(names)
-        if workload.method == "LIST" and _container(workload) not in self._next:
-            self._list_names(_container(workload), workload.listed)
-            self._next[_container(workload)] = workload.listed
+        if workload.method == "LIST" and container_of(workload) not in self._next:
+            self._list_names(container_of(workload), workload.listed)
+            self._next[container_of(workload)] = workload.listed
 
     def warm_up(self, workload: Workload, seconds: float) -> None:
         """A run that is not counted. Too short for a slow system's large objects, it's no reason to leave it out."""
@@ -149,7 +151,7 @@ class Subject:
 
     def run(self, workload: Workload, seconds: float) -> Run:
         """One run. Raises WrongAnswerError, NotSupported."""
-        container = _container(workload)
+        container = container_of(workload)
         first = self._next.get(container, 0)
         rate = self._last_rate.get(workload.title, 0.0)
         least = NAMES_MIN_EACH * workload.connections
@@ -236,7 +238,8 @@ def _median_or_none(values: list[float | None]) -> float | None:
     return statistics.median(known) if known else None
 
 
-def _container(workload: Workload) -> str:
+def container_of(workload: Workload) -> str:
+    """Where a workload writes or lists."""
     kind = (
         f"list-{workload.listed}" if workload.method == "LIST" else f"{workload.method.lower()}-{workload.size_bytes}"
     )
@@ -305,7 +308,7 @@ def _compare_one(
             series[subject.name].runs.append(run)
             result = run.result
             say(
-                f"  {workload.title:40} {subject.name:10} {result.rate:10,.1f}/s"
+                f"  {workload.title:40} {subject.name:13} {result.rate:10,.1f}/s"
                 f"  {run.cpu_us:9,.0f} us of CPU each  p99 {result.p99_ms:8.2f} ms  errors {result.errors}"
             )
     if condition == "node-dead":

@@ -17,6 +17,9 @@ from typing import Any, Final
 from bench.workloads import IN_S3
 
 OURS: Final = "ringstead"
+OURS_CODED: Final = "ringstead-4+2"
+UNDER_4_2: Final = ("S3 PUT 1 MiB (8)", "S3 PUT 64 MiB (2)")
+"""Workloads whose ratios and aims are those of our erasure-coded cluster, where that takes part."""
 
 COLUMNS: Final = (
     *("workload", "system", "asked in", "rate", "spread", "MB/s", "CPU each", "written each"),
@@ -167,15 +170,21 @@ def ratios(report: dict[str, Any]) -> dict[str, dict[str, dict[str, float]]]:
     """
     found: dict[str, dict[str, dict[str, float]]] = {}
     for title, by_system in report["workloads"].items():
-        ours = by_system.get(OURS, {})
+        name = _ours(title, by_system)
+        ours = by_system.get(name, {})
         if not _is_result(ours):
             continue
         found[title] = {
             peer: {"rate": ours["rate_per_s"] / theirs["rate_per_s"], "cpu": theirs["cpu_us"] / ours["cpu_us"]}
             for peer, theirs in by_system.items()
-            if peer != OURS and _is_result(theirs)
+            if peer not in (OURS, OURS_CODED) and _is_result(theirs)
         }
     return found
+
+
+def _ours(title: str, by_system: dict[str, Any]) -> str:
+    """Which of our clusters stands for us in a workload."""
+    return OURS_CODED if OURS_CODED in by_system and (title in UNDER_4_2 or OURS not in by_system) else OURS
 
 
 def _is_result(row: dict[str, Any]) -> bool:
@@ -184,14 +193,15 @@ def _is_result(row: dict[str, Any]) -> bool:
 
 
 def _ratios(report: dict[str, Any]) -> str:
-    peers = [name for name in report["systems"] if name != OURS]
-    if OURS not in report["systems"] or not peers:
+    peers = [name for name in report["systems"] if name not in (OURS, OURS_CODED)]
+    if len(peers) in (0, len(report["systems"])):
         return ""
     columns = " | ".join(f"rate / {peer} | CPU each, {peer} / ours" for peer in peers)
     lines = [f"| workload | {columns} | aim |", "| --- |" + " --- |" * (2 * len(peers) + 1)]
     for title, by_peer in ratios(report).items():
         cells = [f"{by_peer[p]['rate']:.1f} | {by_peer[p]['cpu']:.1f}" if p in by_peer else " | " for p in peers]
-        lines.append(f"| {title} | {' | '.join(cells)} | {_aim(title, report['workloads'])} |")
+        policy = ", under 4+2" if _ours(title, report["workloads"][title]) == OURS_CODED else ""
+        lines.append(f"| {title}{policy} | {' | '.join(cells)} | {_aim(title, report['workloads'])} |")
     return "\n".join([_about_ratios(report), "", *lines])
 
 
@@ -212,13 +222,13 @@ def _about_ratios(report: dict[str, Any]) -> str:
 
 def _aim(title: str, workloads: dict[str, Any]) -> str:
     by_system = workloads[title]
-    said = []
+    said, ours = [], _ours(title, by_system)
     for peer, times in AIMS.get(title, {}).items():
         if _is_result(by_system.get(peer, {})):
-            reached = by_system[OURS]["rate_per_s"] >= times * by_system[peer]["rate_per_s"]
+            reached = by_system[ours]["rate_per_s"] >= times * by_system[peer]["rate_per_s"]
             said.append(f"{times:g} x {peer}: {'reached' if reached else 'missed'}")
     token_path = workloads.get(title.removeprefix(IN_S3), {}).get(OURS, {})
-    if title.startswith(IN_S3) and "rate_per_s" in token_path:
+    if ours == OURS and title.startswith(IN_S3) and "rate_per_s" in token_path:
         share = by_system[OURS]["rate_per_s"] / token_path["rate_per_s"]
         verdict = "reached" if share >= S3_SHARE_MIN else "missed"
         said.append(f"{share:.0%} of the token path, aim {S3_SHARE_MIN:.0%}: {verdict}")
@@ -231,7 +241,7 @@ def against_limits(report: dict[str, Any]) -> dict[str, dict[str, dict[str, floa
     found: dict[str, dict[str, dict[str, float]]] = {}
     for title, by_system in report["workloads"].items():
         for name, row in by_system.items():
-            if shares := dict(_shares(title, row, limits)):
+            if shares := dict(_shares(title, row, limits, coded=name.endswith("-4+2"))):
                 found.setdefault(title, {})[name] = shares
     return found
 
@@ -248,7 +258,7 @@ def _limits_reached(report: dict[str, Any]) -> str:
     return "\n".join(["| workload | system | beside what the machine can do |", "| --- | --- | --- |", *lines])
 
 
-def _shares(title: str, row: dict[str, Any], limits: dict[str, float]) -> list[tuple[str, float]]:
+def _shares(title: str, row: dict[str, Any], limits: dict[str, float], *, coded: bool) -> list[tuple[str, float]]:
     """What bounds a workload, and how near it came."""
     if not _is_result(row):
         return []
@@ -257,10 +267,10 @@ def _shares(title: str, row: dict[str, Any], limits: dict[str, float]) -> list[t
     if "GET" in title and row["mb_per_s"] > 100:
         return [("loopback sendfile", row["mb_per_s"] / limits["loopback_sendfile_mb_per_s"])]
     if "PUT" in title and "PUT 4 KiB" not in title and row["mb_per_s"] > 20:
-        device = limits["device_write_mb_per_s"] / 3
+        device = limits["device_write_mb_per_s"] / (1.5 if coded else 3)
         return [
             ("MD5 on one core", row["mb_per_s"] / limits["md5_mb_per_s"]),
-            ("the device's bandwidth for three copies", row["mb_per_s"] / device),
+            (f"the device's bandwidth for {'4+2' if coded else 'three copies'}", row["mb_per_s"] / device),
         ]
     if "PUT" in title or "DELETE" in title:
         return [("one fdatasync after the other", row["rate_per_s"] / limits["fdatasync_per_s"])]

@@ -11,13 +11,18 @@ import json
 import os
 import re
 import socket
+from pathlib import Path
 from typing import BinaryIO, Final
 
 from bench.dialects import Dialect
 from bench.load import WrongAnswerError
+from bench.systems.usage import disk_use
 
 CONTAINER: Final = "verify"
 SIZES: Final = (0, 1, 4096, 65536, 1 << 20, 5 << 20)
+CODED_PROBE_BYTES: Final = 64 << 20
+CODED_OVERHEAD: Final = (1.49, 1.8)
+"""Disk bytes for each byte under 4+2: 1.5, and a margin for other files that are made meanwhile."""
 
 
 class Answer:
@@ -42,6 +47,15 @@ def verify(port: int, dialect: Dialect) -> None:
     for size_bytes in SIZES:
         _expect(ask(port, dialect.head("DELETE", CONTAINER, f"of-{size_bytes}")), (200, 204), "DELETE")
         _expect(ask(port, dialect.head("GET", CONTAINER, f"of-{size_bytes}")), (404,), "GET of what was deleted")
+
+
+def verify_coded(port: int, dialect: Dialect, folder: Path) -> None:
+    """After `verify`: a large object takes what 4+2 takes of the disk below `folder`. Raises WrongAnswerError."""
+    before = set(disk_use(folder))
+    _put_and_get(port, dialect, "coded", os.urandom(CODED_PROBE_BYTES))
+    overhead = sum(used for path, used in disk_use(folder).items() if path not in before) / CODED_PROBE_BYTES
+    if not CODED_OVERHEAD[0] <= overhead <= CODED_OVERHEAD[1]:
+        raise WrongAnswerError(f"a large object takes {overhead:.2f} times its size, so it is not stored as 4+2")
 
 
 def _put_and_get(port: int, dialect: Dialect, name: str, data: bytes) -> None:

@@ -121,7 +121,10 @@ TARGETS: Final = tuple(
         of_size("PUT", "64 MiB", 2),
     )
 )
-"""The cases with a target against MinIO, and one writer. Few names, so that the slowest peer is filled in seconds."""
+"""The cases with a target against MinIO, and one writer. Few names, so that the slowest peer is filled in seconds.
+
+Its large uploads are judged under 4+2 (report.UNDER_4_2), so this suite adds that cluster beside the replicated one.
+"""
 
 CONDITIONS: Final = (
     replace(GET4K, title="GET 4 KiB hot keys (32)", draw="hot"),

@@ -72,6 +72,8 @@ class System(ABC):
     name: str
     answers_when = ""
     """In words: how many replicas are on stable storage when a PUT is answered."""
+    coded = False
+    """Large objects are erasure-coded 4+2. `verify.verify_coded` checks it before anything is measured."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder

@@ -27,6 +27,7 @@ class Minio(System):
 
     name = "minio"
     answers_when = "4 of 4 drives (2 data, 2 parity: EC:2; 3 suffice where one fails) have their fdatasynced part"
+    drive_count = DRIVES
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
@@ -41,7 +42,7 @@ class Minio(System):
 
     def start(self) -> None:
         """See System."""
-        drives = [self.folder / f"drive{number}" for number in range(1, DRIVES + 1)]
+        drives = [self.folder / f"drive{number}" for number in range(1, self.drive_count + 1)]
         for drive in drives:
             drive.mkdir(exist_ok=True)
         environment = {
@@ -56,6 +57,15 @@ class Minio(System):
         self.spawn([self._program, "server", *addresses, *map(str, drives)], "minio", environment)
         self.wait_http("/minio/health/ready")
         self.s3 = S3Access(ACCESS_KEY, SECRET_KEY)
+
+
+class CodedMinio(Minio):
+    """MinIO with six drives: the same code as Ringstead's 4+2."""
+
+    name = "minio-4+2"
+    answers_when = "6 of 6 drives (4 data, 2 parity: EC:2; 4 suffice where some fail) have their fdatasynced part"
+    coded = True
+    drive_count = 6
 
 
 def version_in(said: str) -> str:

@@ -12,12 +12,13 @@ from typing import Final
 
 from bench.systems.base import System
 from bench.systems.ceph import Ceph
+from bench.systems.coded_ringstead import CodedRingstead
 from bench.systems.garage import Garage
-from bench.systems.minio import Minio
+from bench.systems.minio import CodedMinio, Minio
 from bench.systems.ringstead import Ringstead
 from bench.systems.rustfs import Rustfs
 from bench.systems.seaweedfs import Seaweedfs
-from bench.systems.swift import Swift
+from bench.systems.swift import CodedSwift, Swift
 
 SYSTEMS: Final[dict[str, Callable[[Path], System]]] = {
     "ringstead": Ringstead,
@@ -27,4 +28,9 @@ SYSTEMS: Final[dict[str, Callable[[Path], System]]] = {
     "rustfs": Rustfs,
     "garage": Garage,
     "seaweedfs": Seaweedfs,
+    "ringstead-4+2": CodedRingstead,
+    "swift-4+2": CodedSwift,
+    "minio-4+2": CodedMinio,
 }
+CODED: Final = tuple(name for name in SYSTEMS if name.endswith("-4+2"))
+"""Variants with erasure coding. They take part only if they are named."""

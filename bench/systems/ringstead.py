@@ -74,7 +74,11 @@ class Ringstead(System):
 
     def begin_rebalance(self) -> None:
         """A fourth zone joins; data moves as fast as the daemons' rates allow."""
-        command = [sys.executable, "-m", "ringstead", "rebalance", "grow", "--zones", "4", "--data", str(self.data)]
+        self.command("rebalance", "grow", "--zones", "4")
+
+    def command(self, *words: str) -> None:
+        """Run `ringstead WORDS` on this cluster. Raises SystemFailed."""
+        command = [sys.executable, "-m", "ringstead", *words, "--data", str(self.data)]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         if done.returncode:
             raise SystemFailed(f"{' '.join(command)}: {done.stderr}")

@@ -33,11 +33,15 @@ class Swift(System):
 
     name = "swift"
     answers_when = "2 of 3 replicas are fsynced (listing rows follow, asynchronously if need be)"
+    node_count = DEVICE_COUNT
+    devices_per_node = 1
+    object_replicas = REPLICAS
+    policy_settings = ""
 
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
         self._etc = folder / "etc"
-        self._ports = {(kind, node): free_port() for kind in _KINDS for node in range(DEVICE_COUNT)}
+        self._ports = {(kind, node): free_port() for kind in _KINDS for node in range(self.node_count)}
         self._memcached_port = free_port()
         self._nodes: dict[int, list[subprocess.Popen[bytes]]] = {}
         self._home = _environment()
@@ -54,9 +58,9 @@ class Swift(System):
         self.spawn(
             [program("memcached"), "-u", "root", "-l", "127.0.0.1", "-p", str(self._memcached_port)], "memcached"
         )
-        for node in range(DEVICE_COUNT):
+        for node in range(self.node_count):
             self._start_node(node)
-        self.spawn([str(self._home / "bin" / "swift-proxy-server"), str(self._etc / "proxy-server.conf")], "proxy")
+        self._serve("proxy", "proxy-server.conf", "proxy")
         self.wait_http("/healthcheck")
         self.swift = swift_token(f"{self.base_url}/auth/v1.0", USER, KEY)
         self.s3 = S3Access(USER, KEY)
@@ -83,28 +87,30 @@ class Swift(System):
     # ----------------------------------------------------------------------------------------------------------- set-up
 
     def _start_node(self, node: int) -> None:
-        self._nodes[node] = [
-            self.spawn(
-                [str(self._home / "bin" / f"swift-{kind}-server"), str(self._etc / f"{kind}-server-{node}.conf")],
-                f"{kind}-{node}",
-            )
-            for kind in _KINDS
-        ]
+        self._nodes[node] = [self._serve(kind, f"{kind}-server-{node}.conf", f"{kind}-{node}") for kind in _KINDS]
+
+    def _serve(self, kind: str, settings: str, log_name: str) -> subprocess.Popen[bytes]:
+        python, server = self._home / "bin" / "python", self._home / "bin" / f"swift-{kind}-server"
+        return self.spawn([str(python), "-c", _LAUNCHER, str(server), str(self._etc / settings)], log_name)
 
     def _configure(self) -> None:
         self._etc.mkdir(parents=True)
         (self.folder / "cache").mkdir()
-        for node in range(DEVICE_COUNT):
-            (self.folder / "nodes" / str(node) / f"d{node}").mkdir(parents=True)
-        self._write("swift.conf", _SWIFT_CONF)
+        for node, device in self._devices():
+            (self.folder / "nodes" / str(node) / device).mkdir(parents=True)
+        self._write("swift.conf", textwrap.dedent(_SWIFT_CONF) + textwrap.dedent(self.policy_settings))
         self._write(
             "proxy-server.conf",
             _PROXY_CONF.format(etc=self._etc, port=self.port, workers=os.cpu_count(), memcached=self._memcached_port),
         )
         for kind in _KINDS:
-            for node in range(DEVICE_COUNT):
+            for node in range(self.node_count):
                 self._write(f"{kind}-server-{node}.conf", self._server_conf(kind, node))
             self._make_ring(kind)
+
+    def _devices(self) -> list[tuple[int, str]]:
+        """The node and the name of each."""
+        return [(number % self.node_count, f"d{number}") for number in range(self.node_count * self.devices_per_node)]
 
     def _server_conf(self, kind: str, node: int) -> str:
         return _SERVER_CONF.format(
@@ -118,16 +124,44 @@ class Swift(System):
     def _make_ring(self, kind: str) -> None:
         builder = str(self._home / "bin" / "swift-ring-builder")
         file = str(self._etc / f"{kind}.builder")
-        _run([builder, file, "create", str(PART_POWER), str(REPLICAS), "0"])
-        for node in range(DEVICE_COUNT):
-            _run([builder, file, "add", f"r1z{node}-127.0.0.1:{self._ports[kind, node]}/d{node}", "100"])
+        _run(
+            [builder, file, "create", str(PART_POWER), str(self.object_replicas if kind == "object" else REPLICAS), "0"]
+        )
+        devices = [f"r1z{node}-127.0.0.1:{self._ports[kind, node]}/{device}" for node, device in self._devices()]
+        _run([builder, file, "add", *(word for device in devices for word in (device, "100"))])
         _run([builder, file, "rebalance", "1"], warnings=True)
 
     def _write(self, name: str, text: str) -> None:
         (self._etc / name).write_text(textwrap.dedent(text))
 
 
+class CodedSwift(Swift):
+    """Swift with three nodes of two devices, whose only policy is 4+2 with ISA-L. It codes small objects too."""
+
+    name = "swift-4+2"
+    answers_when = "5 of 6 fragments are fsynced and committed (listing rows follow, asynchronously if need be)"
+    coded = True
+    node_count = 3
+    devices_per_node = 2
+    object_replicas = 6
+    policy_settings = """
+        policy_type = erasure_coding
+        ec_type = isa_l_rs_cauchy
+        ec_num_data_fragments = 4
+        ec_num_parity_fragments = 2
+        """
+
+
 _KINDS = ("account", "container", "object")
+
+_LAUNCHER = """
+import os, runpy, sys
+from swift.common.utils import set_swift_dir
+del sys.argv[0]
+set_swift_dir(os.path.dirname(sys.argv[1]))
+runpy.run_path(sys.argv[0], run_name="__main__")
+"""
+"""Runs a server. Swift reads its policies from /etc/swift when it is imported, whatever `swift_dir` says later."""
 
 _SWIFT_CONF = """
     [swift-hash]

@@ -82,6 +82,16 @@ def disk_written_bytes(folder: Path) -> int | None:
     return None
 
 
+def disk_use(folder: Path) -> dict[str, int]:
+    """The bytes that each file and directory below a folder takes of the disk, as `du` counts them."""
+    used = {}
+    for parent, directories, files in os.walk(folder):
+        for name in (*directories, *files):
+            with suppress(FileNotFoundError):
+                used[f"{parent}/{name}"] = os.lstat(f"{parent}/{name}").st_blocks * _SECTOR_BYTES
+    return used
+
+
 def _stat(process: int) -> list[str]:
     return Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split()
 

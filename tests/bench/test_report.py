@@ -49,6 +49,16 @@ def test_ratios_and_aims_are_worked_out():
     assert "| GET 4 KiB (32) | 50.0 | 50.0 | 40 x swift: reached |" in text
 
 
+def test_large_uploads_are_judged_under_4_2() -> None:
+    """The row says so, and our own two clusters are not each other's peers."""
+    report = a_report()
+    rows = {"ringstead": row(50, 20), "ringstead-4+2": row(130, 10), "minio": row(100, 10)}
+    report["systems"] = dict.fromkeys(rows, report["systems"]["swift"])
+    report["workloads"] = {"S3 PUT 1 MiB (8)": rows, "S3 PUT 4 KiB (1)": rows}
+    assert "| S3 PUT 1 MiB (8), under 4+2 | 1.3 | 1.0 | 1.2 x minio: reached |" in markdown(report)
+    assert "| S3 PUT 4 KiB (1) | 0.5 | 0.5 |" in markdown(report)
+
+
 def test_ratios_and_shares_of_limits_are_there_for_machines() -> None:
     """The same figures as in the tables, as plain values."""
     report = a_report()
