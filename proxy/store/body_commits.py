@@ -15,10 +15,11 @@ from collections.abc import Callable, Sequence
 from proxy.store.bodies.fragments import Fragment, remove_fragments, stores_fragments
 from proxy.store.bodies.reading import BodyStream
 from proxy.store.bodies.upload import FragmentUpload
-from proxy.store.model import Conditions
+from proxy.store.model import Conditions, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.object_commits import Commits
 from proxy.store.policies.body import Body
+from proxy.store.policies.coding import obstacle
 from proxy.store.policies.durability import is_safe
 from proxy.store.policies.policy import StoragePolicy
 from proxy.store.replicas.cluster import Cluster
@@ -36,6 +37,8 @@ class BodyCommits:
 
     async def open_upload(self, target: ObjectName, policy: StoragePolicy, length: int | None) -> FragmentUpload | None:
         """An upload under this policy. None: too many devices are away, and the object has to be stored replicated."""
+        if problem := obstacle(policy.layout):
+            raise Unavailable(problem)
         placement = self._cluster.place(target.key)
         connected = [replica for replica in placement.primaries if replica.reachable]
         if not placement.suffices(connected) or not all(map(stores_fragments, connected)):

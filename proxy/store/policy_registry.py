@@ -24,6 +24,7 @@ import trio
 from proxy.store.cache import Cache
 from proxy.store.model import Metadata, NoSuchPolicy, PolicyRefused, StoreError, Unavailable
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
+from proxy.store.policies.coding import obstacle
 from proxy.store.policies.policy import STORAGE_POLICY, StoragePolicy, pack_policy
 from proxy.store.policy_table import PolicyTable, pack_table, unpack_table
 from proxy.store.records.stored import JSON, StoredRecords
@@ -86,6 +87,8 @@ class PolicyRegistry:
     async def create(self, policy: StoragePolicy, storage_class: str = "", *, default: bool = False) -> PolicyTable:
         """Add a policy, and make it the default if asked. Raises PolicyRefused."""
         self._check_devices()
+        if problem := obstacle(policy.layout):
+            raise PolicyRefused(problem)
         try:
             check_layout(self._cluster.ring, policy.layout, zone_safe=policy.zone_safe)
         except LayoutError as error:

@@ -1,4 +1,4 @@
-"""Run by an installed Ringstead: stores an object, reads it, and opens the console. Argument: state folder."""
+"""Run by an installed Ringstead: stores an object, reads it, runs the coder, opens the console. Argument: state folder."""
 
 import os
 import ssl
@@ -6,6 +6,8 @@ import sys
 from pathlib import Path
 from urllib.request import Request, urlopen
 
+from proxy.store.policies.coding import derive
+from ring.layouts import Layout
 from ringstead.one_machine.up import parse_exports
 
 values = parse_exports(Path(sys.argv[1], "credentials.env").read_text())
@@ -23,5 +25,7 @@ ask(f"{account}/c", b"")
 ask(f"{account}/c/o", data)
 assert ask(f"{account}/c/o").read() == data
 assert b"<html" in ask("https://127.0.0.1:8081/console/").read()
+(parity,) = derive(Layout(2, 1), {0: data[:64], 1: data[64:128]}, [2])
+assert derive(Layout(2, 1), {1: data[64:128], 2: parity}, [0]) == [data[:64]]
 assert os.getuid() != 0
 print(f"stored and returned over {account.partition(':')[0]} with Python {sys.version.split()[0]}")

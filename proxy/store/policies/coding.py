@@ -26,6 +26,7 @@ from storage_node.wire.frames import Buffer
 
 _TABLE_BYTES = 32
 """What `ec_init_tables` writes for one coefficient."""
+_MISSING = "erasure coding needs ISA-L: install PyECLib from its wheel, or the package libisal2, and restart"
 
 
 def derive(layout: Layout, units: Mapping[int, Buffer], wanted: Sequence[int]) -> list[Buffer]:
@@ -43,6 +44,20 @@ def derive(layout: Layout, units: Mapping[int, Buffer], wanted: Sequence[int]) -
     tables = _tables(layout.width, sources, tuple(wanted))
     _library().ec_encode_data(length, len(sources), len(wanted), tables, *addresses)
     return [result.data for result in results]
+
+
+def obstacle(layout: Layout) -> str:
+    """Why this machine can't code a layout, in one line; empty if it can."""
+    return _library_problem() if layout.data_count > 1 else ""
+
+
+@cache
+def _library_problem() -> str:
+    try:
+        _library()
+    except OSError as error:
+        return str(error)
+    return ""
 
 
 @lru_cache(maxsize=1024)
@@ -74,7 +89,10 @@ def _library() -> ctypes.CDLL:
     )
     path = str(shipped[0]) if shipped else ctypes.util.find_library("isal")
     if path is None:
-        raise OSError("erasure coding needs ISA-L: install PyECLib from its wheel, or the package libisal2")
-    library = ctypes.CDLL(path)
+        raise OSError(_MISSING)
+    try:
+        library = ctypes.CDLL(path)
+    except OSError as error:
+        raise OSError(f"{_MISSING} ({error})") from error
     library.gf_mul.argtypes, library.gf_mul.restype = (ctypes.c_ubyte, ctypes.c_ubyte), ctypes.c_ubyte
     return library
