@@ -14,6 +14,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +27,7 @@ HERE = Path(__file__).parent
 ACCENTS = "čeština"
 BUCKET = "made-by-s3"
 MIB = 1024**2
+LOCKED_UNTIL = datetime(2099, 1, 1, tzinfo=UTC)
 
 
 def pattern(size_bytes: int) -> bytes:
@@ -95,19 +97,52 @@ class Sample:
         """A multipart object, a tagged one, an unfinished upload."""
         s3 = self.s3
         s3.create_bucket(Bucket=BUCKET)
-        at = {"Bucket": BUCKET, "Key": "multipart"}
+        self.put_multipart(BUCKET, [pattern(5 * MIB), pattern(70_000)])
+        s3.put_object(Bucket=BUCKET, Key="tagged", Body=b"t", Tagging="a=1")
+        self.note(BUCKET, "tagged", b"t")
+        unfinished = s3.create_multipart_upload(Bucket=BUCKET, Key="unfinished")["UploadId"]
+        s3.upload_part(Bucket=BUCKET, Key="unfinished", UploadId=unfinished, PartNumber=1, Body=b"part")
+
+    def put_multipart(self, bucket: str, pieces: list[bytes]) -> None:
+        """Store the object `multipart`."""
+        s3, at = self.s3, {"Bucket": bucket, "Key": "multipart"}
         upload = {**at, "UploadId": s3.create_multipart_upload(**at, Metadata={"colour": "blue"})["UploadId"]}
-        pieces = [pattern(5 * MIB), pattern(70_000)]
         parts = [
             {"PartNumber": number, "ETag": s3.upload_part(**upload, PartNumber=number, Body=piece)["ETag"]}
             for number, piece in enumerate(pieces, 1)
         ]
         s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": parts})
-        self.note(BUCKET, "multipart", b"".join(pieces), meta={"colour": "blue"})
-        s3.put_object(Bucket=BUCKET, Key="tagged", Body=b"t", Tagging="a=1")
-        self.note(BUCKET, "tagged", b"t")
-        unfinished = s3.create_multipart_upload(Bucket=BUCKET, Key="unfinished")["UploadId"]
-        s3.upload_part(Bucket=BUCKET, Key="unfinished", UploadId=unfinished, PartNumber=1, Body=b"part")
+        self.note(bucket, "multipart", b"".join(pieces), meta={"colour": "blue"})
+
+    def fill_policies(self) -> None:
+        """Three policies, and under them objects of each kind. The default changes, so this comes last."""
+        run, s3 = self.cluster.ringstead, self.s3
+        run("storage-policy", "create", "narrow", "--ec", "2+1", "--storage-class", "STANDARD_IA")
+        run("storage-policy", "create", "triple", "--replicas", "3", "--storage-class", "REDUCED_REDUNDANCY")
+        run("storage-policy", "create", "wide", "--ec", "4+2", "--default")
+        s3.create_bucket(Bucket="coded")
+        s3.create_bucket(Bucket="locked", ObjectLockEnabledForBucket=True)
+
+        def put(bucket: str, key: str, size_bytes: int, **options: Any) -> None:
+            s3.put_object(Bucket=bucket, Key=key, Body=pattern(size_bytes), **options)
+            self.note(bucket, key, pattern(size_bytes))
+
+        put("coded", "small", 4096)
+        put("coded", "one-stripe", MIB)
+        put("coded", "padded", 2 * MIB + 12_345)
+        put("coded", "encrypted", 140_001, ServerSideEncryption="AES256")
+        put("coded", "narrow", 700_001, StorageClass="STANDARD_IA")
+        put("coded", "triple", 300_001, StorageClass="REDUCED_REDUNDANCY")
+        self.put("coded", "changed", pattern(400_001), {"X-Object-Meta-A": "1"}, meta={"b": "2"})
+        self.swift.post_object("coded", "changed", {"X-Object-Meta-B": "2"})
+        self.put_multipart("coded", [pattern(5 * MIB + 1), pattern(270_000)])
+        s3.put_object(Bucket="coded", Key="deleted", Body=pattern(500_001))
+        s3.delete_object(Bucket="coded", Key="deleted")
+        self.manifest["gone"].append(["coded", "deleted"])
+        put("locked", "kept", 600_001, ObjectLockMode="COMPLIANCE", ObjectLockRetainUntilDate=LOCKED_UNTIL)
+        s3.create_bucket(Bucket="converted")
+        put("converted", "once-wide", 800_001)
+        run("bucket", "convert", "converted", "--policy", "narrow", "--wait")
 
     def fill_cloud(self, folder: Path) -> None:
         """A user, an image, a volume, a server."""
@@ -126,12 +161,13 @@ def make_sample(target: Path) -> None:
     with tempfile.TemporaryDirectory() as scratch:
         name = f"data-format-{target.name}"
         folder = Path(scratch) / name
-        cluster = TestCluster(folder / "data", "--zones", "3", "--devices-per-zone", "1", xen=True).start()
+        cluster = TestCluster(folder / "data", "--zones", "3", "--devices-per-zone", "2", xen=True).start()
         try:
             sample = Sample(cluster, int(target.name))
             sample.fill_swift()
             sample.fill_s3()
             sample.fill_cloud(Path(scratch))
+            sample.fill_policies()
         finally:
             cluster.stop()
         for name_left in ("logs", "run"):
