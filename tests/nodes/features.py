@@ -60,6 +60,13 @@ class Features:
         self._ask(first, "delete_object", **place)
         self.verify()
 
+    def write_coded(self, host: Host) -> None:
+        """Add a large object in a new bucket, which gets the cluster's default policy."""
+        place, body = {"Bucket": "coded", "Key": "file"}, random.Random(0).randbytes(PART_BYTES)
+        self._ask(host, "create_bucket", Bucket="coded")
+        self._ask(host, "put_object", **place, Body=body)
+        self._versions.append((place, body))
+
     def verify(self) -> None:
         """Every node lists and returns every version, and accepts every user."""
         for host in self._site.hosts:

@@ -8,7 +8,7 @@ import subprocess
 import sys
 import textwrap
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
@@ -16,6 +16,8 @@ from botocore.exceptions import ClientError
 
 from ringstead.processes.life import READY_LINE, READY_VARIABLE
 from ringstead.settings.cluster_key import write_private
+from storage_node.device.reads.reader import LocalReader
+from storage_node.wire.operations import ListEntries, Space
 from tests.nodes.checker import BUCKET, Checker
 from tests.nodes.features import Features
 from tests.nodes.site import QUICK, Host, long, open_site
@@ -24,10 +26,21 @@ from tests.support.releases import FIRST_RELEASE, LAST_RELEASE, source_of
 pytestmark = [pytest.mark.cluster, pytest.mark.slow, pytest.mark.timeout(3600)]
 NEW = Path(__file__).parents[2]
 CONFIG = ("--config", "proxy.toml")
+CREATE_POLICY = ("storage-policy", "create", "coded", "--ec", "2+1", "--default")
+
+
+def formats(host: Host) -> list[tuple[str, int]]:
+    """The state and the format of each device."""
+    return [(device["state"], device["format"]) for device in host.json("upgrade", "status")["devices"]]
+
+
+def holds_fragments(disk: Path) -> bool:
+    with closing(LocalReader(disk)) as reader:
+        return bool(reader.read(ListEntries(Space.FRAGMENT, b"", None, 1)).entries)
 
 
 def test_joined_nodes_are_upgraded_from_the_last_release(tmp_path: Path) -> None:
-    """While nodes go forward and back one at a time, each reads what the others wrote, and no acknowledged write is lost."""
+    """While nodes go forward and back, each reads what the others wrote and loses nothing; policies wait for `finish`."""
     old = source_of(LAST_RELEASE, tmp_path / "old")
     with open_site(tmp_path, 3) as site:
         one, two, three = hosts = site.hosts
@@ -44,13 +57,19 @@ def test_joined_nodes_are_upgraded_from_the_last_release(tmp_path: Path) -> None
         features = Features(checker, site)
         features.write(one, two, three)
 
-        def restart(host: Host, source: Path | None) -> None:
+        def restart(host: Host, source: Path | None, *, new_disk: bool = False) -> None:
             """As the manual says."""
             host.run("node", "may-stop", "--wait", "300")
             checker.endpoints = [other.endpoint for other in hosts if other is not host]
             host.run("node", "stop")
             checker.until_written(3)
+            if source is not None:
+                host.run("upgrade", "rollback")
+            if new_disk:
+                (host.folder / "sdb" / "device.json").unlink()
             host.source = source
+            if new_disk:
+                host.run("node", "replace-disk", "sdb-1", host.disk("sdc"))
             host.run("node", "start")
             checker.endpoints = [other.endpoint for other in hosts]
             checker.until_written(6)
@@ -58,13 +77,23 @@ def test_joined_nodes_are_upgraded_from_the_last_release(tmp_path: Path) -> None
         with checker.load():
             restart(three, None)
             features.write(one, three, two)
-            restart(two, None)
+            restart(two, None, new_disk=True)
+            assert formats(two) == [("not upgraded", 2), ("upgraded", 2), ("upgraded", 2)]
+            assert f"first upgrade {one.address}" in two.run("upgrade", "finish", code=1)
             features.write(two, one, three)
             restart(three, old)  # not the first node: its controller's database does not go back
             features.verify()
             restart(one, None)
             restart(three, None)
+            for host in hosts:
+                assert "ringstead upgrade finish" in host.run(*CREATE_POLICY, code=1)
+                host.run("upgrade", "finish")
+                checker.until_written(3)
+        assert formats(one) == [("upgraded", 3)] * 3
         one.until_well()
+        one.run(*CREATE_POLICY)
+        features.write_coded(two)
+        assert all(map(holds_fragments, (one.folder / "sdb", two.folder / "sdc", three.folder / "sdb")))
         features.verify()
         assert "kept" in one.run("flavor", "list")
         checker.verify(three.endpoint)
