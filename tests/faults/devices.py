@@ -9,12 +9,14 @@ from storage_node.device.reads.reader import LocalReader
 from storage_node.wire.operations import HASH_BYTES, Catalog, Entry, FoundEntries, ListEntries, Space, Status
 
 
-def contents(path: Path) -> dict[tuple[Space, bytes, bytes], Entry | Catalog]:
-    """A device's objects, containers and accounts, by space, hash and key."""
+def contents(
+    path: Path, spaces: tuple[Space, ...] = (Space.OBJECT, Space.CONTAINER, Space.ACCOUNT)
+) -> dict[tuple[Space, bytes, bytes], Entry | Catalog]:
+    """A device's entries of these spaces, by space, hash and key."""
     reader = LocalReader(path)
     found = {}
     try:
-        for space in (Space.OBJECT, Space.CONTAINER, Space.ACCOUNT):
+        for space in spaces:
             start: bytes | None = bytes(HASH_BYTES)
             while start is not None:
                 answer = reader.read(ListEntries(space, start, None, 1000))

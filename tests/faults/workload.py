@@ -211,12 +211,12 @@ def token_of(cluster: TestCluster) -> tuple[str, str]:
     return token, "/" + url.split("/", 3)[3]
 
 
-async def make_workers(cluster: TestCluster) -> list[Worker]:
-    """Workers with a container of their own."""
+async def make_workers(cluster: TestCluster, policy: str = "") -> list[Worker]:
+    """Workers with a container of their own, under this storage policy."""
     token, account = await trio.to_thread.run_sync(token_of, cluster)
     box = f"{account}/load-{uuid.uuid4().hex[:12]}"
     client = HttpClient(cluster.port, {"X-Auth-Token": token})
-    status, _, _ = await client.request("PUT", box)
+    status, _, _ = await client.request("PUT", box, headers={"X-Storage-Policy": policy} if policy else None)
     assert status == 201
     await client.aclose()
     return [Worker(number, cluster.port, token, box) for number in range(WORKERS)]
