@@ -11,7 +11,7 @@ from typing import NamedTuple
 from tests.sim.clients import Clients
 from tests.sim.cluster import SimCluster
 from tests.sim.shape import Shape
-from tests.sim.world import NO_FOCUS, Focus, World
+from tests.sim.world import NO_FOCUS, Focus, Numbers, World
 
 SPLITS = (
     "a process is killed",
@@ -72,6 +72,8 @@ class Area:
     """A seed draws one of these as the mean time between two faults."""
     shape: Callable[[Shape, Random], Shape] = small
     """Adjusts the shape that the seed has drawn: size, daemons and their times."""
+    numbers: Numbers = ()
+    """Constants that only this area replaces."""
     canaries: tuple[Canary, ...] = ()
     main: Callable[[World], Awaitable[None]] | None = None
     """Instead of `workload`: a run without a store. It raises Violation."""

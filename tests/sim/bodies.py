@@ -49,7 +49,7 @@ def seen(info: ObjectInfo, value: bytes) -> Seen:
         info.timestamp,
         None if number is None else int(number),
         None if update is None else int(update),
-        info.meta_timestamp,
+        info.changed_timestamp,
     )
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import shutil
 import tempfile
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import cached_property, lru_cache, partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -29,9 +29,12 @@ from proxy.swift.app import SwiftApp
 from proxy.swift.settings import SwiftSettings
 from replicator.daemons.aborter import AborterSettings
 from replicator.daemons.auditor import AuditorSettings
+from replicator.daemons.collector import CollectorSettings
+from replicator.daemons.converter import ConverterSettings
 from replicator.daemons.expirer import ExpirerSettings
 from replicator.daemons.lifecycle import LifecycleSettings
 from replicator.daemons.reaper import ReaperSettings
+from replicator.daemons.rebuilder import RebuilderSettings
 from replicator.daemons.reclaimer import ReclaimSettings
 from replicator.daemons.replicator import ReplicatorSettings
 from replicator.daemons.updater import UpdaterSettings
@@ -227,6 +230,8 @@ class SimCluster:
             machine.disk.noted = lambda kind: world.counts.update((f"fault: {kind}",))
         self.beside: list[Callable[[], Awaitable[None]]] = []
         """What runs beside the cluster: canaries."""
+        self.patches = ExitStack()
+        """What a workload has replaced for the whole run, healing included."""
         self.master_keys = [MASTER_KEY]
         self.faulty = False
         """Faults come and go."""
@@ -235,6 +240,7 @@ class SimCluster:
 
     def remove(self) -> None:
         """Throw all of it away."""
+        self.patches.close()
         shutil.rmtree(self.folder, ignore_errors=True)
 
     # ----------------------------------------------------------------------------------------------------------- starting
@@ -498,6 +504,9 @@ class Keeper:
             ReaperSettings(interval_s=60.0),
             ReclaimSettings(age_s=shape.reclaim_age_s, interval_s=shape.reclaimer_s),
             orphan_age_s=2 * shape.skew_max_s + 120.0,
+            rebuilder=RebuilderSettings(shape.round_s, shape.settle_s, 20.0, critical_delay_s=5.0, takeover_s=20.0),
+            collector=CollectorSettings(2.0, shape.sweep_s, shape.grace_s, patience_s=60.0),
+            converter=ConverterSettings(interval_s=8.0, sweep_interval_s=60.0),
         )
         self.daemons = make_store_daemons(
             self.peers,

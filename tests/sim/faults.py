@@ -23,6 +23,8 @@ from tests.sim.disk import SURVIVALS, SimDisk
 from tests.sim.world import Process, Violation, grid
 
 ROTTING = ("log/*.seg", "blobs/*/*")
+DESTRUCTIVE = ("an fdatasync fails", "bytes rot", "reads fail", "reads give wrong bytes", "a disk is emptied")
+"""The faults that strike only the run's victim."""
 Fault = Callable[[], Awaitable[None]]
 
 
@@ -63,6 +65,7 @@ class Faults:
             ("reads fail", self._unreadable, 1),
             ("reads give wrong bytes", self._wrong_reads, 1),
             ("a disk is emptied", self._wipe, 1),
+            ("a zone loses power", self._zone_power, 2),
         ]
         unknown = {*only, *among} - {name for name, _, _ in kinds}
         assert not unknown, f"no such faults: {unknown}"
@@ -122,6 +125,10 @@ class Faults:
 
     async def _power(self) -> None:
         await self._power_off([self._machine()])
+
+    async def _zone_power(self) -> None:
+        zones = self._cluster.shape.zones
+        await self._power_off(self._cluster.machines[self._random.randrange(zones) :: zones])
 
     async def _blackout(self) -> None:
         await self._power_off(self._cluster.machines)

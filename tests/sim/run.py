@@ -90,7 +90,7 @@ def run_seed(seed: int, plan: Plan = Plan(), *, echo: bool = False) -> Result:
     """One run. Never raises for what the run finds: that is in `failure`."""
     area = area_named(plan.area)
     world = World(seed, echo, plan.focus)
-    with world.deterministic(), ExitStack() as stack:
+    with world.deterministic(area.numbers), ExitStack() as stack:
         main = area.main
         if main is None:
             random = world.stream("shape")

@@ -34,7 +34,7 @@ class Shape:
     cautious_s: float
     """How long after a failure reads ask more than a bare majority."""
     daemons: tuple[str, ...] = ("auditor", "updater", "reclaimer", "expirer", "reaper")
-    """Those that run beside the replicator. There are also "aborter" and "lifecycle"."""
+    """Those that run beside the replicator. There are also "aborter", "lifecycle", and the daemons for bodies."""
     day_s: float = 30.0
     """What lifecycle rules take for a day."""
     upload_age_s: float = 600.0
@@ -49,6 +49,10 @@ class Shape:
     """How long a request's claim on an upload keeps other requests away."""
     learn_s: float = 2.0
     """How long after a new cluster's devices are filled all proxies know it."""
+    sweep_s: float = 60.0
+    """Between two sweeps of the collector."""
+    grace_s: float = 20.0
+    """How long the collector leaves a body without a record to its writer."""
 
     @staticmethod
     def draw(random: Random) -> Shape:

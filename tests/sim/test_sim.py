@@ -10,11 +10,11 @@ import pytest
 import trio
 import trio.testing
 
-from storage_node.device.files.digest import _xor_all
+from storage_node.device.files.digest import BUCKET_COUNT, DigestTable
 from tests.sim.areas import all_areas
 from tests.sim.cluster import FINISH_S, whole
 from tests.sim.run import CANARY_SEEDS, Plan, run_seed
-from tests.sim.world import CLOCKS, PERF_COUNTERS, Violation, xor_all
+from tests.sim.world import CLOCKS, PERF_COUNTERS, Violation, fold
 
 ROOT = Path(__file__).resolve().parents[2]
 AREAS = list(all_areas())
@@ -64,10 +64,13 @@ def test_a_seed_is_a_run(area: str) -> None:
     assert first.counts == second.counts
 
 
-def test_the_faster_xor_of_digests_is_the_devices_own() -> None:
+@pytest.mark.parametrize("part", [(0, 0, 0), (0, 0, 6), (6, 5, 10), (16, 7, 0)])
+def test_the_faster_folding_of_digests_is_the_devices_own(part: tuple[int, int, int]) -> None:
     """A run replaces this function only for speed."""
-    buckets = memoryview(Random(1).randbytes(16 * 256))
-    assert xor_all(buckets) == _xor_all(buckets)
+    table, random = DigestTable(), Random(1)
+    for bucket in range(BUCKET_COUNT):
+        table.toggle(bucket, random.getrandbits(128))
+    assert fold(table, *part) == table._fold(*part)
 
 
 async def test_a_power_cut_is_not_left_half_done(autojump_clock: trio.testing.MockClock) -> None:

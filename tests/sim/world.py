@@ -35,20 +35,28 @@ import structlog
 import trio
 from xxhash import xxh3_128
 
+import proxy.conversion.waiting
 import proxy.identity.passwords
 import proxy.s3.objects.completion
+import proxy.store.bodies.rewriting
+import proxy.store.bodies.upload
+import proxy.store.conversion_queue
 import proxy.store.expiry_queue
 import proxy.store.object_commits
 import proxy.store.object_writes
+import proxy.store.policies.body
+import proxy.store.policies.stripes
+import proxy.store.replicas.sender
+import proxy.store.wanted_storage
 import replicator.copying.repair
 import replicator.copying.transfer
 import ringstead.rings.spread
 import ringstead.services.daemons.store_daemons
 import storage_node.device.device
-import storage_node.device.files.digest
 import storage_node.device.reads.reader
 import storage_node.device.reads.view
 import storage_node.device.upkeep.checkpoint
+import storage_node.server.bulk_server
 import storage_node.server.control_session
 import storage_node.server.group_commit
 import storage_node.server.housekeeping
@@ -57,6 +65,7 @@ import storage_node.server.stopwatch
 import storage_node.timestamp
 import storage_node.wire.client
 from ringstead.services.daemons.store_daemons import StoreQueue
+from storage_node.device.files.digest import DigestTable
 from tests.sim.timeline import GRID_S, Timeline, grid
 
 T = TypeVar("T")
@@ -69,6 +78,8 @@ THREAD_S = GRID_S
 """How long handing something to a thread takes."""
 Focus: TypeAlias = Mapping[str, Any]
 """Values that replace what a seed draws, by name: fields of the cluster's `Shape`, and choices of the workload."""
+Numbers: TypeAlias = tuple[tuple[Any, str, float], ...]
+"""Constants to replace: the module, the name and the value."""
 NO_FOCUS: Focus = MappingProxyType({})
 
 
@@ -232,8 +243,8 @@ class World:
         return function(*arguments)
 
     @contextmanager
-    def deterministic(self) -> Iterator[None]:
-        """Replace what would make two runs differ."""
+    def deterministic(self, numbers: Numbers = ()) -> Iterator[None]:
+        """Replace what would make two runs differ, and these constants beside REPLACED_NUMBERS."""
         perf = self.perf_counter
         a_clock = SimpleNamespace(
             perf_counter=perf,
@@ -250,9 +261,10 @@ class World:
             (os, "urandom", self._urandom.randbytes),
             (storage_node.device.upkeep.checkpoint, "Worker", InlineWorker),
             (storage_node.server.stopwatch, "run_delay_s", _no_delay),
-            (storage_node.device.files.digest, "_xor_all", xor_all),
+            (DigestTable, "_fold", fold),
             (proxy.identity.passwords, "_scrypt", _cheap_hash),
-            *((module, name, value) for module, name, value in REPLACED_NUMBERS),
+            *REPLACED_NUMBERS,
+            *numbers,
             *((module, "perf_counter", perf) for module in PERF_COUNTERS),
             *((module, "time", a_clock) for module in CLOCKS),
         ]
@@ -298,24 +310,38 @@ REPLACED_NUMBERS = (
     (ringstead.rings.spread, "LOOK_S", 1.0),
     (storage_node.wire.client, "PROGRESS_LOOK_S", 30.0),
     (proxy.store.expiry_queue, "SHARD_COUNT", 2),
+    (proxy.store.conversion_queue, "SHARD_COUNT", 1),
     (StoreQueue, "shard_count", 2),
     # How long the expirer leaves unused parts to the request that noted them.
     (ringstead.services.daemons.store_daemons, "NOTES_WAIT_US", 1_000_000),
     # What is large, and so goes by bulk transfers and into blobs.
     (proxy.store.object_commits, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),
     (proxy.store.object_writes, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),
+    (proxy.store.wanted_storage, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),
+    (proxy.conversion.waiting, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),
     (replicator.copying.repair, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),
     (replicator.copying.transfer, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),
     (storage_node.device.reads.view, "SMALL_BYTES_MAX", SMALL_BYTES_MAX),
     (proxy.s3.objects.completion, "PART_BYTES_MIN", PART_BYTES_MIN),
 )
 """Constants that are smaller or larger in a run."""
+UNIT_BYTES = 4 * 1024
+SMALL_STRIPES = (
+    (proxy.store.bodies.rewriting, "UNIT_BYTES", UNIT_BYTES),
+    (proxy.store.policies.body, "UNIT_BYTES", UNIT_BYTES),
+    (proxy.store.policies.stripes, "UNIT_BYTES", UNIT_BYTES),
+    (storage_node.server.bulk_server, "CHUNK_BYTES", UNIT_BYTES),  # readers expect a frame to end with each unit
+    (proxy.store.bodies.upload, "SHORT_FRAGMENT_BYTES_MAX", 2 * UNIT_BYTES),
+    (proxy.store.replicas.sender, "ROUND_BYTES", 8 * UNIT_BYTES),
+)
+"""With these a body of some kilobytes has several stripes. They would make the large objects of other areas expensive."""
 
 
-def xor_all(buckets: memoryview) -> bytes:
-    """Replaces the devices' own XOR of digests: the same result, with numpy, which storage nodes don't load."""
-    words = numpy.frombuffer(buckets, numpy.uint64)
-    return b"".join(int(numpy.bitwise_xor.reduce(words[half::2])).to_bytes(8, "big") for half in (0, 1))
+def fold(table: DigestTable, bits: int, prefix: int, fan_out_bits: int) -> list[bytes]:
+    """Replaces the devices' own folding of digests: the same result, with numpy, which storage nodes don't load."""
+    words = numpy.frombuffer(table.words, numpy.uint64).reshape(1 << bits, 1 << fan_out_bits, -1, 2)[prefix]
+    halves = [numpy.bitwise_xor.reduce(words[:, :, half], axis=1) for half in (0, 1)]
+    return numpy.stack(halves, axis=1).astype(">u8").view("V16").ravel().tolist()
 
 
 def _cheap_hash(password: bytes, salt: bytes) -> bytes:
