@@ -126,7 +126,6 @@ class UnitReader:
         """Indexes that a task is reading, perhaps for an earlier stripe."""
         self._slow: set[int] = set()
         self._changed = trio.Event()
-        self._searched = fragments is not None
         self._misplaced = self._closed = False
         self.read_bytes = 0
         """Of fragments, so far."""
@@ -149,10 +148,12 @@ class UnitReader:
         `until(index)` is how far the caller means to read that fragment.
         """
         units: dict[int, Buffer] = {}
+        searched = False  # for each stripe: a fragment that was damaged in an earlier one may be sound here
         while not self._suffices(wanted, units):
             chosen = self._choose(wanted, units)
             short = not self._suffices(wanted, {*units, *chosen})
-            if not self._searched and (short or self._misplaced):
+            if not searched and (short or self._misplaced):
+                searched = short
                 await self._search(short)
             elif idle := [index for index in chosen if index not in self._busy]:
                 for index in idle:
@@ -213,7 +214,7 @@ class UnitReader:
 
     async def _search(self, short: bool) -> None:
         """Ask all devices what they hold. Slow ones are waited for only if the read depends on them."""
-        self._searched, self._misplaced = short, False
+        self._misplaced = False
         found = await find_fragments(self._cluster, self._body.id, STALL_S if short else SLOW_S)
         if short:  # a fragment may have moved onto a device that lacked it a moment ago
             self._known -= {(f.number, f.replica) for f in found if not self._copies.get(f.number)}

@@ -65,7 +65,7 @@ _APPLIED = frozenset((Status.APPLIED,))
 class Hold:
     """An object held on a majority of its primaries."""
 
-    __slots__ = ("_cluster", "_holders", "_unheard", "placement", "timestamp")
+    __slots__ = ("_cluster", "_holders", "_only_holders", "_unheard", "placement", "timestamp")
 
     def __init__(
         self, cluster: Cluster, placement: Placement, timestamp: int, holders: list[Replica], unheard: list[Replica]
@@ -75,10 +75,12 @@ class Hold:
         self.timestamp = timestamp
         """Of the lock, and so of the write."""
         self._holders, self._unheard = holders, unheard
+        self._only_holders = False
 
     async def commit(self, operation: WriteOperation, success: frozenset[Status] = _APPLIED) -> WriteResult:
         """Write under the lock. Raises Unavailable if no majority took it: whether it stands is then not known."""
-        result = await write(self._cluster, self.placement, operation, success, use_handoffs=False)
+        locked = self._holders if self._only_holders else None
+        result = await write(self._cluster, self.placement, operation, success, use_handoffs=False, locked=locked)
         if result.applied >= self.placement.need:
             self._spread(operation)
             return result
@@ -101,6 +103,7 @@ class Hold:
         """Let go of primaries that have not answered, so that only those that are locked by now can commit."""
         release(self.placement, self.timestamp, self._unheard)
         self._holders = list(self._holders)
+        self._only_holders = True  # on a broken connection the lock may arrive after its release
 
     def settle(self) -> None:
         """It was written under the lock by other ways than `commit`: primaries that lock only now are let go."""

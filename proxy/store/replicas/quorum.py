@@ -28,7 +28,7 @@ Invariants: the waiting task is woken once; a cancelled waiter leaves the device
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import TypeVar
@@ -130,7 +130,7 @@ class _Write(Waiter):
         self._pending_primaries = 0
         self.result = WriteResult()
 
-    def start(self, *, use_handoffs: bool) -> None:
+    def start(self, *, use_handoffs: bool, locked: Collection[Replica] | None = None) -> None:
         primaries = self._placement.primaries
         if not use_handoffs:
             self._handoffs = iter(())
@@ -138,7 +138,10 @@ class _Write(Waiter):
         operation, answered = self._operation, self._answered
         packed = pack_for_all(operation)
         for replica in primaries:
-            replica.client.submit(operation, partial(answered, True, replica), WRITE_TIMEOUT_S, packed)
+            if locked is None or replica in locked:
+                replica.client.submit(operation, partial(answered, True, replica), WRITE_TIMEOUT_S, packed)
+            else:
+                answered(True, replica, Written(Status.LOCK_LOST))
 
     async def outcome(self) -> WriteResult:
         """The result, once a majority has it or none can be had any more."""
@@ -237,14 +240,16 @@ async def write(
     success: frozenset[Status] = _APPLIED,
     *,
     use_handoffs: bool = True,
+    locked: Collection[Replica] | None = None,
 ) -> WriteResult:
     """Send one write to the replicas of a name; returns when a majority has it, or none can be had any more.
 
     The caller looks at `applied` against `placement.need`. The result is filled in further as late answers come.
+    `locked`: only these primaries are sent the write.
     """
     kind = _MovingWrite if placement.moving else _Write
     round_ = kind(cluster, placement, operation, success)
-    round_.start(use_handoffs=use_handoffs)
+    round_.start(use_handoffs=use_handoffs, locked=locked)
     return await round_.outcome()
 
 

@@ -22,6 +22,7 @@ from ring.layouts import Layout
 from storage_node.device.files.blob import BlobReader
 from storage_node.device.files.suspects import RELEASED_NAME, take_suspects
 from storage_node.wire.operations import PutFragment, Status
+from storage_node.wire.operations import GetObject, LockObject, PutObject, UnlockObject
 from tests.support.bodies import ACCOUNT, BUCKET, CODED, MIB, all_fragments, get, make_bucket, put, some_bytes
 from tests.support.small_cluster import small_cluster
 
@@ -107,6 +108,34 @@ async def test_only_fragments_may_be_longer_than_a_small_object(small):
     """A PutFragment under an object's key is refused."""
     answer = await small.cluster.replicas[0].client.call(PutFragment(bytes(16), b"/a/c/o", 1, b"", DATA[:UNIT_BYTES]))
     assert answer.status == Status.REFUSED
+
+
+async def test_reads_survive_damage_that_is_scattered_over_many_fragments(small):
+    """Four fragments are damaged, but only two in each stripe."""
+    await put(small, b"o", DATA)
+    for fragment in all_fragments(small):
+        if fragment.number < 4:
+            (path,) = small.nodes[fragment.replica.device.id].path.glob("blobs/*/*")
+            with path.open("r+b") as file:
+                file.seek(fragment.number // 2 * UNIT_BYTES + 5)
+                file.write(b"rot")
+    assert await get(small, b"o") == DATA
+
+
+async def test_a_lock_that_arrives_late_admits_no_record(small):
+    """The proof that a body is unused knows only of locks that were taken before its fragments were committed."""
+    target = ObjectName(ACCOUNT, BUCKET, b"o")
+    late = small.primaries(target.key)[0]
+    await small.stop(late)
+    hold = await small.store.commits.hold_for_body(target, Conditions())
+    await hold.release()
+    await small.start(late)
+    hash_, client = hold.placement.hash, small.cluster.replicas[late.ring_device.id].client
+    await client.call(LockObject(hash_, target.key, hold.timestamp, 15_000))
+    with pytest.raises(Unavailable):
+        await hold.commit(PutObject(hash_, target.key, hold.timestamp, b"", b"", lock=hold.timestamp))
+    await client.call(UnlockObject(hash_, hold.timestamp))
+    assert (await client.call(GetObject(hash_, target.key, False))).entry is None
 
 
 async def test_a_read_does_not_wait_for_a_frozen_device(monkeypatch):
