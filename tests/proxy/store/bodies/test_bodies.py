@@ -21,8 +21,7 @@ from proxy.store.streams import EMPTY_BODY
 from ring.layouts import Layout
 from storage_node.device.files.blob import BlobReader
 from storage_node.device.files.suspects import RELEASED_NAME, take_suspects
-from storage_node.wire.operations import PutFragment, Status
-from storage_node.wire.operations import GetObject, LockObject, PutObject, UnlockObject
+from storage_node.wire.operations import GetObject, LockObject, PutFragment, PutObject, Status, UnlockObject
 from tests.support.bodies import ACCOUNT, BUCKET, CODED, MIB, all_fragments, get, make_bucket, put, some_bytes
 from tests.support.small_cluster import small_cluster
 
