@@ -72,6 +72,7 @@ from storage_node.wire.operations import (
     LockObject,
     MarkFilled,
     ReadOperation,
+    Space,
     Statistics,
     Status,
     WriteOperation,
@@ -659,6 +660,11 @@ class Device:
         if fence.position is not None and not self._parts.opened_fenced:
             raise DeviceFenced(f"open the device anew first: {fence.reason}")
         self._parts.take_down_fence()
+
+    @property
+    def has_fragments(self) -> bool:
+        """Whether it stores any."""
+        return next(self._parts.fresh_view().entries(Space.FRAGMENT, b"", None), None) is not None
 
     @property
     def fenced(self) -> str:

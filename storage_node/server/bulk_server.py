@@ -17,6 +17,7 @@ import trio
 
 from storage_node.device.device import BlobWriter, Device, ObjectReader, PutBlob
 from storage_node.errors import CorruptData, DeviceError, DeviceFull
+from storage_node.fragments import PROTOCOL_OF_FRAGMENTS, body_id_of
 from storage_node.server.group_commit import GroupCommit, InlinePolicy
 from storage_node.server.stopwatch import Stopwatch
 from storage_node.wire.bulk import CHUNK_BYTES, REQUESTS, BulkReader, Kind, as_bytes_view, message
@@ -213,6 +214,9 @@ class BulkSession:
     async def _read(self, transfer_id: int, request: OpenRead) -> None:
         self._allow(self._settings.transfer_stall_s_max)
         reader = self.device.open_read(request.hash, request.key, request.timestamp)
+        if self._version < PROTOCOL_OF_FRAGMENTS and not isinstance(reader, Status) and body_id_of(reader.entry.meta):
+            reader.close()  # an earlier release would take the record's empty data for the object's bytes
+            reader = Status.MISSING
         if isinstance(reader, Status):
             await send_all(self._transport, message(transfer_id, Kind.OPENED, Found(reader), self._version))
             return

@@ -18,6 +18,7 @@ import trio
 
 from storage_node.device.device import Device
 from storage_node.device.files.suspects import WRITES_MAX
+from storage_node.fragments import PROTOCOL_OF_FRAGMENTS, body_id_of
 from storage_node.server.group_commit import GroupCommit
 from storage_node.wire.codec import READS, VERSION, decode_requests, encode_answer
 from storage_node.wire.connection import Connection
@@ -28,11 +29,14 @@ from storage_node.wire.operations import (
     Answer,
     DeleteObject,
     DeleteReleased,
+    Found,
+    FoundNewest,
     FoundRings,
     GetRings,
     Locked,
     LockObject,
     PutObject,
+    ReadOperation,
     Status,
     UpdateHeldObject,
     UpdateObject,
@@ -146,7 +150,8 @@ class ControlSession:
 
     def _serve_some(self) -> None:
         """Serve what came, for about SLICE_S and up to the limit on what waits to be sent."""
-        read, submit = self.device.read, self._committer.submit
+        read = self.device.read if self._version >= PROTOCOL_OF_FRAGMENTS else self._read_for_earlier_release
+        submit = self._committer.submit
         connection, requests = self._connection, self._requests
         unsent_bytes_max, version = self._settings.unsent_bytes_max, self._version
         stop_s = perf_counter() + SLICE_S
@@ -168,6 +173,13 @@ class ControlSession:
             else:
                 busy = (Locked if kind is LockObject else Written)(Status.BUSY, detail=_BUSY)
                 connection.queue(encode_answer(request_id, busy, version))
+
+    def _read_for_earlier_release(self, operation: ReadOperation) -> Answer:
+        """It would take the empty data of a record that names a body for the object's bytes."""
+        answer = self.device.read(operation)
+        if isinstance(answer, (Found, FoundNewest)) and answer.entry is not None and body_id_of(answer.entry.meta):
+            return answer._replace(data=None)
+        return answer
 
     def _go_on(self) -> None:
         """After a slice, and when the peer has taken its answers: read on, serve on, or wait for the peer."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from storage_node.fragments import REFERENCE, REFERENCE_MARK, fragment_key
 from storage_node.wire.connect import Opened, Peer
 from storage_node.wire.handshake import HANDSHAKE_BYTES_MAX, NONCE_BYTES, ClientHandshake, Purpose
 from storage_node.wire.operations import CheckProgress, GetObject, GetStatistics, Status
@@ -55,4 +56,20 @@ async def test_a_client_of_version_1_takes_nothing_from_an_old_copy(memory_path:
         await until(lambda: not client.connected and "older state" in client.last_error)
         device._parts.end_filling()
         await until(lambda: client.connected)
+    device.close()
+
+
+async def test_an_earlier_release_gets_no_data_of_a_record_that_names_a_body(memory_path: Path) -> None:
+    """It would serve or copy the empty data as the object. Fragments make the service refuse such clients altogether."""
+    address = f"unix:{memory_path}/socket"
+    device = open_device(memory_path / "sda")
+    record = an_object(1)._replace(meta=REFERENCE.pack(REFERENCE_MARK, bytes(15), 1000), data=b"")
+    device.apply([record])
+    async with serving(device, address), connected(address, dial=dial_as_version_1) as old, connected(address) as new:
+        question = GetObject(record.hash, record.key, True)
+        assert ((await old.call(question)).data, (await new.call(question)).data) == (None, b"")
+        assert await old.open_read(record.hash, record.key) == Status.MISSING
+    assert not device.has_fragments
+    device.apply([record._replace(key=fragment_key(record.key))])
+    assert device.has_fragments
     device.close()

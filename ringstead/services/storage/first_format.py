@@ -1,13 +1,13 @@
 """Chooses the data format of a device that is opened for the first time.
 
-Problem: a device of format 3 refuses nodes of release 0.2. A disk that is added or emptied during an upgrade must serve
-them, and must not take away the way back. But its empty directory looks the same as one of a new cluster.
+Problem: release 0.2 can't open a device of format 3. A disk that is added or emptied during an upgrade must not take
+away the way back. But its empty directory looks the same as one of a new cluster.
 
 Idea: ask the other devices, those beside it and those of other nodes. It gets format 2 if most that answer have an older
 format than 3. A majority, because a retired device's directory may be left over, or one device may have guessed wrong.
 
 Neither wrong guess harms data. Format 2 in a finished cluster takes no fragments until `upgrade finish` is run again.
-Format 3 in an unfinished one is down for the nodes of 0.2 until they are upgraded.
+Format 3 in an unfinished one serves the nodes of 0.2, but must be emptied before its own node can go back.
 """
 
 from __future__ import annotations

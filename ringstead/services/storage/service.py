@@ -50,6 +50,7 @@ from storage_node.device.files.old_format import (
 )
 from storage_node.device.settings import DeviceSettings
 from storage_node.errors import DeviceError
+from storage_node.fragments import PROTOCOL_OF_FRAGMENTS
 from storage_node.server.server import StorageServer
 
 if TYPE_CHECKING:
@@ -83,8 +84,8 @@ async def run_storage(config: StorageConfig, stop: Stop, ready: Callable[[], Non
             ssl_context=server_context(config.cluster_key_file),
             ring_epoch=files.epoch,
             rings=files.answer,
-            version_min=lambda name: PROTOCOLS[devices[name].format][0] if name in devices else None,
-            version_max=lambda name: PROTOCOLS[devices[name].format][1] if name in devices else None,
+            version_min=lambda name: PROTOCOL_OF_FRAGMENTS if name in devices and devices[name].has_fragments else None,
+            version_max=lambda name: PROTOCOLS[devices[name].format] if name in devices else None,
             on_peer_epoch=(lambda _: None) if following is None else following.hear,
         )
         async with trio.open_nursery() as nursery:

@@ -8,10 +8,11 @@ Idea: a device offers only the protocol version of its format, and proxies refus
     format  on the disk                 protocol versions
     1       the marker file `format-1`  1 to 2
     2       neither                     1 to 3
-    3       version 3 in device.json    4
+    3       version 3 in device.json    1 to 4; only 4 while it holds fragments
 
-Earlier releases can't open or read the directory of a device of format 3, and it refuses their connections. A replicator
-of 0.2 that was not restarted would otherwise join the metadata of a converted object with the data from before.
+Earlier releases can't open or read the directory of a device of format 3, but they can connect to it until it holds
+fragments. From then on they could end a ring move without moving those. They never get the empty data of a record that
+names a body, which they would take for the bytes from before a transition.
 
 The index of format 1 is converted at once all the same. It is derived, so going back removes it and 0.1 builds its own from
 the log. Format 3 only adds keys to the index, so going back to 0.2 changes no file.
@@ -43,14 +44,13 @@ from storage_node.device.files.identity import (
 )
 from storage_node.device.files.index import STATE_KEY
 from storage_node.device.files.progress import OPENINGS_NAME
-from storage_node.fragments import PROTOCOL_OF_FRAGMENTS
 from storage_node.wire.handshake import VERSION_MAX
 
 FORMAT: Final = 3
 """The newest."""
 PROTOCOL_OF_FORMAT_1: Final = 2
-PROTOCOLS: Final = {1: (1, PROTOCOL_OF_FORMAT_1), 2: (1, 3), 3: (PROTOCOL_OF_FRAGMENTS, VERSION_MAX)}
-"""Format -> the oldest and the newest protocol version that its devices offer."""
+PROTOCOLS: Final = {1: PROTOCOL_OF_FORMAT_1, 2: 3, 3: VERSION_MAX}
+"""Format -> the newest protocol version that its devices offer."""
 
 
 def format_of(path: Path) -> int:
@@ -67,7 +67,7 @@ def format_with(path: Path, identity: Identity) -> int:
 
 def format_of_protocol(version: int) -> int:
     """The format of a device with which this release has agreed on a protocol version."""
-    return min(number for number, (_, newest) in PROTOCOLS.items() if version <= newest)
+    return min(number for number, newest in PROTOCOLS.items() if version <= newest)
 
 
 def is_unused(path: Path) -> bool:
