@@ -112,32 +112,23 @@ async def _read_units(
     wanted: Sequence[int],
     meter: Meter,
     take: Callable[[int, Buffer], Awaitable[None]] | None = None,
+    *,
+    search: bool = True,
 ) -> None:
-    """Give every unit of the wanted fragments to `take`, stripe by stripe. Raises Unavailable.
-
-    A reader gives up a fragment at its first damaged unit. When too few are left, a new reader tries them all again, so
-    that only the damage within one stripe counts.
-    """
-    body, record_key = sources[0].body, sources[0].record_key
-    size_bytes, start = body.fragment_bytes, 0
-    while start < size_bytes:
-        reader, began, counted_bytes = UnitReader(cluster, body, record_key, sources), start, 0
-        try:
-            while start < size_bytes:
-                stop = min(start + UNIT_BYTES, size_bytes)
-                try:
-                    units = await reader.read(wanted, start, stop, lambda _: size_bytes)
-                except Unavailable:
-                    if start == began:
-                        raise
-                    break
-                await meter.after_read(reader.read_bytes - counted_bytes)
-                counted_bytes, start = reader.read_bytes, stop
-                if take is not None:
-                    for number, unit in zip(wanted, units, strict=True):
-                        await take(number, unit)
-        finally:
-            await reader.aclose()
+    """Give every unit of the wanted fragments to `take`, stripe by stripe. Raises Unavailable."""
+    body = sources[0].body
+    size_bytes, counted_bytes = body.fragment_bytes, 0
+    reader = UnitReader(cluster, body, sources[0].record_key, sources, search=search)
+    try:
+        for start in range(0, size_bytes, UNIT_BYTES):
+            units = await reader.read(wanted, start, min(start + UNIT_BYTES, size_bytes), lambda _: size_bytes)
+            await meter.after_read(reader.read_bytes - counted_bytes)
+            counted_bytes = reader.read_bytes
+            if take is not None:
+                for number, unit in zip(wanted, units, strict=True):
+                    await take(number, unit)
+    finally:
+        await reader.aclose()
 
 
 async def _commit(cluster: Cluster, write: BulkWrite, sibling: Fragment, number: int) -> bool:
@@ -151,7 +142,7 @@ async def _commit(cluster: Cluster, write: BulkWrite, sibling: Fragment, number:
 
 async def _confirm(cluster: Cluster, kept: Fragment, meter: Meter) -> None:
     """Check that a copy is sound, and cancel every removal of it that was decided before. Raises Unavailable."""
-    await _read_units(cluster, [kept], [kept.number], meter)
+    await _read_units(cluster, [kept], [kept.number], meter, search=False)
     hash_, key = kept.body.fragment_hash(kept.number), fragment_key(kept.record_key)
     update = UpdateObject(hash_, key, kept.timestamp, _fresh_version(cluster, kept), kept.body.pack())
     if (await kept.replica.client.call(update)).status != Status.APPLIED:

@@ -112,12 +112,22 @@ def _read_ahead(reader: ObjectReader, start: int, stop: int, until: int) -> Buff
 
 
 class UnitReader:
-    """The fragments of one body, open for reading. `fragments`: where they are, if the caller has listed them."""
+    """The fragments of one body, open for reading.
+
+    `fragments`: where they are, if the caller has listed them. Without `search` no others are looked for.
+    """
 
     def __init__(
-        self, cluster: Cluster, body: Body, record_key: bytes, fragments: Iterable[Fragment] | None = None
+        self,
+        cluster: Cluster,
+        body: Body,
+        record_key: bytes,
+        fragments: Iterable[Fragment] | None = None,
+        *,
+        search: bool = True,
     ) -> None:
         self._cluster, self._body, self._layout = cluster, body, body.layout
+        self._may_search = search
         self._key = fragment_key(record_key)
         self._copies: dict[int, list[_FragmentReader]] = {}
         """By index: the copies that have not failed, the one in use first."""
@@ -152,7 +162,7 @@ class UnitReader:
         while not self._suffices(wanted, units):
             chosen = self._choose(wanted, units)
             short = not self._suffices(wanted, {*units, *chosen})
-            if not searched and (short or self._misplaced):
+            if self._may_search and not searched and (short or self._misplaced):
                 searched = short
                 await self._search(short)
             elif idle := [index for index in chosen if index not in self._busy]:

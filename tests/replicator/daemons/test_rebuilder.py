@@ -272,10 +272,11 @@ async def test_two_nodes_that_disagree_do_not_remove_both_copies(at_once):
         assert all_at_home(small)
 
 
-async def test_a_surplus_copy_stays_while_the_other_is_damaged():
+@pytest.mark.parametrize("size_bytes", [MIB + 77, 3 * MIB], ids=["log", "file"])
+async def test_a_surplus_copy_stays_while_the_other_is_damaged(size_bytes):
     """The auditor then repairs the home copy from it, and the surplus goes."""
     async with small_cluster(7) as small, daemon_node(small) as node:
-        objects = await fill(small, 1)
+        objects = await fill(small, 1, size_bytes)
         (first,) = (fragment for fragment in all_fragments(small) if fragment.number == 0)
         (spare,) = small.nodes.keys() - {fragment.replica.device.id for fragment in all_fragments(small)}
         await store_copy(small, first, spare)
