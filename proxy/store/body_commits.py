@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from proxy.store.bodies.fragments import Fragment, remove_fragments, stores_fragments
+from proxy.store.bodies.fragments import Fragment, lasting_holders, remove_fragments, stores_fragments
 from proxy.store.bodies.reading import BodyStream
 from proxy.store.bodies.upload import FragmentUpload
 from proxy.store.model import Conditions, Unavailable
@@ -56,7 +56,7 @@ class BodyCommits:
         except BaseException:
             await hold.release()
             raise
-        if is_safe(upload.policy, [fragment.replica.device for fragment in fragments]):
+        if is_safe(upload.policy, lasting_holders(self._cluster, fragments)):
             meta, stamp = pack(upload.body), hold.timestamp
             record = PutObject(self._cluster.place(target.key).hash, target.key, stamp, meta, b"", lock=stamp)
             return stamp, await hold.commit(record), meta

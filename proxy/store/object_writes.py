@@ -217,6 +217,9 @@ class Writes:
                 info = await self._reads.describe(account, container, version_found, raw_manifest=True)
             found = version_found.entry
             assert found is not None
+            if version_found.degraded and info.storage.body is not None:
+                # A restored replica may name a body that a transition has freed. Later metadata would make it win.
+                raise Unavailable("too few devices that should have this object answer; retry")
             kind = info.content_type if content_type is None else content_type
             new = _redated(changed(info), info, touch=not only)
             meta = repacked(target, replace(info, content_type=kind, metadata=new))

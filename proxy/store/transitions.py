@@ -20,7 +20,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
-from proxy.store.bodies.fragments import remove_fragments, stores_fragments
+from proxy.store.bodies.fragments import lasting_holders, remove_fragments, stores_fragments
 from proxy.store.bodies.reading import StoredStream
 from proxy.store.bodies.upload import FragmentUpload
 from proxy.store.entry import object_info, unpack_manifest
@@ -199,7 +199,8 @@ class Transitions:
         hold, meta = await self._hold(order, entry, upload.body)
         try:
             fragments = await upload.commit(key, hold.timestamp)
-            if len(fragments) < policy.layout.width or not is_safe(policy, [one.replica.device for one in fragments]):
+            holders = lasting_holders(self._cluster, fragments)
+            if len(holders) < policy.layout.width or not is_safe(policy, holders):
                 self._cluster.start_soon(remove_fragments, fragments)  # their record is never sent
                 raise Unavailable(f"too few devices are up for the storage policy {policy.name}; retry")
         except BaseException:

@@ -12,6 +12,7 @@ from proxy.store.policies.body import Body, unpack_body
 from proxy.store.replicas.cluster import Cluster, Replica
 from proxy.store.replicas.quorum import WRITE_TIMEOUT_S, Gather
 from ring.layouts import WIDTH_MAX, width_of
+from ring.topology import Device
 from storage_node.fragments import BODY_ID_BYTES, PROTOCOL_OF_FRAGMENTS, fragment_key, record_key_of
 from storage_node.wire.operations import (
     Answer,
@@ -58,6 +59,12 @@ def listed_fragment(replica: Replica, listed: ListedEntry) -> Fragment | None:
 def stores_fragments(replica: Replica) -> bool:
     """Whether a device is connected and has the data format for fragments."""
     return replica.client.connected and replica.client.version >= PROTOCOL_OF_FRAGMENTS
+
+
+def lasting_holders(cluster: Cluster, fragments: Iterable[Fragment]) -> list[Device]:
+    """The devices of these fragments that the newest ring has. An upload can outlast the removal of a device."""
+    disks = {device.id: device for device in cluster.ring.disks}
+    return [disks[one.replica.device.id] for one in fragments if one.replica.device.id in disks]
 
 
 async def ask_each(

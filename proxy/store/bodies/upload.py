@@ -56,7 +56,7 @@ class FragmentUpload(Sender):
         tried = {device.id for device in groups.home(group)}
 
         def usable(device: Device) -> bool:
-            return device.id not in tried and stores_fragments(replicas[device.id])
+            return device.id not in tried and device.id in replicas and stores_fragments(replicas[device.id])
 
         try:
             await self._open_all({index: replicas[device.id] for index, device in enumerate(groups.home(group))})
