@@ -64,7 +64,7 @@ def same_data(entry: Entry, other: Entry) -> bool:
     """Whether `entry` is no tombstone and holds the data of `other`, an entry of the same object."""
     if entry.deleted or entry.timestamp != other.timestamp:
         return False
-    return entry.meta_timestamp == other.meta_timestamp or body_id_of(entry.meta) == body_id_of(other.meta)
+    return entry.meta == other.meta or body_id_of(entry.meta) == body_id_of(other.meta)
 
 
 def fragment_digest(hash_: bytes) -> int:

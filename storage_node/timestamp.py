@@ -33,6 +33,9 @@ FUTURE_US = 10_000_000
 """A timestamp further ahead than this was made by a wrong clock, or follows one that was."""
 NAMES_AHEAD_MAX = 4096
 """Names in the future that a clock remembers. The devices remind it of one that it has forgotten."""
+TRANSITION_SPAN = 262_139
+"""A transition is stamped at most this much, 64 microseconds, after the metadata that it replaces. Clients' changes are
+stamped beyond that. It is a prime, so that attempts get different timestamps."""
 
 
 class Clock:

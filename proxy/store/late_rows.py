@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 import structlog
 import trio
 
+from proxy.store.bodies.fragments import stores_fragments
 from proxy.store.containers import Containers
 from proxy.store.current_rows import show_current, version_payload, version_rows
 from proxy.store.entry import CorruptEntry, object_info, payload_of
@@ -213,8 +214,9 @@ async def list_again(store: Containers, key: bytes) -> bool:
                 raise Unavailable("too few devices that should know this container answer; retry")
             size_bytes, changed = info.size_bytes, info.changed_timestamp
             payload = version_payload(target, info) if rows else payload_of(info)
-            if MODIFIED in info.metadata:
+            if MODIFIED in info.metadata and any(map(stores_fragments, version.placement.primaries)):
                 # A transition changes the row but not Last-Modified: the row gets a later time than it shows.
+                # Release 0.1 can't read such a row, and before format 3 there are no transitions.
                 shown = info.timestamp if rows and not is_version(target) else info.modified_timestamp
                 changed, payload = info.meta_timestamp, payload_of(info, shown)
         for row in rows or (target,):

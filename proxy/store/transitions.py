@@ -1,8 +1,11 @@
 """Converts a stored version to another storage policy or class (docs/decisions/records-name-bodies.md).
 
 The stored bytes are copied first, without a lock and without a key. Then the record is locked, and the same version is
-written again: its own timestamp, the metadata as they are under the lock, and the lock's timestamp as that of the metadata.
-Where the bytes stay in place, only the metadata are written.
+written again, with its own timestamp and the metadata as they are under the lock. Where the bytes stay in place, only the
+metadata are written.
+
+The metadata are stamped just after those that they replace, not with the time. A conversion that has failed can sit on one
+replica unseen, and must lose to every change that a client makes afterwards, however slow that client's clock is.
 
 A multipart object converts its parts and then its manifest. So a manifest shows a storage class only once its parts have it,
 and a conversion that was interrupted continues with the parts that are left.
@@ -40,8 +43,9 @@ from proxy.store.replicas.upload import Upload
 from proxy.store.streams import StreamBody
 from proxy.store.wanted_storage import is_in_place, layout_for
 from storage_node.fragments import same_data
+from storage_node.timestamp import TRANSITION_SPAN
 from storage_node.wire.client import PutBlobHeader
-from storage_node.wire.operations import Entry, PutObject, Status, UpdateHeldObject
+from storage_node.wire.operations import Entry, PutObject, Status, UpdateObject
 
 ATTEMPTS: Final = 3
 """At a version that others convert or lock meanwhile."""
@@ -159,10 +163,10 @@ class Transitions:
             raise Unavailable("a device of this object has an older data format; run `ringstead upgrade finish`")
 
     async def _relabel(self, order: _Order, entry: Entry, body: Body | None) -> None:
-        hold, meta = await self._hold(order, entry, body)
-        await _commit(
-            hold, UpdateHeldObject(hold.placement.hash, order.stored.key, entry.timestamp, hold.timestamp, meta)
-        )
+        """An update under the lock would have the lock's timestamp. Without it, any change that comes between wins."""
+        hold, meta, stamp = await self._hold(order, entry, body)
+        await hold.release()
+        await _commit(hold, UpdateObject(hold.placement.hash, order.stored.key, entry.timestamp, stamp, meta))
 
     async def _copy(self, order: _Order, found: Version, info: ObjectInfo) -> int:
         """Move the bytes; how many they are."""
@@ -196,7 +200,7 @@ class Transitions:
 
     async def _commit_body(self, order: _Order, entry: Entry, upload: FragmentUpload) -> None:
         key, policy = order.stored.key, upload.policy
-        hold, meta = await self._hold(order, entry, upload.body)
+        hold, meta, stamp = await self._hold(order, entry, upload.body)
         try:
             fragments = await upload.commit(key, hold.timestamp)
             holders = lasting_holders(self._cluster, fragments)
@@ -206,15 +210,15 @@ class Transitions:
         except BaseException:
             await hold.release()
             raise
-        stamp = hold.timestamp
-        await _commit(hold, PutObject(hold.placement.hash, key, entry.timestamp, meta, b"", False, stamp, stamp))
+        record = PutObject(hold.placement.hash, key, entry.timestamp, meta, b"", False, hold.timestamp, stamp)
+        await _commit(hold, record)
 
     async def _commit_replicas(self, order: _Order, entry: Entry, upload: Upload) -> None:
         """A primary that misses this write still names the body, which then stays until the replicator has been there."""
-        hold, meta = await self._hold(order, entry, None)
-        placement, stamp = hold.placement, hold.timestamp
+        hold, meta, stamp = await self._hold(order, entry, None)
+        placement = hold.placement
         result = await upload.commit(
-            PutBlobHeader(placement.hash, order.stored.key, entry.timestamp, meta, False, stamp, stamp)
+            PutBlobHeader(placement.hash, order.stored.key, entry.timestamp, meta, False, hold.timestamp, stamp)
         )
         if result.applied_primaries < placement.need:
             await hold.release()
@@ -222,8 +226,8 @@ class Transitions:
                 raise _Changed
             raise shortage(result.statuses, result.detail, result.applied_primaries, placement.need)
 
-    async def _hold(self, order: _Order, entry: Entry, body: Body | None) -> tuple[Hold, bytes]:
-        """Lock the record while it has the data of `entry`; the lock, and the metadata to write. Raises _Changed."""
+    async def _hold(self, order: _Order, entry: Entry, body: Body | None) -> tuple[Hold, bytes, int]:
+        """Lock the record while it has the data of `entry`; the lock, new metadata, their timestamp. Raises _Changed."""
         newest = entry
 
         def check(held: Entry | None) -> None:
@@ -242,7 +246,8 @@ class Transitions:
         except BaseException:
             await hold.release()
             raise
-        return hold, with_storage(order.stored, object_info(newest), replace(order.storage, body=body))
+        meta = with_storage(order.stored, object_info(newest), replace(order.storage, body=body))
+        return hold, meta, newest.meta_timestamp + 1 + hold.timestamp % TRANSITION_SPAN
 
     async def _relist(self, stored: ObjectName) -> None:
         """Show the new storage class in the listings, now or later."""
@@ -255,7 +260,7 @@ class Transitions:
                 self._late_rows.add(stored.key)
 
 
-async def _commit(hold: Hold, operation: PutObject | UpdateHeldObject) -> None:
+async def _commit(hold: Hold, operation: PutObject | UpdateObject) -> None:
     """Plain writes do not wait for the lock. The next attempt sees whether one has overtaken this."""
     try:
         await hold.commit(operation)

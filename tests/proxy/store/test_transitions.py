@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import msgpack
 import pytest
 import trio
 
@@ -11,10 +12,11 @@ from proxy.store.bodies.fragments import remove_fragments
 from proxy.store.bodies.owners import Use, use_of
 from proxy.store.envelope import Encryption, Mode
 from proxy.store.model import ListQuery, Manifest, NoSuchObject, ObjectLocked, PutObjectRequest, Segment, Unavailable
-from proxy.store.names import ObjectName
+from proxy.store.names import ObjectName, container_key
 from proxy.store.object_lock import LEGAL_HOLD, OBJECT_LOCK, ON, BucketLock, pack_bucket_lock
 from proxy.store.object_writes import repacked, with_storage
 from proxy.store.policies.policy import REPLICATED, Storage, StoragePolicy
+from proxy.store.replicas.locking import Hold, version_of
 from proxy.store.settings import ENABLED, VERSIONING
 from proxy.store.store import ObjectStore
 from proxy.store.streams import BytesBody, read_all
@@ -24,8 +26,19 @@ from proxy.store.version_names import stored_name
 from replicator.daemons.replicator import Replicator, ReplicatorSettings
 from ring.layouts import Layout
 from ringstead.services.daemons.store_daemons import mend_row, mend_versions
+from storage_node.device.files.old_format import PROTOCOL_OF_FORMAT_1
 from storage_node.fragments import body_id_of
-from storage_node.wire.operations import GetObject, LockObject, PutObject, Status, UnlockObject, UpdateObject
+from storage_node.timestamp import Clock, wall_clock_us
+from storage_node.wire.operations import (
+    GetObject,
+    ListRows,
+    LockObject,
+    PutObject,
+    Space,
+    Status,
+    UnlockObject,
+    UpdateObject,
+)
 from tests.support.bodies import ACCOUNT, BUCKET, CODED, MIB, all_fragments, get, make_bucket, put, some_bytes
 from tests.support.peers import running_peers
 from tests.support.small_cluster import small_cluster
@@ -227,6 +240,35 @@ async def test_the_replicator_brings_the_swap_to_a_replica_that_missed_it(small)
     assert {await use_of(small.cluster, one) for one in all_fragments(small)} == {Use.UNNAMED}
 
 
+@pytest.mark.parametrize("held_write", [True, False], ids=["legal hold", "tags"])
+@pytest.mark.parametrize("size_bytes", [len(DATA), 9], ids=["copied", "relabelled"])
+async def test_a_failed_conversion_does_not_undo_a_later_change(monkeypatch, size_bytes, held_write):
+    """It reaches one replica, which the next client does not hear. That client's clock is a minute behind."""
+    async with small_cluster(local=False) as small:
+        await make_bucket(small, None)
+        await put(small, b"a", DATA[:size_bytes])
+        placement, lonely = small.cluster.place(NAME.key), small.primaries(NAME.key)[0]
+
+        async def reach_one_replica(hold, operation):
+            assert (await placement.primaries[0].client.call(operation)).status == Status.APPLIED
+            await hold.release()
+            raise ConnectionAbortedError
+
+        with monkeypatch.context() as patch:
+            patch.setattr(Hold, "commit", reach_one_replica)
+            patch.setattr(small.cluster, "clock", Clock(1, lambda: wall_clock_us() + 60_000_000))
+            with pytest.raises(ConnectionAbortedError):
+                await small.store.convert_version(NAME, Storage(NARROW, "GLACIER"))
+        failed = held(small, lonely)
+        await small.stop(lonely)
+        monkeypatch.setattr(small.cluster, "clock", Clock(0, lambda: wall_clock_us() - 60_000_000))
+        if held_write:
+            await small.store.change_held(NAME, None, lambda info, _: {**info.metadata, LEGAL_HOLD: ON})
+        else:
+            await small.store.update_object(*NAME, {"tags": "a=1"}, None, only="tags")
+        assert version_of(held(small, small.primaries(NAME.key)[1])) > version_of(failed)
+
+
 @pytest.mark.parametrize("steps", [(COLD,), (COLD, REPLICATED), (COLD, Storage(NARROW))], ids=["to", "from", "between"])
 async def test_a_reader_follows_a_conversion(small, steps):
     await put(small, b"a", DATA)
@@ -257,3 +299,16 @@ async def test_bytes_without_the_objects_md5_are_not_converted(small):
     with pytest.raises(ConversionDamaged):
         await small.store.convert_version(NAME, COLD)
     assert all_fragments(small) == []
+
+
+async def test_a_row_is_listed_again_as_the_first_release_reads_it(small, monkeypatch):
+    """Tags also leave Last-Modified alone. While devices have an older format, that must not lengthen the row."""
+    await put(small, b"a", b"x")
+    await small.store.update_object(*NAME, {"tags": "a=1"}, None, only="tags")
+    for replica in small.cluster.replicas.values():
+        monkeypatch.setattr(replica.client, "version", PROTOCOL_OF_FORMAT_1)
+    await small.store.list_again(NAME.key)
+    key = container_key(ACCOUNT, BUCKET)
+    question = ListRows(Space.CONTAINER, small.cluster.place(key).hash, key, b"", None, limit=1)
+    rows = [node.device.read(question).items[0] for node in small.primaries(key)]
+    assert {len(msgpack.unpackb(row.payload)) for row in rows} == {3}
