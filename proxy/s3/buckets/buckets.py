@@ -103,7 +103,10 @@ class Buckets:
             content += element("ContinuationToken", encode_token(items[-1].name))
         if prefix:
             content += element("Prefix", prefix.decode())
-        return Response(200, [CONTENT_TYPE], document("ListAllMyBucketsResult", content))
+        headers = [CONTENT_TYPE]
+        if IMPORT in call.headers:
+            headers.append((IMPORT, ",".join((await self._store.policies.stored()).classes).encode()))
+        return Response(200, headers, document("ListAllMyBucketsResult", content))
 
     async def _list_some(
         self, account: str, names: tuple[bytes, ...], query: ListQuery

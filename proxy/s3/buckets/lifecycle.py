@@ -21,6 +21,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
 from itertools import pairwise
 from typing import Any, Final
 from xml.etree.ElementTree import Element
@@ -37,6 +38,7 @@ from proxy.s3.xml import CONTENT_TYPE, MalformedDocument, child_text, document, 
 from proxy.store.lifecycle import LIFECYCLE, Rule, Rules, Transition, pack, unpack
 from proxy.store.lifecycle_transitions import TARGETS, coldness
 from proxy.store.model import NoSuchPolicy
+from proxy.store.policy_table import PolicyTable
 from proxy.store.store import ObjectStore
 
 _ROOT: Final = "LifecycleConfiguration"
@@ -95,7 +97,7 @@ class Lifecycle:
         """A class has a policy only in a cluster whose nodes all know transitions."""
         for storage_class in sorted({one.storage_class for rule in rules for one in _transitions_of(rule)}):
             try:
-                (await self._store.policies.table()).for_class(storage_class)
+                await self._store.policies.choose(partial(PolicyTable.for_class, storage_class=storage_class))
             except NoSuchPolicy as error:
                 raise S3Error("InvalidStorageClass", f"Invalid transition: {error}.") from None
 

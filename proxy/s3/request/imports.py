@@ -5,6 +5,7 @@
 
 An id says when its version was written, so choosing one writes history: only those who manage the bucket may.
 HeadBucket answers the header with the bucket's state, which also tells the import that this server understands it.
+ListBuckets answers it with the storage classes that have a policy, separated by commas.
 """
 
 from __future__ import annotations

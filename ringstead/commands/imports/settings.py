@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 
@@ -75,11 +75,12 @@ _NEVER: Final = {
     "replication": "Ringstead has no bucket replication",
 }
 _UNSUPPORTED: Final = re.compile(
-    rb"<(Transition|NoncurrentVersionTransition|DelMarkerExpiration|ExcludedPrefixes)>(?!</)"
+    rb"<(DelMarkerExpiration|ExcludedPrefixes)>(?!</)"
     rb"|<(ExpiredObjectAllVersions|ExcludeFolders)>true|<(MfaDelete)>Enabled"
 )
-"""Parts of lifecycle and versioning that Ringstead lacks, and transitions, whose storage classes are the old server's.
-botocore would drop MinIO's extensions silently."""
+"""Parts of lifecycle and versioning that Ringstead lacks. botocore would drop MinIO's extensions silently."""
+_MINIMUM_SIZE: Final = "TransitionDefaultMinimumObjectSize"
+_VARIES: Final = "varies_by_storage_class"
 _ARN: Final = "arn:aws:s3:::"
 
 
@@ -94,8 +95,13 @@ class SourceSettings:
     versioned: bool = False
 
 
-def read_settings(source: Endpoint, bucket: str, renamed: Mapping[str, str]) -> SourceSettings:
-    """All settings of a bucket. `renamed`: the buckets' names in Ringstead. Raises S3Failure."""
+def read_settings(
+    source: Endpoint, bucket: str, renamed: Mapping[str, str], classes: Callable[[], Collection[str]]
+) -> SourceSettings:
+    """All settings of a bucket. Raises S3Failure.
+
+    `renamed`: the buckets' names in Ringstead. `classes` gives the storage classes that have a policy there.
+    """
     found = SourceSettings()
     for name in SETTINGS:
         try:
@@ -109,6 +115,8 @@ def read_settings(source: Endpoint, bucket: str, renamed: Mapping[str, str]) -> 
         found.versioned |= name == "versioning" and bool(value)
         if value and (obstacle := _obstacle(name, value, answer.get(DOCUMENT, b""))):
             found.obstacles[name] = obstacle
+        elif (named := _transition_classes(value)) and (lacking := named.difference(classes())):
+            found.obstacles[name] = f"no storage policy in Ringstead has the class {' or '.join(sorted(lacking))}"
         else:
             found.values[name] = value and _translated(name, value, renamed)
     return found
@@ -162,6 +170,9 @@ def _put(target: Endpoint, bucket: str, name: str, value: Value, before: Value) 
         value = {"Owner": owner, "Grants": [own, *value.get("Grants", ())]}
     if not value and setting.delete:
         target.ask(setting.delete, Bucket=bucket)
+    elif _MINIMUM_SIZE in value:
+        parameters = {setting.parameter: {"Rules": value["Rules"]}, _MINIMUM_SIZE: value[_MINIMUM_SIZE]}
+        target.ask(f"put_{setting.subject}", None, Bucket=bucket, **parameters)
     else:
         target.ask(
             f"put_{setting.subject}", Bucket=bucket, **({setting.parameter: value} if setting.parameter else value)
@@ -172,7 +183,20 @@ def _value(name: str, answer: Value) -> Value:
     if name == "acl":  # without the owner's grant, and the grant to nobody that MinIO shows
         own: tuple[Value, ...] = ({}, {"ID": answer.get("Owner", {}).get("ID")})
         answer = {"Grants": [grant for grant in answer.get("Grants", ()) if _grantee(grant) not in own]}
-    return {part: answer[part] for part in SETTINGS[name].fields if answer.get(part)}
+    value = {part: answer[part] for part in SETTINGS[name].fields if answer.get(part)}
+    if answer.get(_MINIMUM_SIZE) == _VARIES and _transition_classes(value):
+        value[_MINIMUM_SIZE] = _VARIES
+    return value
+
+
+def _transition_classes(value: Value) -> set[str]:
+    """The storage classes that lifecycle rules move objects to."""
+    return {
+        transition["StorageClass"]
+        for rule in value.get("Rules", ())
+        for transition in (*rule.get("Transitions", ()), *rule.get("NoncurrentVersionTransitions", ()))
+        if transition.get("StorageClass")
+    }
 
 
 def _grantee(grant: Value) -> Value:

@@ -249,7 +249,7 @@ class Survey:
 
     def _plan_settings(self, plan: BucketPlan) -> None:
         pair, skipped = plan.pair, self._choices.skipped
-        found = read_settings(self._source, pair.source, self._choices.renamed)
+        found = read_settings(self._source, pair.source, self._choices.renamed, self._storage_classes)
         plan.settings = {name: value for name, value in found.values.items() if name not in skipped}
         plan.losses += [Loss(f"{name}: {why}", f"{SKIP_SETTING} {name}") for name, why in found.obstacles.items()]
         keeps_versions = bool(
@@ -262,6 +262,11 @@ class Survey:
             plan.losses.append(Loss("older versions, unless you enable versioning in Ringstead first", LATEST_ONLY))
             if plan.locked:
                 plan.losses.append(Loss("object-lock: it needs versioning", f"{SKIP_SETTING} object-lock"))
+
+    def _storage_classes(self) -> list[str]:
+        """Those that have a storage policy in Ringstead. Raises S3Failure."""
+        headers = self._target.ask("list_buckets", AS_IMPORT)["ResponseMetadata"]["HTTPHeaders"]
+        return str(headers.get(IMPORT.decode(), "")).split(",")
 
     def _hidden_locks(self, job: Job) -> list[Loss]:
         """S3 leaves locks out of a GET, without an error, if the keys may not read them."""

@@ -16,6 +16,7 @@ from tests.support.command_line import call
 from tests.support.waiting import until
 
 pytestmark = pytest.mark.cluster
+VARIES = "varies_by_storage_class"
 
 
 @pytest.fixture
@@ -25,7 +26,7 @@ def cluster(make_cluster) -> TestCluster:
 
 
 def test_an_import_keeps_the_classes_that_have_a_policy(old: Old, cluster: TestCluster) -> None:  # noqa: F811
-    """By a client's read or by the command, whole or in parts. Other objects get the bucket's policy."""
+    """By a read or by the command, whole or in parts. Other objects get the bucket's policy. Rules need their classes."""
 
     def policy(*words: str) -> None:
         done = call(cli, ("storage-policy", *words, "--data", str(cluster.data)))
@@ -41,12 +42,28 @@ def test_an_import_keeps_the_classes_that_have_a_policy(old: Old, cluster: TestC
             old.client.upload_fileobj(
                 BytesIO(data), old.bucket, f"{way}-{kind}", {"StorageClass": name}, Config=in_parts
             )
+    steps = [{"Days": 30, "StorageClass": "STANDARD_IA"}, {"Days": 60, "StorageClass": "ONEZONE_IA"}]
+
+    def set_transitions(transitions: list[dict]) -> list[dict]:
+        rules = [{"ID": "cool", "Status": "Enabled", "Filter": {"Prefix": "x"}, "Transitions": transitions}]
+        old.client.put_bucket_lifecycle_configuration(
+            Bucket=old.bucket, LifecycleConfiguration={"Rules": rules}, TransitionDefaultMinimumObjectSize=VARIES
+        )
+        return rules
+
+    set_transitions(steps)
     policy("delete", "gone")
     until(lambda: refused(old, "ONEZONE_IA"), "the proxy to refuse the class")
+    stopped = old.run()
+    assert (stopped.code, "add --skip-setting lifecycle" in stopped.error) == (2, True)
+    assert "has the class ONEZONE_IA" in stopped.out + stopped.error
+    rules = set_transitions(steps[:1])
     old.result("--read-through", "--no-copy")
     for kind in sent:
         assert old.client.get_object(Bucket=old.new, Key=f"read-{kind}")["Body"].read() == data
     assert old.result()["copied"] == 3
+    copied = old.client.get_bucket_lifecycle_configuration(Bucket=old.new)
+    assert (copied["Rules"], copied["TransitionDefaultMinimumObjectSize"]) == (rules, VARIES)
     for way in ("read", "copied"):
         for kind, name in (sent | {"unknown": None}).items():
             got = old.client.get_object(Bucket=old.new, Key=f"{way}-{kind}")
