@@ -77,7 +77,7 @@ class Now:
         return max(0, self.used_bytes[device] - (self.census.held_by(device).size_bytes if self.census else 0))
 
 
-def cluster_now(data: Path, config: Path | None) -> Now | None:
+def cluster_now(data: Path, config: Path | None, *, for_loss: bool = False) -> Now | None:
     """Ask all devices; None where none answers. Raises RingsteadError for settings that make no sense."""
     settings = cluster_settings(data, config)
     load_structlog()
@@ -94,7 +94,8 @@ def cluster_now(data: Path, config: Path | None) -> Now | None:
                 for number, figures in answers.items()
                 if figures is not None
             }
-            census = await CensusTaker(ObjectStore(cluster)).take(used_bytes.keys(), sizes=True)
+            taker = CensusTaker(ObjectStore(cluster))
+            census = await (taker.take_for_loss if for_loss else taker.take)(used_bytes.keys(), sizes=True)
             return Now(cluster.rings, states_of(cluster, answers), used_bytes, census) if used_bytes else None
 
     return run_command(ask)

@@ -13,7 +13,7 @@ from typing import Any
 from proxy.monitoring.health.asking import ask_statistics
 from proxy.monitoring.health.bodies import NO_CENSUS, Census
 from proxy.monitoring.health.body_loss import removal_warnings
-from proxy.monitoring.health.census import CensusTaker
+from proxy.monitoring.health.census import USUAL_S_MAX, CensusTaker
 from proxy.store.policy_table import PolicyTable
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
@@ -180,12 +180,13 @@ class Survey:
         put_in_force(record, ring_file)
 
 
-async def take_survey(registry: Registry, cluster: Cluster, key_file: Path) -> Survey:
-    """Ask every node and device. Raises StoreError."""
+async def take_survey(registry: Registry, cluster: Cluster, key_file: Path, *, removing: bool = False) -> Survey:
+    """Ask every node and device. `removing`: disks may leave the ring, so no body may be overlooked. Raises StoreError."""
     record = await registry.read()
     reports = await ask_reports(record.members, key_file, of_hosts=True)
     hosts = (await registry.read_hosts()).ports.keys()
     policies = await known_policies(ObjectStore(cluster))
     devices = await ask_statistics(cluster)
-    census = await CensusTaker(ObjectStore(cluster)).take([number for number, figures in devices.items() if figures])
+    taker, up = CensusTaker(ObjectStore(cluster)), [number for number, figures in devices.items() if figures]
+    census = await (taker.take_for_loss(up, within_s=USUAL_S_MAX) if removing else taker.take(up))
     return Survey(record, cluster.rings, devices, reports, frozenset(hosts), policies, census)

@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 import trio
@@ -95,6 +95,13 @@ class CensusTaker:
             spreads = self._with_absent(await self._named(replicas, thorough), policies, answered)
             return Census(spreads, policies, await _held(replicas, digests) if sizes else {})
         return Census(policies=policies, finished=False)
+
+    async def take_for_loss(
+        self, answering: Collection[int] | None = None, *, sizes: bool = False, within_s: float = THOROUGH_S_MAX
+    ) -> Census:
+        """A thorough census, for those who decide to give devices up. If that takes too long, a plain one, unfinished."""
+        census = await self.take(answering, thorough=True, sizes=sizes, within_s=within_s)
+        return census if census.finished else replace(await self.take(answering, sizes=sizes), finished=False)
 
     async def _policies(self) -> tuple[StoragePolicy, ...]:
         with trio.move_on_after(ANSWER_S_MAX), suppress(StoreError):

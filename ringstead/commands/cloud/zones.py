@@ -196,7 +196,7 @@ def _data_of(wanted: tuple[int, int], data: Path, config: Path | None) -> dict[s
     lost = {device.id for device in inside}
     now = Now.assumed(ring)
     with suppress(RingsteadError):  # what the ring says is worth telling without the devices
-        now = cluster_now(data, config) or now
+        now = cluster_now(data, config, for_loss=True) or now
     found: Loss = _loss(ring, lost, now.down)
     return {
         "devices": [{"id": device.id, "name": device.name, "node": device.node} for device in inside],

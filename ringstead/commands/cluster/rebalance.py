@@ -144,9 +144,9 @@ def start(home: RingHome, as_json: bool, rate: str | None, device_rate: str | No
     planned, waiting = _planned(home)
     if not as_json:
         _say_plan(planned, waiting, _rates(home, rate, device_rate), as_json=False)
-        _warn_of_policies(home)
-        if sys.stdin.isatty() and not yes and not click.confirm("Begin?", default=True):
-            raise RingsteadError("nothing was changed")
+    _warn_of_policies(home)
+    if not as_json and sys.stdin.isatty() and not yes and not click.confirm("Begin?", default=True):
+        raise RingsteadError("nothing was changed")
     epoch = _begin(home, rate, device_rate)
     if as_json:
         click.echo(json.dumps({"epoch": epoch, **_plan_json(planned, waiting, _rates(home, rate, device_rate))}))
@@ -176,11 +176,14 @@ def _warn_of_policies(home: RingHome) -> None:
     async def read() -> tuple[PolicyTable, Census]:
         async with open_cluster(home.settings) as cluster:
             store = ObjectStore(cluster)
-            return await known_policies(store), await CensusTaker(store).take()
+            taker = CensusTaker(store)
+            return await known_policies(store), await (taker.take_for_loss() if removing else taker.take())
 
-    (table, census), ring = run_command(read), home.generations().newest
-    if table.policies or table.deleted or census.spreads:
-        after = next_step(home.files, ring, int(time.time()) // 60).ring
+    ring = home.generations().newest
+    after = next_step(home.files, ring, int(time.time()) // 60).ring
+    removing = bool({disk.id for disk in ring.disks} - {disk.id for disk in after.disks})
+    table, census = run_command(read)
+    if table.policies or table.deleted or census.spreads or not census.finished:
         for warning in removal_warnings(census, ring, after) + policy_warnings(table, ring, after):
             click.echo(f"Warning: {warning}.", err=True)
 

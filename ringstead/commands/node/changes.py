@@ -46,7 +46,7 @@ def _approval_options(function: F) -> F:
 def plan(as_json: bool) -> None:
     """Show what `node apply` would move; nothing changes."""
     node = this_node()
-    found = survey(node)
+    found = survey(node, removing=True)
     change = plan_change(found.record.members, found.record.replicas, found.rings)
     described = None if change is None else _describe(node, found, change, None)
     if as_json:
@@ -62,12 +62,12 @@ def plan(as_json: bool) -> None:
 def apply(yes: bool, rate: str | None, wait: bool) -> None:
     """Show the plan for new and replaced nodes and disks, and start moving data."""
     node = this_node()
-    found = survey(node)
+    found = survey(node, removing=True)
     for _ in range(_STARTING_LOOKS):
         if not any(member.number in found.reports for member, _ in found.missing(found.record.members)):
             break
         threading.Event().wait(_LOOK_S)
-        found = survey(node)
+        found = survey(node, removing=True)
     change = _carry_out(node, found, found.record.members, yes, rate)
     if wait:
         _wait(node)
@@ -125,7 +125,7 @@ def set_class(
 def leave(name: str, disk: str | None, dead: bool, yes: bool, rate: str | None, wait: bool) -> None:
     """Take a drained or dead NODE out of the cluster. If it still runs, it stops."""
     node = this_node()
-    found = survey(node)
+    found = survey(node, removing=True)
     member = found.record.member(name)
     members = found.without(member, disk, dead=dead)
     controllers = [number for number, report in found.reports.items() if report.controller]

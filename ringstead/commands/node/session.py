@@ -66,6 +66,8 @@ def has_active_controller(node: Node, member: Member) -> bool:
     return head is not None and head.holder.endswith(f" on {member.place.address}")
 
 
-def survey(node: Node) -> Survey:
-    """Ask every node and device. Raises RingsteadError."""
-    return connected(node, lambda registry, cluster: take_survey(registry, cluster, node.directory.key_file))
+def survey(node: Node, *, removing: bool = False) -> Survey:
+    """Ask every node and device. `removing`: see `take_survey`. Raises RingsteadError."""
+    return connected(
+        node, lambda registry, cluster: take_survey(registry, cluster, node.directory.key_file, removing=removing)
+    )

@@ -105,9 +105,11 @@ async def plan_of_nodes(visit: Visit, drain: Device | None = None, *, undo: bool
     return await plan_for(visit, found, members)
 
 
-async def survey_of_nodes(visit: Visit) -> Survey:
+async def survey_of_nodes(visit: Visit, *, removing: bool = False) -> Survey:
     """Ask every node and device. Raises StoreError."""
-    return await take_survey(Registry(visit.backend.store), visit.backend.cluster, directory_of(visit).key_file)
+    return await take_survey(
+        Registry(visit.backend.store), visit.backend.cluster, directory_of(visit).key_file, removing=removing
+    )
 
 
 async def plan_for(visit: Visit, found: Survey, members: tuple[Member, ...]) -> Plan | None:

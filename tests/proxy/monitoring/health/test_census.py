@@ -7,7 +7,7 @@ import pytest
 from proxy.monitoring.health import census as census_module
 from proxy.monitoring.health.asking import ask_statistics, states_of
 from proxy.monitoring.health.bodies import BodyCounts, Census
-from proxy.monitoring.health.body_loss import loss_texts, removal_warnings
+from proxy.monitoring.health.body_loss import UNKNOWN, loss_texts, removal_warnings
 from proxy.monitoring.health.census import CensusTaker
 from proxy.monitoring.health.verdict import Level, Verdict, judge
 from proxy.monitoring.health.watch import HealthWatch
@@ -105,6 +105,21 @@ async def test_a_thorough_census_finds_one_body_behind_the_first_page(monkeypatc
         assert len({one.body.group for one in all_fragments(small)}) == 1
         await drop(small, 0, 1, name=last.record_key)
         assert [(await permission(small, device)).may_stop for device in (0, 2)] == [True, False]
+
+
+async def test_a_removal_is_warned_of_for_one_body_behind_the_first_page(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A plain census does not see it. Where there is no time for more, the operator is told that."""
+    monkeypatch.setattr(census_module, "PLAIN_PAGE", 2)
+    monkeypatch.setattr(Layout, "groups", property(lambda _: range(5 << 10, (5 << 10) + 1)))
+    async with small_cluster(local=False) as small:
+        await fill(small, count=5)
+        await drop(small, 0, name=max(all_fragments(small), key=lambda one: one.body.id).record_key)
+        rings = small.cluster.ring, build_ring(ring_devices(4), part_power=6, replicas=3, seed=5)
+        assert removal_warnings(await CensusTaker(small.store).take(), *rings) == []
+        (warning,) = removal_warnings(await CensusTaker(small.store).take_for_loss(), *rings)
+        assert "4+2" in warning
+        hurried = await CensusTaker(small.store).take_for_loss(within_s=0)
+        assert (bool(hurried.spreads), removal_warnings(hurried, *rings)) == (True, [UNKNOWN])
 
 
 async def test_a_census_that_was_broken_off_gives_no_permission() -> None:
