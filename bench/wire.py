@@ -38,6 +38,9 @@ class NullWriter:
     in_memory = True
     size_bytes = 0
 
+    def space(self, length: int) -> None:
+        """No buffer of its own."""
+
     def try_write(self, data: memoryview) -> bool:
         """Always has room."""
         return True

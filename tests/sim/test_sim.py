@@ -22,6 +22,7 @@ MAY_ASK = {
     "storage_node/cluster_time.py": "the default of an argument",
     "storage_node/device/files/disk.py": "the kernel's own disk, which is replaced",
     "storage_node/device/upkeep/work.py": "a thread, which is replaced",
+    "storage_node/wire/bursts.py": "outside the event loop's thread, and a run has no other",
     "storage_node/device/files/index.py": "a lock of the process",
     "storage_node/device/files/log_writer.py": "a lock of the process",
 }

@@ -42,14 +42,14 @@ async def dies_at_write(small: SmallCluster, step: int, work: Callable[[ObjectSt
     start = quorum._Write.start
     count = 0
 
-    def start_or_die(self: quorum._Write, *, use_handoffs: bool) -> None:
+    def start_or_die(self: quorum._Write, **options) -> None:
         nonlocal count
         if self._cluster is cluster:
             count += 1
             if count >= step:
                 nursery.cancel_scope.cancel()
                 raise Killed
-        start(self, use_handoffs=use_handoffs)
+        start(self, **options)
 
     with patch.object(quorum._Write, "start", start_or_die):
         try:
