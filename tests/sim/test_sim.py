@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import ast
+import inspect
+import os
 from pathlib import Path
 from random import Random
 
@@ -10,11 +12,12 @@ import pytest
 import trio
 import trio.testing
 
+from proxy.store.encryption.key_service import KeyService
 from storage_node.device.files.digest import BUCKET_COUNT, DigestTable
 from tests.sim.areas import all_areas
 from tests.sim.cluster import FINISH_S, whole
 from tests.sim.run import CANARY_SEEDS, Plan, run_seed
-from tests.sim.world import CLOCKS, PERF_COUNTERS, Violation, fold
+from tests.sim.world import CLOCKS, PERF_COUNTERS, Violation, World, fold
 
 ROOT = Path(__file__).resolve().parents[2]
 AREAS = list(all_areas())
@@ -63,6 +66,20 @@ def test_a_seed_is_a_run(area: str) -> None:
     first, second = run_seed(5, plan), run_seed(5, plan)
     assert first.trace_hash == second.trace_hash
     assert first.counts == second.counts
+
+
+def test_the_seed_decides_random_bytes_that_are_a_default_argument() -> None:
+    """A secret's id is part of a name, so it decides which devices are asked. Outside a run it is random again."""
+
+    def draw() -> bytes:
+        return inspect.signature(KeyService).parameters["random_bytes"].default(8)
+
+    drawn = []
+    for seed in (1, 1, 2):
+        with World(seed).deterministic():
+            drawn.append(draw())
+    assert drawn[0] == drawn[1] != drawn[2]
+    assert inspect.signature(KeyService).parameters["random_bytes"].default is os.urandom
 
 
 @pytest.mark.parametrize("part", [(0, 0, 0), (0, 0, 6), (6, 5, 10), (16, 7, 0)])

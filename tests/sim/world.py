@@ -21,13 +21,15 @@ from __future__ import annotations
 import gc
 import os
 import random
+import sys
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
+from functools import cache
 from hashlib import sha256
 from random import Random
-from types import MappingProxyType, SimpleNamespace
+from types import FunctionType, MappingProxyType, ModuleType, SimpleNamespace
 from typing import Any, TypeAlias, TypeVar
 
 import numpy
@@ -263,6 +265,7 @@ class World:
             (storage_node.server.stopwatch, "run_delay_s", _no_delay),
             (DigestTable, "_fold", fold),
             (proxy.identity.passwords, "_scrypt", _cheap_hash),
+            *_defaults_with(self._urandom.randbytes),
             *REPLACED_NUMBERS,
             *numbers,
             *((module, "perf_counter", perf) for module in PERF_COUNTERS),
@@ -297,6 +300,8 @@ PERF_COUNTERS = (
 """Modules that import perf_counter by name."""
 CLOCKS = (storage_node.device.device, storage_node.device.reads.reader, storage_node.timestamp)
 """Modules that import time."""
+PACKAGES = ("proxy", "replicator", "ring", "ringstead", "scheduler", "storage_node")
+_URANDOM = os.urandom
 GC_ALLOCATIONS = 200_000
 """Between two garbage collections. Python's default of 700 costs a tenth of a run."""
 SMALL_BYTES_MAX = 8 * 1024
@@ -342,6 +347,34 @@ def fold(table: DigestTable, bits: int, prefix: int, fan_out_bits: int) -> list[
     words = numpy.frombuffer(table.words, numpy.uint64).reshape(1 << bits, 1 << fan_out_bits, -1, 2)[prefix]
     halves = [numpy.bitwise_xor.reduce(words[:, :, half], axis=1) for half in (0, 1)]
     return numpy.stack(halves, axis=1).astype(">u8").view("V16").ravel().tolist()
+
+
+def _defaults_with(random_bytes: Callable[[int], bytes]) -> Iterator[tuple[Any, str, Any]]:
+    """What replaces `os.urandom` where it is a default argument, and so was bound when its module was imported."""
+
+    def seeded(default: Any) -> Any:
+        return random_bytes if default is _URANDOM else default
+
+    for name, module in list(sys.modules.items()):
+        for function in _drawing_functions(module) if name.partition(".")[0] in PACKAGES else ():
+            if function.__defaults__:
+                yield function, "__defaults__", tuple(map(seeded, function.__defaults__))
+            if function.__kwdefaults__:
+                yield function, "__kwdefaults__", {key: seeded(one) for key, one in function.__kwdefaults__.items()}
+
+
+@cache
+def _drawing_functions(module: ModuleType) -> list[FunctionType]:
+    """The module's functions and methods that have `os.urandom` as a default."""
+    own = [one for one in vars(module).values() if getattr(one, "__module__", None) == module.__name__]
+    members = [member for one in own if isinstance(one, type) for member in vars(one).values()]
+    functions = [one.__func__ if isinstance(one, classmethod | staticmethod) else one for one in own + members]
+    return [
+        function
+        for function in functions
+        if isinstance(function, FunctionType)
+        and any(one is _URANDOM for one in (*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()))
+    ]
 
 
 def _cheap_hash(password: bytes, salt: bytes) -> bytes:
