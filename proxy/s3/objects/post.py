@@ -104,9 +104,11 @@ class Posting:
         put = PutObjectRequest(
             content_type, metadata, late_metadata=digesting.checksum_metadata if digesting is not None else None
         )
+        # Only fields have an effect on the object, so only they may meet a condition on its class or its ACL.
+        others = {name: value for name, value in request.headers.items() if not name.startswith(b"x-amz-")}
         who = Who(
             None if user is ANONYMOUS else user,
-            facts=RequestFacts(request.client, request.scheme == "https", request.headers | headers),
+            facts=RequestFacts(request.client, request.scheme == "https", others | headers),
         )
         settings = await self._access.admit(who, Action.PUT_OBJECT, bucket, key)
         request.account = settings.account

@@ -21,8 +21,10 @@ BOUNDARY = "xYzZY"
 LATER = "2099-01-01T00:00:00Z"
 
 
-async def post(client: S3Client, fields: Mapping[str, str], file: bytes, bucket: str = "bucket") -> Answer:
-    """Send a form."""
+async def post(
+    client: S3Client, fields: Mapping[str, str], file: bytes, bucket: str = "bucket", more: Mapping[str, str] = {}
+) -> Answer:
+    """Send a form, with `more` headers."""
     parts = [
         f'--{BOUNDARY}\r\nContent-Disposition: form-data; name="{name}"\r\n\r\n{value}\r\n'.encode()
         for name, value in fields.items()
@@ -33,6 +35,7 @@ async def post(client: S3Client, fields: Mapping[str, str], file: bytes, bucket:
         b"host": b"localhost",
         b"content-type": f"multipart/form-data; boundary={BOUNDARY}".encode(),
         b"content-length": b"%d" % len(body),
+        **{name.encode(): value.encode() for name, value in more.items()},
     }
     return await client.send(Request("POST", f"/{bucket}".encode(), headers, BytesBody(body), "test", "tx"))
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import AsyncIterator
 
 import pytest
@@ -15,6 +16,7 @@ from proxy.store.policies.policy import Storage, StoragePolicy
 from proxy.store.store import ObjectStore
 from ring.layouts import Layout
 from tests.proxy.s3.buckets.test_lifecycle import DAYS, STATUS, configuration
+from tests.proxy.s3.buckets.test_policies import put_policy
 from tests.proxy.s3.client import Answer, S3World, s3_world
 from tests.proxy.s3.objects.test_encryption import KMS, OWN, S3, ask, key_of, parts, says, source
 from tests.proxy.s3.objects.test_importing import HEADER as IMPORT
@@ -120,6 +122,19 @@ async def test_a_form_chooses_a_class(world: S3World) -> None:
     assert (await post(world.main, fields, DATA)).status == 204
     assert (await shown_class(world, "key"), await layouts(world, "key")) == ("GLACIER", [COLD.layout])
     assert (await ask(world, "GET /key")).body == DATA
+
+
+@pytest.mark.parametrize(("name", "value"), [(CLASS, "GLACIER"), ("x-amz-acl", "bucket-owner-full-control")])
+async def test_a_bucket_policy_judges_a_form_by_its_fields(world: S3World, name: str, value: str) -> None:
+    """A header of the same name has no effect on the object, so it must not meet the condition."""
+    statement = {"Effect": "Deny", "Principal": "*", "Action": "s3:PutObject", "Resource": "arn:aws:s3:::bucket/*"}
+    statement["Condition"] = {"StringNotEquals": {f"s3:{name}": value}}
+    document = json.dumps({"Version": "2012-10-17", "Statement": [statement]}).encode()
+    assert (await put_policy(world.main, document)).status == 204
+    plain = {"key": "key", **sign_v4(world.main, policy())}
+    assert (await post(world.main, plain, b"data", more={name: value})).code == "AccessDenied"
+    fields = {"key": "key", name: value, **sign_v4(world.main, policy({name: value}))}
+    assert (await post(world.main, fields, b"data")).status == 204
 
 
 @pytest.mark.parametrize("storage", [Storage(CODED), Storage(COLD, "GLACIER")], ids=["bucket", "class"])
