@@ -73,7 +73,7 @@ from proxy.store.replicas.upload import Upload
 from proxy.store.streams import StreamBody, looked_up_again
 from proxy.store.version_names import NULL, is_version, stored_name, version_id
 from proxy.store.versions import Versions
-from storage_node.timestamp import TRANSITION_SPAN, wall_clock_us
+from storage_node.timestamp import CHANGE_GAP, wall_clock_us
 from storage_node.wire.operations import SMALL_BYTES_MAX, Entry, Status, UpdateHeldObject, UpdateObject
 
 
@@ -223,7 +223,7 @@ class Writes:
             kind = info.content_type if content_type is None else content_type
             new = _redated(changed(info), info, touch=not only)
             meta = repacked(target, replace(info, content_type=kind, metadata=new))
-            self._cluster.observe(target.key, found.meta_timestamp + TRANSITION_SPAN)
+            self._cluster.observe(target.key, found.meta_timestamp + CHANGE_GAP)
             timestamp, result = await write_newest(
                 self._cluster,
                 version_found.placement,
@@ -266,7 +266,7 @@ class Writes:
         stored, current = await self._versions.stored(target, told.version or version)
         held: list[tuple[Entry, ObjectInfo, bytes]] = []
         time = DeviceTime()
-        self._cluster.observe(stored.key, told.meta_timestamp + TRANSITION_SPAN)
+        self._cluster.observe(stored.key, told.meta_timestamp + CHANGE_GAP)
 
         def check(entry: Entry | None) -> None:
             if entry is None or entry.deleted:
@@ -277,7 +277,7 @@ class Writes:
             meta = repacked(stored, replace(info, content_type=kind, metadata=metadata))
             held[:] = [(entry, info, meta)]
 
-        hold = await hold_object(self._cluster, stored.key, check, time=time)
+        hold = await hold_object(self._cluster, stored.key, check, time=time, gap=CHANGE_GAP)
         ((found, info, meta),) = held
         operation = UpdateHeldObject(hold.placement.hash, stored.key, found.timestamp, hold.timestamp, meta)
         result = await hold.commit(operation)

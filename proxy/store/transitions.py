@@ -228,11 +228,13 @@ class Transitions:
 
     async def _hold(self, order: _Order, entry: Entry, body: Body | None) -> tuple[Hold, bytes, int]:
         """Lock the record while it has the data of `entry`; the lock, new metadata, their timestamp. Raises _Changed."""
-        newest = entry
+        newest, storage = entry, replace(order.storage, body=body)
 
         def check(held: Entry | None) -> None:
             nonlocal newest
-            if held is None or not same_data(held, entry) or not order.applies(object_info(held)):
+            if held is None or not same_data(held, entry) or not order.applies(info := object_info(held)):
+                raise _Changed
+            if info.storage == storage:  # on one replica perhaps, where each further attempt would raise the timestamp
                 raise _Changed
             newest = held
 
@@ -246,7 +248,7 @@ class Transitions:
         except BaseException:
             await hold.release()
             raise
-        meta = with_storage(order.stored, object_info(newest), replace(order.storage, body=body))
+        meta = with_storage(order.stored, object_info(newest), storage)
         return hold, meta, newest.meta_timestamp + 1 + hold.timestamp % TRANSITION_SPAN
 
     async def _relist(self, stored: ObjectName) -> None:

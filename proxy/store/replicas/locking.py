@@ -137,9 +137,11 @@ async def hold_object(
     check: Callable[[Entry | None], None],
     draw: Callable[[], float] = random.random,
     time: DeviceTime | None = None,
+    gap: int = 0,
 ) -> Hold:
     """Hold the object with this key, if `check` (of the newest entry, None for none) raises nothing.
 
+    The hold's timestamp is more than `gap` after that entry's metadata.
     Raises what `check` raises, PreconditionFailed(racing) when others hold it all the time, Unavailable.
     """
     placement = cluster.place(key)
@@ -149,7 +151,9 @@ async def hold_object(
         locks = _Locks(placement)
         try:
             await locks.ask(LockObject(placement.hash, key, timestamp, LEASE_MS))
-            if locks.sufficient:
+            if gap and locks.sufficient and (newest := locks.newest) and timestamp <= newest.meta_timestamp + gap:
+                locks.newest_timestamp = max(locks.newest_timestamp, newest.meta_timestamp)
+            elif locks.sufficient:
                 if time is not None:
                     time.now_us = min(locks.clock_us, cluster.time.reached_us())
                 check(locks.newest)
@@ -158,7 +162,7 @@ async def hold_object(
             release(placement, timestamp, [*locks.holders, *locks.unheard])
             raise
         release(placement, timestamp, [*locks.holders, *locks.unheard])
-        cluster.observe(key, locks.newest_timestamp)
+        cluster.observe(key, locks.newest_timestamp + gap)
         if not locks.contended:
             raise Unavailable("a conditional write needs a majority of the object's own devices; retry")
         await trio.sleep(delay_s * draw())
