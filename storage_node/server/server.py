@@ -136,8 +136,9 @@ class StorageServer:
         self._engine: trio.Nursery | None = None
         self._front: trio.Nursery | None = None
         self._doors: list[Listener] = []
-        self._control: set[ControlSession] = set()
-        self._bulk: set[BulkSession] = set()
+        self._control: dict[ControlSession, None] = {}
+        self._bulk: dict[BulkSession, None] = {}
+        """Both in the order of their arrival, so that a simulated run can be repeated."""
         self._strangers = 0
         self._refused = 0
         self._refusals_logged: dict[str, float] = {}
@@ -170,7 +171,7 @@ class StorageServer:
             session.quiesce()
         await self._until_answered(sessions, transfers)
         for session in sessions:
-            self._control.discard(session)
+            self._control.pop(session, None)
             session.close()
         if name in self._scopes:
             self._scopes.pop(name).cancel()
@@ -394,7 +395,7 @@ class StorageServer:
             self._answer_rings,
             opened.agreed.version,
         )
-        self._control.add(session)
+        self._control[session] = None
         session.start()
 
     def _answer_rings(self, question: GetRings) -> FoundRings:
@@ -402,7 +403,7 @@ class StorageServer:
         return self._rings(question)
 
     def _control_lost(self, session: ControlSession, error: Exception) -> None:
-        self._control.discard(session)
+        self._control.pop(session, None)
         session.device.note_last_writes(session.last_writes)
         self._note_end(error)
 
@@ -423,14 +424,14 @@ class StorageServer:
             self._settings,
             opened.agreed.version,
         )
-        self._bulk.add(session)
+        self._bulk[session] = None
         try:
             with suppress(OSError):
                 await session.run()
         except ProtocolError as error:
             self._note_end(error)
         finally:
-            self._bulk.discard(session)
+            self._bulk.pop(session, None)
             session.device.note_last_writes(session.last_writes)
             opened.transport.close()
 
@@ -440,6 +441,6 @@ class StorageServer:
             await trio.sleep(_WATCH_S)
             now_s = trio.current_time()
             for session in [session for session in self._control if session.is_dead(now_s) or session.misled]:
-                self._control.discard(session)
+                self._control.pop(session, None)
                 session.device.note_last_writes(session.last_writes)
                 session.close()

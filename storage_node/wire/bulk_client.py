@@ -88,8 +88,8 @@ class BulkPool:
         self.settings = settings
         self._idle: deque[_BulkConnection] = deque()
         self._places = trio.Semaphore(settings.bulk_connections_max)
-        self.transfers: set[_Transfer] = set()
-        """Those that have a connection."""
+        self.transfers: dict[_Transfer, None] = {}
+        """Those that have a connection. In order, so that a simulated run can be repeated."""
 
     def try_acquire(self) -> _BulkConnection | None:
         """A kept connection, if one is to be had without waiting."""
@@ -165,7 +165,7 @@ class _Transfer:
         """Nobody has gone on with it for so long."""
 
     def _use(self, connection: _BulkConnection) -> None:
-        self._pool.transfers.add(self)
+        self._pool.transfers[self] = None
         self._connection: _BulkConnection | None = connection
         self._transport = connection.transport
         self._version = connection.version
@@ -196,13 +196,13 @@ class _Transfer:
             raise
 
     def _discard(self) -> None:
-        self._pool.transfers.discard(self)
+        self._pool.transfers.pop(self, None)
         connection, self._connection = self._connection, None
         if connection is not None:
             self._pool.discard(connection)
 
     def _release(self) -> None:
-        self._pool.transfers.discard(self)
+        self._pool.transfers.pop(self, None)
         connection, self._connection = self._connection, None
         if connection is not None:
             self._pool.release(connection)
