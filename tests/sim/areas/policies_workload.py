@@ -21,6 +21,7 @@ from unittest.mock import patch
 import trio
 
 from proxy.conversion.progress import BucketConversions
+from proxy.s3.objects.stray_parts import sweep_page
 from proxy.store.bodies.fragments import Fragment
 from proxy.store.bodies.upload import FragmentUpload
 from proxy.store.envelope import Encryption, Mode
@@ -412,7 +413,7 @@ class PolicyWorkload(WebClients):
         self._devices.check_no_fragment_is_left()
 
     async def _delete_everything(self) -> None:
-        """Also uploads and versions that were never acknowledged. An auditor may list those only later."""
+        """Also uploads, parts and versions that were never acknowledged. An auditor may list those only later."""
         proxy, path = self.first_proxy, f"/{PLAIN.decode()}"
         left = must(await self.s3(proxy, "GET", path, query="uploads", what="final"))
         for key, upload_id in zip(left.texts("Upload/Key"), left.texts("Upload/UploadId"), strict=True):
@@ -422,6 +423,7 @@ class PolicyWorkload(WebClients):
             for bucket in self._buckets:
                 for item in (await list_versions(store.containers, ACCOUNT, bucket, ListQuery())).items:
                     await store.delete_object(ACCOUNT, bucket, item.name, version=item.version)
+            await sweep_page(store, ACCOUNT, PLAIN, b"", trio.lowlevel.checkpoint)  # no aborter runs in this area
 
         if isinstance(outcome := await self.ask("final deletion", proxy, delete), Exception):
             raise Unsettled(f"can't delete everything: {outcome!r}")
