@@ -71,9 +71,10 @@ def fragment_digest(hash_: bytes) -> int:
     """A fragment's share of its group's digest, 128 bits.
 
     The upper half depends on the body alone, so it is equal on devices that hold one fragment of each of the same bodies.
-    The lower halves of a body's fragments cancel out if each index is there exactly once.
+    The lower halves of a body's fragments cancel out if each index is there exactly once. Those of a body of two leave
+    the upper half instead: else a device that holds both would look as if it had neither.
     """
     body_id, index, width = hash_[:BODY_ID_BYTES], hash_[BODY_ID_BYTES], (hash_[0] >> 2 & 15) + 1
     upper: int = xxh3_64_intdigest(body_id)
     lower: int = xxh3_64_intdigest(body_id, 1 + index) ^ xxh3_64_intdigest(body_id, 1 + (index + 1) % width)
-    return upper << 64 | lower
+    return upper << 64 | (lower ^ upper if (width, index) == (2, 0) else lower)

@@ -27,4 +27,6 @@ def syndrome(digests: Mapping[int, int], home: Collection[int], width: int) -> S
     elsewhere = [digest for device, digest in sorted(digests.items()) if device not in home]
     if len(at_home) < width:
         return (*at_home, *elsewhere)
+    if width == 2:
+        lower ^= at_home[0] >> _HALF_BITS
     return (lower, *uppers, *elsewhere) if lower or any(uppers) or any(elsewhere) else ()

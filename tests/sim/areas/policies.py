@@ -70,7 +70,7 @@ AREA = Area(
         ),
         Canary(
             "new metadata ignore the body",
-            (2,),
+            (5,),
             replaced=canaries.update_ignores_the_body,
             kinds=MILD,
             focus=_SPLIT,
