@@ -171,6 +171,8 @@ class DeviceClient:
         """Whether what the device does not have may count as not being there: see MarkFilled."""
         self.old_copy = False
         """Whether what the device has may have been deleted: its directory was put back to an older state."""
+        self.takes_writes = True
+        """False if the device was full or fenced when it last reported its state."""
         self.remembered = remembered or Remembered()
         """Of the device and of others that lay at its place before."""
         self._checked = False
@@ -524,6 +526,7 @@ class DeviceClient:
         """What the device has just said of itself."""
         self.filled = not statistics.filling
         self.old_copy = is_old_copy(statistics.filling)
+        self.takes_writes = not statistics.full and not statistics.fenced
         if self._checked:
             self.remembered.note(statistics.uuid, statistics.progress)
 

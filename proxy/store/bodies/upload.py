@@ -1,7 +1,7 @@
 """Sends one body to the devices of its placement group, encoding it on the way.
 
-A device that is away is replaced by another of the class before the first byte. One that fails later is dropped, and the
-upload goes on while K are left. Whether the result is safe is for the caller to judge (`durability.is_safe`).
+A device that is away, full or fenced is replaced by another of the class before the first byte. One that fails later is
+dropped, and the upload goes on while K are left. The caller judges whether the result is safe (`durability.is_safe`).
 
 Invariants: no device gets two fragments; nothing is visible before `commit`.
 """
@@ -53,16 +53,20 @@ class FragmentUpload(Sender):
     async def open(self) -> bool:
         """Open a transfer for each fragment. False: too few devices take one for the body to be safe, and none is open."""
         groups, replicas, group = self._cluster.groups, self._cluster.replicas, self.body.group
+        home = {index: replicas[device.id] for index, device in enumerate(groups.home(group))}
+        doubtful = {index: home.pop(index) for index in list(home) if not home[index].client.takes_writes}
         tried = {device.id for device in groups.home(group)}
 
         def usable(device: Device) -> bool:
-            return device.id not in tried and device.id in replicas and stores_fragments(replicas[device.id])
+            replica = None if device.id in tried else replicas.get(device.id)
+            return replica is not None and stores_fragments(replica) and replica.client.takes_writes
 
         try:
-            await self._open_all({index: replicas[device.id] for index, device in enumerate(groups.home(group))})
+            await self._open_all(home)
             while lacking := sorted(set(range(self.policy.layout.width)) - {target.index for target in self._targets}):
                 spares = groups.extend(group, self._devices(), usable)
-                if not spares:
+                if not spares:  # a device that was full may have room again
+                    await self._open_all({index: doubtful[index] for index in lacking if index in doubtful})
                     break
                 tried.update(device.id for device in spares)
                 await self._open_all({i: replicas[device.id] for i, device in zip(lacking, spares, strict=False)})
