@@ -30,7 +30,7 @@ from storage_node.wire.frames import Buffer
 from storage_node.wire.operations import SHORT_FRAGMENT_BYTES_MAX, Status
 
 STRAGGLER_S: Final = 3.0
-"""How long `commit` waits for more fragments once K are stored. The record's lock must outlast it."""
+"""How long further devices are waited for once K have answered. The record's lock must outlast it."""
 SPARE_S: Final = 0.5
 """The same once the body is safe."""
 
@@ -62,7 +62,7 @@ class FragmentUpload(Sender):
             return replica is not None and stores_fragments(replica) and replica.client.takes_writes
 
         try:
-            await self._open_all(home)
+            await self._open_all(home, queue=True)
             while lacking := sorted(set(range(self.policy.layout.width)) - {target.index for target in self._targets}):
                 spares = groups.extend(group, self._devices(), usable)
                 if not spares:  # a device that was full may have room again
@@ -78,13 +78,19 @@ class FragmentUpload(Sender):
         await self.abort()
         return False
 
-    async def _open_all(self, wanted: dict[int, Replica]) -> None:
-        async def open_one(index: int, replica: Replica) -> None:
-            with trio.move_on_after(STRAGGLER_S):
-                try:
-                    self._targets.append(Target(replica, await replica.client.open_write(), index))
-                except BulkFailed as error:
-                    self._failed(error)
+    async def _open_all(self, wanted: dict[int, Replica], *, queue: bool = False) -> None:
+        """With `queue`, no device is a straggler until K are open: when all are busy, replicas would wait just as long."""
+
+        def limit(scope: trio.CancelScope) -> None:
+            if not queue or len(self._targets) >= self.policy.layout.data_count:
+                scope.deadline = min(scope.deadline, trio.current_time() + STRAGGLER_S)
+
+        async def open_one(index: int, replica: Replica, scope: trio.CancelScope) -> None:
+            try:
+                self._targets.append(Target(replica, await replica.client.open_write(), index))
+            except BulkFailed as error:
+                self._failed(error)
+            limit(scope)
 
         unconnected = []
         for index, replica in wanted.items():
@@ -98,8 +104,9 @@ class FragmentUpload(Sender):
                 self._targets.append(Target(replica, kept, index))
         if unconnected:
             async with trio.open_nursery() as nursery:
+                limit(nursery.cancel_scope)
                 for index, replica in unconnected:
-                    nursery.start_soon(open_one, index, replica)
+                    nursery.start_soon(open_one, index, replica, nursery.cancel_scope)
 
     def _devices(self) -> list[Device]:
         return [target.replica.device for target in self._targets]

@@ -5,9 +5,13 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+import trio
 
+from proxy.store.bodies import upload
 from storage_node.device.files.disk import RealDisk
 from storage_node.wire.operations import GetStatistics
+from storage_node.wire.settings import ClientSettings
+from tests.storage_node.served_devices import until
 from tests.support.bodies import MIB, all_fragments, get, make_bucket, put, some_bytes
 from tests.support.small_cluster import small_cluster
 
@@ -43,3 +47,25 @@ async def test_a_device_that_was_full_is_tried_if_there_is_no_spare():
         client.note_state((await client.call(GetStatistics())).statistics._replace(full="it was"))
         assert (await put(small, b"o", DATA)).storage.body is not None
         assert await get(small, b"o") == DATA
+
+
+async def test_an_upload_waits_its_turn_while_all_devices_are_busy(monkeypatch):
+    """Replicas would wait for the same connections, and then send twice the bytes."""
+    monkeypatch.setattr(upload, "STRAGGLER_S", 0.0)
+    async with small_cluster() as small:
+        await make_bucket(small)
+        clients = [replica.client for replica in small.cluster.replicas.values()]
+        count = ClientSettings().bulk_connections_max
+        others = [await client.open_write() for client in clients for _ in range(count)]
+        for other in others:
+            other.lend()
+
+        async def make_room():
+            await until(lambda: any(client._pool._places.statistics().tasks_waiting for client in clients))
+            monkeypatch.setattr(upload, "STRAGGLER_S", 30.0)
+            for other in others:
+                await other.abort()
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(make_room)
+            assert (await put(small, b"o", DATA)).storage.body is not None
