@@ -9,7 +9,8 @@ anything to say: a live one has not.
 
 Transfers go at the pace of clients, who pause. Connections are few, and the server cuts off what does not move: so a read
 that nobody goes on with gives its connection back, and asks for the rest of that version when it is wanted; a write, which
-cannot be begun anew, sends an empty piece now and then.
+cannot be begun anew, sends an empty piece now and then. A transfer whose client is only slow keeps its connection, but is
+counted under a limit of its own once others would have to wait for it.
 
 Invariants: a transfer owns its connection alone; after `commit`, `abort`, `aclose`, a failure or a cancellation it owns
 none.
@@ -52,7 +53,7 @@ class BulkFailed(Exception):
 class _BulkConnection:
     """An open bulk connection, between transfers or in one."""
 
-    __slots__ = ("idle_since_s", "next_id", "transport", "used", "version")
+    __slots__ = ("idle_since_s", "next_id", "slow", "transport", "used", "version")
 
     def __init__(self, transport: Transport, version: int) -> None:
         self.transport = transport
@@ -62,6 +63,8 @@ class _BulkConnection:
         self.used = False
         """It has served a transfer before."""
         self.idle_since_s = 0.0
+        self.slow = False
+        """Its transfer counts towards `bulk_slow_max`, not `bulk_connections_max`."""
 
     def begin(self) -> int:
         """The id of its next transfer."""
@@ -88,6 +91,7 @@ class BulkPool:
         self.settings = settings
         self._idle: deque[_BulkConnection] = deque()
         self._places = trio.Semaphore(settings.bulk_connections_max)
+        self._slow_count = 0
         self.transfers: dict[_Transfer, None] = {}
         """Those that have a connection. In order, so that a simulated run can be repeated."""
 
@@ -134,17 +138,34 @@ class BulkPool:
         connection.used = True
         connection.idle_since_s = trio.current_time()
         self._idle.append(connection)
-        self._places.release()
+        self._vacate(connection)
 
     def discard(self, connection: _BulkConnection) -> None:
         """Close it."""
         connection.transport.close()
-        self._places.release()
+        self._vacate(connection)
+
+    def _vacate(self, connection: _BulkConnection) -> None:
+        if connection.slow:
+            connection.slow = False
+            self._slow_count -= 1
+        else:
+            self._places.release()
+
+    def make_way(self, connection: _BulkConnection) -> None:
+        """If no place is free, give that of a slow transfer to the next one."""
+        if not connection.slow and not self._places.value and self._slow_count < self.settings.bulk_slow_max:
+            connection.slow = True
+            self._slow_count += 1
+            self._places.release()
 
     def look_after_paused(self) -> None:
         """See to transfers that nobody goes on with. Called every moment."""
         for transfer in list(self.transfers):
-            transfer.look_after(trio.current_time() - transfer.rests_since_s)
+            rested_s = trio.current_time() - transfer.rests_since_s
+            if rested_s >= self.settings.bulk_slow_s:
+                transfer.make_way()
+            transfer.look_after(rested_s)
 
     def close_idle(self, older_than_s: float = 0.0) -> None:
         """Close what was not used for so long."""
@@ -163,6 +184,11 @@ class _Transfer:
 
     def look_after(self, rested_s: float) -> None:
         """Nobody has gone on with it for so long."""
+
+    def make_way(self) -> None:
+        """Its client is slow: see `BulkPool.make_way`."""
+        if self._connection is not None:
+            self._pool.make_way(self._connection)
 
     def _use(self, connection: _BulkConnection) -> None:
         self._pool.transfers[self] = None

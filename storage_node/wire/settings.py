@@ -74,3 +74,7 @@ class ClientSettings:
     """A transfer that does not move for so long has failed."""
     bulk_commit_timeout_s: float = 60.0
     """For the server to sync what was sent."""
+    bulk_slow_s: float = 0.5
+    """A transfer that has waited so long for its client is slow, and lets another begin beside it."""
+    bulk_slow_max: int = 48
+    """Slow transfers in addition to `bulk_connections_max`. A write holds about 2 MiB of the server's memory."""

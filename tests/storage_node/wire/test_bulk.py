@@ -541,6 +541,24 @@ async def test_readers_that_pause_hold_no_connection(address: str, device: Devic
             assert b"".join(pieces) == BIG[start : len(BIG) - start]
 
 
+async def test_slow_transfers_make_way_up_to_a_limit(
+    autojump_clock: trio.testing.MockClock, address: str, device: Device
+) -> None:
+    """Slow clients keep their transfers, others are served beside them, and every place comes back."""
+    settings = ClientSettings(bulk_connections_max=1, bulk_slow_max=2)
+    async with serving(device, address), connected(address, settings=settings) as client:
+        for first in (1, 4):
+            slow = [await client.open_write() for _ in range(3)]
+            with pytest.raises(BulkFailed, match="too many transfers"):
+                await client.open_write()
+            await slow.pop(0).abort()
+            assert (await write(client, b"quick", first)).status == Status.APPLIED
+            for number, transfer in enumerate(slow, first + 1):
+                await transfer.send(b"slow")
+                assert (await transfer.commit(header(number))).status == Status.APPLIED
+                assert await read(client, number) == b"slow"
+
+
 async def test_a_writer_may_pause(autojump_clock: trio.testing.MockClock, address: str, device: Device) -> None:
     """The server cuts off what stands still, but not a write whose client is there and has nothing to send yet."""
     async with serving(device, address), connected(address) as client:
