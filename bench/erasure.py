@@ -121,10 +121,15 @@ class Benchmark:
         self._uploads: Counter[str] = Counter()
 
     def disk(self) -> None:
-        """What objects of 1 MiB add to the devices' directories, with records, listings, logs and indexes."""
-        before = sum(disk_use(self._ours.devices_dir).values())
+        """What objects of 1 MiB add to the devices' directories, with records, listings and indexes.
+
+        The logs count whole, because they take their blocks before the objects come.
+        """
+        devices = self._ours.devices_dir
+        logs = sum(sum(disk_use(log).values()) for log in devices.glob("*/log"))
+        before = sum(disk_use(devices).values()) - logs
         self._subjects[OURS].prepare(self._read_stored)
-        overhead = (sum(disk_use(self._ours.devices_dir).values()) - before) / (self._stored.count * MIB)
+        overhead = (sum(disk_use(devices).values()) - before) / (self._stored.count * MIB)
         case = f"disk used for {self._stored.count:,} objects of 1 MiB, 4+2"
         self._findings.judge(case, f"{overhead:.3f} x their size", "at most 1.6 x", reached=overhead <= 1.6)
 
