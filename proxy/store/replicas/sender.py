@@ -43,6 +43,8 @@ from storage_node.wire.operations import Status
 ROUND_BYTES = 2 * 1024 * 1024
 SMALL_BYTES = 64 * 1024
 """Pieces of less are put together before they are sent."""
+PIECE_COUNT_MAX = 1024
+"""Of a round that is still collected: a piece of a few bytes takes many times its length in memory."""
 STALL_S = 10.0
 """A device that takes longer than this for a round is dropped from the upload."""
 COMMIT_TIMEOUT_S = 30.0
@@ -108,6 +110,8 @@ class _Round:
         if piece:
             self._pieces.append(piece)
             self._held_bytes += len(piece)
+            if len(self._pieces) > PIECE_COUNT_MAX:
+                self._pieces = _joined(self._pieces)
 
     def take(self) -> list[bytes]:
         """What was collected, with small pieces put together."""

@@ -137,6 +137,23 @@ async def test_an_upload_needs_no_thread_of_its_own(policy, monkeypatch):
         await front.assert_stored()
 
 
+async def test_a_body_in_tiny_pieces_takes_little_memory():
+    """A client chooses the size of its chunks."""
+    data = DATA[:200_000]
+
+    class Trickle:
+        offset = 0
+
+        async def read(self) -> bytes:
+            self.offset += 2
+            return data[self.offset - 2 : self.offset]
+
+    collected = sender._Round(Trickle(), [])
+    await collected.fill()
+    assert len(collected._pieces) <= sender.PIECE_COUNT_MAX
+    assert b"".join(collected.take()) == data
+
+
 @pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls"])
 async def test_framing_signatures_and_encryption_work_in_a_thread(tls):
     """The connection then serves the next request."""
