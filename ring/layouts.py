@@ -94,7 +94,8 @@ def body_weight(device: Device) -> float:
 
 def left_without_a_zone(devices: Collection[Device]) -> int:
     """How many of these devices remain if the zone with the most of them is lost."""
-    return len(devices) - max(Counter(device.tiers[1] for device in devices).values(), default=0)
+    zones = [(device.region, device.zone) for device in devices]
+    return len(zones) - max(map(zones.count, zones), default=0)
 
 
 class Groups:
