@@ -37,8 +37,9 @@ def check_layout(ring: Ring, layout: Layout, *, zone_safe: bool) -> None:
             if layout.parity_count
             else "it has no redundancy"
         )
+        pieces = "copies" if layout.data_count == 1 else "fragments"
         raise LayoutError(
-            f"{layout} would not survive the loss of a zone: one zone would hold {lost} of {layout.width} fragments, and "
+            f"{layout} would not survive the loss of a zone: one zone would hold {lost} of {layout.width} {pieces}, and "
             f"{needs}; see `ringstead storage-policy plan`, or insist with --force"
         )
 

@@ -96,7 +96,7 @@ def test_bodies_are_recommended_for_the_slow_devices():
         (Layout(6, 2), False, "needs 8 devices, and the cluster has 6"),
         (Layout(4, 2, "hdd"), False, "needs 6 hdd devices, and the cluster has 0"),
         (Layout(5, 1), True, "2 of 6 fragments"),
-        (Layout(1, 0), True, "no redundancy"),
+        (Layout(1, 0), True, "1 of 1 copies, and it has no redundancy"),
     ],
 )
 def test_a_layout_that_does_not_fit_is_refused(layout, zone_safe, reason):
