@@ -215,6 +215,7 @@ def _lines(conversion: Conversion, now_us: int) -> Iterator[str]:
     yield f"  checked    {_progress_text(conversion, now_us)}"
     yield f"  converted  {converted}"
     if conversion.paused:
+        yield "Objects that were under way at the pause still finish, so these counts can rise for a few seconds."
         yield f"`ringstead bucket convert {bucket} --resume` lets it go on."
     elif conversion.state(now_us) == "waiting" and now_us - conversion.started_us > LOG_LINE_US:
         yield "No node works on it: `ringstead daemon converter` shows whether a node's converter is paused or busy."

@@ -39,7 +39,9 @@ def test_a_bucket_is_converted_by_the_daemon(make_cluster: ClusterFactory) -> No
         ("media --policy ec --rate 0", "at least 1K"),
     ):
         assert reason in run(f"bucket convert {words}").error
-    assert "--resume" in run("bucket convert media --policy ec --pause --rate 20M").out
+    paused = run("bucket convert media --policy ec --pause --rate 20M").out
+    assert "still finish" in paused
+    assert "--resume" in paused
     assert "paused" in run("bucket convert").out
     assert "Converted 1 object" in run("bucket convert media --resume --wait").out
     done = json.loads(run("bucket convert media --json").out)
