@@ -301,6 +301,9 @@ def _endpoints(
         ca=ca,
         connections=connections,
     )
+    # A node's credentials.env names its CA, but may have been copied to a machine without that file.
+    if ca is None and os.path.isfile(values.get("AWS_CA_BUNDLE", "")):
+        ca = values["AWS_CA_BUNDLE"]
     return source, Endpoint("Ringstead", url, keys, retries, ca=ca, connections=connections)
 
 
