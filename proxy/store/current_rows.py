@@ -17,7 +17,7 @@ from contextlib import suppress
 
 from proxy.store.containers import Containers, row_question
 from proxy.store.entry import object_info, payload_of
-from proxy.store.model import NoSuchContainer, ObjectInfo, Unavailable
+from proxy.store.model import ListQuery, NoSuchContainer, ObjectInfo, Unavailable
 from proxy.store.names import CONTAINER, ObjectName, container_key, internal
 from proxy.store.replicas.newest import Version
 from proxy.store.replicas.newest_version import find_newest, name_of
@@ -79,6 +79,19 @@ async def has_later_row(containers: Containers, target: ObjectName, timestamp: i
     with suppress(Unavailable):
         row, _ = await listed_row(containers, target)
         return row is not None and row.timestamp > timestamp
+    return False
+
+
+async def is_only_listed_as_null(containers: Containers, target: ObjectName) -> bool:
+    """Whether the container's own listing is known to show the object, and the listing of versions has no row of it.
+
+    The row of a new version would then take the null version out of both.
+    """
+    with suppress(Unavailable, NoSuchContainer):
+        row, _ = await listed_row(containers, target)
+        if row is not None and not row.deleted:
+            account, beside, prefix = null_row(target)
+            return not (await containers.list_objects(account, beside, ListQuery(prefix, limit=1))).items
     return False
 
 

@@ -25,7 +25,14 @@ Invariants: no write replaces a version; a version is deleted by its name alone.
 from __future__ import annotations
 
 from proxy.store.containers import Containers
-from proxy.store.current_rows import ensure_version_listing, has_later_row, show_current, version_payload, version_rows
+from proxy.store.current_rows import (
+    ensure_version_listing,
+    has_later_row,
+    is_only_listed_as_null,
+    show_current,
+    version_payload,
+    version_rows,
+)
 from proxy.store.entry import object_info, payload_of
 from proxy.store.late_rows import LateRows
 from proxy.store.model import IMPORTED, NoSuchContainer, NoSuchVersion, ObjectInfo, Unavailable
@@ -62,6 +69,8 @@ class Versions:
             return target
         if entry is not None and newest.live and newest.key == target.key:
             await self._put_row(null_row(target), target, object_info(entry))
+        elif newest.degraded and not newest.live and await is_only_listed_as_null(self._containers, target):
+            raise Unavailable("too few devices that should have this object's null version answer; retry")
         if entry is not None:  # again: the clock may have stepped back since
             self._cluster.observe(target.key, max(entry.timestamp, entry.meta_timestamp))
         return version_name(target, imported or self._cluster.stamp(target.key))

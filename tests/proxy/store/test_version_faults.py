@@ -12,6 +12,7 @@ from proxy.store import versions as version_writes
 from proxy.store.model import Conditions, ListQuery, NoSuchVersion, ObjectLocked, PreconditionFailed, Unavailable
 from proxy.store.names import ObjectName, container_key
 from proxy.store.object_lock import GOVERNANCE, OBJECT_LOCK, RETENTION, Retention, pack_retention
+from proxy.store.replicas.newest import Version
 from proxy.store.settings import ENABLED, SUSPENDED, VERSIONING
 from proxy.store.store import ObjectStore
 from proxy.store.version_audit import mend_version_rows
@@ -192,6 +193,23 @@ async def test_a_listing_of_versions_says_that_it_is_degraded(running: SmallClus
 
     after_next(store.containers, "head_container", lose_two)
     assert (await list_versions(store.containers, ACCOUNT, b"c", ListQuery())).container.consistency.degraded
+
+
+async def test_a_first_version_does_not_hide_a_null_version_that_it_cannot_read(running: SmallCluster) -> None:
+    """Only handoffs answer the writer. It may still write a new name, and one whose null version is listed."""
+    store = running.store
+
+    async def from_handoffs(cluster, target, **_) -> Version:
+        return Version(cluster.place(target.key), target.key, None, None, (), True)
+
+    with patch.object(version_writes, "find_newest", from_handoffs):
+        with pytest.raises(Unavailable, match="null version"):
+            await put(store, b"x", b"refused")
+        assert await lines(store) == [(NULL, True)]
+    first = await put(store, b"x", b"first")
+    with patch.object(version_writes, "find_newest", from_handoffs):
+        second, new = await put(store, b"x", b"second"), await put(store, b"y", b"new")
+    assert await lines(store) == [(second, True), (first, False), (NULL, False), (new, True)]
 
 
 async def test_one_wrong_clock_and_a_lagging_device_end_no_lock(running: SmallCluster) -> None:
