@@ -7,6 +7,7 @@ Rules:
   An entry that names another body has other data (storage_node.fragments).
 - What a device holds that is no primary is *surplus*. It goes once every primary has confirmed that it holds the newest
   entry, and not before: a primary that did not answer confirms nothing.
+- Surplus is *redundant* if every primary lists that version or a newer one. It can go while the primaries still differ.
 """
 
 from __future__ import annotations
@@ -91,6 +92,13 @@ def plan_object(held: Mapping[int, Entry | None], primaries: Collection[int]) ->
         tuple(copies),
         frozenset(confirmed),
         tuple((device, entry) for device, entry in held.items() if entry is not None and device not in primaries),
+    )
+
+
+def is_redundant(entry: Entry, held: Mapping[int, Entry | None], primaries: Collection[int]) -> bool:
+    """Whether every primary has answered, and holds this version or a newer one."""
+    return all(
+        (theirs := held.get(device)) is not None and version_of(theirs) >= version_of(entry) for device in primaries
     )
 
 

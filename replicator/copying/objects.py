@@ -6,13 +6,14 @@ object that is not the same everywhere, newest.py says which device lacks what, 
 What was written within the last seconds is left alone: its writer is probably still sending it to the others, and a
 comparison of devices that are being written to is a comparison of different moments. It is looked at again next round.
 A timestamp far in the future says nothing about when it was made, so what has one is repaired at once.
+An object that is overwritten every few seconds is young in every round, so older copies on handoffs do not wait for it.
 
 Who does what, where several nodes run replicators: the node of the first device that holds the newest entry. If nothing has
 come of it by the time the difference is old, the nodes of the devices that lack it fetch it. All of it may be done twice
 without harm.
 
 Invariants: a handoff's copy is removed only as exactly the version that was listed, and only after every primary has
-confirmed the newest one in this very pass, by listing it or by writing it.
+confirmed that version or a newer one in this very pass, by listing it or by writing it.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from typing import NamedTuple
 
 from replicator.comparing.differences import Concerned, HashRange
 from replicator.comparing.listing import list_entries
-from replicator.copying.newest import plan_object, version_of
+from replicator.copying.newest import is_redundant, plan_object, version_of
 from replicator.copying.old_copies import Judgement, OldCopies, only_old
 from replicator.copying.transfer import Errand, Moved, Transfer
 from replicator.peers import Peers, submit_all
@@ -100,14 +101,16 @@ class ObjectSettler:
     ) -> Outcome:
         outcome = Outcome()
         errands: list[Errand] = []
+        redundant: list[tuple[int, int, ForgetObject]] = []
         old = self._old_copies.devices.intersection(answered)
         for hash_, listed in beside.items():
+            key = next(iter(listed.values())).key
             held: dict[int, Entry | None] = dict.fromkeys(answered)
             for device, item in listed.items():
                 if isinstance(item.entry, Entry):
                     held[device] = item.entry
             if old and (doubtful := only_old(held, old, version_of)):
-                judged = await self._judge(hash_, next(iter(listed.values())).key, doubtful, answered, manner)
+                judged = await self._judge(hash_, key, doubtful, answered, manner)
                 if judged is not None:
                     outcome += judged
                     continue
@@ -116,9 +119,18 @@ class ObjectSettler:
                 continue
             if manner.is_young(max(plan.newest.timestamp, plan.newest.meta_timestamp)):
                 outcome += Outcome(young=1)
+                redundant += [
+                    (0, device, ForgetObject(hash_, key, entry.timestamp, entry.meta_timestamp))
+                    for device, entry in plan.surplus
+                    if (self._is_local(device) or manner.takeover)
+                    and not manner.is_young(max(entry.timestamp, entry.meta_timestamp))
+                    and is_redundant(entry, held, primaries)
+                ]
                 continue
             copies = tuple(copy for copy in plan.copies if self.is_mine(plan.holders, copy.target, manner))
-            errands.append(Errand(hash_, next(iter(listed.values())).key, plan, copies))
+            errands.append(Errand(hash_, key, plan, copies))
+        if redundant:
+            await self._forget(redundant)
         return outcome + await self.settle_objects(errands, primaries, manner) if errands else outcome
 
     async def _judge(

@@ -241,6 +241,31 @@ async def test_a_handoff_keeps_what_was_written_meanwhile():
         assert {fleet.data(number, KEY) for number in fleet.primaries(KEY)} == {b"later"}
 
 
+@pytest.mark.parametrize(
+    ("third", "stays"),
+    [(6, False), (5, False), (2, False), (1, True), ("empty", True), ("away", True)],
+    ids=["newest", "one write behind", "the handoff's version", "older", "empty", "away"],
+)
+async def test_a_handoffs_old_copy_does_not_wait_for_overwrites_to_end(third: int | str, stays: bool):
+    """The newest version is young. The copy goes if the third primary, too, has its version or a newer one."""
+    async with fleet_of() as fleet:
+        handoff = fleet.others(KEY)[0]
+        *two, last = fleet.primaries(KEY)
+        fleet.apply(handoff, put(fleet, at(2)))
+        for number in two:
+            fleet.apply(number, put(fleet, at(6)))
+        if isinstance(third, int):
+            fleet.apply(last, put(fleet, at(third)))
+        elif third == "away":
+            fleet.apply(last, put(fleet, at(6)))
+            await fleet.stop(last)
+        settings = ReplicatorSettings(settle_s=0.0)
+        replicator = Replicator(fleet.peers, fleet.replicator.catalogs._clock, settings, now_us=lambda: at(4) >> 12)
+        (result,) = (await replicator.run_round()).results
+        assert result.outcome.young == 1
+        assert (fleet.entry(handoff, KEY) is not None) == stays
+
+
 async def test_what_was_written_just_now_is_left_to_its_writer():
     """Within the settling time a difference is none; it is looked at again."""
     async with fleet_of() as fleet:
