@@ -44,7 +44,15 @@ def describe(report: Report) -> list[str]:
         )
     if figures["orphans_removed"]:
         lines.append(f"  {figures['orphans_removed']} unfinished uploads cleared away")
-    lines.append("  clean" if report.clean else f"  {len(report.findings)} problems: repair it from its peers")
+    if report.clean:
+        lines.append("  clean")
+    elif report.only_dead_bytes:
+        lines.append(
+            f"  {len(report.findings)} problems, all in records that are no longer in use: nothing to repair. "
+            "They are reported until their segment is compacted. Check the disk's health."
+        )
+    else:
+        lines.append(f"  {len(report.findings)} problems: repair it from its peers")
     return lines
 
 

@@ -94,6 +94,8 @@ class Checker:
         """Names of which the log has more than the index, until a FORGET record says why."""
         self.records = 0
         """Records of the log that verified."""
+        self.gaps = 0
+        """Findings about bytes of the log that do not verify, and that recovery has not met."""
         self.entries = 0
         """Values of the index that were compared."""
         self.fragments = 0
@@ -147,6 +149,7 @@ class Checker:
                         following = scan.next_record()
                         stop = size if following is None else following.offset
                         if (number, scan.position) not in known:
+                            self.gaps += 1
                             yield f"segment {number}, bytes {scan.position}..{stop}: no record verifies"
                         scan.position = stop
             finally:

@@ -24,7 +24,7 @@ from storage_node.device.files.identity import Layout, read_identity, recent_is_
 from storage_node.device.files.index import BLOB_TAG, PLACE, ROW_TAG, open_index
 from storage_node.device.files.rows import POINTER_KEY_BYTES, row_twin
 from storage_node.device.settings import DeviceSettings
-from storage_node.device.upkeep.check import Checker, Finding
+from storage_node.device.upkeep.check import FINDINGS_MAX, Checker, Finding
 from storage_node.device.upkeep.opening import Parts
 from storage_node.device.upkeep.unused_files import RemoveBlobs, SweepOrphans
 from storage_node.device.upkeep.work import drive
@@ -49,6 +49,8 @@ class Report:
     """What is wrong."""
     figures: dict[str, int] = field(default_factory=dict)
     """How much of what was looked at."""
+    only_dead_bytes: bool = False
+    """There are findings, and all are about records of the log that were replaced or removed since."""
 
     @property
     def clean(self) -> bool:
@@ -83,6 +85,9 @@ def examine(
         view = parts.fresh_view()
         findings = checker.run() + [Finding("recent", what) for what in _compare(shown, view)]
         counters = parts.state.counters
+        # A gap was indexed while it verified, or recovery would have noted damage. A live record in it is a finding of
+        # its own, unless the check was cut short.
+        only_dead_bytes = 0 < checker.gaps == len(findings) < FINDINGS_MAX
         return Report(
             path,
             parts.identity.uuid.hex(),
@@ -104,6 +109,7 @@ def examine(
                 "recent_entries": len(shown),
                 "orphans_removed": orphans,
             },
+            only_dead_bytes,
         )
     except lmdb.CorruptedError as error:
         raise DeviceDamaged(f"{path}: the index is damaged: {error}") from error

@@ -11,8 +11,8 @@ from click.testing import CliRunner, Result
 
 from ringstead.commands.cluster.fsck import fsck
 from storage_node.device.device import Device
-from storage_node.wire.operations import PutCatalog, PutObject, PutRow
-from tests.storage_node.devices import die, flip_byte, hash_of, make_device
+from storage_node.wire.operations import ForgetObject, PutCatalog, PutObject, PutRow
+from tests.storage_node.devices import die, flip_byte, hash_of, make_device, open_device
 from tests.support.bodies import MIB, make_bucket, put, some_bytes
 from tests.support.small_cluster import small_cluster
 
@@ -62,6 +62,52 @@ def test_a_damaged_record_is_a_problem(device: Device) -> None:
     assert "repair it from its peers" in result.output
     parts = {finding["part"] for finding in json.loads(run(device, "--json").output)["findings"]}
     assert parts == {"log", "index"}
+
+
+def rot(device: Device, text: bytes) -> None:
+    """Damage the first record that has this text."""
+    segment = device.path / "log" / "0000000001.seg"
+    flip_byte(segment, segment.read_bytes().index(text))
+
+
+def repair(device: Device) -> None:
+    """Replace the object as the auditor does."""
+    opened = open_device(device.path)
+    opened.apply(
+        [ForgetObject(hash_of(1), b"/a/c/o", 5, 5), PutObject(hash_of(1), b"/a/c/o", 5, b"meta", b"data" * 50)]
+    )
+    opened.close()
+
+
+def test_a_repaired_record_needs_no_second_repair(device: Device) -> None:
+    """Its dead bytes are still reported."""
+    device.close()
+    rot(device, b"datadata")
+    assert "repair it from its peers" in run(device).output
+    repair(device)
+    result = run(device)
+    assert result.exit_code == 1
+    assert "no record verifies" in result.output
+    assert "nothing to repair" in result.output
+    assert "from its peers" not in result.output
+    assert json.loads(run(device, "--json").output)["only_dead_bytes"] is True
+
+
+def test_damage_that_recovery_met_is_not_called_dead(device: Device) -> None:
+    """The index never knew what those bytes held, so a record may be lost although none is missed."""
+    die(device)
+    rot(device, b"datadata")
+    repair(device)
+    assert "repair it from its peers" in run(device).output
+
+
+def test_a_check_that_was_cut_short_calls_nothing_dead(device: Device, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It ends in the log, before it has seen that the index points at the damage."""
+    for module in ("check", "fsck"):
+        monkeypatch.setattr(f"storage_node.device.upkeep.{module}.FINDINGS_MAX", 1)
+    device.close()
+    rot(device, b"datadata")
+    assert "1 problems: repair it from its peers" in run(device).output
 
 
 def test_a_device_that_is_served_is_not_examined(device: Device) -> None:
