@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 from replicator.comparing.differences import Concerned, HashRange
 from replicator.comparing.listing import list_entries
-from replicator.copying.newest import is_redundant, plan_object, version_of
+from replicator.copying.newest import ObjectPlan, is_redundant, plan_object, version_of
 from replicator.copying.old_copies import Judgement, OldCopies, only_old
 from replicator.copying.transfer import Errand, Moved, Transfer
 from replicator.peers import Peers, submit_all
@@ -121,9 +121,8 @@ class ObjectSettler:
                 outcome += Outcome(young=1)
                 redundant += [
                     (0, device, ForgetObject(hash_, key, entry.timestamp, entry.meta_timestamp))
-                    for device, entry in plan.surplus
-                    if (self._is_local(device) or manner.takeover)
-                    and not manner.is_young(max(entry.timestamp, entry.meta_timestamp))
+                    for device, entry in self._own_surplus(plan, manner)
+                    if not manner.is_young(max(entry.timestamp, entry.meta_timestamp))
                     and is_redundant(entry, held, primaries)
                 ]
                 continue
@@ -159,17 +158,17 @@ class ObjectSettler:
         forgets: list[tuple[int, int, ForgetObject]] = []
         for index, (errand, done) in enumerate(zip(errands, confirmed, strict=True)):
             home = errand.plan.confirmed.union(done).issuperset(primaries)
-            ours = [
-                (device, entry)
-                for device, entry in errand.plan.surplus
-                if home and (self._is_local(device) or manner.takeover)
-            ]
+            ours = self._own_surplus(errand.plan, manner) if home else []
             left += not home or len(ours) < len(errand.plan.surplus)
             for device, entry in ours:
                 forget = ForgetObject(errand.hash, errand.key, entry.timestamp, entry.meta_timestamp)
                 forgets.append((index, device, forget))
         kept = await self._forget(forgets)
         return Outcome(settled=len(errands) - left - kept, left=left + kept)
+
+    def _own_surplus(self, plan: ObjectPlan, manner: Manner) -> list[tuple[int, Entry]]:
+        """The copies on handoffs that this node is responsible for removing."""
+        return [(device, entry) for device, entry in plan.surplus if self._is_local(device) or manner.takeover]
 
     async def _forget(self, forgets: Sequence[tuple[int, int, ForgetObject]]) -> int:
         """Remove copies that have gone home; of how many objects one was kept."""
