@@ -44,7 +44,7 @@ ROUND_BYTES = 2 * 1024 * 1024
 SMALL_BYTES = 64 * 1024
 """Pieces of less are put together before they are sent."""
 PIECE_COUNT_MAX = 1024
-"""Of a round that is still collected: a piece of a few bytes takes many times its length in memory."""
+"""A round with more pieces joins its small ones at once, because a tiny piece takes many times its length in memory."""
 STALL_S = 10.0
 """A device that takes longer than this for a round is dropped from the upload."""
 COMMIT_TIMEOUT_S = 30.0

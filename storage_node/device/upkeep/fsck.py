@@ -85,8 +85,8 @@ def examine(
         view = parts.fresh_view()
         findings = checker.run() + [Finding("recent", what) for what in _compare(shown, view)]
         counters = parts.state.counters
-        # A gap was indexed while it verified, or recovery would have noted damage. A live record in it is a finding of
-        # its own, unless the check was cut short.
+        # Recovery noted no damage in these gaps, so the index saw their records intact. If it still used one of them,
+        # a complete check would have a second finding about that index entry.
         only_dead_bytes = 0 < checker.gaps == len(findings) < FINDINGS_MAX
         return Report(
             path,
