@@ -17,6 +17,7 @@ from typing import Final, Generic, TypeVar
 
 from proxy.migration.client import SourceClient
 from proxy.migration.history import SourceRow, stamped
+from proxy.store.entry import listed_metadata
 from proxy.store.imported import is_stored, whiteout_name, whiteouts_container
 from proxy.store.model import (
     MARKER_TYPE,
@@ -147,7 +148,11 @@ class MergedListings:
         except NoSuchObject:
             return []
         described = from_microseconds(info.modified_us), info.size_bytes, info.etag, info.content_type
-        return [ListedObject(doubt.name, *described, storage_class=info.storage.storage_class)]
+        return [
+            ListedObject(
+                doubt.name, *described, storage_class=info.storage.storage_class, metadata=listed_metadata(info)
+            )
+        ]
 
     def _whiteouts(self, query: ListQuery) -> _Cursor[Item]:
         return self._stored(whiteouts_container(self._place[1]), query)

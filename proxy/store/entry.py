@@ -13,6 +13,10 @@ encryption refuses that version, so it never serves ciphertext as data.
 The metadata of an object whose bytes are stored apart begin with the body's id, which devices compare
 (storage_node.fragments). Its storage policy and class are a further item.
 
+A row's payload has three fields: ETag, content type and checksum algorithm. Only a row that needs them has more: a time, a
+storage class, and the items of metadata that listings show. Every row is made from its object's metadata (`payload_of`),
+so a repaired row says the same as the first one.
+
 A manifest's segments mostly lie in one container and differ in the end of their names and in their sizes, and there may be
 10,000 of them: the account, container and the names' common beginning are kept once, an MD5 as 16 bytes.
 """
@@ -25,7 +29,19 @@ from typing import Any
 import msgpack
 
 from proxy.store.envelope import Envelope, pack_envelope, unpack_envelope
-from proxy.store.model import CERTAIN, IMPORTED, Consistency, ListedObject, Manifest, Metadata, ObjectInfo, Segment
+from proxy.store.model import (
+    CERTAIN,
+    IMPORTED,
+    MANIFEST_ETAG,
+    NO_METADATA,
+    SYMLINK,
+    Consistency,
+    ListedObject,
+    Manifest,
+    Metadata,
+    ObjectInfo,
+    Segment,
+)
 from proxy.store.policies.body import unpack_body
 from proxy.store.policies.policy import REPLICATED, Storage, pack_policy, unpack_policy
 from storage_node.device.writes.retention import without_lock
@@ -40,8 +56,13 @@ _ENCRYPTED_META_VERSION = 2
 _MANIFEST_VERSION = 1
 _PLAIN = b"\x95"
 """msgpack: an array of five, which metadata begin with unless they have a lock or a body in front."""
-_ROW_DEFAULTS: dict[int, list[int | str]] = {0x93: [0, ""], 0x94: [""], 0x95: []}
-"""What a row's payload leaves out, by its first byte (msgpack: an array of three, four or five): its time, its class."""
+_ROW_DEFAULTS: dict[int, list[int | str | Metadata]] = {
+    0x93: [0, "", NO_METADATA],
+    0x94: ["", NO_METADATA],
+    0x95: [NO_METADATA],
+    0x96: [],
+}
+"""What a row's payload leaves out, by its first byte (msgpack: an array of three to six): time, class, metadata."""
 _CONTAINER = b"sys:container"
 """The item with the creation timestamp of the object's container, 8 bytes."""
 _ENVELOPE = b"sys:envelope"
@@ -177,6 +198,7 @@ def listed_objects(rows: Sequence[Row]) -> tuple[ListedObject, ...]:
                         content_type,
                         algorithm,
                         "",
+                        NO_METADATA,
                     ),
                 )
                 for name, timestamp, sub_timestamp, _, _, size_bytes, payload in rows
@@ -190,26 +212,33 @@ def listed_objects(rows: Sequence[Row]) -> tuple[ListedObject, ...]:
 
 
 def listed_object(name: bytes, timestamp: int, size_bytes: int, payload: bytes) -> ListedObject:
-    """One row of any form: it may also say when its object was modified, and its storage class. Raises CorruptEntry."""
+    """One row of any form: it may also say when its object was modified, its class, and metadata. Raises CorruptEntry."""
     try:
-        etag, content_type, algorithm, modified, storage_class = _unpack(payload) + _ROW_DEFAULTS[payload[0]]
+        etag, content_type, algorithm, modified, storage_class, items = _unpack(payload) + _ROW_DEFAULTS[payload[0]]
     except (ValueError, TypeError, KeyError, msgpack.UnpackException) as error:
         raise CorruptEntry(f"a listing's row does not unpack: {error}") from error
     return tuple.__new__(
-        ListedObject, (name, modified or timestamp, size_bytes, etag, content_type, algorithm, storage_class)
+        ListedObject, (name, modified or timestamp, size_bytes, etag, content_type, algorithm, storage_class, items)
     )
 
 
 def row_payload(
-    etag: str, content_type: str, checksum_algorithm: str, modified: int = 0, storage_class: str = ""
+    etag: str,
+    content_type: str,
+    checksum_algorithm: str,
+    modified: int = 0,
+    storage_class: str = "",
+    metadata: Metadata = NO_METADATA,
 ) -> bytes:
     """What a container's row says beside name, times and size.
 
     `modified`: the timestamp to show, where the row's own is not that of the object (see current_rows). Earlier versions
-    cannot read a row with a `storage_class`; they never meet one, because classes exist only in clusters of format 3.
+    cannot read a row with a `storage_class` or `metadata`; they never meet one: both exist only in clusters of format 3.
     """
-    fields: tuple[str | int, ...] = (etag, content_type, checksum_algorithm)
-    if storage_class:
+    fields: tuple[str | int | Metadata, ...] = (etag, content_type, checksum_algorithm)
+    if metadata:
+        fields += (modified, storage_class, dict(metadata))
+    elif storage_class:
         fields += (modified, storage_class)
     elif modified:
         fields += (modified,)
@@ -222,7 +251,18 @@ def payload_of(info: ObjectInfo, modified: int = 0) -> bytes:
     modified = int(info.metadata[IMPORTED]) if IMPORTED in info.metadata else modified
     sealed = "" if info.envelope is None else info.envelope.checksum_algorithm
     algorithm = sealed or checksum_algorithm(info.metadata)
-    return row_payload(info.etag, info.content_type, algorithm, modified, info.storage.storage_class)
+    items = listed_metadata(info) if info.metadata else NO_METADATA
+    return row_payload(info.etag, info.content_type, algorithm, modified, info.storage.storage_class, items)
+
+
+def listed_metadata(info: ObjectInfo) -> Metadata:
+    """The items of an object's metadata that its row repeats."""
+    metadata = info.metadata
+    if SYMLINK in metadata:
+        return {SYMLINK: metadata[SYMLINK]}
+    if MANIFEST_ETAG in metadata and "-" in info.etag:
+        return {MANIFEST_ETAG: metadata[MANIFEST_ETAG]}
+    return NO_METADATA
 
 
 def checksum_algorithm(metadata: Metadata) -> str:

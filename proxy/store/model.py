@@ -26,6 +26,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from types import MappingProxyType
 from typing import NamedTuple, Protocol, TypeAlias, cast
 
 from proxy.store.envelope import Encryption, Envelope
@@ -46,6 +47,11 @@ MODIFIED = "sys:modified"
 """The timestamp that Last-Modified shows, where only tags, ACLs or locks have changed since."""
 IMPORTED = "sys:imported"
 """In the metadata of a version that came from another server: the timestamp at which it was written there."""
+SYMLINK = "sys:symlink"
+"""Where a symbolic link leads (proxy.store.symlinks). Only in clusters of data format 3."""
+MANIFEST_ETAG = "sys:manifest-etag"
+"""Of a static large object: the MD5 of its list of segments as Swift shows it. Only in clusters of data format 3."""
+NO_METADATA: Metadata = MappingProxyType({})
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,6 +204,8 @@ class ListedObject(NamedTuple):
     """"CRC32" and so on where the writer gave one; S3 listings show it."""
     storage_class: str = ""
     """Empty for STANDARD."""
+    metadata: Metadata = NO_METADATA
+    """The few items of the object's metadata that listings show: SYMLINK and MANIFEST_ETAG."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -481,6 +489,15 @@ class KeyNotFound(EncryptionRefused):
 
 class KeyDisabled(EncryptionRefused):
     """The operator has disabled the key."""
+
+
+class BrokenLink(StoreError):
+    """A chain of symbolic links is too long, or a static link's target has changed (409)."""
+
+    def __init__(self, message: str, path: str = "") -> None:
+        super().__init__(message)
+        self.path = path
+        """The target that does not match, as a path of the Swift API."""
 
 
 class SegmentMissing(StoreError):

@@ -7,8 +7,8 @@ Idea: the page keeps what the index gave (storage_node.device.reads.stored_rows)
 all who ask for one. A dialect that renders it takes names and values, and unpacks each with PLAIN: nearly every payload
 begins with an MD5 as text of 32 characters, at a fixed place (PLAIN_MARK says so), and ends in a content type and an
 algorithm that are those of many other rows of the page, so what is to be written for them is made once
-(`spelled_tails`). A row of another form (a multipart upload's ETag, a storage class) is rendered by itself, as if it had
-come over the wire; a page with a value too short for PLAIN, as a whole. What is in a payload is the business of
+(`spelled_tails`). A row of another form (a multipart upload's ETag, a storage class, a link) is rendered by itself, as if it
+had come over the wire; a page with a value too short for PLAIN, as a whole. What is in a payload is the business of
 `proxy.store.entry`, with which a test compares.
 
 Rejected: keeping rendered pages (a user's listing is read once; and it would have to be thrown away with every write).

@@ -17,6 +17,7 @@ from proxy.access.authorization import Action
 from proxy.http.dates import http_date
 from proxy.http.message import HeaderList, Response
 from proxy.store.cors import swift_changes, swift_metadata
+from proxy.store.entry import listed_metadata
 from proxy.store.model import (
     AccountDeleted,
     AccountInfo,
@@ -241,7 +242,7 @@ async def _marker_object(service: Service, call: Call, name: bytes) -> ListedObj
     except NoSuchObject:
         return None
     timestamp = max(info.timestamp, info.meta_timestamp)
-    return ListedObject(name, timestamp, info.size_bytes, info.etag, info.content_type)
+    return ListedObject(name, timestamp, info.size_bytes, info.etag, info.content_type, metadata=listed_metadata(info))
 
 
 def _container_headers(info: ContainerInfo, *, owner: bool) -> HeaderList:

@@ -21,7 +21,7 @@ from proxy.store.policy_table import name_of
 from proxy.swift.call import Call
 from proxy.swift.errors import SwiftError
 from proxy.swift.metadata import truthy
-from proxy.swift.object_rows import json_objects, json_page
+from proxy.swift.object_rows import JSON_ONLY, json_objects, json_page
 from proxy.swift.settings import SwiftSettings
 from proxy.swift.times import iso_time
 from storage_node.timestamp import microseconds
@@ -141,7 +141,9 @@ def _xml_row(item: Item) -> str:
         prefix = _text(item.prefix)
         return f"<subdir name={_xml_attribute(prefix)}><name>{_xml(prefix)}</name></subdir>"
     kind = "object" if isinstance(item, ListedObject) else "container"
-    fields = "".join(f"<{key}>{_xml(str(value))}</{key}>" for key, value in _json_row(item).items())
+    fields = "".join(
+        f"<{key}>{_xml(str(value))}</{key}>" for key, value in _json_row(item).items() if key not in JSON_ONLY
+    )
     return f"<{kind}>{fields}</{kind}>"
 
 

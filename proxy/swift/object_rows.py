@@ -17,8 +17,9 @@ from typing import Final
 
 import orjson
 
-from proxy.store.model import ListedObject
+from proxy.store.model import MANIFEST_ETAG, ListedObject, Metadata
 from proxy.store.object_page import PLAIN, PLAIN_MARK, ObjectPage, all_utf8, object_of, spelled_tails, without
+from proxy.store.symlinks import symlink_of
 from proxy.swift.times import ISO_SECONDS, iso_second
 from storage_node.timestamp import WRITER_BITS
 
@@ -29,6 +30,8 @@ _ROW: Final = b'{"name":"%b","hash":"%b","bytes":%d,"content_type":"%b","last_mo
 _ROW_EARLY: Final = _ROW.replace(b"%b%d", b"%b%06d")
 """For the first tenth of a second, whose fraction begins with zeros. Else padding would cost a quarter of the format."""
 _PADDED_US: Final = 100_000
+JSON_ONLY: Final = frozenset(("symlink_path", "symlink_etag", "symlink_bytes", "slo_etag"))
+"""The fields that XML listings lack."""
 
 
 def json_page(page: ObjectPage) -> bytes:
@@ -71,7 +74,7 @@ def json_objects(items: Iterable[ListedObject]) -> list[dict[str, str | int]]:
     """
     rows: list[dict[str, str | int]] = []
     second, beginning = -1, ""
-    for name, timestamp, size_bytes, etag, content_type, _, _ in items:
+    for name, timestamp, size_bytes, etag, content_type, _, _, metadata in items:
         us = timestamp >> WRITER_BITS
         if us // _SECOND_US != second:
             second = us // _SECOND_US
@@ -85,7 +88,25 @@ def json_objects(items: Iterable[ListedObject]) -> list[dict[str, str | int]]:
                 "last_modified": beginning + str(us + _SECOND_US)[-6:],
             }
         )
+        if metadata or len(etag) != 32:
+            rows[-1] |= _special_fields(etag, metadata)
     return rows
+
+
+def _special_fields(etag: str, metadata: Metadata) -> dict[str, str | int]:
+    """What the row of a symbolic link or a static large object says beyond, or instead of, the usual fields."""
+    fields: dict[str, str | int] = {}
+    slo_etag = etag.partition("-")[0] if "-" in etag else ""
+    if (link := symlink_of(metadata)) is not None:
+        slo_etag = link.slo_etag
+        if link.etag:
+            fields |= {"symlink_etag": link.etag, "symlink_bytes": link.size_bytes}
+        fields["symlink_path"] = link.path
+    elif MANIFEST_ETAG in metadata:
+        fields["hash"] = metadata[MANIFEST_ETAG]
+    if slo_etag:
+        fields["slo_etag"] = f'"{slo_etag}"'
+    return fields
 
 
 def _content_type(content_type: str, _: str) -> bytes:
