@@ -110,6 +110,7 @@ class SwiftApp:
     ) -> None:
         settings = settings or SwiftSettings()
         self._service = Service(store, identity, settings, clock)
+        self._service.perform = perform
         self._version = _version()
 
     async def handle(self, request: Request) -> Response:
@@ -148,15 +149,7 @@ class SwiftApp:
             user = service.identity.known_token(token) or await service.identity.by_token(token)
         request.caller = user
         call = Call(request, target, user, signed or owns(user, target.account), signed=scope)
-        operation = operation_of(call)
-        refuse_unsupported(call)
-        action = _action_of(operation, target, user)
-        settings = None
-        if user is not None:
-            settings = owned(service.store, user, target.account, target.container, action, target.name, call)
-        call.settings = settings or await authorized(service, call, action, *target)
-        request.account = target.account
-        response = await operation(service, call)
+        response = await perform(service, call)
         if signed:
             tempurl.hide_metadata(response.headers)
             if method in ("GET", "HEAD") and response.status in (200, 206):
@@ -177,6 +170,20 @@ class SwiftApp:
         raise SwiftError(404)
 
 
+async def perform(service: Service, call: Call) -> Response:
+    """Run what a request means, if its caller may. Subrequests begin here."""
+    user, account, container, name = call.user, call.account, call.container, call.name
+    operation = operation_of(call)
+    refuse_unsupported(call)
+    action = _action_of(operation, call, user)
+    settings = None
+    if user is not None:
+        settings = owned(service.store, user, account, container, action, name, call)
+    call.settings = settings or await authorized(service, call, action, account, container, name)
+    call.request.account = account
+    return await operation(service, call)
+
+
 def operation_of(call: Call) -> Operation:
     """What a request means. Raises SwiftError 405."""
     method = call.request.method
@@ -195,7 +202,7 @@ def operation_of(call: Call) -> Operation:
     return operation
 
 
-def _action_of(operation: Operation, target: Target, user: User | None) -> Action:
+def _action_of(operation: Operation, target: Call, user: User | None) -> Action:
     if operation is bulk_delete:  # the names are in its body, and asked about one by one
         if user is not None and user.iam is not None and user.account == target.account:
             return Action.DELETE_OBJECTS

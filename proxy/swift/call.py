@@ -9,13 +9,13 @@ operations that touch a second container for that one.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from types import MappingProxyType
 
 from proxy.access.authorization import Action, Refused, RequestFacts, SignedUrl, Who, authorize
-from proxy.http.message import BodyReader, Request, parse_query
+from proxy.http.message import BodyReader, Request, Response, parse_query
 from proxy.identity.identity import Identity, User
-from proxy.store.model import NoSuchContainer
+from proxy.store.model import Metadata, NoSuchContainer, ObjectInfo
 from proxy.store.settings import ContainerSettings
 from proxy.store.store import ObjectStore
 from proxy.swift.errors import SwiftError
@@ -29,7 +29,7 @@ NO_PARAMETERS: Mapping[str, str] = MappingProxyType({})
 class Service:
     """What the operations of all requests share."""
 
-    __slots__ = ("clock", "identity", "settings", "store")
+    __slots__ = ("clock", "identity", "perform", "settings", "store")
 
     def __init__(
         self, store: ObjectStore, identity: Identity, settings: SwiftSettings, clock: Callable[[], float]
@@ -39,6 +39,8 @@ class Service:
         self.settings = settings
         self.clock = clock
         """Seconds since 1970."""
+        self.perform: Callable[[Service, Call], Awaitable[Response]]
+        """Routes, authorizes and runs a call (see subrequests). The app sets it."""
 
 
 class Call:
@@ -47,7 +49,9 @@ class Call:
     __slots__ = (
         "account",
         "container",
+        "found",
         "headers",
+        "inherited",
         "name",
         "owner",
         "parameters",
@@ -71,6 +75,10 @@ class Call:
         self.settings: ContainerSettings
         """The container's, from before the operation starts; the defaults where there is none yet."""
         self.parameters: Mapping[str, str] = parse_query(request.query) if request.query else NO_PARAMETERS
+        self.found: ObjectInfo | None = None
+        """The object that a GET or HEAD has answered with, for whoever made the subrequest."""
+        self.inherited: Metadata | None = None
+        """For the PUT of a copy: the source's metadata, which the headers add to."""
 
     @property
     def sees_secrets(self) -> bool:

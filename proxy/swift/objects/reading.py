@@ -53,7 +53,7 @@ async def _get_object(service: Service, call: Call) -> Response:
     """The object as it is now. Raises Overwritten."""
     target = ObjectName(call.account, call.container, call.name)
     opened = await open_readable(service, call, target)
-    info = opened.info
+    info = call.found = opened.info
     streaming = False
     try:
         headers = object_headers(info)
@@ -82,7 +82,7 @@ async def head_object(service: Service, call: Call) -> Response:
         response = await _get_manifest(service, call)
         response.body = b""
         return response
-    info = await describe(service, call, ObjectName(call.account, call.container, call.name))
+    info = call.found = await describe(service, call, ObjectName(call.account, call.container, call.name))
     headers = object_headers(info)
     if is_unchanged(call, shown(info), headers):
         return not_modified(info, headers)

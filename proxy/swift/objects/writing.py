@@ -99,9 +99,10 @@ def put_request(service: Service, call: Call, conditions: Conditions) -> PutObje
     """All that a PUT's headers say of the object. Raises SwiftError 400, 422."""
     headers = call.headers
     etag = headers.get(b"etag")
+    metadata = object_metadata(headers, service.settings, service.clock())
     return PutObjectRequest(
         content_type_of(call),
-        object_metadata(headers, service.settings, service.clock()),
+        {**call.inherited, **metadata} if call.inherited else metadata,
         conditions,
         expected_md5(etag) if etag else None,
     )
