@@ -263,6 +263,8 @@ class Conditions:
     if_size_bytes: int | None = None
     if_modified_at_us: int | None = None
     """Only while the object has this size, and was last modified in this second."""
+    imported_time: int = 0
+    """For an import without versions: the timestamp to show as Last-Modified, until a client changes the object."""
 
     def __bool__(self) -> bool:
         return self is not NO_CONDITIONS and bool(

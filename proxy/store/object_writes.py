@@ -159,7 +159,7 @@ class Writes:
         key = await self._keys.for_write(account, request.encryption)
         target = await self._versions.place(target, request.conditions.imported)
         home = self._containers.container_timestamp(target.account, target.container)
-        metadata = self._retained(target, request.metadata, request.conditions.imported)
+        metadata = self._retained(target, request.metadata, request.conditions)
         metadata, envelope = (metadata, request.envelope) if key is None else key.seal(metadata)
         storage = request.storage or REPLICATED
         meta = _packed(target, etag, request.content_type, size_bytes, metadata, home, envelope, storage)
@@ -221,7 +221,7 @@ class Writes:
                 # A restored replica may name a body that a transition has freed. Later metadata would make it win.
                 raise Unavailable("too few devices that should have this object answer; retry")
             kind = info.content_type if content_type is None else content_type
-            new = _redated(changed(info), info, touch=not only)
+            new = _redated(target, changed(info), info, touch=not only)
             meta = repacked(target, replace(info, content_type=kind, metadata=new))
             self._cluster.observe(target.key, found.meta_timestamp + CHANGE_GAP)
             timestamp, result = await write_newest(
@@ -254,10 +254,12 @@ class Writes:
         content_type: str | None = None,
         *,
         touch: bool = False,
+        imported_time: int = 0,
     ) -> ObjectInfo:
         """Replace a version's metadata by what `change` makes of the version, which nobody changes or deletes meanwhile.
 
         `change` is also told the time by the devices' clocks (`DeviceTime`). `touch`: Last-Modified is renewed.
+        `imported_time`: as in `Conditions`.
 
         Raises as `update_object`, and what `change` raises.
         """
@@ -273,7 +275,9 @@ class Writes:
                 raise NoSuchVersion("the object has no such version")
             info = object_info(entry)
             kind = info.content_type if content_type is None else content_type
-            metadata = _redated(change(info, time.now_us), info, touch=touch)
+            metadata = _redated(stored, change(info, time.now_us), info, touch=touch)
+            if imported_time and not self._containers.last_settings(target).versioning:
+                metadata = _dated(metadata, imported_time)
             meta = repacked(stored, replace(info, content_type=kind, metadata=metadata))
             held[:] = [(entry, info, meta)]
 
@@ -473,7 +477,7 @@ class Writes:
         metadata: Mapping[str, str] = request.metadata
         if request.late_metadata is not None:
             metadata = {**metadata, **request.late_metadata()}
-        metadata = self._retained(target, metadata, request.conditions.imported)
+        metadata = self._retained(target, metadata, request.conditions)
         etag, envelope = md5.hex(), request.envelope
         if key is not None:
             etag = key.etag(md5)
@@ -482,8 +486,11 @@ class Writes:
         due_s = delete_at_of(metadata) if DELETE_AT in metadata else None
         return etag, partial(_packed, target, etag, request.content_type, size_bytes, metadata, home, envelope), due_s
 
-    def _retained(self, target: ObjectName, metadata: Metadata, imported: int | None) -> Metadata:
+    def _retained(self, target: ObjectName, metadata: Metadata, conditions: Conditions) -> Metadata:
         """The metadata of what is about to be written, with its container's default retention unless it is imported."""
+        imported = conditions.imported
+        if conditions.imported_time and not self._containers.last_settings(target).versioning:
+            imported = conditions.imported_time  # listings sort a null version by the time that it shows
         if imported or IMPORTED in metadata or MODIFIED in metadata:
             metadata = _dated(metadata, imported)
         if imported or not is_version(target):
@@ -527,9 +534,9 @@ def _dated(metadata: Metadata, imported: int | None) -> Metadata:
     return {**own, IMPORTED: str(imported)} if imported else own
 
 
-def _redated(metadata: Metadata, old: ObjectInfo, *, touch: bool) -> Metadata:
-    """New metadata for a stored version, whose Last-Modified stays unless `touch`."""
-    dated = _dated(metadata, int(old.metadata.get(IMPORTED, 0)))
+def _redated(stored: ObjectName, metadata: Metadata, old: ObjectInfo, *, touch: bool) -> Metadata:
+    """New metadata for a stored object, whose Last-Modified stays unless `touch`. An imported version's always stays."""
+    dated = _dated(metadata, 0 if touch and not is_version(stored) else int(old.metadata.get(IMPORTED, 0)))
     return dated if touch else {**dated, MODIFIED: str(old.changed_timestamp or old.timestamp)}
 
 
@@ -556,7 +563,7 @@ def repacked(target: ObjectName, info: ObjectInfo) -> bytes:
 
 def with_storage(target: ObjectName, info: ObjectInfo, storage: Storage) -> bytes:
     """The metadata of a stored object after a transition. Last-Modified stays."""
-    return repacked(target, replace(info, metadata=_redated(info.metadata, info, touch=False), storage=storage))
+    return repacked(target, replace(info, metadata=_redated(target, info.metadata, info, touch=False), storage=storage))
 
 
 async def _read_small(body: BodySource) -> tuple[list[bytes], bool]:

@@ -40,6 +40,7 @@ from proxy.swift.containers import (
     put_container,
 )
 from proxy.swift.errors import SwiftError, error_response, translated
+from proxy.swift.imports import IMPORT, as_import
 from proxy.swift.objects import tempurl
 from proxy.swift.objects.bulk import bulk_delete
 from proxy.swift.objects.copying import copy_object, put_copy
@@ -181,6 +182,8 @@ async def perform(service: Service, call: Call) -> Response:
         settings = owned(service.store, user, account, container, action, name, call)
     call.settings = settings or await authorized(service, call, action, account, container, name)
     call.request.account = account
+    if IMPORT in call.headers:
+        return await as_import(operation, service, call)
     return await operation(service, call)
 
 

@@ -15,7 +15,7 @@ from types import MappingProxyType
 from proxy.access.authorization import Action, Refused, RequestFacts, SignedUrl, Who, authorize
 from proxy.http.message import BodyReader, Request, Response, parse_query
 from proxy.identity.identity import Identity, User
-from proxy.store.model import Metadata, NoSuchContainer, ObjectInfo
+from proxy.store.model import Conditions, Metadata, NoSuchContainer, ObjectInfo
 from proxy.store.settings import ContainerSettings
 from proxy.store.store import ObjectStore
 from proxy.swift.errors import SwiftError
@@ -51,6 +51,7 @@ class Call:
         "container",
         "found",
         "headers",
+        "imported",
         "inherited",
         "name",
         "owner",
@@ -77,6 +78,8 @@ class Call:
         self.parameters: Mapping[str, str] = parse_query(request.query) if request.query else NO_PARAMETERS
         self.found: ObjectInfo | None = None
         """The object that a GET or HEAD has answered with, for whoever made the subrequest."""
+        self.imported: Conditions | None = None
+        """The conditions of a write that was admitted as an import (see imports)."""
         self.inherited: Metadata | None = None
         """For the PUT of a copy: the source's metadata, which the headers add to."""
 

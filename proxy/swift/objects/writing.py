@@ -86,6 +86,8 @@ async def delete_object(service: Service, call: Call) -> Response:
 
 async def conditions_of(service: Service, call: Call) -> Conditions:
     """The conditions of a write. A large object's etag is matched as it was shown. Raises SwiftError 400."""
+    if call.imported is not None:
+        return call.imported
     conditions = write_conditions(call.headers)
     if conditions.if_match and "*" not in conditions.if_match:
         with suppress(NoSuchObject):
