@@ -60,6 +60,7 @@ class Call:
         "settings",
         "signed",
         "user",
+        "version",
     )
 
     def __init__(
@@ -82,6 +83,12 @@ class Call:
         """The conditions of a write that was admitted as an import (see imports)."""
         self.inherited: Metadata | None = None
         """For the PUT of a copy: the source's metadata, which the headers add to."""
+        self.version: str | None = None
+        """The store's id of the version that `?version-id=` names; None: the current one."""
+
+    def version_of(self, name: tuple[str, bytes, bytes]) -> str | None:
+        """`version` for the object of the request's path. Segments and targets of links are read as they are now."""
+        return self.version if self.version and name == (self.account, self.container, self.name) else None
 
     @property
     def sees_secrets(self) -> bool:

@@ -99,7 +99,7 @@ async def open_readable(service: Service, call: Call, name: ObjectName, *, raw: 
     Raises NoSuchObject for one that has expired, Refused where its segments may not be read, SwiftError 409 (too deep).
     """
     newest = truthy(call.headers.get(b"x-newest"))
-    opened = await service.store.open_object(*name, newest=newest, raw_manifest=raw)
+    opened = await service.store.open_object(*name, newest=newest, raw_manifest=raw, version=call.version_of(name))
     info = opened.info
     if info.metadata or info.manifest is not None:
         try:
@@ -113,7 +113,7 @@ async def open_readable(service: Service, call: Call, name: ObjectName, *, raw: 
 async def describe(service: Service, call: Call, name: ObjectName, *, raw: bool = False) -> ObjectInfo:
     """What HEAD says of an object. Raises as `open_readable`."""
     newest = truthy(call.headers.get(b"x-newest"))
-    info = await service.store.head_object(*name, newest=newest, raw_manifest=raw)
+    info = await service.store.head_object(*name, newest=newest, raw_manifest=raw, version=call.version_of(name))
     if info.metadata or info.manifest is not None:
         await _check(service, call, name.account, info)
     return info
