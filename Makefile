@@ -21,7 +21,7 @@ SCRIPTS = $(shell grep -rlIE '^\#!.*\b(ba)?sh$$' .ci packaging scheduler/images 
 # Container images often set this. Tests start hundreds of processes, and each would compile the whole project.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup dev libvirt clients run test test-all as-user boot packages long sim check check-shell check-javascript docs lock clean bench
+.PHONY: help setup dev libvirt clients swift run test test-all as-user boot packages long sim check check-shell check-javascript docs lock clean bench
 
 help:
 	@echo "make run [ARGS=…]    a cluster on this machine (ARGS go to \`ringstead up\`)"
@@ -39,6 +39,7 @@ help:
 	@echo "make setup           the virtual environment, from the lock file (the others do it)"
 	@echo "make dev             the same with what tests and lint need"
 	@echo "make libvirt         the binding that real guests need (make dev adds it where libvirt-dev is installed)"
+	@echo "make swift           OpenStack Swift and memcached, for the differential test"
 	@echo "make lock            the lock files, from pyproject.toml"
 	@echo "make clean           remove the virtual environment and caches; data stays"
 
@@ -118,10 +119,14 @@ build/kubernetes/installed: WANTED = kubernetes-validate==1.37.0
 build/horizon/installed: WANTED = horizon==27.0.0
 build/ansible/installed: WANTED = ansible==12.3.0 openstacksdk==4.7.1
 build/bmc/installed: WANTED = sushy-tools==2.2.0 virtualbmc==3.3.0
+build/swift/installed: WANTED = swift==2.38.3
 build/%/installed:
 	$(PYTHON) -m venv $(@D)
 	$(@D)/bin/pip install --quiet $(WANTED)
 	@touch $@
+
+swift: build/swift/installed
+	@command -v memcached >/dev/null || apt-get install -y --no-install-recommends memcached
 
 # Only `make long` tests with Ceph, IPMI and iperf3, so `.ci/install` leaves them out.
 .PHONY: ceph ipmitool iperf3
@@ -137,7 +142,7 @@ ceph:
 
 # The whole tree for every client, 5 GiB for the large object, every crash point, 10,000 steps beside an operator of the pools:
 # more than two hours on two cores.
-long: $(DEV_STAMP) libvirt ceph ipmitool iperf3 build/demo.qcow2 build/xen/root.raw build/debian/.complete \
+long: $(DEV_STAMP) libvirt swift ceph ipmitool iperf3 build/demo.qcow2 build/xen/root.raw build/debian/.complete \
 		build/kernel/initrd build/bmc/installed build/horizon/installed build/ansible/installed
 	RINGSTEAD_HORIZON=$(CURDIR)/build/horizon RINGSTEAD_ANSIBLE=$(CURDIR)/build/ansible \
 		RINGSTEAD_TREE_FILES=5000 RINGSTEAD_LARGE_OBJECT_MIB=5120 RINGSTEAD_FAULT_TESTS=all RINGSTEAD_CRASH_POINTS=all \

@@ -180,8 +180,10 @@ class System(ABC):
         process.wait()
         self._processes.remove(process)
 
-    def wait_http(self, path: str, accepted: Sequence[int] = (200,), headers: Mapping[str, str] | None = None) -> None:
-        """Until a GET of `path` is answered with one of those. Raises SystemFailed."""
+    def wait_http(
+        self, path: str, accepted: Sequence[int] = (200,), headers: Mapping[str, str] | None = None, port: int = 0
+    ) -> None:
+        """Until a GET of `path` is answered with one of those, at `port` or the system's own. Raises SystemFailed."""
         deadline_s = time.monotonic() + READY_TIMEOUT_S
         while time.monotonic() < deadline_s:
             for process in self._processes:
@@ -189,7 +191,7 @@ class System(ABC):
                     raise SystemFailed(
                         f"{self.name}: {process.args!r} ended with {process.returncode}: see {self.folder}"
                     )
-            if _status(f"{self.base_url}{path}", headers or {}) in accepted:
+            if _status(f"http://127.0.0.1:{port or self.port}{path}", headers or {}) in accepted:
                 return
             wait_s(POLL_S)
         raise SystemFailed(f"{self.name}: no answer to {path} within {READY_TIMEOUT_S:.0f} s: see {self.folder}")

@@ -38,13 +38,13 @@ class Swift(System):
     object_replicas = REPLICAS
     policy_settings = ""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, home: Path | None = None) -> None:
         super().__init__(folder)
         self._etc = folder / "etc"
         self._ports = {(kind, node): free_port() for kind in _KINDS for node in range(self.node_count)}
         self._memcached_port = free_port()
         self._nodes: dict[int, list[subprocess.Popen[bytes]]] = {}
-        self._home = _environment()
+        self._home = home or _environment()
 
     @property
     def version(self) -> str:
@@ -90,8 +90,11 @@ class Swift(System):
         self._nodes[node] = [self._serve(kind, f"{kind}-server-{node}.conf", f"{kind}-{node}") for kind in _KINDS]
 
     def _serve(self, kind: str, settings: str, log_name: str) -> subprocess.Popen[bytes]:
-        python, server = self._home / "bin" / "python", self._home / "bin" / f"swift-{kind}-server"
-        return self.spawn([str(python), "-c", _LAUNCHER, str(server), str(self._etc / settings)], log_name)
+        return self.spawn(self._command(f"swift-{kind}-server", settings), log_name)
+
+    def _command(self, name: str, settings: str) -> list[str]:
+        programs = self._home / "bin"
+        return [str(programs / "python"), "-c", _LAUNCHER, str(programs / name), str(self._etc / settings)]
 
     def _configure(self) -> None:
         self._etc.mkdir(parents=True)

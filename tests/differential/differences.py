@@ -1,0 +1,19 @@
+"""The intentional differences from Swift: the rows of the table in docs/swift.md."""
+
+from __future__ import annotations
+
+from functools import cache
+from pathlib import Path
+
+MANUAL = Path(__file__).parents[2] / "docs/swift.md"
+
+
+@cache
+def subjects() -> list[str]:
+    """The table's first column."""
+    section = MANUAL.read_text().partition("\n## Differences from Swift\n")[2].partition("\n## ")[0]
+    return [line.split("|")[1].strip() for line in section.splitlines() if line.startswith("| ")][2:]
+
+
+def is_documented(subject: str) -> bool:
+    return subject in subjects()
