@@ -10,6 +10,8 @@ from ringstead.errors import UsageError
 from ringstead.settings.sizes import Base, parse_size
 from ringstead.settings.sizes import size_text as size_text
 
+SHARE_RATE: Final = "_s_per_s"
+"""How the name of a rate ends that is a share of the time."""
 _SPAN: Final = re.compile(r"([0-9]{1,9}) ?(min|minutes?|h|hours?|d|days?|w|weeks?|y|years?)")
 _SPAN_S: Final = {"m": 60, "h": 3_600, "d": 86_400, "w": 7 * 86_400, "y": 365 * 86_400}
 """By the unit's first letter. `m` alone is not taken: it may mean months."""
@@ -32,7 +34,9 @@ def age_text(age_s: float) -> str:
 
 
 def rate_text(name: str, value: float) -> str:
-    """A rate with its unit, which its name says: `128.0 MiB/s`, `2,000/s`."""
+    """A rate with its unit, which its name says: `128.0 MiB/s`, `2,000/s`, `30%` of the time."""
+    if name.endswith(SHARE_RATE):
+        return f"{100 * value:.4g}%"
     if name.endswith(BYTES_RATE):
         return f"{size_text(value)}/s"
     return f"{value:,.0f}/s" if value >= 10 else f"{value:g}/s"
@@ -44,6 +48,13 @@ def parse_rate(text: str) -> float:
     if not value:
         raise UsageError(f"{text!r} is no rate: write 2000, 1.5k, 50MiB or 50MB/s")
     return value
+
+
+def parse_named_rate(name: str, text: str) -> float:
+    """`parse_rate`, which for a share of the time also takes what `rate_text` shows: `30%`."""
+    if name.endswith(SHARE_RATE) and text.endswith("%"):
+        return parse_rate(text.removesuffix("%")) / 100
+    return parse_rate(text)
 
 
 def parse_expiry(text: str, now_s: float) -> float:

@@ -73,7 +73,7 @@ def daemon(name: str, action: str, values: tuple[str, ...], data: Path, config: 
 
 def _wish(action: str, values: Sequence[str]) -> dict[str, Any]:
     """The changes that are asked for."""
-    from ringstead.commands.figures import parse_rate
+    from ringstead.settings.figures import parse_named_rate
 
     if action in ("pause", "resume"):
         if values:
@@ -82,7 +82,7 @@ def _wish(action: str, values: Sequence[str]) -> dict[str, Any]:
     if not 1 <= len(values) <= 2:
         raise UsageError("`rate` takes a value, or the name of a rate and a value")
     rate = values[0] if len(values) == 2 else ""
-    return {"rates": {rate: None if values[-1] == "default" else parse_rate(values[-1])}}
+    return {"rates": {rate: None if values[-1] == "default" else parse_named_rate(rate, values[-1])}}
 
 
 def _control(data: Path, config: Path | None) -> Path:

@@ -6,6 +6,7 @@ import pytest
 
 from ringstead.commands.figures import age_text, parse_expiry, parse_rate, rate_text, size_text
 from ringstead.errors import UsageError
+from ringstead.settings.figures import parse_named_rate
 
 
 def test_sizes_ages_and_rates_are_short() -> None:
@@ -14,6 +15,8 @@ def test_sizes_ages_and_rates_are_short() -> None:
     assert [age_text(age) for age in (0.4, 59, 60, 3_725, 90_000)] == ["0 s", "59 s", "1 min", "1 h 2 min", "1 d 1 h"]
     assert rate_text("device_bytes_per_s", 128 * 1024**2) == "128.0 MiB/s"
     assert [rate_text("rows_per_s", rate) for rate in (0.5, 2_000.0)] == ["0.5/s", "2,000/s"]
+    assert rate_text("work_s_per_s", 0.3) == "30%"
+    assert [parse_named_rate("work_s_per_s", text) for text in ("30%", "0.3")] == [0.3, 0.3]
 
 
 def test_rates_are_read_as_people_write_them() -> None:

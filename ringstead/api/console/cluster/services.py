@@ -10,7 +10,7 @@ from ringstead.api.console.cluster.survey import order, survey
 from ringstead.api.console.frame.routes import ADMIN, Menu, Routes
 from ringstead.api.console.frame.view import Badge, Cell, Done, Field, Form, Page, Refused, Table
 from ringstead.api.console.frame.visit import Visit
-from ringstead.settings.figures import age_text, parse_rate, rate_text
+from ringstead.settings.figures import SHARE_RATE, age_text, parse_named_rate, rate_text
 
 routes = Routes()
 
@@ -72,6 +72,8 @@ def _backlog(figures: Mapping[str, Any]) -> Cell:
 def _limit(name: str, value: float) -> str:
     """With what it counts: `200 objects/s`."""
     text, unit = rate_text(name, value), name.removesuffix("_per_s")
+    if name.endswith(SHARE_RATE):
+        return f"{text} of the time"
     if unit.endswith("bytes"):
         return text + " a device" * unit.startswith("device")
     return text.replace("/s", f" {unit}/s")
@@ -104,7 +106,10 @@ async def _limit_form(visit: Visit) -> Form:
     fields = [
         Field(
             name,
-            name.replace("_per_s", " per second").replace("_", " ").capitalize(),
+            name.replace(SHARE_RATE, " share of the time")
+            .replace("_per_s", " per second")
+            .replace("_", " ")
+            .capitalize(),
             value=rate_text(name, rate["value"]).replace(",", "") if rate["kept"] else "",
             help=f"{rate['text']} Empty: {rate_text(name, rate['setting'])}.",
         )
@@ -116,6 +121,6 @@ async def _limit_form(visit: Visit) -> Form:
 @routes.action("/services/limit", "Limit speed", ADMIN, form=_limit_form)
 async def limit(visit: Visit) -> Done:
     typed = {name: visit.text(name, "") for name in _rates(await _daemon(visit))}
-    rates = {name: parse_rate(text) if text else None for name, text in typed.items()}
+    rates = {name: parse_named_rate(name, text) if text else None for name, text in typed.items()}
     daemon = await order(visit, "daemons", "change", name=visit.exact("name"), rates=rates)
     return Done(f"Limited the {visit.exact('name')} to {', '.join(rate_text(*one) for one in _rates(daemon).items())}")
