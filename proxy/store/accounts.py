@@ -40,8 +40,8 @@ from proxy.store.model import (
     Unavailable,
 )
 from proxy.store.names import ACCOUNT, CONTAINER, RESERVED_ACCOUNT, account_key, container_key
-from proxy.store.policies.policy import unpack_policy
-from proxy.store.quota_limits import ACCOUNT_QUOTA, Quota, quota_of
+from proxy.store.policies.policy import StoragePolicy, unpack_policy
+from proxy.store.quota_limits import ACCOUNT_QUOTA, Quota, policy_quotas_of, quota_of
 from proxy.store.settings import ContainerSettings
 from storage_node.timestamp import microseconds
 from storage_node.wire.operations import Catalog, CommonPrefix, Row
@@ -67,6 +67,8 @@ class Accounts:
         """Accounts whose devices gave no majority, and until when degraded reads don't ask them again."""
         self.quotas: dict[str, Quota] = {}
         """Of the accounts that had one at their last `ensure_account`."""
+        self.policy_quotas: dict[str, dict[str, Quota]] = {}
+        """The same for quotas by storage policy (`policy_quotas_of`). Such an account is in `quotas` too."""
 
     async def head_account(self, account: str) -> AccountInfo:
         """An account's totals and metadata. Raises NoSuchAccount, Unavailable."""
@@ -133,8 +135,11 @@ class Accounts:
         seen = self._deleted_cache.get(account)
         if seen is None or seen[0] <= began_s:
             self.quotas.pop(account, None)
-            if (quota := quota_of(metadata, ACCOUNT_QUOTA)) is not None:
-                self.quotas[account] = quota
+            self.policy_quotas.pop(account, None)
+            if by_policy := policy_quotas_of(metadata):
+                self.policy_quotas[account] = by_policy
+            if (quota := quota_of(metadata, ACCOUNT_QUOTA)) is not None or by_policy:
+                self.quotas[account] = quota or Quota()
             seen = began_s, DELETED in metadata
             remember(self._deleted_cache, account, seen)
         return seen
@@ -202,9 +207,13 @@ class Accounts:
         return ContainerListing(info, items, truncated)
 
 
+def policy_of_row(row: Row) -> StoragePolicy | None:
+    """A container's storage policy, as its row in its account has it."""
+    return unpack_policy(bytes(row.payload).decode(errors="replace")) if row.payload else None
+
+
 def _listed_container(row: Row) -> ListedContainer:
-    policy = unpack_policy(bytes(row.payload).decode(errors="replace")) if row.payload else None
-    return ListedContainer(row.name, row.timestamp, row.object_count, row.size_bytes, policy)
+    return ListedContainer(row.name, row.timestamp, row.object_count, row.size_bytes, policy_of_row(row))
 
 
 def _visible_account(account: str, catalog: Catalog | None, consistency: Consistency) -> AccountInfo:
@@ -227,4 +236,5 @@ def _account_info(catalog: Catalog, consistency: Consistency) -> AccountInfo:
         catalog.size_bytes,
         items_of(catalog),
         consistency,
+        digest=catalog.digest,
     )

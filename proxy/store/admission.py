@@ -20,6 +20,7 @@ from proxy.store.accounts import Accounts
 from proxy.store.cache import remember
 from proxy.store.containers import Containers
 from proxy.store.events.publisher import Publisher
+from proxy.store.exemptions import BEYOND_PROJECT_QUOTA
 from proxy.store.imported import is_stored
 from proxy.store.model import (
     NO_CONDITIONS,
@@ -36,6 +37,8 @@ from proxy.store.model import (
 from proxy.store.names import ObjectName, internal
 from proxy.store.object_reads import Reads
 from proxy.store.object_writes import Writes
+from proxy.store.policy_table import name_of
+from proxy.store.quota_limits import Quota
 from proxy.store.quotas.ledger import Ledger
 from proxy.store.quotas.reservation import MeteredBody, Reservation
 from proxy.store.quotas.usage import Usage
@@ -56,7 +59,7 @@ class Admission:
         self._reads = reads
         self._writes = writes
         self._events = events
-        self._ledgers: dict[tuple[str, bytes], Ledger] = {}
+        self._ledgers: dict[tuple[str, bytes, str], Ledger] = {}
 
     async def put_object(
         self, account: str, container: bytes, name: bytes, body: BodySource, request: PutObjectRequest
@@ -70,7 +73,7 @@ class Admission:
         if settings.quota is None and account not in self._accounts.quotas:
             info = await self._writes.put_object(account, container, name, body, request)
         else:
-            with closing(self._reservation(settings, ObjectName(account, container, name))) as reservation:
+            with closing(self._reservation(settings, ObjectName(account, container, name), request)) as reservation:
                 await reservation.add(Usage(body.length or 0, int(bucket == container)))
                 metered = MeteredBody(body, reservation) if body.length is None else body
                 info = await self._writes.put_object(account, container, name, metered, request)
@@ -94,7 +97,7 @@ class Admission:
         target = ObjectName(account, container, name)
         settings = await self._settings(account, container)
         until_s = self._containers.confirmed_until_s(account, container)
-        with closing(self._reservation(settings, target)) as reservation:
+        with closing(self._reservation(settings, target, request)) as reservation:
             await reservation.add(Usage(0 if manifest.owned else size_bytes, 1))
             info = await self._writes.put_manifest(*target, manifest, etag, size_bytes, request)
         if request.conditions.imported is None:
@@ -161,14 +164,23 @@ class Admission:
         if missed := missed_setting(before, now, written, deletion=deletion):
             raise Unavailable(f"the container's {missed} was changed during this request; retry")
 
-    def _reservation(self, settings: ContainerSettings, target: ObjectName) -> Reservation:
+    def _reservation(self, settings: ContainerSettings, target: ObjectName, request: PutObjectRequest) -> Reservation:
+        """A write with a storage class must fit the quota of that class's policy as well as that of its bucket's."""
         account = settings.account
+        limits = {(account, settings.container, ""): settings.quota}
+        if not BEYOND_PROJECT_QUOTA.get():
+            limits[account, b"", ""] = self._accounts.quotas.get(account)
+            if by_policy := self._accounts.policy_quotas.get(account):
+                of_class = request.storage.policy if request.storage is not None else None
+                for policy in (settings.storage_policy, of_class or settings.storage_policy):
+                    name = name_of(policy).lower()
+                    limits[account, b"", name] = by_policy.get(name)
         quotas = []
-        for bucket, quota in ((settings.container, settings.quota), (b"", self._accounts.quotas.get(account))):
-            if quota is not None:
-                if (account, bucket) not in self._ledgers:
-                    remember(self._ledgers, (account, bucket), Ledger(self._containers, account, bucket))
-                quotas.append((self._ledgers[account, bucket], quota))
+        for scope, quota in limits.items():
+            if quota is not None and quota != Quota():
+                if scope not in self._ledgers:
+                    remember(self._ledgers, scope, Ledger(self._containers, *scope))
+                quotas.append((self._ledgers[scope], quota))
         return Reservation(quotas, partial(self._replaced, settings, target))
 
     async def _replaced(self, settings: ContainerSettings, target: ObjectName) -> Usage:

@@ -8,8 +8,10 @@ Invariant: pure; raises `PreconditionFailed`, `NotModified` or `NoSuchObject`, o
 
 from __future__ import annotations
 
+from proxy.store.expiry_queue import delete_at_of
 from proxy.store.model import Conditions, NoSuchObject, NotModified, ObjectInfo, PreconditionFailed
 
+OTHER_EXPIRY = "X-If-Delete-At and X-Delete-At do not match"
 _SECOND_US = 1_000_000
 
 
@@ -30,6 +32,13 @@ def check_read(conditions: Conditions, info: ObjectInfo) -> None:
 
 def check_write(conditions: Conditions, info: ObjectInfo | None) -> None:
     """Whether a write over `info` (None: nothing is there) goes ahead."""
+    if info is not None and conditions.reached_s and 0 < (delete_at_of(info.metadata) or 0) <= conditions.reached_s:
+        info = None
+    if conditions.if_delete_at_s is not None:
+        if info is None:
+            raise NoSuchObject("X-If-Delete-At, but there is no such object")
+        if conditions.if_delete_at_s != (delete_at_of(info.metadata) or 0):
+            raise PreconditionFailed(OTHER_EXPIRY, "X-If-Delete-At")
     if conditions.if_match:
         if info is None:
             raise NoSuchObject("If-Match, but there is no such object")

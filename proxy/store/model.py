@@ -81,6 +81,8 @@ class AccountInfo:
     """Unfinished multipart uploads."""
     upload_bytes: int = 0
     """What their parts hold: a part of `size_bytes`."""
+    digest: bytes = field(default=b"", compare=False)
+    """Changes with any row of its listing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -263,6 +265,10 @@ class Conditions:
     if_size_bytes: int | None = None
     if_modified_at_us: int | None = None
     """Only while the object has this size, and was last modified in this second."""
+    if_delete_at_s: float | None = None
+    """Only while the object expires at this time; 0: while it does not expire."""
+    reached_s: int = 0
+    """A time that a majority of the machines has reached. To the conditions, what expired by then is missing."""
     imported_time: int = 0
     """For an import without versions: the timestamp to show as Last-Modified, until a client changes the object."""
 
@@ -276,6 +282,7 @@ class Conditions:
             or self.if_size_bytes is not None
             or self.if_modified_at_us is not None
             or self.imported is not None
+            or self.if_delete_at_s is not None
         )
 
 
@@ -428,6 +435,11 @@ class EntityTooLarge(StoreError):
 
 class QuotaExceeded(StoreError):
     """The write would pass a quota (413 in Swift, 403 in S3)."""
+
+    def __init__(self, message: str = "", *, of_policy: bool = False) -> None:
+        super().__init__(message)
+        self.of_policy = of_policy
+        """It is the project's quota for one storage policy."""
 
 
 class NoSuchPolicy(StoreError):

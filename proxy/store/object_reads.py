@@ -27,6 +27,7 @@ from proxy.store.dynamic_large import DLO, assembled
 from proxy.store.encryption.chunks import DecryptingStream, Decryptor
 from proxy.store.encryption.key_service import KeyService
 from proxy.store.entry import object_info, unpack_manifest
+from proxy.store.exemptions import OPEN_EXPIRED, exempt
 from proxy.store.expiry_queue import (
     DELETE_AT,
     delete_at_of,
@@ -63,7 +64,7 @@ from storage_node.timestamp import wall_clock_us
 class OpenObject:
     """An object about to be read: what HEAD says, and streams of its bytes."""
 
-    __slots__ = ("_customer_key", "_decryptor", "_store", "_version", "info", "small")
+    __slots__ = ("_customer_key", "_decryptor", "_open_expired", "_store", "_version", "info", "small")
 
     def __init__(
         self,
@@ -76,6 +77,8 @@ class OpenObject:
     ) -> None:
         self._decryptor = decryptor
         self._customer_key = customer_key
+        self._open_expired = small is None and OPEN_EXPIRED.get()
+        """Segments are opened while the answer is sent, when the exemption has ended."""
         self._store = store
         self._version = version
         self.info = info
@@ -105,7 +108,8 @@ class OpenObject:
             return BytesStream(self.small if whole else memoryview(self.small)[start:stop])
         if self.info.manifest is not None:
             open_segment = partial(self._store.open_segment, customer_key=self._customer_key)
-            return ManifestStream(self.info.manifest.segments, start, stop, open_segment)
+            opener = exempt(OPEN_EXPIRED, open_segment) if self._open_expired else open_segment
+            return ManifestStream(self.info.manifest.segments, start, stop, opener)
         if self._decryptor is not None:
             return DecryptingStream(self._decryptor, start, stop, self._stored)
         return self._stored(start, stop)
@@ -303,7 +307,7 @@ class Reads:
 
     def _check_time(self, info: ObjectInfo) -> None:
         """Raise NoSuchObject for what has expired: the expirer may not have been there yet."""
-        if DELETE_AT in info.metadata:
+        if DELETE_AT in info.metadata and not OPEN_EXPIRED.get():
             due_s = delete_at_of(info.metadata)
             if due_s is not None and due_s * 1_000_000 <= self._now_us():
                 raise ended(info)

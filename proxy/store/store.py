@@ -10,6 +10,7 @@ Idea: parts side by side, each with one subject and given the parts that it need
     accounts            accounts
     records             the store's own small records, which never go back
     policies            the storage policies, and the default that new containers get
+    policy_totals       what an account holds under each policy
     keys                the keys of encrypted objects
     reads               objects: HEAD, GET
     commits             one version of an object, written under its condition and listed
@@ -50,6 +51,7 @@ from proxy.store.object_commits import Commits
 from proxy.store.object_reads import Reads
 from proxy.store.object_writes import Writes
 from proxy.store.policy_registry import PolicyRegistry
+from proxy.store.policy_totals import PolicyTotals
 from proxy.store.records.stored import StoredRecords
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.transitions import Transitions
@@ -77,6 +79,7 @@ class ObjectStore:
         self.records = StoredRecords(containers, self.late_rows)
         self.policies = PolicyRegistry(self.cluster, self.records)
         containers.initial_metadata = self.policies.initial_metadata
+        self.policy_totals = PolicyTotals(accounts, containers, self.policies)
         self.expiry_queue = ExpiryQueue(containers)
         # The keyring is an object itself, which is read and written without a key.
         self.keys: KeyService = KeyService(

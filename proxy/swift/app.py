@@ -24,6 +24,7 @@ from proxy.access.authorization import Action, SignedUrl, owned
 from proxy.access.container_acl import owns
 from proxy.http.message import Request, Response
 from proxy.identity.identity import Identity, User
+from proxy.store.exemptions import BEYOND_PROJECT_QUOTA, OPEN_EXPIRED, exempt
 from proxy.store.store import ObjectStore
 from proxy.swift import auth, cors
 from proxy.swift.call import Call, Service, authorized
@@ -40,7 +41,9 @@ from proxy.swift.containers import (
     put_container,
 )
 from proxy.swift.errors import SwiftError, error_response, translated
+from proxy.swift.expiry import may_open_expired
 from proxy.swift.imports import IMPORT, as_import
+from proxy.swift.metadata import truthy
 from proxy.swift.objects import tempurl
 from proxy.swift.objects.bulk import bulk_delete
 from proxy.swift.objects.copying import copy_object, put_copy
@@ -182,6 +185,8 @@ async def perform(service: Service, call: Call) -> Response:
         settings = owned(service.store, user, account, container, action, name, call)
     call.settings = settings or await authorized(service, call, action, account, container, name)
     call.request.account = account
+    if b"x-open-expired" in call.headers or (user is not None and user.admin and user.account != account):
+        operation = _with_exemptions(service, call, operation)
     if IMPORT in call.headers:
         return await as_import(operation, service, call)
     return await operation(service, call)
@@ -202,6 +207,16 @@ def operation_of(call: Call) -> Operation:
             return put_manifest
     elif operation is delete_object and call.parameters.get("multipart-manifest") == "delete":
         return delete_manifest
+    return operation
+
+
+def _with_exemptions(service: Service, call: Call, operation: Operation) -> Operation:
+    """Administrators pass the quotas of other projects. Expired objects open if allowed, but not to a signed URL."""
+    if call.user is not None and call.user.admin and call.user.account != call.account:
+        operation = exempt(BEYOND_PROJECT_QUOTA, operation)
+    asked = truthy(call.headers.get(b"x-open-expired")) and may_open_expired(call.request.method, call.headers)
+    if asked and service.settings.allow_open_expired and call.signed is None:
+        operation = exempt(OPEN_EXPIRED, operation)
     return operation
 
 

@@ -31,15 +31,15 @@ from proxy.store.model import (
     NoSuchContainer,
     NoSuchObject,
 )
-from proxy.store.quota_limits import ACCOUNT_QUOTA
+from proxy.store.policy_table import name_of
 from proxy.store.settings import READ_ACL, WRITE_ACL
 from proxy.swift.call import Call, Service, authorized
 from proxy.swift.errors import HTML, SwiftError, page
 from proxy.swift.listings import TEXT, Item, chosen_format, list_query, rendered
 from proxy.swift.metadata import add_catalog_headers, catalog_changes, check_merged
 from proxy.swift.objects.reading import DEGRADED
-from proxy.swift.policies import check_same_policy, policy_metadata, policy_name, requested_policy
-from proxy.swift.quotas import account_quota_headers
+from proxy.swift.policies import check_same_policy, policy_headers, policy_metadata, policy_name, requested_policy
+from proxy.swift.quotas import account_quota_headers, authorized_quota_changes
 from proxy.swift.times import decimal_seconds
 from storage_node.timestamp import microseconds
 
@@ -61,6 +61,7 @@ async def get_account(service: Service, call: Call) -> Response:
 
     listing = await _with_own_account(service, call, list_containers)
     headers = _account_headers(listing.account, owner=call.sees_secrets)
+    headers += await policy_headers(service, call.account, listing.account)
     return _listed(listing.items, media_type, "account", call.account, headers)
 
 
@@ -70,13 +71,16 @@ async def head_account(service: Service, call: Call) -> Response:
     async def head() -> AccountInfo:
         return await service.store.head_account(call.account)
 
-    headers = _account_headers(await _with_own_account(service, call, head), owner=call.sees_secrets)
+    info = await _with_own_account(service, call, head)
+    headers = _account_headers(info, owner=call.sees_secrets) + await policy_headers(service, call.account, info)
     return Response(204, [(b"Content-Type", f"{chosen_format(call)}; charset=utf-8".encode()), *headers])
 
 
 async def put_account(service: Service, call: Call) -> Response:
     """PUT: 201, 202; 403 while the reaper has not removed what a deleted one held. For administrators."""
-    changes = catalog_changes(call.headers, b"account", service.settings)
+    changes = await authorized_quota_changes(service, call) | catalog_changes(
+        call.headers, b"account", service.settings
+    )
     with suppress(NoSuchAccount):
         check_merged((await service.store.head_account(call.account)).metadata, changes, service.settings)
     try:
@@ -88,10 +92,10 @@ async def put_account(service: Service, call: Call) -> Response:
 
 
 async def post_account(service: Service, call: Call) -> Response:
-    """POST: merge metadata. 204; 400, 404."""
-    changes = catalog_changes(call.headers, b"account", service.settings)
-    if not changes.keys().isdisjoint(ACCOUNT_QUOTA):
-        await authorized(service, call, Action.ADMINISTER_ACCOUNT, call.account, b"")
+    """POST: merge metadata. 204; 400, 403, 404."""
+    changes = await authorized_quota_changes(service, call) | catalog_changes(
+        call.headers, b"account", service.settings
+    )
 
     async def update() -> None:
         info = await service.store.head_account(call.account)
@@ -180,10 +184,9 @@ async def put_container(service: Service, call: Call) -> Response:
 
 
 async def post_container(service: Service, call: Call) -> Response:
-    """POST: merge metadata and ACLs. 204; 400, 404, 409. Last-Modified becomes now, even if nothing changes, as in Swift."""
+    """POST: merge metadata and ACLs. 204; 400, 404. Last-Modified becomes now, even if nothing changes, as in Swift."""
     changes = catalog_changes(call.headers, b"container", service.settings)
     info = await service.store.head_container(call.account, call.container)
-    await check_same_policy(service, requested_policy(call), info)
     await _check_rights(service, call, changes)
     changes = swift_changes(info.metadata, changes)
     check_merged(info.metadata, changes, service.settings)
@@ -207,6 +210,7 @@ async def _check_rights(service: Service, call: Call, changes: Metadata) -> None
 async def delete_container(service: Service, call: Call) -> Response:
     """DELETE: 204; 404, 409 while there are objects."""
     await service.store.delete_container(call.account, call.container)
+    await service.store.policy_totals.note_deletion(call.account, name_of(call.settings.storage_policy))
     return Response(204, [HTML])
 
 

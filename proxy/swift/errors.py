@@ -137,7 +137,7 @@ def _from_store(error: model.StoreError) -> SwiftError:
         case model.EntityTooLarge():
             return SwiftError(413, str(error), close=True)
         case model.QuotaExceeded():
-            return SwiftError(413, f"Upload exceeds quota. {error}")
+            return SwiftError(413, "Upload exceeds policy quota." if error.of_policy else "Upload exceeds quota.")
         case model.NameInvalid():
             return SwiftError(400, str(error))
         case model.InsufficientStorage():

@@ -22,10 +22,12 @@ from functools import lru_cache
 from proxy.access.container_acl import blocks_public_acls, clean_read_acl, clean_write_acl
 from proxy.http.message import HeaderList
 from proxy.store.dynamic_large import DLO, parse_dlo
+from proxy.store.exemptions import OPEN_EXPIRED
 from proxy.store.model import Metadata
 from proxy.store.quota_limits import ACCOUNT_QUOTA, CONTAINER_QUOTA
 from proxy.store.settings import READ_ACL, WRITE_ACL, is_public
 from proxy.swift.errors import SwiftError
+from proxy.swift.expiry import requested_delete_at
 from proxy.swift.quotas import account_quota_changes, check_quota
 from proxy.swift.settings import SwiftSettings
 
@@ -45,7 +47,6 @@ _OBJECT_PREFIX = b"x-object-meta-"
 _KEPT_BY_POST = ("sys:", "checksum:")
 _STANDARD_VALUE_BYTES_MAX = 2048
 """Of Content-Disposition and its like, which are metadata to the store but no items of Swift's count."""
-_TIMES_MAX = 10**10
 
 
 # --------------------------------------------------------------------------------------------------------------- objects
@@ -66,9 +67,7 @@ def object_metadata(headers: Mapping[bytes, bytes], settings: SwiftSettings, now
     if count:
         check_limits(metadata, settings)
     if b"x-delete-after" in headers or b"x-delete-at" in headers:
-        delete_at = _delete_at(headers, now_s)
-        if delete_at is not None:
-            metadata[DELETE_AT] = str(delete_at)
+        metadata[DELETE_AT] = str(requested_delete_at(headers, now_s))
     manifest = headers.get(b"x-object-manifest")
     if manifest:
         place = header_text(b"x-object-manifest", manifest)
@@ -84,32 +83,9 @@ def kept_metadata(metadata: Metadata) -> dict[str, str]:
 
 
 def expired(metadata: Metadata, now_s: float) -> bool:
-    """Whether an object's time is over."""
+    """Whether an object's time is over, and the request is not exempt from that."""
     delete_at = metadata.get(DELETE_AT)
-    return delete_at is not None and delete_at.isdecimal() and int(delete_at) <= now_s
-
-
-def _delete_at(headers: Mapping[bytes, bytes], now_s: float) -> int | None:
-    after = headers.get(b"x-delete-after")
-    if after:
-        if not after.removeprefix(b"-").isdigit():
-            raise SwiftError(400, "Non-integer X-Delete-After")
-        delete_at, header = int(now_s) + _bounded(after), "X-Delete-After"
-    else:
-        at = headers.get(b"x-delete-at")
-        if not at:
-            return None
-        if not at.removeprefix(b"-").isdigit():
-            raise SwiftError(400, "Non-integer X-Delete-At")
-        delete_at, header = _bounded(at), "X-Delete-At"
-    if delete_at <= now_s:
-        raise SwiftError(400, f"{header} in past")
-    return delete_at
-
-
-def _bounded(number: bytes) -> int:
-    """A number of seconds, bounded so that nothing after it has to think about huge ones."""
-    return min(int(number[:20]), _TIMES_MAX)
+    return delete_at is not None and delete_at.isdecimal() and int(delete_at) <= now_s and not OPEN_EXPIRED.get()
 
 
 # ----------------------------------------------------------------------------------------------- accounts and containers

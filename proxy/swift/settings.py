@@ -60,6 +60,8 @@ class SwiftSettings:
     storage_url_scheme: str = ""
     """What X-Storage-Url begins with; "https" where TLS ends before the proxy. Empty: as the client came."""
     tempurl: bool = True
+    allow_open_expired: bool = False
+    """X-Open-Expired shows an expired object until it is removed."""
 
     def __post_init__(self) -> None:
         """Refuse what no request could meet."""
@@ -92,6 +94,7 @@ def info_document(settings: SwiftSettings, version: str, policies: PolicyTable |
             "max_object_name_length": settings.object_name_bytes_max,
             "account_autocreate": True,
             "allow_account_management": True,
+            "allow_open_expired": settings.allow_open_expired,
             "strict_cors_mode": True,
             "policies": _listed_policies(policies or PolicyTable()),
         },

@@ -40,7 +40,7 @@ _CONTAINER_HEADERS = {
     b"x-container-sharding": "sharding of containers on request",
     b"x-container-rfc-compliant-etags": ETAG_QUOTES,
 }
-_PREFIXES = {b"x-account-quota-bytes-": QUOTAS, b"x-account-quota-count-": QUOTAS, b"x-container-meta-web-": WEB}
+_PREFIXES = {b"x-container-meta-web-": WEB}
 """Of accounts' and containers' headers."""
 _SWITCHES = frozenset(
     (
@@ -58,7 +58,6 @@ _OBJECT_HEADERS = {
     b"x-symlink-target-account": SYMLINKS,
     b"x-symlink-target-etag": SYMLINKS,
     b"x-container-sync-auth": SYNC,
-    b"x-if-delete-at": "a condition on the time of expiry",
     b"content-range": "writing a part of an object",
     _LARGE: "a large object without ?multipart-manifest=put",
 }

@@ -88,6 +88,8 @@ class ExpirerSettings:
     objects_per_s_max: float = 200.0
     takeover_s: float = 60.0
     """How overdue a row must be before the node of the shard's second device sees to it; twice this for the third."""
+    delay_s: float = 0.0
+    """How long an expired object is kept before it is due, so that it can still be read or given a new time."""
 
 
 class ExpirerStatistics(NamedTuple):
@@ -146,7 +148,7 @@ class Expirer:
     def statistics(self) -> ExpirerStatistics:
         """As of now."""
         waiting = {**{place.name: place.due_s for place in self._retries}, **self._working}
-        oldest_s = max(0.0, self._now_us() / 1e6 - min(waiting.values())) if waiting else 0.0
+        oldest_s = max(0.0, self._now_us() / 1e6 - self.settings.delay_s - min(waiting.values())) if waiting else 0.0
         return ExpirerStatistics(
             backlog=len(waiting),
             oldest_s=oldest_s,
@@ -198,7 +200,7 @@ class Expirer:
     async def _look_at(self, shard: int, rank: int, thorough: bool) -> bool:
         """Settle what is due in a shard; False where it can't be read."""
         now_s = self._now_us() // 1_000_000
-        until_s = now_s - math.ceil(rank * self.settings.takeover_s)
+        until_s = now_s - math.ceil(self.settings.delay_s + rank * self.settings.takeover_s)
         if until_s <= 0:  # the time is not known
             return False
         start_s = 0 if thorough else max(0, until_s - LOOK_BACK_S)

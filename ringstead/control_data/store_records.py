@@ -24,7 +24,7 @@ from proxy.store.model import (
     Unavailable,
 )
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
-from proxy.store.quota_limits import ACCOUNT_QUOTA
+from proxy.store.quota_limits import ACCOUNT_QUOTA, is_account_quota
 from proxy.store.store import ObjectStore
 from ringstead.control_data.archive import SavedRecord
 from ringstead.control_data.bucket_records import BUCKETS, read_buckets, write_bucket
@@ -87,7 +87,7 @@ async def _read_objects(store: ObjectStore, kind: str) -> list[SavedRecord]:
 
 async def _read_quota(store: ObjectStore, project: str) -> list[SavedRecord]:
     metadata = await store.account_metadata(f"AUTH_{project}") or {}
-    limits = {item: metadata.get(item, "") for item in ACCOUNT_QUOTA}
+    limits = {item: metadata.get(item, "") for item in (*ACCOUNT_QUOTA, *filter(is_account_quota, metadata))}
     return [SavedRecord(QUOTAS, project, "", json.dumps(limits).encode())] if any(limits.values()) else []
 
 

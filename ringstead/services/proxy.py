@@ -129,7 +129,12 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         lambda: activity.logs.dropped,
     )
     s3 = S3App(store, identity, s3_settings, now_us=store.now_us).handle
-    swift = SwiftApp(store, identity, SwiftSettings(public_url=config.public_url.rstrip("/")), clock=now_s)
+    swift = SwiftApp(
+        store,
+        identity,
+        SwiftSettings(public_url=config.public_url.rstrip("/"), allow_open_expired=config.allow_open_expired),
+        clock=now_s,
+    )
     websites = Websites(store, s3, config.website_domains)
     issuers = Issuers(config.oidc_issuers, partial(fetch_document, ca_file=config.oidc_ca_file))
     proxy_server = ProxyServer(

@@ -116,6 +116,11 @@ class ProxyConfig(ServiceConfig):
         "Empty: the scheme and host of each client's request.",
         check=check_public_url,
     )
+    allow_open_expired: bool = setting(
+        False,
+        "Let Swift clients read and rescue expired objects with X-Open-Expired until they are deleted. "
+        "The daemons' expirer_delay_s says how long that is.",
+    )
     trusted_proxies: tuple[str, ...] = setting(
         THIS_MACHINE,
         "Addresses and networks of reverse proxies. X-Forwarded-Proto, -Host and -For count only from these.",
@@ -307,6 +312,12 @@ class DaemonsConfig(ServiceConfig):
         maximum=3600.0,
     )
     expirer_objects_per_s: float = setting(200.0, "How many expired objects are deleted in a second.", minimum=0.1)
+    expirer_delay_s: float = setting(
+        0.0,
+        "How long expired objects are kept before they are deleted. See the proxy's allow_open_expired. Seconds.",
+        minimum=0.0,
+        maximum=366 * 86400.0,
+    )
     lifecycle_interval_s: float = setting(
         10.0,
         "How often new lifecycle rules and inventories are looked for. Seconds.",

@@ -1,4 +1,4 @@
-"""Admits writes against the quota of a bucket or a project.
+"""Admits writes against the quota of a bucket, a project, or a project's buckets of one storage policy.
 
 Problem: counting usage for every write is too slow, and a count that is a second old lets a parallel upload pass the limit
 by all that it sends in that second.
@@ -32,12 +32,13 @@ BUCKETS_PER_S: Final = 50
 
 
 class Ledger:
-    """Usage under one quota, as this process knows it. Without a bucket, that of the account."""
+    """Usage under one quota, as this process knows it. Without a bucket, that of the account, or of its `policy`."""
 
-    def __init__(self, containers: Containers, account: str, bucket: bytes) -> None:
+    def __init__(self, containers: Containers, account: str, bucket: bytes, policy: str = "") -> None:
         self._containers = containers
         self._account = account
         self._bucket = bucket
+        self._policy = policy
         self._counted = Usage()
         self._stored = Usage()
         """By this process, since the last count began."""
@@ -54,9 +55,11 @@ class Ledger:
                 if now_s >= self._counted_s + self._kept_s:
                     await self._count()
             if excess := self._excess(quota, wanted):
+                holder = f"Under the storage policy {self._policy} the" if self._policy else "The"
                 raise QuotaExceeded(
-                    f"The {'bucket' if self._bucket else 'project'} may hold {excess}. "
-                    "Delete objects, old versions or unfinished uploads, or raise the quota."
+                    f"{holder} {'bucket' if self._bucket else 'project'} may hold {excess}. "
+                    "Delete objects, old versions or unfinished uploads, or raise the quota.",
+                    of_policy=bool(self._policy),
                 )
         self._reserved = self._reserved.plus(wanted)
 
@@ -78,7 +81,7 @@ class Ledger:
         if self._bucket:
             self._counted = await bucket_usage(self._containers, self._account, self._bucket)
         else:
-            buckets = await usage_by_bucket(self._containers, self._account)
+            buckets = await usage_by_bucket(self._containers, self._account, self._policy)
             self._counted = reduce(Usage.plus, buckets.values(), Usage())
             self._kept_s = len(buckets) // BUCKETS_PER_S
         self._stored = self._stored.plus(included, -1)

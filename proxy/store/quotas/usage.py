@@ -11,11 +11,12 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from proxy.store.accounts import UNFINISHED
+from proxy.store.accounts import UNFINISHED, policy_of_row
 from proxy.store.catalogs import is_live
 from proxy.store.containers import Containers
 from proxy.store.model import ListQuery
 from proxy.store.names import ACCOUNT, CONTAINER, account_key, container_key
+from proxy.store.policy_table import name_of
 from proxy.store.row_table import RowTable
 from proxy.store.upload_names import part_prefix, parts_container, split_marker, uploads_container
 from proxy.store.version_names import versions_container
@@ -45,13 +46,14 @@ async def bucket_usage(containers: Containers, account: str, bucket: bytes) -> U
     )
 
 
-async def usage_by_bucket(containers: Containers, account: str) -> dict[bytes, Usage]:
-    """What each bucket of a project stores. Raises Unavailable."""
+async def usage_by_bucket(containers: Containers, account: str, policy: str = "") -> dict[bytes, Usage]:
+    """What each bucket of a project stores, or each of the `policy` with that name in lower case. Raises Unavailable."""
     usage: dict[bytes, Usage] = {}
     marker = b""
     while rows := await containers.catalogs.list_rows(ACCOUNT, account_key(account), ListQuery(marker=marker)):
         for row in rows:
-            usage[row.name] = await bucket_usage(containers, account, row.name)
+            if not policy or name_of(policy_of_row(row)).lower() == policy:
+                usage[row.name] = await bucket_usage(containers, account, row.name)
         marker = rows[-1].name
     return usage
 

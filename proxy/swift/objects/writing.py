@@ -17,10 +17,12 @@ from os.path import splitext
 
 from proxy.http.dates import http_date
 from proxy.http.message import HeaderList, Response
+from proxy.store.conditions import OTHER_EXPIRY
 from proxy.store.model import Conditions, NoSuchObject, ObjectInfo, PreconditionFailed, PutObjectRequest
 from proxy.store.names import ObjectName
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import HTML, SwiftError, page
+from proxy.swift.expiry import expected_delete_at
 from proxy.swift.metadata import expired, header_text, kept_metadata, object_metadata, truthy
 from proxy.swift.objects.preconditions import write_conditions
 from proxy.swift.objects.reading import DEGRADED
@@ -72,11 +74,16 @@ async def delete_object(service: Service, call: Call) -> Response:
     conditions = await conditions_of(service, call)
     try:
         info = await service.store.delete_object(call.account, call.container, call.name, conditions)
-    except NoSuchObject:
+    except NoSuchObject as missing:
         if conditions.if_match:
             raise unmatched(conditions) from None
+        if conditions.if_delete_at_s is not None and missing.deleted_timestamp:
+            # Swift compares with the tombstone, which does not expire.
+            if conditions.if_delete_at_s:
+                raise SwiftError(412, OTHER_EXPIRY) from None
+            return Response(204, [HTML])
         raise
-    if expired(info.metadata, service.clock()):
+    if expired(info.metadata, service.clock()) and conditions.if_delete_at_s is None:
         raise SwiftError(404)
     headers: HeaderList = [HTML]
     if info.consistency.degraded:
@@ -89,6 +96,11 @@ async def conditions_of(service: Service, call: Call) -> Conditions:
     if call.imported is not None:
         return call.imported
     conditions = write_conditions(call.headers)
+    if call.request.method == "DELETE":
+        if b"x-if-delete-at" in call.headers:
+            conditions = replace(conditions, if_delete_at_s=expected_delete_at(call.headers[b"x-if-delete-at"]))
+    elif conditions:
+        conditions = replace(conditions, reached_s=service.store.reached_us() // 1_000_000)
     if conditions.if_match and "*" not in conditions.if_match:
         with suppress(NoSuchObject):
             info = await service.store.head_object(call.account, call.container, call.name)

@@ -149,7 +149,11 @@ def _settings_of(config: DaemonsConfig) -> DaemonSettings:
             containers_per_s_max=config.updater_containers_per_s,
             updates_per_s_max=config.updater_updates_per_s,
         ),
-        ExpirerSettings(interval_s=config.expirer_interval_s, objects_per_s_max=config.expirer_objects_per_s),
+        ExpirerSettings(
+            interval_s=config.expirer_interval_s,
+            objects_per_s_max=config.expirer_objects_per_s,
+            delay_s=config.expirer_delay_s,
+        ),
         LifecycleSettings(
             day_s=config.lifecycle_day_s,
             interval_s=config.lifecycle_interval_s,

@@ -104,7 +104,7 @@ def test_expiry() -> None:
     assert "Non-integer" in refused(x_delete_at=b"soon")
     assert "Non-integer" in refused(x_delete_after=b"1.5")
     assert of_object(x_delete_after=b"9" * 40)
-    assert of_object(x_delete_at=b"") == {}
+    assert "Non-integer" in refused(x_delete_at=b"")
 
 
 def test_expired() -> None:

@@ -14,7 +14,6 @@ MISSING_IN_INFO = (
 """What Swift's /info calls the features whose requests are refused."""
 ACCOUNT = (
     ("X-Account-Access-Control", '{"read-only": ["art:bob"]}'),
-    ("X-Account-Quota-Bytes-Policy-Default", "1000"),
     ("X-Account-Rfc-Compliant-Etags", "true"),
 )
 CONTAINER = (
@@ -27,13 +26,11 @@ CONTAINER = (
     ("X-Container-Meta-Web-Listings", "true"),
     ("X-Container-Rfc-Compliant-Etags", "true"),
     ("X-Container-Sharding", "true"),
-    ("X-Storage-Policy", "gold"),
 )
 OBJECT = (
     ("X-Symlink-Target", "c/other"),
     ("X-Symlink-Target-Account", "AUTH_art"),
     ("X-Symlink-Target-Etag", "abc"),
-    ("X-If-Delete-At", "1"),
     ("X-Container-Sync-Auth", "realm nonce signature"),
     ("X-Static-Large-Object", "true"),
     ("Content-Range", "bytes 0-1/4"),
