@@ -3,7 +3,7 @@
 Numbers are read as Swift reads them, with Python's own `int` and `float`, so `+60` and `1_000` are numbers and an empty
 value is none. The store does the rest (proxy.store.expiry_queue).
 
-Source: Swift's common/constraints.py and obj/server.py.
+Source: swift/common/constraints.py and swift/obj/server.py.
 
 Invariant: pure.
 """
