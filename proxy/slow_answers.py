@@ -9,6 +9,8 @@ end the document. What goes wrong after that can only be told in the document, w
 operations, and Swift's of a bulk deletion. Only operations that answer with 200 and a document can do this: the 201 of
 Swift's COPY says that there is a copy, and has its etag among the headers.
 
+A Swift client can also ask for a heartbeat. Then the head goes out at once, with 202 (`answer_at_once`).
+
 The work goes on when the client has left: who asks again finds it done, or under way.
 
 Rejected: starting each such answer at once (an error would never have its status again), interim responses (HTTP/1.0 has
@@ -60,7 +62,17 @@ class _Work:
 class _LateDocument:
     """A document whose beginning is sent before its content is known (a `ResponseStream`)."""
 
-    def __init__(self, work: _Work, beginning: bytes, failure: Callable[[Exception], bytes], quiet_s: float) -> None:
+    def __init__(
+        self,
+        work: _Work,
+        beginning: bytes,
+        failure: Callable[[Exception], bytes],
+        quiet_s: float,
+        space: bytes = SPACE,
+        separator: bytes = b"",
+    ) -> None:
+        self._space = space
+        self._separator = separator
         self._work = work
         self._beginning = beginning
         self._failure = failure
@@ -73,18 +85,18 @@ class _LateDocument:
             return b""
         if not self._begun:
             self._begun = True
-            return self._beginning or SPACE
+            return self._beginning or self._space
         with trio.move_on_after(self._quiet_s):
             await self._work.done.wait()
         if not self._work.done.is_set():
-            return SPACE
+            return self._space
         self._ended = True
         try:
             body = self._work.response().body
         except Exception as error:
-            return self._failure(error).removeprefix(self._beginning)
+            body = self._failure(error)
         assert isinstance(body, bytes)
-        return body.removeprefix(self._beginning)
+        return self._separator + body.removeprefix(self._beginning)
 
     async def aclose(self) -> None:
         """The work goes on."""
@@ -98,11 +110,14 @@ async def answer_slowly(
     *,
     beginning: bytes = b"",
     quiet_s: float = QUIET_S,
+    space: bytes = SPACE,
+    separator: bytes = b"",
 ) -> Response:
     """The answer of `work`, or, where that takes too long, the beginning of a 200 with these headers.
 
     `beginning` is what the document has to begin with, before any white space (an XML declaration); `failure` makes a
-    document of what was raised too late for a status. Raises what the work raises until then.
+    document of what was raised too late for a status. `separator` stands between the `space` and the rest of the document.
+    Raises what the work raises until then.
     """
     if cluster.background is None:
         return await work()
@@ -112,4 +127,23 @@ async def answer_slowly(
         await running.done.wait()
     if running.done.is_set():
         return running.response()
-    return Response(200, headers, _LateDocument(running, beginning, failure, quiet_s))
+    return Response(200, headers, _LateDocument(running, beginning, failure, quiet_s, space, separator))
+
+
+async def answer_at_once(
+    cluster: Cluster,
+    work: Callable[[], Awaitable[Response]],
+    headers: HeaderList,
+    failure: Callable[[Exception], bytes],
+    *,
+    quiet_s: float = QUIET_S,
+    space: bytes = SPACE,
+    separator: bytes = b"",
+) -> Response:
+    """202 with these headers; its body is white space until `work` has a document. The arguments are `answer_slowly`'s."""
+    running = _Work(work)
+    if cluster.background is None:
+        await running.run()
+    else:
+        cluster.start_soon(running.run)
+    return Response(202, headers, _LateDocument(running, b"", failure, quiet_s, space, separator))

@@ -61,7 +61,7 @@ async def check_parts(store: ObjectStore, who: Who, account: str, info: ObjectIn
         return
     if depth > DEPTH_MAX:
         raise TooDeep(f"the object is made of manifests within manifests, more than {DEPTH_MAX} deep")
-    segments = info.manifest.segments
+    segments = info.manifest.stored_segments
     names = [ObjectName(segment.account, segment.container, segment.name) for segment in segments]
     dynamic = parse_dlo(info.metadata[DLO]) if DLO in info.metadata else None
     if dynamic is not None:

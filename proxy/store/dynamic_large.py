@@ -10,7 +10,8 @@ streams ends the stream (the client sees it cut) rather than mixing two versions
 Rejected: streaming without knowing the size (no Content-Length, no ranges), which is what an unbounded number of segments
 would need: `SEGMENTS_MAX` bounds it instead.
 
-Invariant: an object is never its own segment.
+Invariant: a segment that is a dynamic large object counts with its own bytes, as its row lists them. So nothing recurses,
+even where an object lies within its own prefix.
 """
 
 from __future__ import annotations
@@ -34,6 +35,10 @@ from proxy.store.model import (
 from proxy.store.names import container_key, internal
 
 DLO: Final = "dlo"
+DLO_INCLUSIVE: Final = "dlo-inclusive"
+"""An item beside DLO: as in Swift, the object is one of its own segments if its name has the prefix, and Last-Modified is
+its own. Objects of release 0.2 lack the item and read as they did: without their own bytes, as new as their newest segment.
+"""
 SEGMENTS_MAX: Final = 20_000
 """Of one object. More are refused, since all are listed to know its size."""
 
@@ -59,6 +64,7 @@ async def assembled(store: Containers, account: str, key: bytes, info: ObjectInf
         return info
     container, prefix = place
     beginning = container_key(account, container) + b"/"
+    inclusive = DLO_INCLUSIVE in info.metadata
     segments: list[Segment] = []
     timestamp = max(info.timestamp, info.meta_timestamp)
     etags = hashlib.md5(usedforsecurity=False)
@@ -69,7 +75,7 @@ async def assembled(store: Containers, account: str, key: bytes, info: ObjectInf
         except (NoSuchContainer, NoSuchAccount):
             break
         for item in page.items:
-            if isinstance(item, ListedObject) and beginning + item.name != key:
+            if isinstance(item, ListedObject) and (inclusive or beginning + item.name != key):
                 segments.append(Segment(account, container, item.name, item.size_bytes, item.etag))
                 etags.update(item.etag.partition("-")[0].encode())
                 timestamp = max(timestamp, item.timestamp)
@@ -80,7 +86,7 @@ async def assembled(store: Containers, account: str, key: bytes, info: ObjectInf
         marker = page.next_marker
     return replace(
         info,
-        meta_timestamp=timestamp,
+        meta_timestamp=info.meta_timestamp if inclusive else timestamp,
         size_bytes=sum(segment.size_bytes for segment in segments),
         etag=f"{etags.hexdigest()}-{len(segments)}",
         manifest=Manifest(tuple(segments), owned=False),

@@ -18,7 +18,9 @@ storage class, and the items of metadata that listings show. Every row is made f
 so a repaired row says the same as the first one.
 
 A manifest's segments mostly lie in one container and differ in the end of their names and in their sizes, and there may be
-10,000 of them: the account, container and the names' common beginning are kept once, an MD5 as 16 bytes.
+10,000 of them: the account, container and the names' common beginning are kept once, an MD5 as 16 bytes. The segments'
+details are a last item in the list of containers. No segment refers to that item, so release 0.2 reads past it. A manifest
+with inline data has a version of its own, which 0.2 refuses.
 """
 
 from __future__ import annotations
@@ -41,6 +43,7 @@ from proxy.store.model import (
     Metadata,
     ObjectInfo,
     Segment,
+    SegmentDetails,
 )
 from proxy.store.policies.body import unpack_body
 from proxy.store.policies.policy import REPLICATED, Storage, pack_policy, unpack_policy
@@ -54,6 +57,8 @@ _pack = msgpack.Packer().pack
 _META_VERSION = 1
 _ENCRYPTED_META_VERSION = 2
 _MANIFEST_VERSION = 1
+_INLINE_MANIFEST_VERSION = 2
+_DETAILS = "details"
 _PLAIN = b"\x95"
 """msgpack: an array of five, which metadata begin with unless they have a lock or a body in front."""
 _ROW_DEFAULTS: dict[int, list[int | str | Metadata]] = {
@@ -140,31 +145,46 @@ def object_info(
 def pack_manifest(manifest: Manifest) -> bytes:
     """A manifest as the devices keep it (the object's data)."""
     places: dict[tuple[str, bytes], int] = {}
-    names = [segment.name for segment in manifest.segments]
-    beginning = _common_beginning(names)
+    stored = manifest.stored_segments
+    beginning = _common_beginning([segment.name for segment in stored])
     rows: list[tuple[Any, ...]] = []
     for segment in manifest.segments:
+        if segment.data:
+            rows.append((None, segment.data, segment.size_bytes, _packed_etag(segment.etag)))
+            continue
         place = places.setdefault((segment.account, segment.container), len(places))
-        etag: str | bytes = segment.etag
-        if len(segment.etag) == 32 and segment.etag == segment.etag.lower():
-            try:
-                etag = bytes.fromhex(segment.etag)
-            except ValueError:
-                etag = segment.etag
-        row = (place, segment.name[len(beginning) :], segment.size_bytes, etag)
+        row = (place, segment.name[len(beginning) :], segment.size_bytes, _packed_etag(segment.etag))
         rows.append(row if segment.whole else (*row, segment.start))
-    packed: bytes = msgpack.packb((_MANIFEST_VERSION, manifest.owned, list(places), beginning, rows))
+    listed: list[Any] = list(places)
+    if any(segment.details for segment in stored):
+        listed.append({_DETAILS: [segment.details for segment in manifest.segments]})
+    version = _MANIFEST_VERSION if len(stored) == len(rows) else _INLINE_MANIFEST_VERSION
+    packed: bytes = msgpack.packb((version, manifest.owned, listed, beginning, rows))
     return packed
+
+
+def _packed_etag(etag: str) -> str | bytes:
+    if len(etag) != 32 or etag != etag.lower():
+        return etag
+    try:
+        return bytes.fromhex(etag)
+    except ValueError:
+        return etag
 
 
 def unpack_manifest(data: bytes) -> Manifest:
     """The reverse of `pack_manifest`. Raises CorruptEntry."""
     try:
         version, owned, places, beginning, rows = msgpack.unpackb(data)
-        if version != _MANIFEST_VERSION:
-            raise CorruptEntry(f"manifest of version {version}; this proxy knows {_MANIFEST_VERSION}")
+        if version not in (_MANIFEST_VERSION, _INLINE_MANIFEST_VERSION):
+            raise CorruptEntry(f"manifest of version {version}; this proxy knows {_INLINE_MANIFEST_VERSION}")
+        details = places.pop()[_DETAILS] if places and isinstance(places[-1], dict) else [None] * len(rows)
         segments = []
-        for place, ending, size_bytes, etag, *start in rows:
+        for (place, ending, size_bytes, packed_etag, *start), known in zip(rows, details, strict=True):
+            etag = packed_etag.hex() if isinstance(packed_etag, bytes) else packed_etag
+            if place is None:
+                segments.append(Segment("", b"", b"", size_bytes, etag, data=ending))
+                continue
             account, container = places[place]
             segments.append(
                 Segment(
@@ -172,13 +192,14 @@ def unpack_manifest(data: bytes) -> Manifest:
                     container,
                     beginning + ending,
                     size_bytes,
-                    etag.hex() if isinstance(etag, bytes) else etag,
+                    etag,
                     start[0] if start else 0,
                     not start,
+                    known and SegmentDetails(*known),
                 )
             )
         return Manifest(tuple(segments), owned)
-    except (ValueError, TypeError, IndexError, msgpack.UnpackException) as error:
+    except (ValueError, TypeError, LookupError, msgpack.UnpackException) as error:
         raise CorruptEntry(f"manifest does not unpack: {error}") from error
 
 

@@ -152,9 +152,19 @@ class ObjectInfo:
         return microseconds(self.modified_timestamp)
 
 
+class SegmentDetails(NamedTuple):
+    """What a segment's object was when a static large object was made of it. Swift shows it in the manifest."""
+
+    object_bytes: int
+    content_type: str
+    modified_s: int
+    static_large: bool
+    """It has a manifest itself."""
+
+
 @dataclass(frozen=True, slots=True)
 class Segment:
-    """One piece of a manifest: a whole object, or a range of it."""
+    """One piece of a manifest: a whole object, a range of it, or inline data."""
 
     account: str
     container: bytes
@@ -165,6 +175,10 @@ class Segment:
     start: int = 0
     """First byte of the object that belongs to it."""
     whole: bool = True
+    details: SegmentDetails | None = None
+    """None for inline data, for the parts of an upload, and in manifests of release 0.2."""
+    data: bytes = b""
+    """Inline data. Such a segment names no object. Only in clusters of data format 3."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,6 +188,11 @@ class Manifest:
     segments: tuple[Segment, ...]
     owned: bool
     """The segments belong to this object alone and go when it goes."""
+
+    @property
+    def stored_segments(self) -> list[Segment]:
+        """The segments that name objects: all but inline data."""
+        return [segment for segment in self.segments if not segment.data]
 
 
 @dataclass(frozen=True, slots=True)

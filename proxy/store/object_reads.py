@@ -387,6 +387,8 @@ class Reads:
                 opened = await self.open_object(
                     segment.account, segment.container, segment.name, customer_key=customer_key
                 )
+                if DLO in opened.info.metadata and opened.info.etag != segment.etag:  # listed with its own bytes
+                    opened = await self.open_object(segment.account, segment.container, segment.name, raw_manifest=True)
             except (NoSuchObject, NoSuchContainer) as error:
                 raise SegmentMissing("a segment of this object is gone") from error
             info = opened.info

@@ -207,7 +207,10 @@ class ManifestStream:
         """Open the first segment. Raises SegmentMissing where it is gone or is not what the manifest says."""
         if self._pending and self._current is None:
             segment, first, last = self._pending.pop()
-            self._current = await self._open_segment(segment, first, last)
+            if segment.data:
+                self._current = BytesStream(memoryview(segment.data)[first:last])
+            else:
+                self._current = await self._open_segment(segment, first, last)
 
     async def read(self) -> bytes | memoryview:
         """The next piece. Raises SegmentMissing where a segment is gone or is not what the manifest says."""

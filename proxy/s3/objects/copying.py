@@ -54,10 +54,11 @@ from proxy.s3.slow import SlowAnswers
 from proxy.s3.xml import CONTENT_TYPE, document, element
 from proxy.store.bucket_names import BucketNames
 from proxy.store.conditions import check_copy_source
-from proxy.store.dynamic_large import DLO
+from proxy.store.dynamic_large import DLO, DLO_INCLUSIVE
 from proxy.store.envelope import Encryption, Mode
 from proxy.store.grants import ACL, OBJECT_OWNER
 from proxy.store.model import (
+    MANIFEST_ETAG,
     BodySource,
     DeleteMarker,
     Metadata,
@@ -73,7 +74,7 @@ from proxy.store.policies.policy import Storage
 from proxy.store.store import ObjectStore
 from proxy.store.streams import StreamBody, looked_up_again
 
-_OF_THE_BYTES = frozenset((UPLOAD_ID, DLO))
+_OF_THE_BYTES = frozenset((UPLOAD_ID, DLO, DLO_INCLUSIVE, MANIFEST_ETAG))
 """Metadata that says how the object is made: an object that keeps its bytes keeps it, a copy is made anew."""
 _NOT_TAKEN_OVER = _OF_THE_BYTES | {REDIRECT, "delete-at", RETENTION, LEGAL_HOLD, ACL, OBJECT_OWNER}
 
