@@ -1,15 +1,16 @@
 """May somebody do something? One evaluation for both dialects, asked before an operation starts.
 
-Problem: a container is open to its project, to administrators, to whom its ACL or its policy names and to bearers of signed
-URLs, whichever dialect they speak. Rules that each dialect applies in its own way drift apart, and a new one would have to
-be added to each operation.
+Problem: a container is open to its project, to administrators, to whom its ACL, its account's ACL or its policy names and to
+bearers of signed URLs, whichever dialect they speak. Rules that each dialect applies in its own way drift apart, and a new one
+would have to be added to each operation.
 
 Idea: `may` is a pure function of who asks, what for, and of what. Both dialects translate their requests into an `Action`,
 in AWS's word for it where there is one, so that a policy can name it. `authorize` is the thin shell around it: it brings
 the container's settings and raises `Refused`, which each dialect turns into its own error.
 
 Nobody is refused on the word of a cache: a refusal is decided on settings that were read for it. So a right that is given
-holds at once, and one that is taken away ends everywhere within seconds.
+holds at once, and one that is taken away ends everywhere within seconds. An account's ACL is not cached: it is read from a
+majority for each request that nothing else allows.
 
 Rejected: deciding after the operation has failed, as S3 did with buckets of others. An operation then begins in the wrong
 account, with a body that can be read only once.
@@ -32,6 +33,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple, Protocol
 from urllib.parse import parse_qsl
 
+from proxy.access.account_acl import ACTIONS_OF, level_of
 from proxy.access.actions import LISTS, LOCKS, OF_ACCOUNTS, ON_OBJECTS, POLICY_UPKEEP, READS, WRITES, Action
 from proxy.access.bucket_policy import compiled
 from proxy.access.conditions import NO_FACTS, Context, RequestFacts
@@ -172,6 +174,8 @@ class Resource(NamedTuple):
     """The object's; None where no policy asks for them."""
     grants: Grants = ()
     """The object's S3 ACL, where nothing else lets somebody in."""
+    account_acl: str = ""
+    """The account's, on the same condition."""
 
 
 class Decision(NamedTuple):
@@ -186,6 +190,7 @@ _ADMINISTRATOR: Final = Decision(True, "an administrator")
 _SIGNED_URL: Final = Decision(True, "a signed URL")
 _READ_ACL: Final = Decision(True, "the read ACL")
 _WRITE_ACL: Final = Decision(True, "the write ACL")
+_ACCOUNT_ACL: Final = Decision(True, "the account's ACL")
 _POLICY: Final = Decision(True, "the bucket policy")
 _IAM_POLICY: Final = Decision(True, "an IAM policy")
 _GRANT: Final = Decision(True, "a grant of the S3 ACL")
@@ -218,8 +223,8 @@ def may(who: Who, action: Action, resource: Resource, now_s: float = 0.0) -> Dec
             verdict = verdict_of(user, context, arn)
             if verdict.denial:
                 return _refusal(who, action, settings, f"denied by {verdict.denial} of an IAM policy")
-            if user.account == settings.account and action not in _NOT_BY_IAM:
-                if verdict.allowed:
+            if user.account == settings.account:
+                if verdict.allowed and action not in _NOT_BY_IAM:
                     return _IAM_POLICY
                 if policy is not None and policy.decide(context, arn, direct_names(user, verdict))[1]:
                     return _POLICY
@@ -227,7 +232,7 @@ def may(who: Who, action: Action, resource: Resource, now_s: float = 0.0) -> Dec
             if not verdict.allowed:
                 return _refusal(who, action, settings, "no IAM policy allows it")
     if user is not None and owns(user, settings.account):
-        if user.admin:
+        if user.admin or user.reseller:
             return _ADMINISTRATOR
         if action is not _ADMINISTER_ACCOUNT:
             return _OWNER
@@ -244,12 +249,15 @@ def _by_acls(who: Who, action: Action, resource: Resource) -> Decision:
     user, referrer, settings = who.user, who.referrer, resource.settings
     if _is_granted(resource, action, user):
         return _GRANT
+    level = level_of(resource.account_acl, user, settings.account)
+    if level is not None and action in ACTIONS_OF[level]:
+        return _ACCOUNT_ACL
     if action in WRITES:
-        if may_write(settings.write_acl, user):
+        if may_write(settings.write_acl, user, settings.account):
             return _WRITE_ACL
         missing = "the write ACL does not name them"
     elif action in READS or action in LISTS:
-        if may_read(settings.read_acl, user, referrer, listing=action in LISTS):
+        if may_read(settings.read_acl, user, referrer, listing=action in LISTS, account=settings.account):
             return _READ_ACL
         missing = "the read ACL does not let them in"
     else:
@@ -398,11 +406,16 @@ async def authorize(
     """
     now_s = store.now_us() / 1_000_000
     known = store.live_settings(account, container) if container else None
-    if (
-        known is not None
-        and may(who, action, await _resource(store, who, known, action, key, prefix, version), now_s).allowed
-    ):
-        return known
+    is_guest = who.user is not None and not owns(who.user, account)
+    account_acl: str | None = None
+    if known is not None:
+        resource = await _resource(store, who, known, action, key, prefix, version)
+        if may(who, action, resource, now_s).allowed:
+            return known
+        if is_guest and store.had_account_acl(account):
+            account_acl = await store.account_acl(account)
+            if may(who, action, resource._replace(account_acl=account_acl), now_s).allowed:
+                return known
     if who.user is not None and who.user.iam is not None:
         with suppress(Unavailable):  # the cached policies hold meanwhile, as the cached key does
             who = who._replace(user=with_current_policies(await read_directory(store, who.user.project), who.user))
@@ -418,6 +431,11 @@ async def authorize(
                 missing = error
     resource = await _resource(store, who, settings, action, key, prefix, version)
     decision = may(who, action, resource, now_s)
+    if not decision.allowed and is_guest:
+        resource = resource._replace(
+            account_acl=await store.account_acl(account) if account_acl is None else account_acl
+        )
+        decision = may(who, action, resource, now_s)
     if not decision.allowed and missing is None and key and action in _BY_OBJECT_ACL:
         grants = await _grants_of_object(store, settings, key, version)
         listing = who._replace(facts=who.facts._replace(parameters={"prefix": key.decode("utf-8", "replace")}))

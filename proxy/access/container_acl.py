@@ -4,9 +4,12 @@
     X-Container-Write: science:ada
 
 An element is a referrer (`.r:*`, `.r:host`, `.r:.domain`, denied with `.r:-host`; the last that matches counts),
-`.rlistings` (who reads by referrer may also list), or users: PROJECT:NAME, PROJECT:*, *:NAME, *:* (any user), PROJECT.
+`.rlistings` (who reads by referrer may also list), or users. These are written as for Swift's tempauth (PROJECT:NAME,
+PROJECT, AUTH_PROJECT) or keystoneauth (PROJECT:USER_ID, PROJECT:*, *:USER_ID, *:NAME, *:*, a role), and may be
+percent-encoded.
+
 A container's ACL gives access to its objects, and to its listing; to change or delete the container, and anything of the
-account, one must be its owner or an administrator.
+account, one must be its owner or an administrator, or be named in the account's ACL.
 
 S3's public access block restricts an ACL: its second flag (IgnorePublicAcls) takes the public elements out of what is in
 force (`acl_of`), its first (BlockPublicAcls) keeps new ones from being set. How the rights are put together with all others
@@ -17,10 +20,12 @@ Invariant: pure; an ACL that was stored damaged or by another hand grants nothin
 
 from __future__ import annotations
 
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 
-from proxy.identity.users import User
+from proxy.identity.profiles import DEFAULT_DOMAIN
+from proxy.identity.users import User, domain_home
 from proxy.store.model import Metadata
+from proxy.store.names import SERVICE_PREFIX
 from proxy.store.settings import PUBLIC_ACCESS_BLOCK, acl_of
 
 __all__ = [
@@ -36,37 +41,37 @@ __all__ = [
     "user_granted",
 ]
 
-ACL_BYTES_MAX = 4096
+ACL_BYTES_MAX = 8192
+"""As much as Swift takes in one header."""
 _REFERRER_SPELLINGS = (".r", ".ref", ".referer", ".referrer")
+_WITHOUT_PROJECT = domain_home(DEFAULT_DOMAIN)
 
 
 def clean_read_acl(value: str) -> str:
-    """An ACL in its short form, checked. Raises ValueError."""
-    elements: list[str] = []
-    for raw in value.split(","):
-        element = raw.strip()
-        if not element:
-            continue
-        designator, colon, rest = (part.strip() for part in element.partition(":"))
-        if not designator.startswith("."):
-            elements.append(f"{designator}:{rest}" if colon else designator)
-        elif designator == ".rlistings" and not colon:
-            elements.append(designator)
-        elif designator in _REFERRER_SPELLINGS and colon:
-            elements.append(f".r:{_clean_referrer(rest, element)}")
-        else:
-            raise ValueError(f"unknown element {element!r} in an ACL")
-    cleaned = ",".join(elements)
-    if len(cleaned.encode("utf-8", "surrogateescape")) > ACL_BYTES_MAX:
-        raise ValueError(f"an ACL has at most {ACL_BYTES_MAX} bytes")
-    return cleaned
+    """An ACL in its short form, checked. Raises ValueError, in Swift's words."""
+    return _clean(value, referrers=True)
 
 
 def clean_write_acl(value: str) -> str:
     """A write ACL, checked: users only, since anybody can forge a referrer. Raises ValueError."""
-    cleaned = clean_read_acl(value)
-    if any(element.startswith(".") for element in cleaned.split(",")):
-        raise ValueError("referrers can't be given write access")
+    return _clean(value, referrers=False)
+
+
+def _clean(value: str, *, referrers: bool) -> str:
+    elements: list[str] = []
+    for element in filter(None, map(str.strip, value.split(","))):
+        designator, colon, rest = map(str.strip, element.partition(":"))
+        if not (colon and designator.startswith(".")):
+            elements.append(element)
+        elif designator not in _REFERRER_SPELLINGS:
+            raise ValueError(f"Unknown designator {designator!r} in ACL: {element!r}")
+        elif not referrers:
+            raise ValueError(f"Referrers not allowed in write ACL: {element!r}")
+        else:
+            elements.append(f".r:{_clean_referrer(rest, element)}")
+    cleaned = ",".join(elements)
+    if len(cleaned.encode("utf-8", "surrogateescape")) > ACL_BYTES_MAX:
+        raise ValueError(f"An ACL has at most {ACL_BYTES_MAX} bytes")
     return cleaned
 
 
@@ -75,38 +80,54 @@ def _clean_referrer(rest: str, element: str) -> str:
     if host.startswith("*") and host != "*":
         host = host[1:].strip()
     if not host or host == ".":
-        raise ValueError(f"no host in {element!r} of an ACL")
+        raise ValueError(f"No host/domain value after referrer designation in ACL: {element!r}")
     return minus + host
 
 
-def user_granted(acl: str, user: User) -> bool:
-    """Whether an ACL names the user."""
+def _elements(acl: str) -> list[str]:
+    return [unquote(element) for element in acl.split(",")] if "%" in acl else acl.split(",")
+
+
+def own_names(user: User) -> tuple[str, ...]:
+    """The elements that name this one user. A user's ID is HOME:NAME, so Keystone's forms have two colons."""
+    user_id = user.full_name
+    names = (user_id, f"{user.project}:{user_id}", f"*:{user_id}")
+    return (*names, f"{user.project}:{user.name}") if user.home == _WITHOUT_PROJECT else names
+
+
+def project_names(user: User) -> tuple[str, ...]:
+    """The elements that name the whole project that a user acts in."""
+    return (user.project, user.account, f"{user.project}:*")
+
+
+def user_granted(acl: str, user: User, account: str = "") -> bool:
+    """Whether an ACL names the user. A role counts only in an `account` of the user's project."""
     if not acl:
         return False
-    grants = {
-        user.full_name,
-        f"{user.project}:*",
-        "*:*",
-        user.project,
-        user.account,
-    }
+    grants = {*own_names(user), *project_names(user), "*:*"}
     if user.iam is None:  # any project can give an IAM user any name
         grants.add(f"*:{user.name}")
-    return any(element in grants for element in acl.split(","))
+    elements = _elements(acl)
+    if not grants.isdisjoint(elements):
+        return True
+    if account not in (user.account, SERVICE_PREFIX + user.project) or user.role is None:
+        return False
+    return not {role.lower() for role in user.role.implied}.isdisjoint(map(str.lower, elements))
 
 
 def without_project(acl: str, user: User) -> str:
     """An ACL without the elements that name the user's whole project."""
-    whole = (user.project, user.account, f"{user.project}:*")
-    return ",".join(element for element in acl.split(",") if element not in whole)
+    whole = project_names(user)
+    return ",".join(element for element in acl.split(",") if unquote(element) not in whole)
 
 
 def referrer_granted(acl: str, referrer: bytes | None) -> bool:
-    """Whether an ACL lets in whoever comes from a page of this address (None: from none)."""
+    """Whether an ACL lets in whoever comes from a page of this address (None: from none, which is the host `unknown`)."""
     try:
         host = (urlsplit(referrer.decode("latin-1")).hostname or "") if referrer else ""
     except ValueError:
         host = ""
+    host = host or "unknown"
     allowed = False
     for element in acl.split(","):
         if not element.startswith(".r:"):
@@ -123,23 +144,28 @@ def owns(user: User | None, account: str) -> bool:
     """Whether the account is the user's own, or one of all those that an administrator may act on."""
     if user is None or user.iam is not None:
         return False
-    return user.account == account or (user.admin and not account.startswith("."))
+    return user.account == account or is_own(user, account) or (user.is_reseller and not account.startswith("."))
 
 
-def may_read(acl: str, user: User | None, referrer: bytes | None, *, listing: bool) -> bool:
+def is_own(user: User | None, account: str) -> bool:
+    """Whether an account is that of the user's project, or its service account and a service token came with the request."""
+    return user is not None and (user.account == account or (user.vouched and account == SERVICE_PREFIX + user.project))
+
+
+def may_read(acl: str, user: User | None, referrer: bytes | None, *, listing: bool, account: str = "") -> bool:
     """Whether a container's read ACL lets this request read an object (or, `listing`, the container)."""
     if not acl:
         return False
-    if user is not None and user_granted(acl, user):
+    if user is not None and user_granted(acl, user, account):
         return True
     if referrer_granted(acl, referrer):
-        return not listing or ".rlistings" in acl.split(",")
+        return not listing or ".rlistings" in _elements(acl)
     return False
 
 
-def may_write(acl: str, user: User | None) -> bool:
+def may_write(acl: str, user: User | None, account: str = "") -> bool:
     """Whether a container's write ACL lets this user write its objects."""
-    return user is not None and user_granted(acl, user)
+    return user is not None and user_granted(acl, user, account)
 
 
 def blocks_public_acls(metadata: Metadata) -> bool:

@@ -75,6 +75,7 @@ from proxy.identity.users import (
     without_key,
 )
 from proxy.store.cache import STALE_S, Cache, remember
+from proxy.store.data_format import has_format_3
 from proxy.store.sealing import Sealer, SecretUnreadable
 
 if TYPE_CHECKING:
@@ -340,6 +341,8 @@ class Identity:
         Raises UserExists, AccessKeyTaken, InvalidUser, Unavailable.
         """
         check_new_user(project, name, display_name, email)
+        if role is not None:
+            self.check_storable(role)
         access_key, secret_key = self._key_pair(access_key, secret_key)
         password = password if password is not None else self._made_up(24)
         user = User(
@@ -358,6 +361,11 @@ class Identity:
         record = UserRecord(user, keys, salt, hashed, described=described)
         record = await self.create(with_profile(record, assignments=(Assignment(project, role),)) if role else record)
         return NewUser(replace(record.user, reader=role is ProjectRole.READER), access_key, secret_key, password)
+
+    def check_storable(self, role: ProjectRole) -> None:
+        """Raises InvalidUser for a role that some machine of the cluster may not know."""
+        if role.needs_format_3 and not has_format_3(self.store.cluster):
+            raise InvalidUser(f"the role {role} can be given once all nodes are upgraded (ringstead upgrade finish)")
 
     async def create(self, record: UserRecord) -> UserRecord:
         """Store a new user. Raises UserExists, AccessKeyTaken, Unavailable."""

@@ -149,6 +149,8 @@ class Members:
     async def set_user_role(self, user_id: str, project: str, role: ProjectRole, *, present: bool) -> None:
         """Give a user a role in a project, or take it away."""
         await self._projects.register(project)
+        if present:
+            self._identity.check_storable(role)
         one, absent = Assignment(project, role), f"{user_id} was not given the role {role} in {project}"
         await self._identity.change_profile(
             user_id, lambda old: with_profile(old, assignments=_toggled(old.profile.assignments, one, present, absent))
@@ -157,6 +159,8 @@ class Members:
     async def set_group_role(self, group_id: str, project: str, role: ProjectRole, *, present: bool) -> None:
         """Give a group a role in a project, or take it away."""
         await self._projects.register(project)
+        if present:
+            self._identity.check_storable(role)
 
         def changed(registry: Registry) -> Group:
             group = registry.group(group_id)

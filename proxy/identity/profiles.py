@@ -20,24 +20,38 @@ REVOKED_MAX: Final = 500
 
 
 class ProjectRole(StrEnum):
-    """What a user may do in a project. Each role includes those before it."""
+    """What a user may do in a project. Each role includes reader and member, as far as they come before it."""
 
     READER = "reader"
     MEMBER = "member"
+    SERVICE = "service"
+    """Its holder's token is good as Swift's X-Service-Token, for the users of every project."""
+    RESELLER_ADMIN = "ResellerAdmin"
+    """Its holder administers all accounts of the object store, and nothing else."""
     ADMIN = "admin"
     """As in OpenStack, it reaches beyond its project: its holder administers the whole cluster."""
 
     @property
     def implied(self) -> tuple[ProjectRole, ...]:
-        """This role and all weaker ones."""
-        return _ORDER[: _ORDER.index(self) + 1]
+        """This role and those that it includes, the weakest first."""
+        return (*_ORDER[: min(_ORDER.index(self), 2)], self)
+
+    @property
+    def needs_format_3(self) -> bool:
+        """Whether release 0.2 takes a record with this role for damaged."""
+        return self in (ProjectRole.SERVICE, ProjectRole.RESELLER_ADMIN)
+
+    @classmethod
+    def _missing_(cls, value: object) -> ProjectRole | None:
+        """As in Keystone, a role's name may be in any case."""
+        return next((role for role in cls if role.lower() == str(value).lower()), None)
 
 
 _ORDER: Final = tuple(ProjectRole)
 
 
 def strongest(roles: Iterable[ProjectRole]) -> ProjectRole | None:
-    """The role that includes the others; None if there are none."""
+    """The role that gives the most; None if there are none."""
     return max(roles, key=_ORDER.index, default=None)
 
 
@@ -102,7 +116,7 @@ class Profile:
     def owns(self, home: str) -> bool:
         """Whether the user may do everything in their home project, whatever the registry says."""
         is_active = self.enabled and not self.suspended and self.domain == DEFAULT_DOMAIN
-        return is_active and self.direct_role(home) in (ProjectRole.MEMBER, ProjectRole.ADMIN)
+        return is_active and self.direct_role(home) not in (None, ProjectRole.READER)
 
     def credential(self, credential_id: str) -> ApplicationCredential | None:
         """The application credential with this ID."""

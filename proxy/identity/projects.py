@@ -8,7 +8,7 @@ it has changed back. The mark sends this version to the registry and hides the u
 
 Invariants:
 - A change that is interrupted gives nobody more rights than before, and repeating it finishes it.
-- A new project inherits no role, key or bucket from a deleted one of the same name.
+- A new project inherits no role, key, ACL or bucket from a deleted one of the same name.
 """
 
 from __future__ import annotations
@@ -36,7 +36,9 @@ from proxy.identity.users import (
     with_keys,
     with_profile,
 )
+from proxy.store.accounts import ACCOUNT_ACL
 from proxy.store.model import AccountDeleted, ListQuery, NoSuchAccount
+from proxy.store.names import SERVICE_PREFIX, accounts_of
 
 TAGS_MAX: Final = 80
 
@@ -91,19 +93,22 @@ class Projects:
             raise Conflict(f"the project {name} is built in and can't be deleted")
         if (await read_directory(store, name)).entities:
             raise Conflict(f"project {name} still has IAM users, roles or policies; delete them first")
-        with suppress(NoSuchAccount, AccountDeleted):
-            if (await store.list_containers(f"AUTH_{name}", ListQuery(limit=1))).items:
-                raise Conflict(f"project {name} still has buckets; delete them first")
+        for account in accounts_of(name):
+            with suppress(NoSuchAccount, AccountDeleted):
+                if (await store.list_containers(account, ListQuery(limit=1))).items:
+                    where = f" in the account {account}" if account.startswith(SERVICE_PREFIX) else ""
+                    raise Conflict(f"project {name} still has buckets{where}; delete them first")
 
     async def delete(self, name: str) -> None:
         """Delete an empty project with its assignments, keys and credentials. The caller checks the cloud's resources."""
         store = self._identity.store
         await self.check_deletable(name)
         await self.register(name)
-        with suppress(NoSuchAccount, AccountDeleted):
-            metadata = (await store.head_account(f"AUTH_{name}")).metadata  # has the keys of temporary URLs
-            if cleared := {key: "" for key in metadata if key.startswith("meta:")}:
-                await store.update_account(f"AUTH_{name}", cleared)
+        for account in accounts_of(name):
+            with suppress(NoSuchAccount, AccountDeleted):
+                metadata = (await store.head_account(account)).metadata  # has the keys of temporary URLs
+                if cleared := {key: "" for key in metadata if key.startswith("meta:") or key == ACCOUNT_ACL}:
+                    await store.update_account(account, cleared)
         await self._change_users(partial(_without_project, name), lambda _: True)
 
         def remove(registry: Registry) -> Registry:

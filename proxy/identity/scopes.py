@@ -68,12 +68,22 @@ def scoped(record: UserRecord, registry: Registry, project: str, wanted: Project
     if user.iam is not None:
         return user if project == user.home and registry.is_project_enabled(project) else None
     held = role_in(record, registry, project)
-    if held is None or (wanted is not None and wanted not in held.implied):
+    if held is None:
+        return None
+    given = (one.role for one in assignments_of(record, registry) if one.project == project)
+    if wanted is not None and not any(wanted in one.implied for one in given):
         return None
     role = wanted or held
     if (project, role) == (user.project, user.role):
         return user
-    return replace(user, project=project, admin=role is ProjectRole.ADMIN, reader=role is ProjectRole.READER)
+    return replace(
+        user,
+        project=project,
+        admin=role is ProjectRole.ADMIN,
+        reader=role is ProjectRole.READER,
+        service=role is ProjectRole.SERVICE,
+        reseller=role is ProjectRole.RESELLER_ADMIN,
+    )
 
 
 def login_of(token: Token, record: UserRecord, registry: Registry) -> Login | None:

@@ -141,6 +141,12 @@ class User:
     """The first part of their ID: the project that they were created in, or `domain_home`. By default `project`."""
     reader: bool = False
     """Has only the role reader. `limits` then say read-only, so whatever honours a key's limits honours the role."""
+    service: bool = False
+    """Has the role service."""
+    reseller: bool = False
+    """Has the role ResellerAdmin."""
+    vouched: bool = False
+    """The request came with a service's token too, which opens the project's service account."""
     names: tuple[str, ...] = field(init=False, repr=False, compare=False)
     """What a policy's Principal can call them: the project, the role's ARN if there is one, their own ARN."""
     account: str = field(init=False, repr=False, compare=False)
@@ -166,7 +172,14 @@ class User:
         """Their role in `project`. IAM users and IAM roles have policies instead."""
         if self.iam is not None:
             return None
+        if self.service or self.reseller:
+            return ProjectRole.SERVICE if self.service else ProjectRole.RESELLER_ADMIN
         return ProjectRole.READER if self.reader else ProjectRole.ADMIN if self.admin else ProjectRole.MEMBER
+
+    @property
+    def is_reseller(self) -> bool:
+        """Whether they may act on every account of the object store."""
+        return self.admin or self.reseller
 
     @property
     def unique_id(self) -> str:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import Final
+from urllib.parse import unquote
 
 from proxy.identity.users import User
 from proxy.s3.xml import element
@@ -59,7 +60,9 @@ def _grantee(item: str) -> tuple[str, str]:
         return f"{GROUPS}AllUsers", ""
     if item == "*:*":
         return f"{GROUPS}AuthenticatedUsers", ""
-    project, _, user = item.partition(":")
+    project, _, user = unquote(item).partition(":")
+    if ":" in user:  # Keystone's PROJECT_ID:USER_ID
+        project, _, user = user.partition(":")
     if user in ("", "*"):
         return project, project
     return (item if project == "*" else User(project, user).id), item

@@ -48,6 +48,8 @@ from storage_node.wire.operations import Catalog, CommonPrefix, Row
 
 DELETED = "sys:deleted"
 """The metadata item of an account that was deleted: when, in microseconds since 1970."""
+ACCOUNT_ACL = "sys:account-acl"
+"""The metadata item with an account's ACL (proxy.access.account_acl)."""
 DELETED_ACCOUNTS = b"\x00graves"
 """The internal container of the reserved account whose rows are the names of deleted accounts, for the reaper."""
 UNFINISHED = b"\x00unfinished"
@@ -63,6 +65,7 @@ class Accounts:
         self._cluster = catalogs.cluster
         self._deleted_cache: dict[str, tuple[float, bool]] = {}
         """When the read began that confirmed each, and whether it was deleted."""
+        self._had_acl: dict[str, bool] = {}
         self._unconfirmed: dict[str, float] = {}
         """Accounts whose devices gave no majority, and until when degraded reads don't ask them again."""
         self.quotas: dict[str, Quota] = {}
@@ -132,6 +135,7 @@ class Accounts:
     async def _confirm(self, account: str, began_s: float) -> tuple[float, bool]:
         """Read an account's settings from a majority and cache them. Raises Unavailable."""
         metadata = await self.account_metadata(account) or {}
+        remember(self._had_acl, account, ACCOUNT_ACL in metadata)
         seen = self._deleted_cache.get(account)
         if seen is None or seen[0] <= began_s:
             self.quotas.pop(account, None)
@@ -174,6 +178,16 @@ class Accounts:
         """An account's metadata, also of one that is marked as deleted; None where there is none. Raises Unavailable."""
         catalog = await self._catalogs.certain_catalog(ACCOUNT, account_key(account))
         return items_of(catalog) if catalog is not None and is_live(catalog) else None
+
+    async def account_acl(self, account: str) -> str:
+        """An account's ACL, read from a majority; "" if it has none, or was deleted. Raises Unavailable."""
+        metadata = await self.account_metadata(account) or {}
+        remember(self._had_acl, account, ACCOUNT_ACL in metadata)
+        return "" if DELETED in metadata else metadata.get(ACCOUNT_ACL, "")
+
+    def had_account_acl(self, account: str) -> bool:
+        """Whether an account had an ACL when it was last read. A hint that saves reads, and never decides a right."""
+        return self._had_acl.get(account, False)
 
     async def purge_account(self, account: str) -> bool:
         """Remove the record of a deleted account that is empty; False where something is left in it."""

@@ -15,6 +15,18 @@ CONTAINER, ACCOUNT = int(Space.CONTAINER), int(Space.ACCOUNT)
 """The spaces of catalogs, as the wire takes them: plain numbers."""
 RESERVED_ACCOUNT = ".ringstead"
 """Where the store and the services keep their own records. Accounts of users begin with AUTH_, so no user can make it."""
+SERVICE_PREFIX = "SERVICE_"
+"""Of a project's second account, where services keep data in its name."""
+
+
+def accounts_of(project: str) -> tuple[str, str]:
+    """A project's own account and its service account."""
+    return f"AUTH_{project}", SERVICE_PREFIX + project
+
+
+def project_of(account: str) -> str:
+    """The reverse of `accounts_of`. Any other account stands for itself."""
+    return account.removeprefix(SERVICE_PREFIX if account.startswith(SERVICE_PREFIX) else "AUTH_")
 
 
 def account_key(account: str) -> bytes:

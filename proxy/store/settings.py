@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import Final
+from urllib.parse import unquote
 
 from proxy.store.cors import Rules, rules_of
 from proxy.store.envelope import ENCRYPTION, BucketEncryption, unpack_bucket_encryption
@@ -186,7 +187,7 @@ def acl_of(metadata: Metadata, name: str) -> str:
 
 def is_public(element: str) -> bool:
     """Whether an element of an ACL is about everybody: by referrer, or any user."""
-    return element.startswith(".r") or element == "*:*"
+    return element.startswith(".r") or unquote(element) in ("*:*", ".rlistings")
 
 
 def signing_keys(metadata: Metadata) -> tuple[bytes, ...]:

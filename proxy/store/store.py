@@ -109,6 +109,8 @@ class ObjectStore:
         self.ensure_account = accounts.ensure_account
         self.live_settings = accounts.live_settings
         self.account_metadata = accounts.account_metadata
+        self.account_acl = accounts.account_acl
+        self.had_account_acl = accounts.had_account_acl
         self.purge_account = self.bury_account = accounts.purge_account
         self.list_containers = accounts.list_containers
 

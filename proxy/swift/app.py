@@ -26,7 +26,7 @@ from proxy.http.message import Request, Response
 from proxy.identity.identity import Identity, User
 from proxy.store.exemptions import BEYOND_PROJECT_QUOTA, OPEN_EXPIRED, exempt
 from proxy.store.store import ObjectStore
-from proxy.swift import auth, cors
+from proxy.swift import auth, callers, cors
 from proxy.swift.call import Call, Service, authorized
 from proxy.swift.containers import (
     delete_account,
@@ -150,18 +150,22 @@ class SwiftApp:
         if signed:
             scope = SignedUrl(*target, container_only=await tempurl.check_signature(service, request, target))
         elif token:
-            user = service.identity.known_token(token) or await service.identity.by_token(token)
+            user = service.identity.known_token(token) or await callers.user_of(service, token)
+            if callers.SERVICE_TOKEN in headers and user is not None:
+                user = await callers.with_service_token(service, user, headers[callers.SERVICE_TOKEN])
+            if callers.ACCOUNT_ACL_HEADER in headers:
+                callers.requested_account_acl(headers)  # as in Swift, whatever the request is about
         request.caller = user
         call = Call(request, target, user, signed or owns(user, target.account), signed=scope)
+        if signed:
+            tempurl.restrict(call)
         response = await perform(service, call)
         if signed:
-            tempurl.hide_metadata(response.headers)
-            if method in ("GET", "HEAD") and response.status in (200, 206):
-                tempurl.decorate(response.headers, call.parameters, target)
+            tempurl.finish(call, response)
         return response
 
     async def _answer_elsewhere(self, request: Request) -> Response:
-        if request.path in auth.PATHS:
+        if auth.is_login(request.path):
             return await auth.authenticate(self._service, request)
         if request.path == b"/info":
             if request.method not in ("GET", "HEAD"):
@@ -184,6 +188,8 @@ async def perform(service: Service, call: Call) -> Response:
     if user is not None:
         settings = owned(service.store, user, account, container, action, name, call)
     call.settings = settings or await authorized(service, call, action, account, container, name)
+    if not (call.owner or name) and user is not None:
+        await callers.settle_privileges(service, call)
     call.request.account = account
     if b"x-open-expired" in call.headers or (user is not None and user.admin and user.account != account):
         operation = _with_exemptions(service, call, operation)

@@ -14,6 +14,7 @@ from contextlib import suppress
 from typing import TypeVar
 
 from proxy.access.authorization import Action
+from proxy.access.container_acl import is_own
 from proxy.http.dates import http_date
 from proxy.http.message import HeaderList, Response
 from proxy.store.cors import swift_changes, swift_metadata
@@ -34,6 +35,7 @@ from proxy.store.model import (
 from proxy.store.policy_table import name_of
 from proxy.store.settings import READ_ACL, WRITE_ACL
 from proxy.swift.call import Call, Service, authorized
+from proxy.swift.callers import account_acl_changes
 from proxy.swift.errors import HTML, SwiftError, page
 from proxy.swift.listings import TEXT, Item, chosen_format, list_query, rendered
 from proxy.swift.metadata import add_catalog_headers, catalog_changes, check_merged
@@ -78,9 +80,7 @@ async def head_account(service: Service, call: Call) -> Response:
 
 async def put_account(service: Service, call: Call) -> Response:
     """PUT: 201, 202; 403 while the reaper has not removed what a deleted one held. For administrators."""
-    changes = await authorized_quota_changes(service, call) | catalog_changes(
-        call.headers, b"account", service.settings
-    )
+    changes = await _account_changes(service, call)
     with suppress(NoSuchAccount):
         check_merged((await service.store.head_account(call.account)).metadata, changes, service.settings)
     try:
@@ -93,9 +93,7 @@ async def put_account(service: Service, call: Call) -> Response:
 
 async def post_account(service: Service, call: Call) -> Response:
     """POST: merge metadata. 204; 400, 403, 404."""
-    changes = await authorized_quota_changes(service, call) | catalog_changes(
-        call.headers, b"account", service.settings
-    )
+    changes = await _account_changes(service, call)
 
     async def update() -> None:
         info = await service.store.head_account(call.account)
@@ -105,6 +103,11 @@ async def post_account(service: Service, call: Call) -> Response:
 
     await _with_own_account(service, call, update)
     return Response(204, [HTML])
+
+
+async def _account_changes(service: Service, call: Call) -> dict[str, str]:
+    quotas = await authorized_quota_changes(service, call)
+    return quotas | catalog_changes(call.headers, b"account", service.settings) | account_acl_changes(service, call)
 
 
 async def delete_account(service: Service, call: Call) -> Response:
@@ -118,7 +121,7 @@ async def _with_own_account(service: Service, call: Call, ask: Callable[[], Awai
     try:
         return await ask()
     except NoSuchAccount:
-        if call.user is None or call.user.account != call.account:
+        if not is_own(call.user, call.account):
             raise
         await service.store.create_account(call.account, {})
         return await ask()

@@ -21,6 +21,7 @@ from functools import lru_cache
 
 from proxy.access.container_acl import blocks_public_acls, clean_read_acl, clean_write_acl
 from proxy.http.message import HeaderList
+from proxy.store.accounts import ACCOUNT_ACL
 from proxy.store.dynamic_large import DLO, parse_dlo
 from proxy.store.exemptions import OPEN_EXPIRED
 from proxy.store.model import Metadata
@@ -123,7 +124,7 @@ def _acl_changes(headers: Mapping[bytes, bytes], changes: dict[str, str]) -> Non
             try:
                 changes[name] = clean(header_text(header, value))
             except ValueError as error:
-                raise SwiftError(400, f"{header.decode()}: {error}") from None
+                raise SwiftError(400, str(error)) from None
 
 
 def check_merged(existing: Metadata, changes: Mapping[str, str], settings: SwiftSettings) -> None:
@@ -181,6 +182,8 @@ def add_catalog_headers(headers: HeaderList, metadata: Metadata, prefix: bytes, 
         if name.startswith(META):
             if owner or not name.startswith("meta:temp-url-key"):
                 headers.append((meta_header(prefix, name), header_value(value)))
+        elif owner and name == ACCOUNT_ACL:
+            headers.append((b"X-Account-Access-Control", header_value(value)))
         elif owner and name == READ_ACL:
             headers.append((b"X-Container-Read", header_value(value)))
         elif owner and name == WRITE_ACL:

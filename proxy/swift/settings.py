@@ -21,6 +21,8 @@ POLICY = BUILT_IN
 """The storage policy that every cluster has."""
 SIGNATURE_DIGESTS = ("sha1", "sha256", "sha512")
 TEMPURL_METHODS = ("GET", "HEAD", "PUT", "POST", "DELETE")
+TEMPURL_DROPPED = ("x-timestamp", "x-open-expired")
+"""Headers of a signed request that are ignored."""
 TEMPURL_HIDDEN, TEMPURL_SHOWN = "x-object-meta-*", "x-object-meta-public-*"
 """Headers that answers to signed URLs lack, and those of them that they have all the same."""
 
@@ -99,7 +101,8 @@ def info_document(settings: SwiftSettings, version: str, policies: PolicyTable |
             "policies": _listed_policies(policies or PolicyTable()),
         },
         "ringstead": {"version": version},
-        "tempauth": {"account_acls": False},
+        "tempauth": {"account_acls": True},
+        "keystoneauth": {},
         "container_acl": {},
         "account_quotas": {},
         "container_quotas": {},
@@ -118,6 +121,9 @@ def info_document(settings: SwiftSettings, version: str, policies: PolicyTable |
         document["tempurl"] = {
             "methods": list(TEMPURL_METHODS),
             "allowed_digests": list(SIGNATURE_DIGESTS),
+            "deprecated_digests": ["sha1"],
+            "incoming_remove_headers": list(TEMPURL_DROPPED),
+            "incoming_allow_headers": [],
             "outgoing_remove_headers": [TEMPURL_HIDDEN],
             "outgoing_allow_headers": [TEMPURL_SHOWN],
         }

@@ -28,7 +28,6 @@ WEB = "Swift's static web pages; set up a website with `aws s3 website`"
 ETAG_QUOTES = "the choice of quoted ETags"
 
 _ACCOUNT_HEADERS = {
-    b"x-account-access-control": "access control lists of accounts",
     b"x-account-rfc-compliant-etags": ETAG_QUOTES,
 }
 _CONTAINER_HEADERS = {
@@ -51,7 +50,6 @@ _SWITCHES = frozenset(
     )
 )
 """Headers that ask for something only where they say yes."""
-_EMPTY_ACL = b"{}"
 _LARGE = b"x-static-large-object"
 _OBJECT_HEADERS = {
     b"x-symlink-target": SYMLINKS,
@@ -124,7 +122,7 @@ def _asks(header: bytes, value: bytes) -> bool:
     """Whether a setting would change anything."""
     if header in _SWITCHES:
         return truthy(value)
-    return bool(value) and not (header == b"x-account-access-control" and value == _EMPTY_ACL)
+    return bool(value)
 
 
 def _spelled(header: bytes) -> str:

@@ -36,6 +36,7 @@ from proxy.s3.app import S3App
 from proxy.s3.settings import S3Settings
 from proxy.server import ProxyServer
 from proxy.store.model import StoreError
+from proxy.store.names import accounts_of
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
 from proxy.swift.app import SwiftApp
@@ -174,7 +175,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         }
 
     async def accounts() -> set[str]:
-        return {f"AUTH_{project.name}" for project in await Projects(identity).all()}
+        return {account for project in await Projects(identity).all() for account in accounts_of(project.name)}
 
     sources = partial(sources_of, cluster.replicas)
 

@@ -4,7 +4,8 @@
 
 The signature is an HMAC over method, expiry and path (or `prefix:` and the path's beginning; with `ip=RANGE` before all)
 under a key that the account or the container has in its metadata, `Temp-URL-Key` or `Temp-URL-Key-2`, so that keys can be
-changed one after the other. A URL signed for GET, PUT or POST is good for HEAD too.
+changed one after the other. A URL signed for GET, PUT or POST is good for HEAD too. The signature does not cover other
+parameters, so they are dropped: `multipart-manifest=delete` or `version-id` would reach other objects.
 
 Invariants: signatures are compared in constant time; a signed URL gives the rights of the account's owner on this one
 object and no more; a PUT by one may not make a manifest, which could name any object of the account. A large object is
@@ -17,36 +18,55 @@ metadata too, but for names that begin with `Public-`.
 from __future__ import annotations
 
 import base64
-import binascii
 import hmac
 import re
 from collections.abc import Callable, Mapping, Sequence
 from datetime import UTC, datetime
 from ipaddress import ip_address, ip_network
-from urllib.parse import quote, unquote_to_bytes
+from urllib.parse import parse_qsl, quote
 
 from proxy.http.dates import http_date
-from proxy.http.message import HeaderList, Request, parse_query
+from proxy.http.message import HeaderList, Request, Response
 from proxy.store.accounts import DELETED
 from proxy.store.model import NoSuchContainer
 from proxy.store.settings import signing_keys
-from proxy.swift.call import Service
+from proxy.swift.call import Call, Service
 from proxy.swift.errors import SwiftError
 from proxy.swift.paths import Target
-from proxy.swift.settings import SIGNATURE_DIGESTS, TEMPURL_HIDDEN, TEMPURL_METHODS, TEMPURL_SHOWN
+from proxy.swift.settings import SIGNATURE_DIGESTS, TEMPURL_DROPPED, TEMPURL_HIDDEN, TEMPURL_METHODS, TEMPURL_SHOWN
+
+GENERATED = (b"X-Backend-Content-Generator", b"staticweb")
+"""What static web adds to its answer to a signed request. It is not sent."""
 
 _SIGNED_ELSEWHERE = {"HEAD": ("HEAD", "GET", "PUT", "POST")}
+_READS = ("GET", "HEAD")
 _DIGEST_OF_LENGTH = {20: "sha1", 32: "sha256", 64: "sha512"}
-_OF_MANY_OBJECTS = ("multipart-manifest", "bulk-delete")
-_FORBIDDEN_ON_PUT = (b"x-object-manifest", b"x-copy-from", b"x-symlink-target")
+_PARAMETERS = frozenset(
+    ("temp_url_sig", "temp_url_expires", "temp_url_prefix", "temp_url_ip_range", "filename", "inline")
+)
+_REFERENCES = (b"x-object-manifest", b"x-copy-from", b"x-symlink-target")
+"""Headers with which a writer could point at objects that the URL is not for."""
+_DROPPED_HEADERS = frozenset(name.encode() for name in TEMPURL_DROPPED)
 _HIDDEN_HEADERS = TEMPURL_HIDDEN.removesuffix("*").encode()
 _SHOWN_HEADERS = TEMPURL_SHOWN.removesuffix("*").encode()
-_NOT_IN_QUOTES = re.compile(r'["\\\x00-\x1f\x7f-\uffff]')
+_HEXADECIMAL = re.compile(r"(?:[0-9a-f]{2})+")
+_LAST_DATE_S = 253_402_300_799
+"""The end of the year 9999: HTTP can't write a later date."""
 
 
 def is_signed(query: bytes) -> bool:
     """Whether a query asks to be judged by its signature."""
-    return b"temp_url_sig=" in query or b"temp_url_expires=" in query
+    return b"temp_url_" in query and not parameters_of(query).keys().isdisjoint(("temp_url_sig", "temp_url_expires"))
+
+
+def parameters_of(query: bytes) -> dict[str, str]:
+    """The parameters that count in a signed URL; of a repeated one the first."""
+    pairs = parse_qsl(query.decode("utf-8", "replace"), keep_blank_values=True)
+    return {name: value for name, value in reversed(pairs) if name in _PARAMETERS}
+
+
+def _invalid() -> SwiftError:
+    return SwiftError(401, "401 Unauthorized: Temp URL invalid\n")
 
 
 async def check_signature(service: Service, request: Request, target: Target) -> bool:
@@ -54,31 +74,20 @@ async def check_signature(service: Service, request: Request, target: Target) ->
 
     Raises SwiftError 401 where it is not good for this request, 400.
     """
-    parameters = parse_query(request.query)
+    parameters = parameters_of(request.query)
     method = request.method
     expires_s = _expiry(parameters.get("temp_url_expires", ""))
     signature = _signature(parameters.get("temp_url_sig", ""))
-    path = request.path if b"%" not in request.path else unquote_to_bytes(request.path)
-    valid = (
-        target.name != b""
-        and method in TEMPURL_METHODS
-        and expires_s is not None
-        and expires_s > service.clock()
-        and signature is not None
-        and _address_fits(parameters, request.client)
-    )
-    if not valid or signature is None or expires_s is None:
-        raise SwiftError(401, "Temp URL invalid")
-    signed_path = path
-    if "temp_url_prefix" in parameters:
-        prefix = parameters["temp_url_prefix"].encode("utf-8", "surrogateescape")
-        if not target.name.startswith(prefix):
-            raise SwiftError(401, "Temp URL invalid")
-        signed_path = b"prefix:" + path[: len(path) - len(target.name)] + prefix
+    path = _signed_path(method, target, parameters.get("temp_url_prefix"))
+    ip_range = parameters.get("temp_url_ip_range", "")
+    if signature is None or path is None or expires_s is None or expires_s <= service.clock():
+        raise _invalid()
+    if ip_range and not _address_fits(ip_range, request.client):
+        raise _invalid()
     digest, expected = signature
-    beginning = b"ip=%b\n" % parameters["temp_url_ip_range"].encode() if "temp_url_ip_range" in parameters else b""
+    beginning = b"ip=%b\n" % ip_range.encode() if ip_range else b""
     texts = [
-        b"%b%b\n%d\n%b" % (beginning, name.encode(), expires_s, signed_path)
+        b"%b%b\n%d\n%b" % (beginning, name.encode(), expires_s, path)
         for name in _SIGNED_ELSEWHERE.get(method, (method,))
     ]
 
@@ -87,15 +96,46 @@ async def check_signature(service: Service, request: Request, target: Target) ->
 
     by_account = signed_with(await _account_keys(service, target))
     if not by_account and not await _signed_by_container(service, target, signed_with):
-        raise SwiftError(401, "Temp URL invalid")
-    if method in ("PUT", "POST"):
-        for header in _FORBIDDEN_ON_PUT:
-            if header in request.headers:
-                raise SwiftError(400, f"The header {header.decode()} is not allowed in a signed request")
-    for name in _OF_MANY_OBJECTS:
-        if name in parameters:
-            raise SwiftError(400, f"A signed URL is good for one object: {name} is not allowed")
+        raise _invalid()
+    if method not in _READS:
+        for header in request.headers:
+            if header in _REFERENCES:
+                raise SwiftError(400, f"The header {header.decode().title()!r} is not allowed in this tempurl")
     return not by_account
+
+
+def _signed_path(method: str, target: Target, prefix: str | None) -> bytes | None:
+    """The last line of what is signed; None where no signed URL is good for this request.
+
+    One for all of a container also opens the container's own address, for static web alone (see `finish`).
+    """
+    is_web_root = method in _READS and prefix == ""
+    if method not in TEMPURL_METHODS or not target.container or not (target.name.strip(b"/") or is_web_root):
+        return None
+    container = b"/v1/%b/%b/" % (target.account.encode(), target.container)
+    if prefix is None:
+        return container + target.name
+    return b"prefix:" + container + prefix.encode() if target.name.startswith(prefix.encode()) else None
+
+
+def restrict(call: Call) -> None:
+    """Drop the parameters and headers that the bearer of a signed URL may not use."""
+    call.parameters = parameters_of(call.request.query)
+    if not _DROPPED_HEADERS.isdisjoint(call.headers):
+        call.headers = {name: value for name, value in call.headers.items() if name not in _DROPPED_HEADERS}
+
+
+def finish(call: Call, response: Response) -> None:
+    """Make an operation's answer one for the bearer of a signed URL. Raises SwiftError 401 for a container's listing."""
+    headers, parameters = response.headers, call.parameters
+    if GENERATED in headers:
+        headers.remove(GENERATED)
+        parameters = {**parameters, "inline": ""}
+    elif not call.name and response.status < 300:
+        raise _invalid()
+    hide_metadata(headers)
+    if call.request.method in _READS and response.status < 300:
+        decorate(headers, parameters, Target(call.account, call.container, call.name))
 
 
 def hide_metadata(headers: HeaderList) -> None:
@@ -112,19 +152,17 @@ def decorate(headers: HeaderList, parameters: Mapping[str, str], target: Target)
     expires_s = _expiry(parameters.get("temp_url_expires", ""))
     if expires_s is not None:
         headers[:] = [header for header in headers if header[0] != b"Expires"]
-        headers.append((b"Expires", http_date(expires_s * 1_000_000)))
+        headers.append((b"Expires", http_date(min(expires_s, _LAST_DATE_S) * 1_000_000)))
     said = any(header[0] == b"Content-Disposition" for header in headers)
-    if said and "filename" not in parameters and "inline" not in parameters:
+    if said and not parameters.get("filename") and "inline" not in parameters:
         return
     headers[:] = [header for header in headers if header[0] != b"Content-Disposition"]
     filename = parameters.get("filename") or target.name.rstrip(b"/").rpartition(b"/")[2].decode("utf-8", "replace")
     kind = "inline" if "inline" in parameters else "attachment"
     disposition = kind
     if kind == "attachment" or parameters.get("filename"):
-        plain = _NOT_IN_QUOTES.sub("_", filename)
-        encoded = quote(filename.encode("utf-8", "surrogateescape"), safe="")
-        disposition = f"{kind}; filename=\"{plain}\"; filename*=UTF-8''{encoded}"
-    headers.append((b"Content-Disposition", disposition.encode("latin-1", "replace")))
+        disposition = f"{kind}; filename=\"{quote(filename, safe=' /')}\"; filename*=UTF-8''{quote(filename)}"
+    headers.append((b"Content-Disposition", disposition.encode()))
 
 
 async def _account_keys(service: Service, target: Target) -> Sequence[bytes]:
@@ -148,38 +186,35 @@ async def _signed_by_container(
 
 def _expiry(text: str) -> int | None:
     """Seconds since 1970, given as such or as ISO 8601 in UTC."""
-    if text.isascii() and text.isdigit() and len(text) < 12:
+    try:
+        if text.upper().endswith("Z"):
+            return int(datetime.strptime(text, "%Y-%m-%dT%H:%M:%SZ").replace(tzinfo=UTC).timestamp())
         return int(text)
-    for form in ("%Y-%m-%dT%H:%M:%SZ", "%Y-%m-%dT%H:%M:%S", "%Y-%m-%d"):
-        try:
-            return int(datetime.strptime(text, form).replace(tzinfo=UTC).timestamp())
-        except ValueError:
-            continue
-    return None
+    except ValueError:
+        return None
 
 
 def _signature(text: str) -> tuple[str, bytes] | None:
-    """Digest and value of a signature: hexadecimal, or `sha512:` and base64."""
+    """Digest and value of a signature: hexadecimal, or `sha512:` and base64 in either alphabet, padded or not."""
     name, colon, encoded = text.partition(":")
-    try:
-        if colon:
-            padded = encoded.replace("-", "+").replace("_", "/") + "=" * (-len(encoded) % 4)
-            value = base64.b64decode(padded, validate=True)
-        else:
-            value = bytes.fromhex(text)
-    except (ValueError, binascii.Error):
-        return None
+    if not colon:
+        value = bytes.fromhex(text) if _HEXADECIMAL.fullmatch(text) else b""
+    else:
+        encoded = encoded.rstrip("=")
+        alphabet = None if "+" in encoded or "/" in encoded else b"-_"
+        try:
+            value = base64.b64decode(encoded + "=" * (-len(encoded) % 4), alphabet, validate=True)
+        except ValueError:
+            return None
     digest = _DIGEST_OF_LENGTH.get(len(value))
     if digest is None or digest not in SIGNATURE_DIGESTS or (colon and name != digest):
         return None
     return digest, value
 
 
-def _address_fits(parameters: Mapping[str, str], client: str) -> bool:
-    if "temp_url_ip_range" not in parameters:
-        return True
+def _address_fits(ip_range: str, client: str) -> bool:
     try:
         host = client.rpartition(":")[0] if client.count(":") == 1 or client.startswith("[") else client
-        return ip_address(host.strip("[]")) in ip_network(parameters["temp_url_ip_range"])
+        return ip_address(host.strip("[]")) in ip_network(ip_range)
     except ValueError:
         return False

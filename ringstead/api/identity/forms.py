@@ -54,7 +54,7 @@ def role_references(role: ProjectRole) -> list[Json]:
 def role_named(name: str) -> ProjectRole:
     """A role's ID is its name."""
     try:
-        return ProjectRole(name.lower())
+        return ProjectRole(name)
     except ValueError:
         raise ApiError(404, f"there is no role {name!r}; the roles are {', '.join(ProjectRole)}") from None
 

@@ -1,8 +1,7 @@
-"""The three roles, and who has them in which project."""
+"""The roles, and who has them in which project."""
 
 from __future__ import annotations
 
-from itertools import pairwise
 from typing import Final
 
 from proxy.identity.members import Grant, Members
@@ -21,6 +20,8 @@ held = Routes("/v3/projects/{project}/users/{user}/roles", "/v3/projects/{projec
 _DESCRIPTIONS: Final = {
     ProjectRole.READER: "Reads everything in the project",
     ProjectRole.MEMBER: "Reads and changes everything in the project",
+    ProjectRole.SERVICE: "A member whose token is good as Swift's X-Service-Token",
+    ProjectRole.RESELLER_ADMIN: "A member who administers all accounts of the object store",
     ProjectRole.ADMIN: "Administers the whole cluster and all projects",
 }
 _OTHER_SCOPES: Final = ("scope.domain.id", "scope.system", "scope.OS-INHERIT:inherited_to")
@@ -42,7 +43,8 @@ async def show_role(call: Call) -> Json:
 
 @routes.get("/role_inferences", Rule.USER)
 async def list_implied_roles(call: Call) -> Json:
-    rules = ({"prior_role": _role(call, high), "implies": [_role(call, low)]} for low, high in pairwise(ProjectRole))
+    including = (role for role in ProjectRole if role is not ProjectRole.READER)
+    rules = ({"prior_role": _role(call, role), "implies": [_role(call, role.implied[-2])]} for role in including)
     return collection(call, "role_inferences", rules)
 
 

@@ -9,8 +9,9 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import NamedTuple
 
-from proxy.metering.counters import HOUR_S
+from proxy.metering.counters import HOUR_S, Traffic
 from proxy.metering.ledger import AccountUsage, Ledger
+from proxy.store.names import project_of
 
 
 class Period(NamedTuple):
@@ -69,7 +70,11 @@ async def report(
     ledger: Ledger, cloud: Mapping[str, Mapping[str, float]], period: Period, project: str = ""
 ) -> list[ProjectUsage]:
     """Of one project, or of all that used anything. `cloud` has the scheduler's totals. Raises Unavailable."""
-    stored = {account.removeprefix("AUTH_"): used for account, used in (await ledger.usage(period.hours)).items()}
+    stored: dict[str, AccountUsage] = {}
+    for account, used in (await ledger.usage(period.hours)).items():
+        total = stored.setdefault(project_of(account), AccountUsage())
+        total.byte_hours += used.byte_hours
+        total.traffic = Traffic(*map(sum, zip(total.traffic, used.traffic, strict=True)))
     lines = []
     for name in [project] if project else sorted({*stored, *cloud}):
         used = stored.get(name, AccountUsage())

@@ -229,10 +229,10 @@ async def test_what_browsers_are_told(cloud: Cloud) -> None:
     await cloud.put(quote("c/dir/ö"))
     await cloud.ask("POST", "/v1/AUTH_science", x_account_meta_temp_url_key=KEY)
     plain = await cloud.ask("GET", signed(cloud, "GET", path), by=None)
-    assert plain.headers["content-disposition"] == "attachment; filename=\"_\"; filename*=UTF-8''%C3%B6"
+    assert plain.headers["content-disposition"] == "attachment; filename=\"%C3%B6\"; filename*=UTF-8''%C3%B6"
     assert plain.headers["expires"].endswith("GMT")
     named = await cloud.ask("GET", signed(cloud, "GET", path, filename='a"b.txt'), by=None)
-    assert named.headers["content-disposition"] == "attachment; filename=\"a_b.txt\"; filename*=UTF-8''a%22b.txt"
+    assert named.headers["content-disposition"] == "attachment; filename=\"a%22b.txt\"; filename*=UTF-8''a%22b.txt"
     shown = await cloud.ask("GET", signed(cloud, "GET", path, inline=""), by=None)
     assert shown.headers["content-disposition"] == "inline"
 
@@ -263,10 +263,13 @@ async def test_signed_urls_that_are_refused(cloud: Cloud) -> None:
     assert (await cloud.ask("PUT", put, b"new", by=None)).status == 201
     assert (await cloud.ask("PUT", put, b"", by=None, x_object_manifest="c/x")).status == 400
     assert (await cloud.ask("PUT", put, b"", by=None, x_copy_from="c/x")).status == 400
-    assert (await cloud.ask("PUT", put + "&multipart-manifest=put", b"[]", by=None)).status == 400
-    assert (await cloud.ask("GET", good + "&multipart-manifest=get", by=None)).status == 400
+    await cloud.put("c/other")
+    manifest = b'[{"path": "c/other"}]'
+    assert (await cloud.ask("PUT", put + "&multipart-manifest=put", manifest, by=None)).status == 201
+    assert (await cloud.ask("GET", good, by=None)).body == manifest
     delete = signed(cloud, "DELETE", path)
-    assert (await cloud.ask("DELETE", delete + "&bulk-delete", b"c/other", by=None)).status == 400
+    assert (await cloud.ask("DELETE", delete + "&bulk-delete", b"c/other", by=None)).status == 204
+    assert await cloud.names("c") == ["other"]
     cloud.time.now_s += 61
     assert (await cloud.ask("GET", good, by=None)).status == 401
 
@@ -334,7 +337,7 @@ async def test_info(cloud: Cloud) -> None:
     assert info["swift"]["max_file_size"] == 5 * 1024**3
     assert {"slo", "dlo", "bulk_delete", "tempurl"} <= set(info)
     assert (await cloud.ask("PUT", "/info", b"", by=None)).status == 405
-    assert (await cloud.ask("GET", "/auth/v2.0", by=None)).status == 404
+    assert (await cloud.ask("GET", "/auth/v2.0", by=None)).status == 400
 
 
 async def test_the_address_that_the_settings_name(cloud: Cloud) -> None:

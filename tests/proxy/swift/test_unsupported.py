@@ -12,10 +12,7 @@ MISSING_IN_INFO = (
     "object_versioning", "staticweb", "symlink", "versioned_writes",
 )  # fmt: skip
 """What Swift's /info calls the features whose requests are refused."""
-ACCOUNT = (
-    ("X-Account-Access-Control", '{"read-only": ["art:bob"]}'),
-    ("X-Account-Rfc-Compliant-Etags", "true"),
-)
+ACCOUNT = (("X-Account-Rfc-Compliant-Etags", "true"),)
 CONTAINER = (
     ("X-Versions-Location", "old"),
     ("X-History-Location", "old"),
@@ -132,5 +129,5 @@ async def test_info_names_no_missing_feature(cloud: Cloud) -> None:
     """What is refused is not announced; there is no information that needs an administrator's signature."""
     document = info_document(SwiftSettings(), "1")
     assert not set(MISSING_IN_INFO) & set(document)
-    assert document["tempauth"] == {"account_acls": False}
+    assert document["tempauth"] == {"account_acls": True}
     assert (await cloud.ask("GET", "/info?swiftinfo_sig=00&swiftinfo_expires=1", by=None)).status == 403

@@ -23,6 +23,8 @@ ROLE: Final = Field(
     choices={
         "reader": "Reader: looks at the project",
         "member": "Member: changes the project",
+        "service": "Service: a member whose token is good as Swift's service token",
+        "ResellerAdmin": "Reseller admin: runs all accounts of the object store",
         "admin": "Admin: runs the whole cluster",
     },
 )

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
+from urllib.parse import unquote
 
 from proxy.access.actions import Action
 from proxy.access.bucket_policy import compiled
@@ -95,11 +96,14 @@ def _principal(name: str) -> str:
 
 
 def _by_swift_acl(acl: str) -> Iterator[tuple[str, str]]:
-    for element in filter(None, acl.split(",")):
+    for stored in filter(None, acl.split(",")):
+        element = stored if stored.startswith(".r:") else unquote(stored)
         project, _, user = element.partition(":")
         if project == ".r":
             if not user.startswith("-"):
                 yield _ANYONE, _ALL if user == "*" else f"{_ALL} by sending {user} as the referrer"
+        elif ":" in user:
+            yield f"user {user}" if project == "*" else f"user {user} in project {project}", _ALL
         elif project == "*":
             yield _USERS if user == "*" else f"every user called {user}", _ALL
         elif element != ".rlistings":
