@@ -28,7 +28,7 @@ from tests.support.small_cluster import CLUSTER_KEY, small_cluster
 
 T = TypeVar("T")
 
-SETTINGS = SwiftSettings()
+SETTINGS = SwiftSettings(allow_open_expired=True)
 
 
 class OurSwift:
