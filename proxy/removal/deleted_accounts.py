@@ -233,7 +233,8 @@ class DeletedAccounts:
             reusable = not internal(container) or container.startswith(_WHITEOUTS)
             conditions = await self._as_it_is(deleted, target) if reusable else NO_CONDITIONS
             kept = not internal(container) and await self._store.containers.versioning(target)
-            await self._store.delete_object(*target, conditions, version=NULL if kept else None)
+            archived = self._store.containers.last_settings(target).archive is not None
+            await self._store.delete_object(*target, conditions, version=NULL if kept or archived else None)
         except NoSuchContainer:
             return
         except NoSuchObject:

@@ -12,11 +12,14 @@ Invariants:
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import closing
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
 from proxy.store.accounts import Accounts
+from proxy.store.archives import Archives
 from proxy.store.cache import remember
 from proxy.store.containers import Containers
 from proxy.store.events.publisher import Publisher
@@ -44,6 +47,8 @@ from proxy.store.quotas.reservation import MeteredBody, Reservation
 from proxy.store.quotas.usage import Usage
 from proxy.store.settings import ContainerSettings, missed_setting
 from proxy.store.upload_names import parts_container
+from proxy.store.version_names import NULL
+from storage_node.timestamp import wall_clock_us
 
 _PARTS: Final = parts_container(b"")
 
@@ -52,13 +57,20 @@ class Admission:
     """The methods of `Writes`, which also raise QuotaExceeded."""
 
     def __init__(
-        self, accounts: Accounts, containers: Containers, reads: Reads, writes: Writes, events: Publisher
+        self,
+        accounts: Accounts,
+        containers: Containers,
+        reads: Reads,
+        writes: Writes,
+        events: Publisher,
+        now_us: Callable[[], int] = wall_clock_us,
     ) -> None:
         self._accounts = accounts
         self._containers = containers
         self._reads = reads
         self._writes = writes
         self._events = events
+        self.archives = Archives(containers, reads, writes, events, now_us)
         self._ledgers: dict[tuple[str, bytes, str], Ledger] = {}
 
     async def put_object(
@@ -70,6 +82,8 @@ class Admission:
             return await self._writes.put_object(account, container, name, body, request)
         settings = self._containers.cached_settings(account, bucket) or await self._settings(account, bucket)
         until_s = self._containers.confirmed_until_s(account, bucket)
+        if settings.archive is not None and bucket == container:
+            request = self.archives.keeping(ObjectName(account, container, name), settings.archive.container, request)
         if settings.quota is None and account not in self._accounts.quotas:
             info = await self._writes.put_object(account, container, name, body, request)
         else:
@@ -97,6 +111,8 @@ class Admission:
         target = ObjectName(account, container, name)
         settings = await self._settings(account, container)
         until_s = self._containers.confirmed_until_s(account, container)
+        if settings.archive is not None:
+            request = self.archives.keeping(target, settings.archive.container, request)
         with closing(self._reservation(settings, target, request)) as reservation:
             await reservation.add(Usage(0 if manifest.owned else size_bytes, 1))
             info = await self._writes.put_manifest(*target, manifest, etag, size_bytes, request)
@@ -137,8 +153,14 @@ class Admission:
         until_s = self._containers.confirmed_until_s(account, container)
         stamp = self._containers.cluster.clock.stamp
         begun = stamp() if container in self._containers.watched else 0
+        if version == NULL and not internal(container) and (await self._settings(account, container)).archive:
+            conditions = replace(conditions, archived=True)  # for good, as with any version's id
         try:
-            info = await self._writes.delete_object(account, container, name, conditions, version, bypass=bypass)
+            if settings is not None and settings.archive is not None:
+                target = ObjectName(account, container, name)
+                info = await self.archives.delete(target, settings.archive.container, conditions)
+            else:
+                info = await self._writes.delete_object(account, container, name, conditions, version, bypass=bypass)
         except NoSuchObject as gone:
             if begun and (gone.deleted_timestamp or isinstance(gone, NoSuchVersion)):
                 target = ObjectName(account, container, name)
@@ -185,7 +207,8 @@ class Admission:
 
     async def _replaced(self, settings: ContainerSettings, target: ObjectName) -> Usage:
         """The room that overwriting an object frees."""
-        if settings.versioning or (settings.source and not await is_stored(self._containers, target)):
+        kept = settings.versioning or settings.archive is not None
+        if kept or (settings.source and not await is_stored(self._containers, target)):
             return Usage()
         try:
             return Usage((await self._reads.head_object(*target, raw_manifest=True)).size_bytes, 1)

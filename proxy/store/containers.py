@@ -257,10 +257,11 @@ class Containers:
         settings = self.cached_settings(account, container)
         return (settings or await self.settings(account, container)).versioning
 
-    async def check_replaceable(self, target: ObjectName) -> None:
+    async def check_replaceable(self, target: ObjectName, archived: bool = False) -> None:
         """Raise Unavailable unless settings that are confirmed right now let a write replace what this name holds.
 
         Await nothing between this and sending the write. Versions and internal objects always pass.
+        `archived`: as in `Conditions`.
         """
         account, container, _ = target
         if internal(container):
@@ -271,7 +272,7 @@ class Containers:
             settings = self.cached_settings(account, container)
             if settings is None:
                 raise Unavailable("the container's settings could not be confirmed in time; retry")
-        if settings.versioning == ENABLED:
+        if settings.versioning == ENABLED or (settings.archive is not None and not archived):
             raise Unavailable("the container's versioning was changed during this request; retry")
 
     def last_settings(self, target: ObjectName) -> ContainerSettings:

@@ -51,6 +51,8 @@ SYMLINK = "sys:symlink"
 """Where a symbolic link leads (proxy.store.symlinks). Only in clusters of data format 3."""
 MANIFEST_ETAG = "sys:manifest-etag"
 """Of a static large object: the MD5 of its list of segments as Swift shows it. Only in clusters of data format 3."""
+UNLINKED = "unlinked"
+"""The ETag of a delete marker that was given its `Conditions.position`. Swift's clients are not shown such a marker."""
 NO_METADATA: Metadata = MappingProxyType({})
 
 
@@ -290,6 +292,12 @@ class Conditions:
     """A time that a majority of the machines has reached. To the conditions, what expired by then is missing."""
     imported_time: int = 0
     """For an import without versions: the timestamp to show as Last-Modified, until a client changes the object."""
+    position: int = 0
+    """The timestamp that is to name the new version, also while versioning is suspended. No version may have it yet."""
+    keep: Callable[[], Awaitable[Conditions]] | None = None
+    """Archives what the write would replace, and returns the conditions that pin that state (see archives)."""
+    archived: bool = False
+    """The writer has seen to the container's archive, if there is one."""
 
     def __bool__(self) -> bool:
         return self is not NO_CONDITIONS and bool(
@@ -301,6 +309,9 @@ class Conditions:
             or self.if_size_bytes is not None
             or self.if_modified_at_us is not None
             or self.imported is not None
+            or self.position
+            or self.keep is not None
+            or self.archived
             or self.if_delete_at_s is not None
         )
 

@@ -22,7 +22,8 @@ What a version replaces is not looked at here, but in `object_writes`. That is w
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -31,7 +32,7 @@ import trio
 from proxy.store.conditions import check_write
 from proxy.store.containers import Containers
 from proxy.store.entry import object_info, pack_meta, row_payload
-from proxy.store.imported import check_import
+from proxy.store.imported import check_import, is_stored
 from proxy.store.late_rows import LateRows
 from proxy.store.model import (
     NO_CONDITIONS,
@@ -60,6 +61,8 @@ HASH_IN_THREAD_BYTES: Final = 64 * 1024
 """MD5 of less than this takes less time than handing it to a thread and back."""
 _TOMBSTONE_SUCCESS: Final = frozenset((Status.APPLIED, Status.MISSING))
 _CONFIRMED_ATTEMPTS: Final = 4
+_KEPT_ATTEMPTS: Final = 64
+"""An attempt is lost only to a writer that succeeds, so this many can write one name at once."""
 
 
 class _InDoubt(Exception):
@@ -258,6 +261,9 @@ class Commits:
 
     async def check_early(self, target: ObjectName, conditions: Conditions) -> None:
         """Refuse what is certain to fail before its body is read; what passes is decided again under locks."""
+        if conditions.keep is not None:  # now, so that no upload waits on its devices for a long copy
+            await conditions.keep()
+            return
         if await self._containers.versioning(target):
             newest = await find_newest(self._cluster, target, data=False)
             if not newest.degraded:
@@ -274,14 +280,24 @@ class Commits:
         Whether what is there was left by an earlier container is asked between two attempts, not while it is held. With a
         version its object is held, and the newest version is looked up once it is.
         """
+        if conditions.keep is not None:
+            return await self._hold_kept(target, conditions.keep)
         hold = await self._hold(target, conditions)
-        if conditions.imported is not None:
+        if conditions.imported is not None and not conditions.position:
             try:
                 await check_import(self._containers, own_name(target), conditions.imported)
             except BaseException:
                 await hold.release()
                 raise
         return hold
+
+    async def _hold_kept(self, target: ObjectName, keep: Callable[[], Awaitable[Conditions]]) -> Hold:
+        """Hold the object in a state that `keep` has archived."""
+        for _ in range(_KEPT_ATTEMPTS):
+            archived = await keep()
+            with suppress(PreconditionFailed):
+                return await self.hold(target, archived)
+        raise Unavailable("the object is being written by others all the time; retry")
 
     async def hold_for_body(self, target: ObjectName, conditions: Conditions) -> Hold:
         """Hold the object for a record that names a body. Only devices that are locked by now can take that record.
@@ -309,7 +325,7 @@ class Commits:
             if confirm is not None:
                 hold.drop_unheard()
                 await confirm()
-            await self._containers.check_replaceable(target)
+            await self._containers.check_replaceable(target, conditions.archived or conditions.keep is not None)
         except BaseException:
             await hold.release()
             raise
@@ -344,6 +360,8 @@ class Commits:
             check_write(conditions, await self._info_of(target, newest))
             # The id was chosen before the lock. The write must not go below the version that it was decided on.
             top = position(name_of(newest), newest.entry.timestamp) if newest.entry and newest.live else 0
+            if conditions.position and await is_stored(self._containers, stored):
+                raise PreconditionFailed("this version exists already", "If-None-Match")
             if conditions.imported is None and top > position(stored, hold.timestamp):
                 raise PreconditionFailed("another version was written meanwhile", "", racing=True)
         except BaseException:

@@ -45,6 +45,7 @@ from proxy.store.model import (
     MARKER_TYPE,
     MODIFIED,
     NO_CONDITIONS,
+    UNLINKED,
     BadDigest,
     BodySource,
     Conditions,
@@ -157,7 +158,7 @@ class Writes:
         if request.conditions:
             await self._fetch(target, None, request.conditions)
         key = await self._keys.for_write(account, request.encryption)
-        target = await self._versions.place(target, request.conditions.imported)
+        target = await self._versions.place(target, request.conditions.position or request.conditions.imported)
         home = self._containers.container_timestamp(target.account, target.container)
         metadata = self._retained(target, request.metadata, request.conditions)
         metadata, envelope = (metadata, request.envelope) if key is None else key.seal(metadata)
@@ -364,9 +365,9 @@ class Writes:
 
     async def _add_marker(self, target: ObjectName, conditions: Conditions) -> ObjectInfo:
         """Delete the newest version for those who ask for none by its id."""
-        stored = await self._versions.place(target, conditions.imported)
+        stored = await self._versions.place(target, conditions.position or conditions.imported)
         home = self._containers.container_timestamp(stored.account, stored.container)
-        meta = pack_meta("", MARKER_TYPE, 0, _dated({}, conditions.imported), home)
+        meta = pack_meta(UNLINKED if conditions.position else "", MARKER_TYPE, 0, _dated({}, conditions.imported), home)
         noted = await self._leftover_segments.before_put(stored)
         timestamp, result = await self._commits.put_bytes(stored, b"", meta, conditions)
         entry = Entry(timestamp, timestamp, False, 0, meta)
@@ -426,7 +427,7 @@ class Writes:
         self, target: ObjectName, data: bytes, request: PutObjectRequest, key: DataKey | None
     ) -> ObjectInfo:
         md5 = md5_of(data) if len(data) < HASH_IN_THREAD_BYTES else await trio.to_thread.run_sync(md5_of, data)
-        target = await self._versions.place(target, request.conditions.imported)
+        target = await self._versions.place(target, request.conditions.position or request.conditions.imported)
         etag, pack, due_s = self._seal(target, md5, len(data), request, key)
         meta = pack(request.storage or REPLICATED)
         if due_s is not None:
@@ -450,7 +451,7 @@ class Writes:
         upload = coded or await self._commits.open_upload(target)
         try:
             await upload.send(pieces, body, None if key is None else key.encryptor())
-            target = await self._versions.place(target, request.conditions.imported)
+            target = await self._versions.place(target, request.conditions.position or request.conditions.imported)
             etag, pack, due_s = self._seal(target, upload.md5, upload.size_bytes, request, key)
             await self.announce_end(target, due_s)
             noted = await self._leftover_segments.before_put(target)

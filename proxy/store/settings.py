@@ -16,8 +16,8 @@ Invariants: pure; every metadata parses, and what is damaged gives no rights; th
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final
-from urllib.parse import unquote
+from typing import Final, NamedTuple
+from urllib.parse import unquote, unquote_to_bytes
 
 from proxy.store.cors import Rules, rules_of
 from proxy.store.envelope import ENCRYPTION, BucketEncryption, unpack_bucket_encryption
@@ -45,6 +45,10 @@ VERSIONING: Final = "sys:versioning"
 """ENABLED or SUSPENDED; without it no versions were ever kept."""
 ENABLED: Final = "Enabled"
 SUSPENDED: Final = "Suspended"
+ARCHIVE: Final = "sys:archive"
+"""STACK or HISTORY, a space, and the percent-encoded name of the container that gets what is replaced (see archives)."""
+STACK: Final = "stack"
+HISTORY: Final = "history"
 SOURCE: Final = "sys:source"
 """The old server that missing objects are read from, encrypted. No request can set it."""
 MIGRATED: Final = "sys:migrated"
@@ -55,6 +59,14 @@ WEBSITE: Final = "sys:website"
 LOGGING: Final = "sys:logging"
 NOTIFICATIONS: Final = "sys:notifications"
 _TEMP_URL_KEYS: Final = ("meta:temp-url-key", "meta:temp-url-key-2")
+
+
+class Archive(NamedTuple):
+    """Swift's older versioning, as a container has it set."""
+
+    mode: str
+    """STACK: a DELETE through Swift brings the previous version back. HISTORY: it archives, as a PUT does."""
+    container: bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +119,8 @@ class ContainerSettings:
     """For new objects that name no storage class; None: the ring's replicas."""
     conversion: str = ""
     """See CONVERSION. If there is one, older objects are to have that policy too."""
+    archive: Archive | None = None
+    """Where overwritten and deleted objects are copied to. A container that keeps versions has none."""
 
 
 def parse(account: str, container: bytes, info: ContainerInfo) -> ContainerSettings:
@@ -139,6 +153,7 @@ def parse(account: str, container: bytes, info: ContainerInfo) -> ContainerSetti
         logging=metadata.get(LOGGING, ""),
         notifications=metadata.get(NOTIFICATIONS, ""),
         storage_policy=unpack_policy(metadata[STORAGE_POLICY]) if STORAGE_POLICY in metadata else None,
+        archive=archive_of(metadata),
         conversion=metadata.get(CONVERSION, ""),
         blocks_public_acls=metadata.get(PUBLIC_ACCESS_BLOCK, "")[:1] == "1",
         ignores_public_acls=metadata.get(PUBLIC_ACCESS_BLOCK, "")[1:2] == "1",
@@ -148,6 +163,15 @@ def parse(account: str, container: bytes, info: ContainerInfo) -> ContainerSetti
 def versioning_of(metadata: Metadata) -> str:
     """The state of versioning that is in force. Object lock implies ENABLED, even if a request to suspend raced with it."""
     return ENABLED if OBJECT_LOCK in metadata else metadata.get(VERSIONING, "")
+
+
+def archive_of(metadata: Metadata) -> Archive | None:
+    """The archive that is in force. Versioning comes first, if a request for it has raced with this setting."""
+    if ARCHIVE not in metadata or versioning_of(metadata):
+        return None
+    mode, _, location = metadata[ARCHIVE].partition(" ")
+    container = unquote_to_bytes(location).partition(b"/")[0]
+    return Archive(mode, container) if container and b"\x00" not in container else None
 
 
 def missed_setting(before: ContainerSettings, now: ContainerSettings, written: ObjectInfo, *, deletion: bool) -> str:

@@ -21,6 +21,7 @@ Idea: parts side by side, each with one subject and given the parts that it need
     conversion_queue    objects that were not stored where they belong
     transitions         one version, converted to another storage policy or class
     events              notifications, queued for their targets
+    archives            copies of what is replaced, in Swift's older versioning
     admission           quotas before a write, and events after it
 
 `ObjectStore` makes them and offers their methods as its own. They are bound, not wrapped: a call costs what a call of the
@@ -100,7 +101,8 @@ class ObjectStore:
         self.conversion_queue = writes.conversion_queue
         self.transitions = Transitions(cluster, reads, self.late_rows)
         self.events = Publisher(containers)
-        admission = Admission(accounts, containers, reads, writes, self.events)
+        admission = Admission(accounts, containers, reads, writes, self.events, now_us)
+        self.archives = admission.archives
 
         self.create_account = accounts.create_account
         self.head_account = accounts.head_account

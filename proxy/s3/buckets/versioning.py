@@ -24,7 +24,7 @@ from proxy.s3.xml import CONTENT_TYPE, child_text, document, element
 from proxy.store.model import ListedPrefix
 from proxy.store.object_lock import OBJECT_LOCK
 from proxy.store.policies.policy import STANDARD
-from proxy.store.settings import ENABLED, SOURCE, SUSPENDED, VERSIONING, versioning_of
+from proxy.store.settings import ARCHIVE, ENABLED, SOURCE, SUSPENDED, VERSIONING, versioning_of
 from proxy.store.store import ObjectStore
 from proxy.store.version_listing import ListedVersion, VersionListing, list_versions
 from storage_node.timestamp import microseconds
@@ -64,6 +64,9 @@ class Versioning:
         if (child_text(root, "MfaDelete") or "Disabled").strip() != "Disabled":
             raise S3Error("NotImplemented", "Deleting with multi-factor authentication is not implemented.")
         metadata = (await self._store.containers.confirmed_container(call.account, call.bucket)).metadata
+        if ARCHIVE in metadata and not versioning_of(metadata):
+            message = "The bucket has Swift's X-Versions-Location or X-History-Location. Remove that first."
+            raise S3Error("InvalidBucketState", message)
         if status == ENABLED:
             check_devices(self._store)
         elif OBJECT_LOCK in metadata:
