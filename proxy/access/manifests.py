@@ -8,6 +8,9 @@ Idea: as in Swift, where each segment is a request of its own, the right to read
 segments of segments count too: an object that is itself put together has an etag with a dash, so that only those are looked
 up. The parts of an S3 upload belong to their object alone, and need no right of their own.
 
+A segment may be a symbolic link, or become one at any time. So its target is authorized when the stream opens it
+(`segment_links`), and no other segment pays for a look-up.
+
 Each container is asked about once; each name only where a policy or a restricted access key may tell them apart.
 
 Invariant: no byte of a container is sent to a caller who may not read that container.
@@ -15,14 +18,24 @@ Invariant: no byte of a container is sent to a caller who may not read that cont
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Awaitable, Callable, Iterable
 
 import trio
 
-from proxy.access.authorization import Action, Who, authorize
+from proxy.access.authorization import Action, Refused, Who, authorize
+from proxy.access.symlinks import follow_link
 from proxy.store.dynamic_large import DLO, parse_dlo
-from proxy.store.model import NoSuchContainer, NoSuchObject, ObjectInfo
+from proxy.store.model import (
+    SYMLINK,
+    BrokenLink,
+    NameInvalid,
+    NoSuchContainer,
+    NoSuchObject,
+    ObjectInfo,
+    SegmentMissing,
+)
 from proxy.store.names import ObjectName
+from proxy.store.object_reads import FollowLink, OpenObject
 from proxy.store.store import ObjectStore
 
 DEPTH_MAX = 10
@@ -70,8 +83,24 @@ async def check_parts(store: ObjectStore, who: Who, account: str, info: ObjectIn
     nested = {ObjectName(part.account, part.container, part.name): part.etag for part in segments if "-" in part.etag}
     for name, etag in nested.items():
         try:
-            part = await store.head_object(*name)
-        except (NoSuchObject, NoSuchContainer):
+            place, part = name, await store.head_object(*name)
+            if SYMLINK in part.metadata:
+                place, part = await follow_link(store, who, part, lambda target: store.head_object(*target))
+        except (NoSuchObject, NoSuchContainer, BrokenLink, NameInvalid):
             continue  # the same
         if part.etag == etag:  # another version would not be read
-            await check_parts(store, who, name.account, part, depth + 1)
+            await check_parts(store, who, place.account, part, depth + 1)
+
+
+def segment_links(store: ObjectStore, who: Who) -> FollowLink:
+    """How a large object's stream follows segments that are symbolic links: as far as this reader may."""
+
+    async def follow(link: ObjectInfo, look_up: Callable[[ObjectName], Awaitable[OpenObject]]) -> OpenObject:
+        try:
+            name, opened = await follow_link(store, who, link, look_up)
+            await check_parts(store, who, name.account, opened.info)
+        except (Refused, TooDeep, BrokenLink, NameInvalid) as error:
+            raise SegmentMissing("a segment of this object is a symbolic link that can't be followed") from error
+        return opened
+
+    return follow

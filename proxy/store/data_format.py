@@ -1,7 +1,7 @@
 """Whether the cluster may store what release 0.2 would misread.
 
-`ringstead upgrade finish` gives devices data format 3 only after every node runs a release that knows it. So the devices that
-are up speak for those that are down, and an outage does not turn a feature off.
+`ringstead upgrade finish` gives devices data format 3 only after every node runs a release that knows it. So the devices
+that are up speak for those that are down, and an outage does not turn a feature off.
 """
 
 from __future__ import annotations

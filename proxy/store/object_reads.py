@@ -14,11 +14,11 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Protocol
+from typing import Protocol, TypeAlias
 
 from proxy.store.bodies.reading import StoredStream
 from proxy.store.conditions import check_read
@@ -36,6 +36,7 @@ from proxy.store.model import (
     CERTAIN,
     DEGRADED,
     NO_CONDITIONS,
+    SYMLINK,
     Conditions,
     DeleteMarker,
     ListQuery,
@@ -64,7 +65,7 @@ from storage_node.timestamp import wall_clock_us
 class OpenObject:
     """An object about to be read: what HEAD says, and streams of its bytes."""
 
-    __slots__ = ("_customer_key", "_decryptor", "_open_expired", "_store", "_version", "info", "small")
+    __slots__ = ("_customer_key", "_decryptor", "_open_expired", "_store", "_version", "info", "links", "small")
 
     def __init__(
         self,
@@ -84,6 +85,8 @@ class OpenObject:
         self.info = info
         self.small = small
         """All of its bytes, if they are at hand."""
+        self.links: FollowLink | None = None
+        """Follows segments that are symbolic links, with the reader's rights. Without it they count as missing."""
 
     async def begin(self, start: int, stop: int) -> ObjectStream:
         """A stream whose first source is open, so that no writer takes its bytes away.
@@ -107,7 +110,7 @@ class OpenObject:
             whole = start == 0 and stop >= len(self.small)
             return BytesStream(self.small if whole else memoryview(self.small)[start:stop])
         if self.info.manifest is not None:
-            open_segment = partial(self._store.open_segment, customer_key=self._customer_key)
+            open_segment = partial(self._store.open_segment, customer_key=self._customer_key, links=self.links)
             opener = exempt(OPEN_EXPIRED, open_segment) if self._open_expired else open_segment
             return ManifestStream(self.info.manifest.segments, start, stop, opener)
         if self._decryptor is not None:
@@ -119,6 +122,10 @@ class OpenObject:
 
     async def aclose(self) -> None:
         """Let go of it. Streams are closed by whoever reads them."""
+
+
+FollowLink: TypeAlias = Callable[[ObjectInfo, Callable[[ObjectName], Awaitable[OpenObject]]], Awaitable[OpenObject]]
+"""Opens a link's target with the given function. Raises SegmentMissing."""
 
 
 class Source(Protocol):
@@ -192,7 +199,7 @@ class Reads:
         raw_manifest: bool = False,
         version: str | None = None,
     ) -> ObjectInfo:
-        """What there is: the newest version, or that of an id.
+        """What there is: the newest version, or that of an id. A symbolic link is not followed, and meets any condition.
 
         Raises NoSuchObject, NoSuchContainer, NotModified, PreconditionFailed, Unavailable.
         """
@@ -205,7 +212,7 @@ class Reads:
             info = await source.head(target, version)
         if info.metadata:
             self._check_time(info)
-        if conditions:
+        if conditions and SYMLINK not in info.metadata:
             check_read(conditions, info)
         return info
 
@@ -235,6 +242,8 @@ class Reads:
             return opened
         if info.metadata:
             self._check_time(info)
+            if SYMLINK in info.metadata and info.manifest is None:
+                return OpenObject(self, found, info, b"")
         if info.envelope is not None or customer_key is not None:
             return await self._open_encrypted(found, info, conditions, customer_key)
         if conditions is not NO_CONDITIONS:
@@ -378,17 +387,31 @@ class Reads:
         return await read_all(stream)
 
     async def open_segment(
-        self, segment: Segment, first: int, last: int, customer_key: bytes | None = None
+        self,
+        segment: Segment,
+        first: int,
+        last: int,
+        customer_key: bytes | None = None,
+        links: FollowLink | None = None,
     ) -> ObjectStream:
         """A stream of a segment's bytes first..last. Raises SegmentMissing if it is gone or has changed."""
 
+        async def look_up(name: ObjectName, raw: bool) -> OpenObject:
+            opened = await self.open_object(*name, raw_manifest=raw, customer_key=None if raw else customer_key)
+            opened.links = links
+            return opened
+
+        async def find(*, raw: bool) -> OpenObject:
+            opened = await look_up(ObjectName(segment.account, segment.container, segment.name), raw)
+            if links is not None and SYMLINK in opened.info.metadata:
+                return await links(opened.info, partial(look_up, raw=raw))
+            return opened
+
         async def attempt() -> ObjectStream:
             try:
-                opened = await self.open_object(
-                    segment.account, segment.container, segment.name, customer_key=customer_key
-                )
+                opened = await find(raw=False)
                 if DLO in opened.info.metadata and opened.info.etag != segment.etag:  # listed with its own bytes
-                    opened = await self.open_object(segment.account, segment.container, segment.name, raw_manifest=True)
+                    opened = await find(raw=True)
             except (NoSuchObject, NoSuchContainer) as error:
                 raise SegmentMissing("a segment of this object is gone") from error
             info = opened.info

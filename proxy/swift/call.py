@@ -53,6 +53,7 @@ class Call:
         "headers",
         "imported",
         "inherited",
+        "location",
         "name",
         "owner",
         "parameters",
@@ -77,6 +78,8 @@ class Call:
         self.settings: ContainerSettings
         """The container's, from before the operation starts; the defaults where there is none yet."""
         self.parameters: Mapping[str, str] = parse_query(request.query) if request.query else NO_PARAMETERS
+        self.location = b""
+        """The path that a symbolic link has led this request to."""
         self.found: ObjectInfo | None = None
         """The object that a GET or HEAD has answered with, for whoever made the subrequest."""
         self.imported: Conditions | None = None

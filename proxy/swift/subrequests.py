@@ -47,7 +47,7 @@ def derived_call(
     derived.request.caller = outer.caller
     derived.headers, derived.parameters = sent, parameters
     derived.account, derived.container, derived.name = target
-    derived.found, derived.inherited = None, None
+    derived.found, derived.inherited, derived.location = None, None, b""
     if account != call.account:
         derived.owner = owns(call.user, account)
     return derived

@@ -14,6 +14,7 @@ from proxy.s3.call import Call
 from proxy.s3.errors import invalid_argument
 from proxy.s3.objects.copying import checksum_elements
 from proxy.s3.objects.objects import DEGRADED
+from proxy.s3.objects.symlinks import describe_target
 from proxy.s3.objects.upload_store import UPLOAD_ID
 from proxy.s3.request.encryption import (
     customer_key,
@@ -22,7 +23,7 @@ from proxy.s3.request.headers import VERSION_ID
 from proxy.s3.settings import LIST_KEYS_MAX, PART_NUMBER_MAX, S3Settings
 from proxy.s3.xml import CONTENT_TYPE, document
 from proxy.store.encryption.data_keys import unlocked
-from proxy.store.model import Metadata, ObjectInfo, Segment
+from proxy.store.model import SYMLINK, Metadata, ObjectInfo, Segment
 from proxy.store.policies.policy import STANDARD
 from proxy.store.store import ObjectStore
 
@@ -40,6 +41,8 @@ class Attributes:
         """GetObjectAttributes."""
         wanted = _wanted(call.headers)
         info = await self._store.head_object(call.account, call.bucket, call.key, version=call.version)
+        if SYMLINK in info.metadata:
+            _, info = await describe_target(self._store, call, info)
         info = unlocked(info, customer_key(call.headers))
         parts: list[str] = []
         if "ETag" in wanted:

@@ -28,6 +28,7 @@ from functools import partial
 from urllib.parse import unquote_to_bytes
 
 from proxy.access.authorization import Action
+from proxy.access.manifests import segment_links
 from proxy.http.message import Response
 from proxy.s3.access import BucketAccess, check_segments
 from proxy.s3.acls import Acls
@@ -37,6 +38,7 @@ from proxy.s3.call import Call
 from proxy.s3.dates import iso_date
 from proxy.s3.errors import S3Error, invalid_argument, no_such_version, not_implemented
 from proxy.s3.objects.objects import DEGRADED
+from proxy.s3.objects.symlinks import open_target
 from proxy.s3.objects.upload_store import UPLOAD_ID
 from proxy.s3.request.conditions import copy_source_conditions, write_conditions
 from proxy.s3.request.encryption import (
@@ -59,6 +61,7 @@ from proxy.store.envelope import Encryption, Mode
 from proxy.store.grants import ACL, OBJECT_OWNER
 from proxy.store.model import (
     MANIFEST_ETAG,
+    SYMLINK,
     BodySource,
     DeleteMarker,
     Metadata,
@@ -119,10 +122,10 @@ class Copying:
         conditions = write_conditions(headers)
         encryption = wanted_encryption(headers)
         storage = await requested_storage(self._store.policies, headers)
-        account, opened = await self.open_source(call, source)
+        account, opened, is_link = await self._open_source(call, source)
         info = opened.info
         itself = (account, source.bucket, source.key) == (call.account, call.bucket, call.key)
-        itself = itself and source.version_id is None
+        itself = itself and source.version_id is None and not is_link
         recrypted = bool(encryption or call.settings.encryption or customer_key(headers, COPY_SOURCE))
         if itself and not recrypted and info.envelope is not None:
             encryption = info.envelope.encryption
@@ -190,6 +193,10 @@ class Copying:
 
         Raises NoSuchKey, NoSuchVersion, NoSuchBucket, AccessDenied, PreconditionFailed, InvalidRequest (too large).
         """
+        return (await self._open_source(call, source))[:2]
+
+    async def _open_source(self, call: Call, source: CopySource) -> tuple[str, OpenObject, bool]:
+        """The same, and whether the source is a symbolic link. What is opened is then its target."""
         action = Action.GET_OBJECT if source.version_id is None else Action.GET_OBJECT_VERSION
         settings = await self._access.admit(call.who, action, source.bucket, source.key, version=source.version_id)
         account = settings.account
@@ -198,6 +205,9 @@ class Copying:
             opened = await self._store.open_object(
                 account, source.bucket, source.key, version=source.version_id, customer_key=key
             )
+            home, is_link = account, SYMLINK in opened.info.metadata
+            if is_link:
+                home, opened = await open_target(self._store, call, opened.info, key)
         except NoSuchVersion:
             raise no_such_version(source.key.decode(), source.version_id or "") from None
         except DeleteMarker as marker:
@@ -211,12 +221,13 @@ class Copying:
         try:
             expected = call.headers.get(b"x-amz-source-expected-bucket-owner")
             await self._access.check_owner(expected, call.user, account)
-            await check_segments(self._store, call, account, opened.info)
+            await check_segments(self._store, call, home, opened.info)
+            opened.links = segment_links(self._store, call.who)
             check_copy_source(copy_source_conditions(call.headers), opened.info)
         except (StoreError, S3Error):
             await opened.aclose()
             raise
-        return account, opened
+        return account, opened, is_link
 
 
 def parse_copy_source(value: bytes) -> CopySource:

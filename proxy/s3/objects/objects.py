@@ -21,12 +21,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 
+from proxy.access.manifests import segment_links
 from proxy.http.conditions import if_range_holds
 from proxy.http.message import HeaderList, Response
 from proxy.s3.access import check_segments, may_bypass
 from proxy.s3.acls import ACL_HEADERS, Acls
 from proxy.s3.call import Call
 from proxy.s3.errors import S3Error, invalid_argument, no_such_version, not_implemented
+from proxy.s3.objects.symlinks import describe_target, open_target
 from proxy.s3.request.conditions import read_conditions, write_conditions
 from proxy.s3.request.encryption import (
     customer_key,
@@ -50,6 +52,7 @@ from proxy.store.encryption.data_keys import unlocked
 from proxy.store.lifecycle import DAY_US
 from proxy.store.model import (
     OBJECT_SIZE_BYTES_MAX,
+    SYMLINK,
     CustomerKeyRequired,
     Metadata,
     NoSuchObject,
@@ -142,19 +145,24 @@ class Objects:
         except CustomerKeyRequired as error:
             select(error.info, None, part_number)  # a part that does not exist is reported first
             raise
-        info = opened.info
+        own = info = opened.info
+        account = call.account
+        if SYMLINK in info.metadata:
+            account, opened = await open_target(self._store, call, own, key, read_conditions(headers))
+            info = opened.info
         small = opened.small
         range_value = headers.get(b"range")
         if small is not None and range_value is None and not call.parameters and info.envelope is None:
             plain = _describe(info, headers.get(b"x-amz-checksum-mode") is not None)
             if call.settings.lifecycle:
-                plain += expiration_header(call.settings.lifecycle, call.key, info, self._day_us)
+                plain += expiration_header(call.settings.lifecycle, call.key, own, self._day_us)
             return Response(200, plain, small)
         try:
             if info.manifest is not None:
-                await check_segments(self._store, call, call.account, info)
+                await check_segments(self._store, call, account, info)
+                opened.links = segment_links(self._store, call.who)
             selection = select(info, _honoured_range(call, info), part_number)
-            answer = await self._headers(call, info, selection)
+            answer = await self._headers(call, info, selection, own)
         except (S3Error, StoreError):
             await opened.aclose()
             raise
@@ -168,25 +176,26 @@ class Objects:
         """HeadObject."""
         headers = call.headers
         part_number = _read_parameters(call) if call.parameters else None
-        info = await self._store.head_object(
-            call.account, call.bucket, call.key, read_conditions(headers), version=call.version
-        )
+        account, conditions = call.account, read_conditions(headers)
+        own = info = await self._store.head_object(account, call.bucket, call.key, conditions, version=call.version)
+        if SYMLINK in info.metadata:
+            account, info = await describe_target(self._store, call, own, conditions)
         info = unlocked(info, customer_key(headers))
         if info.manifest is not None:
-            await check_segments(self._store, call, call.account, info)
+            await check_segments(self._store, call, account, info)
         selection = select(info, _honoured_range(call, info), part_number)
-        answer = await self._headers(call, info, selection)
+        answer = await self._headers(call, info, selection, own)
         answer.append((b"content-length", b"%d" % (selection.stop - selection.start)))
         return Response(206 if selection.partial else 200, answer)
 
-    async def _headers(self, call: Call, info: ObjectInfo, selection: Selection) -> HeaderList:
-        """The headers of a GET or HEAD, but for the length."""
+    async def _headers(self, call: Call, info: ObjectInfo, selection: Selection, own: ObjectInfo) -> HeaderList:
+        """The headers of a GET or HEAD, but for the length. `own` is the key's object: `info`, or a link to it."""
         wants_checksum = call.headers.get(b"x-amz-checksum-mode") is not None
         whole = selection.stop - selection.start == info.size_bytes and selection.part_index is None
         answer = _describe(info, wants_checksum and whole)
         answer += encryption_headers(info.envelope, call.headers)
         if call.settings.lifecycle:
-            answer += expiration_header(call.settings.lifecycle, call.key, info, self._day_us)
+            answer += expiration_header(call.settings.lifecycle, call.key, own, self._day_us)
         if selection.partial:
             span = b"bytes %d-%d/%d" % (selection.start, selection.stop - 1, info.size_bytes)
             answer.append((b"content-range", span))

@@ -16,14 +16,14 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 
-from proxy.access.manifests import TooDeep, check_parts
+from proxy.access.manifests import TooDeep, check_parts, segment_links
 from proxy.http.conditions import if_range_holds
 from proxy.http.dates import http_date
 from proxy.http.message import HeaderList, Response, ResponseStream
 from proxy.http.ranges import ByteRange, MultipartRanges, parse_ranges
 from proxy.store.conditions import check_read as check_conditions
 from proxy.store.dynamic_large import DLO
-from proxy.store.model import NotModified, ObjectInfo, ObjectStream, PreconditionFailed
+from proxy.store.model import SYMLINK, NotModified, ObjectInfo, ObjectStream, PreconditionFailed
 from proxy.store.names import ObjectName
 from proxy.store.object_reads import OpenObject, ended
 from proxy.store.streams import looked_up_again
@@ -32,6 +32,7 @@ from proxy.swift.errors import SwiftError
 from proxy.swift.metadata import add_object_headers, expired, header_value, truthy
 from proxy.swift.objects.preconditions import read_conditions
 from proxy.swift.objects.static_large import manifest_document, shown, shown_etag
+from proxy.swift.objects.symlinks import follows, link_headers, located, raise_located, through_link
 from proxy.swift.times import decimal_seconds
 
 DEGRADED = (b"X-Ringstead-Consistency", b"degraded")
@@ -44,9 +45,13 @@ _CACHING = frozenset((b"Cache-Control", b"Expires"))
 
 async def get_object(service: Service, call: Call) -> Response:
     """GET: 200, 206, 304; 400, 404, 412, 416."""
-    if call.parameters.get("multipart-manifest") == "get":
-        return await looked_up_again(partial(_get_manifest, service, call))
-    return await looked_up_again(partial(_get_object, service, call))
+    read = _get_manifest if call.parameters.get("multipart-manifest") == "get" else _get_object
+    try:
+        response = await looked_up_again(partial(read, service, call))
+    except Exception as error:
+        raise_located(call, error)
+        raise
+    return located(call, response) if call.location else response
 
 
 async def _get_object(service: Service, call: Call) -> Response:
@@ -78,6 +83,15 @@ async def _get_object(service: Service, call: Call) -> Response:
 
 async def head_object(service: Service, call: Call) -> Response:
     """HEAD: 200, 206 for a part, 304; 400, 404, 412, 416."""
+    try:
+        response = await _head_object(service, call)
+    except Exception as error:
+        raise_located(call, error)
+        raise
+    return located(call, response) if call.location else response
+
+
+async def _head_object(service: Service, call: Call) -> Response:
     if call.parameters.get("multipart-manifest") == "get":
         response = await _get_manifest(service, call)
         response.body = b""
@@ -102,6 +116,14 @@ async def open_readable(service: Service, call: Call, name: ObjectName, *, raw: 
     opened = await service.store.open_object(*name, newest=newest, raw_manifest=raw, version=call.version_of(name))
     info = opened.info
     if info.metadata or info.manifest is not None:
+        if SYMLINK in info.metadata and follows(call):
+            await _check(service, call, name.account, replace(info, manifest=None))
+            name, opened = await through_link(
+                service, call, info, lambda target: service.store.open_object(*target, newest=newest, raw_manifest=raw)
+            )
+            info = opened.info
+        if info.manifest is not None:
+            opened.links = segment_links(service.store, call.who)
         try:
             await _check(service, call, name.account, info)
         except BaseException:
@@ -115,6 +137,11 @@ async def describe(service: Service, call: Call, name: ObjectName, *, raw: bool 
     newest = truthy(call.headers.get(b"x-newest"))
     info = await service.store.head_object(*name, newest=newest, raw_manifest=raw, version=call.version_of(name))
     if info.metadata or info.manifest is not None:
+        if SYMLINK in info.metadata and follows(call):
+            await _check(service, call, name.account, replace(info, manifest=None))
+            name, info = await through_link(
+                service, call, info, lambda target: service.store.head_object(*target, newest=newest, raw_manifest=raw)
+            )
         await _check(service, call, name.account, info)
     return info
 
@@ -144,6 +171,8 @@ def object_headers(info: ObjectInfo) -> HeaderList:
     ]
     if metadata:
         add_object_headers(headers, metadata)
+        if SYMLINK in metadata:
+            headers += link_headers(metadata)
     if large and DLO not in metadata:
         headers.append(_STATIC_LARGE_OBJECT)
     if info.consistency.degraded:

@@ -24,6 +24,7 @@ from proxy.swift.call import Call, Service
 from proxy.swift.errors import HTML, SwiftError, page
 from proxy.swift.expiry import expected_delete_at
 from proxy.swift.metadata import expired, header_text, kept_metadata, object_metadata, truthy
+from proxy.swift.objects import symlinks
 from proxy.swift.objects.preconditions import write_conditions
 from proxy.swift.objects.reading import DEGRADED
 from proxy.swift.objects.static_large import shown_etag
@@ -45,6 +46,8 @@ async def put_object(service: Service, call: Call) -> Response:
         if length > service.settings.file_size_bytes_max:
             raise SwiftError(413, close=True)
     request = put_request(service, call, await conditions_of(service, call))
+    if symlinks.TARGET in call.headers or call.inherited:
+        request = await symlinks.link_request(service, call, request)
     try:
         info = await service.store.put_object(call.account, call.container, call.name, body, request)
     except NoSuchObject as error:
@@ -53,7 +56,8 @@ async def put_object(service: Service, call: Call) -> Response:
 
 
 async def post_object(service: Service, call: Call) -> Response:
-    """POST: new metadata for an object. 202; 400, 404."""
+    """POST: new metadata for an object. 202; 307 for a symbolic link; 400, 404."""
+    symlinks.refuse_target(call)
     headers = call.headers
     name = ObjectName(call.account, call.container, call.name)
     metadata = object_metadata(headers, service.settings, service.clock())
@@ -63,6 +67,7 @@ async def post_object(service: Service, call: Call) -> Response:
     metadata.update(kept_metadata(info.metadata))
     content_type = given_content_type(call)
     updated = await service.store.update_object(*name, metadata, content_type)
+    symlinks.redirect_post(updated)
     answer: HeaderList = [HTML, (b"X-Timestamp", decimal_seconds(updated.modified_us))]
     if updated.consistency.degraded:
         answer.append(DEGRADED)
