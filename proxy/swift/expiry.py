@@ -17,7 +17,6 @@ from proxy.swift.errors import SwiftError
 
 LATEST_S: Final = 9_999_999_999
 """Swift's latest time, in the year 2286."""
-_SHOWN_MAX: Final = 10**19
 _OFFSET_DIGITS_MAX: Final = 16
 
 
@@ -29,7 +28,7 @@ def requested_delete_at(headers: Mapping[bytes, bytes], now_s: float) -> int:
         number = int(headers[header.lower().encode()])
     except ValueError:
         raise SwiftError(400, f"Non-integer {header}") from None
-    delete_at = min(int(now_s) + number, LATEST_S) if relative else min(number, _SHOWN_MAX)
+    delete_at = min(int(now_s) + number if relative else number, LATEST_S)
     if delete_at <= now_s:
         raise SwiftError(400, f"{header} in past")
     return delete_at

@@ -97,6 +97,14 @@ async def test_what_is_due_is_settled_and_nothing_else(autojump_clock: trio.test
     assert (statistics.deleted, statistics.backlog, statistics.looks) == (2 * (PAGE + 100), 0, 1)
 
 
+async def test_a_delay_keeps_what_has_expired(autojump_clock: trio.testing.MockClock) -> None:
+    """Such rows are no backlog."""
+    queue = Shards([0], {0: {item(NOW_S - 99), item(NOW_S - 100)}})
+    expirer = expirer_of(queue, autojump_clock, delay_s=100.0)
+    await expirer.look()
+    assert (queue.rows[0], expirer.statistics().backlog) == ({item(NOW_S - 99)}, 0)
+
+
 async def test_it_keeps_to_its_time(autojump_clock: trio.testing.MockClock) -> None:
     """A row is settled within the interval after its time."""
     queue = Shards([0], {0: {item(NOW_S + second) for second in range(1, 40)}})
