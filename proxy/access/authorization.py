@@ -1,8 +1,8 @@
 """May somebody do something? One evaluation for both dialects, asked before an operation starts.
 
 Problem: a container is open to its project, to administrators, to whom its ACL, its account's ACL or its policy names and to
-bearers of signed URLs, whichever dialect they speak. Rules that each dialect applies in its own way drift apart, and a new one
-would have to be added to each operation.
+bearers of signed URLs, whichever dialect they speak. Rules that each dialect applies in its own way drift apart, and a
+new one would have to be added to each operation.
 
 Idea: `may` is a pure function of who asks, what for, and of what. Both dialects translate their requests into an `Action`,
 in AWS's word for it where there is one, so that a policy can name it. `authorize` is the thin shell around it: it brings
@@ -19,7 +19,8 @@ Invariants:
 - `may` is pure, and lets in nobody whom no rule names.
 - The role reader and an access key's restrictions come first: no ACL, ownership or policy gives back what they take away.
 - What any policy denies, no other rule allows. Administrators can always read, replace and delete a bucket's policy.
-- IAM users and roles get nothing for belonging to a project (see `identity_policy`).
+- IAM users and roles get nothing for belonging to a project (see `identity_policy`). Nor do guests, whom S3's grants and
+  policies for a whole project leave out.
 - A stranger is refused alike whether or not there is such a container.
 - Without a majority for a container's or an account's settings, the owner and administrators can still read and list.
   Every other request is told to try again. No right comes from a degraded read of an object's ACL or tags.
@@ -219,6 +220,8 @@ def may(who: Who, action: Action, resource: Resource, now_s: float = 0.0) -> Dec
             denial, by_policy = policy.decide(context, arn, user.names if user else ())
             if denial and not _repairs(user, action):
                 return _refusal(who, action, settings, f"denied by {denial}")
+            if by_policy and user is not None and user.guest:
+                by_policy = policy.decide(context, arn, user.names[1:])[1]
         if user is not None and is_iam:
             verdict = verdict_of(user, context, arn)
             if verdict.denial:
@@ -291,7 +294,7 @@ def _is_granted(resource: Resource, action: Action, user: User | None) -> bool:
         grants, permission = resource.grants, _BY_OBJECT_ACL.get(action, "")
     if not (grants and permission):
         return False
-    names = (EVERYBODY,) if user is None else (EVERYBODY, USERS, user.id, user.project)
+    names = (EVERYBODY,) if user is None else (EVERYBODY, USERS, user.id, user.id if user.guest else user.project)
     return grants_to(grants, names, permission)
 
 

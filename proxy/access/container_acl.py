@@ -96,8 +96,9 @@ def own_names(user: User) -> tuple[str, ...]:
 
 
 def project_names(user: User) -> tuple[str, ...]:
-    """The elements that name the whole project that a user acts in."""
-    return (user.project, user.account, f"{user.project}:*")
+    """The elements that name the whole project that a user acts in. As in Swift, the account's name leaves out guests."""
+    names = (user.project, f"{user.project}:*")
+    return names if user.guest else (*names, user.account)
 
 
 def user_granted(acl: str, user: User, account: str = "") -> bool:
@@ -142,7 +143,7 @@ def referrer_granted(acl: str, referrer: bytes | None) -> bool:
 
 def owns(user: User | None, account: str) -> bool:
     """Whether the account is the user's own, or one of all those that an administrator may act on."""
-    if user is None or user.iam is not None:
+    if user is None or user.iam is not None or user.guest:
         return False
     return user.account == account or is_own(user, account) or (user.is_reseller and not account.startswith("."))
 

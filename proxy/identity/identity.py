@@ -46,7 +46,7 @@ from proxy.identity.passwords import PASSWORD_WAITERS_MAX, FailureLimiter, Passw
 from proxy.identity.principals import role_session
 from proxy.identity.profiles import LDAP_DOMAIN, Assignment, ProjectRole
 from proxy.identity.registry import EMPTY, Registry
-from proxy.identity.scopes import Login, assignments_of, login_of, needs_registry, scoped
+from proxy.identity.scopes import Login, assignments_of, in_role, login_of, needs_registry, scoped
 from proxy.identity.sessions import TEMPORARY_KEY_PREFIX, Origin, SessionTokens
 from proxy.identity.tokens import Token, TokenSigner
 from proxy.identity.user_store import UserStore, key_holder
@@ -257,8 +257,8 @@ class Identity:
             user, origin_secret = await self.by_access_key(origin.access_key)
             if origin_of(user, origin.access_key, origin_secret).fingerprint != origin.fingerprint:
                 raise UnknownAccessKey("the session's access key was removed")
-            if user.reader and session.role_id:
-                raise UnknownAccessKey("a reader can't assume a role")
+            if (user.reader or user.guest) and session.role_id:
+                raise UnknownAccessKey(f"a {user.role} can't assume a role")
             ends_s.append(self._keys[origin.access_key][0])
         elif origin.login:
             user = await self.by_token(origin.login)
@@ -312,7 +312,7 @@ class Identity:
         token = self.new_token(user)
         if life_s is not None:
             token = replace(token, expires_s=token.issued_s + life_s, role=user.role)
-        elif user.project == user.home and not user.reader:
+        elif user.project == user.home and not (user.reader or user.guest):
             token = replace(token, id="")  # the format that version 0.1 accepts
         return self.signer.sign(token), token.expires_s - token.issued_s
 
@@ -360,7 +360,7 @@ class Identity:
         described = (AccessKey(access_key, created_us=user.created_us),)
         record = UserRecord(user, keys, salt, hashed, described=described)
         record = await self.create(with_profile(record, assignments=(Assignment(project, role),)) if role else record)
-        return NewUser(replace(record.user, reader=role is ProjectRole.READER), access_key, secret_key, password)
+        return NewUser(in_role(record.user, project, role) if role else record.user, access_key, secret_key, password)
 
     def check_storable(self, role: ProjectRole) -> None:
         """Raises InvalidUser for a role that some machine of the cluster may not know."""

@@ -22,6 +22,8 @@ REVOKED_MAX: Final = 500
 class ProjectRole(StrEnum):
     """What a user may do in a project. Each role includes reader and member, as far as they come before it."""
 
+    GUEST = "guest"
+    """Its holder logs in to the project, and may do there only what ACLs and bucket policies give them."""
     READER = "reader"
     MEMBER = "member"
     SERVICE = "service"
@@ -34,12 +36,12 @@ class ProjectRole(StrEnum):
     @property
     def implied(self) -> tuple[ProjectRole, ...]:
         """This role and those that it includes, the weakest first."""
-        return (*_ORDER[: min(_ORDER.index(self), 2)], self)
+        return (*_ORDER[1 : min(_ORDER.index(self), 3)], self)
 
     @property
     def needs_format_3(self) -> bool:
         """Whether release 0.2 takes a record with this role for damaged."""
-        return self in (ProjectRole.SERVICE, ProjectRole.RESELLER_ADMIN)
+        return self in (ProjectRole.GUEST, ProjectRole.SERVICE, ProjectRole.RESELLER_ADMIN)
 
     @classmethod
     def _missing_(cls, value: object) -> ProjectRole | None:
@@ -116,7 +118,7 @@ class Profile:
     def owns(self, home: str) -> bool:
         """Whether the user may do everything in their home project, whatever the registry says."""
         is_active = self.enabled and not self.suspended and self.domain == DEFAULT_DOMAIN
-        return is_active and self.direct_role(home) not in (None, ProjectRole.READER)
+        return is_active and self.direct_role(home) not in (None, ProjectRole.GUEST, ProjectRole.READER)
 
     def credential(self, credential_id: str) -> ApplicationCredential | None:
         """The application credential with this ID."""

@@ -76,11 +76,17 @@ def scoped(record: UserRecord, registry: Registry, project: str, wanted: Project
     role = wanted or held
     if (project, role) == (user.project, user.role):
         return user
+    return in_role(user, project, role)
+
+
+def in_role(user: User, project: str, role: ProjectRole) -> User:
+    """A stored user as they act with a role, whether or not they have it."""
     return replace(
         user,
         project=project,
         admin=role is ProjectRole.ADMIN,
         reader=role is ProjectRole.READER,
+        guest=role is ProjectRole.GUEST,
         service=role is ProjectRole.SERVICE,
         reseller=role is ProjectRole.RESELLER_ADMIN,
     )

@@ -141,6 +141,8 @@ class User:
     """The first part of their ID: the project that they were created in, or `domain_home`. By default `project`."""
     reader: bool = False
     """Has only the role reader. `limits` then say read-only, so whatever honours a key's limits honours the role."""
+    guest: bool = False
+    """Has only the role guest. `limits` are then never None, so whatever is closed to a restricted key is closed to them."""
     service: bool = False
     """Has the role service."""
     reseller: bool = False
@@ -159,6 +161,8 @@ class User:
         object.__setattr__(self, "home", self.home or self.project)
         if self.reader:
             object.__setattr__(self, "limits", replace(self.limits or KeyLimits(), read_only=True))
+        elif self.guest:
+            object.__setattr__(self, "limits", self.limits or KeyLimits())
         object.__setattr__(self, "account", f"AUTH_{self.project}")
         digest = hashlib.sha256(b"ringstead user\x00" + self.full_name.encode()).hexdigest()
         object.__setattr__(self, "id", digest if self.iam is None else self.project)
@@ -172,6 +176,8 @@ class User:
         """Their role in `project`. IAM users and IAM roles have policies instead."""
         if self.iam is not None:
             return None
+        if self.guest:
+            return ProjectRole.GUEST
         if self.service or self.reseller:
             return ProjectRole.SERVICE if self.service else ProjectRole.RESELLER_ADMIN
         return ProjectRole.READER if self.reader else ProjectRole.ADMIN if self.admin else ProjectRole.MEMBER

@@ -216,7 +216,7 @@ class BucketAccess:
                 except (NoSuchContainer, NoSuchAccount):
                     pass
                 except Refused as refused:
-                    if user.iam is None or not refused.missing:  # policies may allow more in another project
+                    if (user.iam is None and not user.guest) or not refused.missing:  # another project may allow more
                         raise
             owner = await self._registry.owner(bucket)
             if owner is None or (user is not None and owner == user.account):

@@ -191,7 +191,7 @@ async def perform(service: Service, call: Call) -> Response:
     if not (call.owner or name) and user is not None:
         await callers.settle_privileges(service, call)
     call.request.account = account
-    if b"x-open-expired" in call.headers or (user is not None and user.admin and user.account != account):
+    if b"x-open-expired" in call.headers or (user is not None and user.is_reseller and user.account != account):
         operation = _with_exemptions(service, call, operation)
     if IMPORT in call.headers:
         return await as_import(operation, service, call)
@@ -218,7 +218,7 @@ def operation_of(call: Call) -> Operation:
 
 def _with_exemptions(service: Service, call: Call, operation: Operation) -> Operation:
     """Administrators pass the quotas of other projects. Expired objects open if allowed, but not to a signed URL."""
-    if call.user is not None and call.user.admin and call.user.account != call.account:
+    if call.user is not None and call.user.is_reseller and call.user.account != call.account:
         operation = exempt(BEYOND_PROJECT_QUOTA, operation)
     asked = truthy(call.headers.get(b"x-open-expired")) and may_open_expired(call.request.method, call.headers)
     if asked and service.settings.allow_open_expired and call.signed is None:

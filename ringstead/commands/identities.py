@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from proxy.identity.identity import Identity
 
 T = TypeVar("T")
-ROLES = ("reader", "member", "service", "ResellerAdmin", "admin")
+ROLES = ("guest", "reader", "member", "service", "ResellerAdmin", "admin")
 
 
 def with_identity(data: Path, config: Path | None, work: Callable[[Identity], Awaitable[T]]) -> T:

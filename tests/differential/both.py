@@ -69,7 +69,11 @@ class Both:
         return f"AUTH_{self.other_project}"
 
     def tokens(self, by: str) -> tuple[str, str]:
-        """Swift's token and ours, of `owner`, `other`, `root` or PROJECT:NAME."""
+        """Swift's token and ours, of `owner`, `guest`, `other`, `root` or PROJECT:NAME."""
+        if by == "guest":
+            by = f"{self.project}:guest"
+            if by not in self.servers.tokens:
+                self.servers.log_in(User(self.project, "guest", guest=True, stamp=STAMP))
         if by in ("owner", "other"):
             by = f"{self.project if by == 'owner' else self.other_project}:owner"
         return self.servers.tokens["ops:root" if by == "root" else by]

@@ -13,8 +13,9 @@ import trio
 from proxy.http.listeners import open_listeners
 from proxy.http.server import HttpServer
 from proxy.identity.identity import Identity
+from proxy.identity.profiles import Assignment
 from proxy.identity.user_store import UserStore
-from proxy.identity.users import User, UserRecord
+from proxy.identity.users import User, UserRecord, with_profile
 from proxy.monitoring.metrics import Metrics
 from proxy.s3.app import S3App
 from proxy.s3.settings import S3Settings
@@ -62,7 +63,8 @@ class OurSwift:
 
     def add_user(self, user: User) -> None:
         """Make a user. All share one password hash, because each costs 50 ms."""
-        self.run(UserStore(self.store).create, UserRecord(user, (), *self._password))
+        record = UserRecord(User(user.project, user.name, stamp=user.stamp), (), *self._password)
+        self.run(UserStore(self.store).create, with_profile(record, assignments=(Assignment(user.project, user.role),)))
 
     async def _serve(self, ready: Future[None]) -> None:
         self._token = trio.lowlevel.current_trio_token()

@@ -1,6 +1,7 @@
 """OpenStack Swift with all its middleware, on one device. `python -m tests.differential.real_swift PORT` runs it by hand.
 
 Every password is `key`. `pN:owner` owns AUTH_pN, `pN:guest` has no rights, and `ops:root` is a reseller administrator.
+The token of `images:service` is good as a service token.
 """
 
 from __future__ import annotations
@@ -107,7 +108,8 @@ class RealSwift(Swift):
         subprocess.run([str(self._home / "bin" / "python"), "-Wignore", "-c", _RINGS, *rings], check=True)
 
     def _proxy_conf(self) -> str:
-        users = [f"user_ops_root = {PASSWORD} .admin .reseller_admin"]
+        users = [f"user_ops_root = {PASSWORD} .admin .reseller_admin", f"user_images_service = {PASSWORD} .service"]
+        users += ["reseller_prefix = AUTH, SERVICE", "SERVICE_require_group = .service"]
         for number in range(PROJECT_COUNT):
             users += [f"user_p{number}_owner = {PASSWORD} .admin", f"user_p{number}_guest = {PASSWORD}"]
         options = _OPTIONS | {

@@ -18,6 +18,7 @@ routes = Routes("/v3")
 held = Routes("/v3/projects/{project}/users/{user}/roles", "/v3/projects/{project}/groups/{group}/roles")
 
 _DESCRIPTIONS: Final = {
+    ProjectRole.GUEST: "Logs in to the project, and may do only what ACLs and bucket policies give",
     ProjectRole.READER: "Reads everything in the project",
     ProjectRole.MEMBER: "Reads and changes everything in the project",
     ProjectRole.SERVICE: "A member whose token is good as Swift's X-Service-Token",
@@ -43,7 +44,7 @@ async def show_role(call: Call) -> Json:
 
 @routes.get("/role_inferences", Rule.USER)
 async def list_implied_roles(call: Call) -> Json:
-    including = (role for role in ProjectRole if role is not ProjectRole.READER)
+    including = (role for role in ProjectRole if len(role.implied) > 1)
     rules = ({"prior_role": _role(call, role), "implies": [_role(call, role.implied[-2])]} for role in including)
     return collection(call, "role_inferences", rules)
 

@@ -21,6 +21,7 @@ ROLE: Final = Field(
     "select",
     value="member",
     choices={
+        "guest": "Guest: may do only what ACLs and bucket policies give",
         "reader": "Reader: looks at the project",
         "member": "Member: changes the project",
         "service": "Service: a member whose token is good as Swift's service token",

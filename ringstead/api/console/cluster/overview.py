@@ -85,7 +85,7 @@ async def overview(visit: Visit) -> Page:
         parts.concerns += _concerns(parts.survey)
         parts.charts += _traffic(visit)
         await _add("Capacity", _capacity, visit, parts)
-    elif visit.user.iam is None:
+    elif visit.user.iam is None and not visit.user.guest:
         await _add("Storage", _project_storage, visit, parts)
     if visit.may("server.list"):
         await _add("Servers", _hosts if visit.admin else _project_servers, visit, parts)
