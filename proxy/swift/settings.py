@@ -16,6 +16,7 @@ from proxy.slow_answers import QUIET_S
 from proxy.store.dynamic_large import SEGMENTS_MAX
 from proxy.store.model import CONTAINER_NAME_BYTES_MAX, LIST_LIMIT_MAX, OBJECT_NAME_BYTES_MAX, OBJECT_SIZE_BYTES_MAX
 from proxy.store.policy_table import BUILT_IN, PolicyTable, name_of
+from proxy.store.symlinks import SYMLOOP_MAX
 
 POLICY = BUILT_IN
 """The storage policy that every cluster has."""
@@ -112,6 +113,7 @@ def info_document(settings: SwiftSettings, version: str, policies: PolicyTable |
             "min_segment_size": 1,
         },
         "dlo": {"max_segments": SEGMENTS_MAX},
+        "symlink": {"symloop_max": SYMLOOP_MAX, "static_links": True},
         "bulk_delete": {
             "max_deletes_per_request": settings.bulk_delete_count_max,
             "max_failed_deletes": settings.bulk_delete_failure_count_max,

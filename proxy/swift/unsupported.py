@@ -21,7 +21,6 @@ from proxy.swift.errors import SwiftError
 from proxy.swift.metadata import truthy
 
 VERSIONING = "object versioning"
-SYMLINKS = "symbolic links"
 SYNC = "container synchronisation"
 QUOTAS = "quotas by storage policy"
 WEB = "Swift's static web pages; set up a website with `aws s3 website`"
@@ -52,9 +51,6 @@ _SWITCHES = frozenset(
 """Headers that ask for something only where they say yes."""
 _LARGE = b"x-static-large-object"
 _OBJECT_HEADERS = {
-    b"x-symlink-target": SYMLINKS,
-    b"x-symlink-target-account": SYMLINKS,
-    b"x-symlink-target-etag": SYMLINKS,
     b"x-container-sync-auth": SYNC,
     b"content-range": "writing a part of an object",
     _LARGE: "a large object without ?multipart-manifest=put",

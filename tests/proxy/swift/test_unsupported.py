@@ -9,7 +9,7 @@ from tests.proxy.swift.conftest import Cloud
 
 MISSING_IN_INFO = (
     "bulk_upload", "container_sync", "etag_quoter", "formpost",
-    "object_versioning", "staticweb", "symlink", "versioned_writes",
+    "object_versioning", "staticweb", "versioned_writes",
 )  # fmt: skip
 """What Swift's /info calls the features whose requests are refused."""
 ACCOUNT = (("X-Account-Rfc-Compliant-Etags", "true"),)
@@ -25,9 +25,6 @@ CONTAINER = (
     ("X-Container-Sharding", "true"),
 )
 OBJECT = (
-    ("X-Symlink-Target", "c/other"),
-    ("X-Symlink-Target-Account", "AUTH_art"),
-    ("X-Symlink-Target-Etag", "abc"),
     ("X-Container-Sync-Auth", "realm nonce signature"),
     ("X-Static-Large-Object", "true"),
     ("Content-Range", "bytes 0-1/4"),
