@@ -4,6 +4,7 @@
     /minio/health/…     the same for probes that were set up for MinIO (see minio_probes)
     /metrics            what the workers of this machine have done (see metrics); for clients of some networks only
     /v1/…  /auth/…  /v1.0  /info     Swift
+    an account's or a container's host     Swift
     a website's host    that website
     a form posted to /  IAM and STS
     all else            S3
@@ -27,6 +28,8 @@ from proxy.monitoring.health import minio_probes
 from proxy.monitoring.health.verdict import Verdict
 from proxy.monitoring.metrics import Metrics, dialect_of, wants_legacy
 from proxy.networks import PRIVATE_NETWORKS, THIS_MACHINE, is_within, parse_networks
+from proxy.swift.web import crossdomain
+from proxy.swift.web.domains import StorageDomains
 
 __all__ = ["PRIVATE_NETWORKS", "ProxyServer", "host_of"]
 
@@ -59,7 +62,11 @@ class ProxyServer:
         cluster_health: Callable[[], Verdict | None] = lambda: None,
         iam: Handler | None = None,
         server_metrics_networks: Sequence[str] = THIS_MACHINE,
+        storage_domains: StorageDomains | None = None,
+        cross_domain_policy: str = "",
     ) -> None:
+        self._storage_domains = storage_domains
+        self._cross_domain_policy = cross_domain_policy
         self._swift = swift
         self._s3 = s3
         self._iam = iam
@@ -89,6 +96,8 @@ class ProxyServer:
             return await self._s3(request)
         if request.query and any(mark in request.query for mark in _SIGNED):
             return await self._s3(request)
+        if self._storage_domains and self._storage_domains.prefix_of(request) and request.path != b"/healthcheck":
+            return await self._storage_domains.handle(request)
         if b"x-auth-token" not in headers and self._websites and self._websites[0](request):
             return await self._websites[1](request)
         dialect = dialect_of(request.target)
@@ -98,6 +107,9 @@ class ProxyServer:
             return await self._own_page(request)
         if request.path in minio_probes.PATHS and request.method in ("GET", "HEAD"):
             return minio_probes.answer(request, self._healthy(), self._cluster_health())
+        if self._cross_domain_policy and request.path == crossdomain.PATH and request.method == "GET":
+            stored = await self._s3(request)
+            return crossdomain.policy_page(self._cross_domain_policy) if stored.status in (403, 404) else stored
         return await self._s3(request)
 
     async def _own_page(self, request: Request) -> Response:

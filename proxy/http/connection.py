@@ -178,7 +178,7 @@ class Connection:
             finally:
                 if has_log:
                     self._log_access(
-                        head.method, head.target, status, sent_before, started_s, transaction_id, request.account
+                        head.method, request.target, status, sent_before, started_s, transaction_id, request.account
                     )
 
     def _log_access(

@@ -42,6 +42,7 @@ from proxy.store.model import (
 from proxy.store.names import ACCOUNT, CONTAINER, RESERVED_ACCOUNT, account_key, container_key
 from proxy.store.policies.policy import StoragePolicy, unpack_policy
 from proxy.store.quota_limits import ACCOUNT_QUOTA, Quota, policy_quotas_of, quota_of
+from proxy.store.quoted_etags import quotes_etags
 from proxy.store.settings import ContainerSettings
 from storage_node.timestamp import microseconds
 from storage_node.wire.operations import Catalog, CommonPrefix, Row
@@ -70,6 +71,8 @@ class Accounts:
         """Accounts whose devices gave no majority, and until when degraded reads don't ask them again."""
         self.quotas: dict[str, Quota] = {}
         """Of the accounts that had one at their last `ensure_account`."""
+        self.quoted_etags: dict[str, bool] = {}
+        """The same for the choice of quoted ETags."""
         self.policy_quotas: dict[str, dict[str, Quota]] = {}
         """The same for quotas by storage policy (`policy_quotas_of`). Such an account is in `quotas` too."""
 
@@ -138,6 +141,9 @@ class Accounts:
         remember(self._had_acl, account, ACCOUNT_ACL in metadata)
         seen = self._deleted_cache.get(account)
         if seen is None or seen[0] <= began_s:
+            self.quoted_etags.pop(account, None)
+            if (quoted := quotes_etags(metadata)) is not None:
+                self.quoted_etags[account] = quoted
             self.quotas.pop(account, None)
             self.policy_quotas.pop(account, None)
             if by_policy := policy_quotas_of(metadata):

@@ -28,7 +28,10 @@ from proxy.store.model import ContainerInfo, Metadata, ObjectInfo
 from proxy.store.object_lock import OBJECT_LOCK, RETENTION, BucketLock, unpack_bucket_lock
 from proxy.store.policies.policy import STORAGE_POLICY, StoragePolicy, unpack_policy
 from proxy.store.quota_limits import CONTAINER_QUOTA, Quota, quota_of
+from proxy.store.quoted_etags import quotes_etags
 from proxy.store.version_names import parse_id
+from proxy.store.websites import WEBSITE as WEBSITE
+from proxy.store.websites import StaticWeb, static_web_of, website_of
 
 READ_ACL: Final = "sys:read-acl"
 WRITE_ACL: Final = "sys:write-acl"
@@ -55,7 +58,6 @@ MIGRATED: Final = "sys:migrated"
 """It had a source once. What clients deleted meanwhile is forgotten, so nothing may be imported any more."""
 CONVERSION: Final = "sys:conversion"
 """The id of the conversion that gave it its storage policy (proxy.conversion.progress)."""
-WEBSITE: Final = "sys:website"
 LOGGING: Final = "sys:logging"
 NOTIFICATIONS: Final = "sys:notifications"
 _TEMP_URL_KEYS: Final = ("meta:temp-url-key", "meta:temp-url-key-2")
@@ -121,6 +123,10 @@ class ContainerSettings:
     """See CONVERSION. If there is one, older objects are to have that policy too."""
     archive: Archive | None = None
     """Where overwritten and deleted objects are copied to. A container that keeps versions has none."""
+    static_web: StaticWeb | None = None
+    """The pages that the Swift dialect serves. They share the index and the error page with `website`."""
+    quoted_etags: bool | None = None
+    """None: as the account has it."""
 
 
 def parse(account: str, container: bytes, info: ContainerInfo) -> ContainerSettings:
@@ -149,7 +155,9 @@ def parse(account: str, container: bytes, info: ContainerInfo) -> ContainerSetti
         ownership=metadata.get(OWNERSHIP, ""),
         grants=_grants(metadata),
         quota=quota_of(metadata, CONTAINER_QUOTA),
-        website=metadata.get(WEBSITE, ""),
+        website=website_of(metadata),
+        static_web=static_web_of(metadata),
+        quoted_etags=quotes_etags(metadata),
         logging=metadata.get(LOGGING, ""),
         notifications=metadata.get(NOTIFICATIONS, ""),
         storage_policy=unpack_policy(metadata[STORAGE_POLICY]) if STORAGE_POLICY in metadata else None,

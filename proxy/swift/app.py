@@ -40,11 +40,12 @@ from proxy.swift.containers import (
     put_account,
     put_container,
 )
-from proxy.swift.errors import SwiftError, error_response, translated
+from proxy.swift.errors import SwiftError, response_to
 from proxy.swift.expiry import may_open_expired
 from proxy.swift.imports import IMPORT, as_import
 from proxy.swift.metadata import truthy
 from proxy.swift.objects import tempurl
+from proxy.swift.objects.archives import extract_archive, is_extraction
 from proxy.swift.objects.bulk import bulk_delete
 from proxy.swift.objects.copying import copy_object, put_copy
 from proxy.swift.objects.reading import get_object, head_object
@@ -53,6 +54,7 @@ from proxy.swift.objects.writing import delete_object, post_object, put_object
 from proxy.swift.paths import Target, parse_path
 from proxy.swift.settings import SwiftSettings, info_document
 from proxy.swift.unsupported import refuse_unsupported
+from proxy.swift.web import etags, forms, static
 
 Operation = Callable[[Service, Call], Awaitable[Response]]
 
@@ -115,6 +117,7 @@ class SwiftApp:
         settings = settings or SwiftSettings()
         self._service = Service(store, identity, settings, clock)
         self._service.perform = perform
+        self._quoting_accounts = store.accounts.quoted_etags
         self._version = _version()
 
     async def handle(self, request: Request) -> Response:
@@ -122,12 +125,7 @@ class SwiftApp:
         try:
             response = await self._answer(request)
         except Exception as error:
-            known = translated(error)
-            if known is None:
-                raise
-            if known is not error:
-                known.__cause__ = error
-            response = error_response(known, request.path)
+            response = response_to(error, request.path)
         if b"origin" in request.headers and request.method != "OPTIONS":
             await cors.answer_page(self._service, request, response.headers)
         response.headers.append((b"X-Openstack-Request-Id", request.transaction_id.encode("ascii")))
@@ -147,6 +145,10 @@ class SwiftApp:
         scope: SignedUrl | None = None
         if method == "OPTIONS":
             return await cors.preflight(service, target, headers, allow_header(target))
+        if method == "POST" and (boundary := forms.boundary_of(request)):
+            return await forms.post_form(service, request, target, boundary)
+        if request.query and method == "PUT" and is_extraction(request):
+            return await extract_archive(service, request, target, self._answer)
         if signed:
             scope = SignedUrl(*target, container_only=await tempurl.check_signature(service, request, target))
         elif token:
@@ -159,7 +161,17 @@ class SwiftApp:
         call = Call(request, target, user, signed or owns(user, target.account), signed=scope)
         if signed:
             tempurl.restrict(call)
-        response = await perform(service, call)
+        try:
+            if (user is None or b"x-web-mode" in headers) and static.is_visit(call):
+                response = await static.serve(service, call)
+            else:
+                response = await perform(service, call)
+        except SwiftError as error:
+            if error.headers and etags.wants_quotes(service, service.store.cached_settings(*target[:2])):
+                error.headers = etags.quoted(list(error.headers))
+            raise
+        if call.name and (call.settings.quoted_etags or self._quoting_accounts or service.settings.quoted_etags):
+            etags.quote_if_wanted(service, call.settings, response)
         if signed:
             tempurl.finish(call, response)
         return response

@@ -86,7 +86,15 @@ def _public_address(service: Service, request: Request) -> str:
     settings = service.settings
     if settings.public_url:
         return settings.public_url
+    address = requested_address(service, request)
+    if not address:
+        raise SwiftError(412, "the Host header is needed to tell where your account is")
+    return address
+
+
+def requested_address(service: Service, request: Request) -> str:
+    """Scheme and host that a request was sent to; "" if it names no host."""
     host = request.headers.get(b"host", b"")
     if not _HOST.fullmatch(host):
-        raise SwiftError(412, "the Host header is needed to tell where your account is")
-    return f"{settings.storage_url_scheme or request.scheme}://{host.decode('ascii')}"
+        return ""
+    return f"{service.settings.storage_url_scheme or request.scheme}://{host.decode('ascii')}"

@@ -34,6 +34,7 @@ from proxy.store.model import (
 )
 from proxy.store.policy_table import name_of
 from proxy.store.settings import READ_ACL, WRITE_ACL
+from proxy.store.websites import WEB_PREFIX, web_header_changes, with_web_headers
 from proxy.swift.call import Call, Service, authorized
 from proxy.swift.callers import account_acl_changes
 from proxy.swift.errors import HTML, SwiftError, page
@@ -175,7 +176,7 @@ async def put_container(service: Service, call: Call) -> Response:
             await check_same_policy(service, policy, info)
             if changes:
                 await _check_rights(service, call, changes)
-                changes = swift_changes(info.metadata, changes)
+                changes = web_header_changes(info.metadata, swift_changes(info.metadata, changes))
                 check_merged(info.metadata, changes, service.settings)
         except (NoSuchContainer, NoSuchAccount):
             if changes and not call.owner:
@@ -191,7 +192,7 @@ async def post_container(service: Service, call: Call) -> Response:
     changes = catalog_changes(call.headers, b"container", service.settings)
     info = await service.store.head_container(call.account, call.container)
     await _check_rights(service, call, changes)
-    changes = swift_changes(info.metadata, changes)
+    changes = web_header_changes(info.metadata, swift_changes(info.metadata, changes))
     check_merged(info.metadata, changes, service.settings)
     await service.store.update_container(call.account, call.container, changes or {_TOUCHED: ""})
     return Response(204, [HTML])
@@ -206,6 +207,8 @@ async def _check_rights(service: Service, call: Call, changes: Metadata) -> None
         actions.append(Action.PUT_BUCKET_ACL)
     if any(name.startswith("meta:access-control-") for name in changes):
         actions.append(Action.PUT_BUCKET_CORS)
+    if any(name.startswith(WEB_PREFIX) for name in changes):
+        actions.append(Action.PUT_BUCKET_WEBSITE)
     for action in actions:
         await authorized(service, call, action, call.account, call.container)
 
@@ -262,7 +265,7 @@ def _container_headers(info: ContainerInfo, *, owner: bool) -> HeaderList:
         (b"X-Storage-Policy", policy_name(info).encode()),
         (b"Accept-Ranges", b"bytes"),
     ]
-    add_catalog_headers(headers, swift_metadata(info.metadata), b"X-Container-Meta-", owner=owner)
+    add_catalog_headers(headers, with_web_headers(swift_metadata(info.metadata)), b"X-Container-Meta-", owner=owner)
     if info.consistency.degraded:
         headers.append(DEGRADED)
     return headers

@@ -24,6 +24,7 @@ from proxy.store import model
 
 PAGES: dict[int, str] = {
     202: "It will be done.",
+    301: "It is at another address.",
     400: "This request makes no sense to the server.",
     401: "Who are you? The server could not tell from this request, and what it asks for is not for everybody.",
     403: "You may not do this.",
@@ -81,6 +82,16 @@ def error_response(error: SwiftError, path: bytes = b"") -> Response:
         headers.append(challenge(path))
     body = error.message.rstrip().encode("utf-8", "replace") if error.message else page(error.status)
     return Refusal(error.status, log_reason(error), headers, body, close=error.close)
+
+
+def response_to(error: Exception, path: bytes) -> Response:
+    """The answer to a request for `path` that raised `error`. Raises it again if it is a defect of ours."""
+    known = translated(error)
+    if known is None:
+        raise error
+    if known is not error:
+        known.__cause__ = error
+    return error_response(known, path)
 
 
 def log_reason(error: SwiftError) -> str:

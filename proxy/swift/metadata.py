@@ -6,6 +6,7 @@ The model's names (see proxy.store.model) are on the left, Swift's headers on th
     content-encoding and its like       the header itself
     delete-at                           X-Delete-At (X-Delete-After is made one)
     dlo                                 X-Object-Manifest, percent-encoded as the client sent it
+    sys:quoted-etags                    X-Container-Rfc-Compliant-Etags, X-Account-Rfc-Compliant-Etags
     sys:read-acl, sys:write-acl         X-Container-Read, X-Container-Write
 
 Accounts and containers merge: an item with an empty value, or named by X-Remove-…, goes. Objects replace: what a POST does
@@ -26,6 +27,7 @@ from proxy.store.dynamic_large import DLO, parse_dlo
 from proxy.store.exemptions import OPEN_EXPIRED
 from proxy.store.model import Metadata
 from proxy.store.quota_limits import ACCOUNT_QUOTA, CONTAINER_QUOTA
+from proxy.store.quoted_etags import QUOTED_ETAGS
 from proxy.store.settings import READ_ACL, WRITE_ACL, is_public
 from proxy.swift.errors import SwiftError
 from proxy.swift.expiry import requested_delete_at
@@ -104,6 +106,10 @@ def catalog_changes(headers: Mapping[bytes, bytes], kind: bytes, settings: Swift
             removed.append(META + header[len(removal) :].decode("ascii"))
     changes.update(dict.fromkeys(removed, ""))
     check_limits(changes, settings)
+    if headers.get(b"x-remove-%b-rfc-compliant-etags" % kind):
+        changes[QUOTED_ETAGS] = ""
+    elif (quoted := headers.get(b"x-%b-rfc-compliant-etags" % kind)) is not None:
+        changes[QUOTED_ETAGS] = str(truthy(quoted)) if quoted else ""
     if kind == b"container":
         _acl_changes(headers, changes)
     else:
@@ -184,6 +190,8 @@ def add_catalog_headers(headers: HeaderList, metadata: Metadata, prefix: bytes, 
                 headers.append((meta_header(prefix, name), header_value(value)))
         elif owner and name == ACCOUNT_ACL:
             headers.append((b"X-Account-Access-Control", header_value(value)))
+        elif name == QUOTED_ETAGS:
+            headers.append((prefix.removesuffix(b"Meta-") + b"Rfc-Compliant-Etags", header_value(value)))
         elif owner and name == READ_ACL:
             headers.append((b"X-Container-Read", header_value(value)))
         elif owner and name == WRITE_ACL:

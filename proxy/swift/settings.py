@@ -63,6 +63,16 @@ class SwiftSettings:
     storage_url_scheme: str = ""
     """What X-Storage-Url begins with; "https" where TLS ends before the proxy. Empty: as the client came."""
     tempurl: bool = True
+    archive_container_count_max: int = 10_000
+    """Containers that one archive may create."""
+    archive_failure_count_max: int = 1_000
+    """After so many files that could not be stored the rest of an archive is dropped."""
+    archive_entry_count_max: int = 1_000_000
+    quoted_etags: bool = False
+    """Where neither a container nor its account says."""
+    domain_remap: bool = False
+    crossdomain: bool = False
+    """Whether the proxy has these two (`proxy.server`)."""
     allow_open_expired: bool = False
     """X-Open-Expired shows an expired object until it is removed."""
 
@@ -119,7 +129,18 @@ def info_document(settings: SwiftSettings, version: str, policies: PolicyTable |
             "max_failed_deletes": settings.bulk_delete_failure_count_max,
         },
     }
+    document["staticweb"] = {}
+    document["etag_quoter"] = {"enable_by_default": settings.quoted_etags}
+    document["bulk_upload"] = {
+        "max_containers_per_extraction": settings.archive_container_count_max,
+        "max_failed_extractions": settings.archive_failure_count_max,
+    }
+    if settings.domain_remap:
+        document["domain_remap"] = {"default_reseller_prefix": None}
+    if settings.crossdomain:
+        document["crossdomain"] = {}
     if settings.tempurl:
+        document["formpost"] = {"allowed_digests": list(SIGNATURE_DIGESTS), "deprecated_digests": ["sha1"]}
         document["tempurl"] = {
             "methods": list(TEMPURL_METHODS),
             "allowed_digests": list(SIGNATURE_DIGESTS),

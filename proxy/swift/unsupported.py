@@ -14,21 +14,13 @@ The names are from Swift's middlewares (swift/common/middleware/) and its API re
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-
 from proxy.swift.call import Call
 from proxy.swift.errors import SwiftError
 from proxy.swift.metadata import truthy
 
 VERSIONING = "object versioning"
 SYNC = "container synchronisation"
-QUOTAS = "quotas by storage policy"
-WEB = "Swift's static web pages; set up a website with `aws s3 website`"
-ETAG_QUOTES = "the choice of quoted ETags"
 
-_ACCOUNT_HEADERS = {
-    b"x-account-rfc-compliant-etags": ETAG_QUOTES,
-}
 _CONTAINER_HEADERS = {
     b"x-versions-location": VERSIONING,
     b"x-history-location": VERSIONING,
@@ -36,16 +28,11 @@ _CONTAINER_HEADERS = {
     b"x-container-sync-to": SYNC,
     b"x-container-sync-key": SYNC,
     b"x-container-sharding": "sharding of containers on request",
-    b"x-container-rfc-compliant-etags": ETAG_QUOTES,
 }
-_PREFIXES = {b"x-container-meta-web-": WEB}
-"""Of accounts' and containers' headers."""
 _SWITCHES = frozenset(
     (
         b"x-versions-enabled",
         b"x-container-sharding",
-        b"x-container-rfc-compliant-etags",
-        b"x-account-rfc-compliant-etags",
     )
 )
 """Headers that ask for something only where they say yes."""
@@ -72,24 +59,19 @@ def refuse_unsupported(call: Call) -> None:
     if method in ("GET", "HEAD"):
         return
     headers = call.headers
-    if method == "POST" and headers.get(b"content-type", b"").lower().startswith(b"multipart/form-data"):
-        raise _missing("Content-Type: multipart/form-data", "uploading by a web form")
     if call.name:
         # All PUTs of objects come here: one look at the names tells that there is nothing to refuse.
         if not _OBJECT_HEADER_NAMES.isdisjoint(headers):
             _check_object_headers(call)
         return
-    table = _CONTAINER_HEADERS if call.container else _ACCOUNT_HEADERS
     for header, value in headers.items():
-        feature = _feature(header, table)
+        feature = _CONTAINER_HEADERS.get(header) if call.container else None
         if feature is not None and _asks(header, value):
             raise _missing(_spelled(header), feature)
 
 
 def _check_parameters(call: Call) -> None:
     parameters, method = call.parameters, call.request.method
-    if "extract-archive" in parameters and method in ("PUT", "POST"):
-        raise _missing("extract-archive", "unpacking archives")
     if call.name:
         version = parameters.get("version-id")
         if version is not None and version not in _CURRENT_VERSIONS.get(method, ()):
@@ -105,13 +87,6 @@ def _check_object_headers(call: Call) -> None:
         if header == _LARGE and call.parameters.get("multipart-manifest") in ("put", "delete"):
             continue  # true, if unnecessary
         raise _missing(_spelled(header), _OBJECT_HEADERS[header])
-
-
-def _feature(header: bytes, table: Mapping[bytes, str]) -> str | None:
-    feature = table.get(header)
-    if feature is not None:
-        return feature
-    return next((feature for prefix, feature in _PREFIXES.items() if header.startswith(prefix)), None)
 
 
 def _asks(header: bytes, value: bytes) -> bool:

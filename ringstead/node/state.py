@@ -194,7 +194,7 @@ class Node:
         `now` is the time on which the cluster agrees. Without it they keep their dates.
         """
         config, proxy = self.settings.config, self.proxy()
-        domains = (*proxy.s3_domains, *proxy.website_domains)
+        domains = (*proxy.s3_domains, *proxy.website_domains, *proxy.swift_domains)
         names = [*config.hostnames, socket.gethostname(), "localhost", "127.0.0.1", "::1", config.listen]
         names += [*domains, *(f"*.{domain}" for domain in domains)]
         usable = [name for name in names if name and name.isascii() and name not in ("0.0.0.0", "::")]

@@ -41,6 +41,7 @@ from proxy.store.replicas.cluster import Cluster
 from proxy.store.store import ObjectStore
 from proxy.swift.app import SwiftApp
 from proxy.swift.settings import SwiftSettings
+from proxy.swift.web.domains import StorageDomains
 from proxy.website import Websites
 from ringstead.errors import ClusterBusy, ConfigError
 from ringstead.processes.control import Answer, control_path, serve_control
@@ -133,13 +134,21 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
     swift = SwiftApp(
         store,
         identity,
-        SwiftSettings(public_url=config.public_url.rstrip("/"), allow_open_expired=config.allow_open_expired),
+        SwiftSettings(
+            public_url=config.public_url.rstrip("/"),
+            allow_open_expired=config.allow_open_expired,
+            quoted_etags=config.swift_quoted_etags,
+            domain_remap=bool(config.swift_domains),
+            crossdomain=bool(config.cross_domain_policy),
+        ),
         clock=now_s,
     )
     websites = Websites(store, s3, config.website_domains)
     issuers = Issuers(config.oidc_issuers, partial(fetch_document, ca_file=config.oidc_ca_file))
+    swift_handler = activity.of_swift(swift.handle)
+    storage_domains = StorageDomains(swift_handler, config.swift_domains, (*config.s3_domains, *config.website_domains))
     proxy_server = ProxyServer(
-        activity.of_swift(swift.handle),
+        swift_handler,
         activity.of_s3(s3),
         metrics,
         websites=(websites.bucket_of, activity.of_websites(websites)),
@@ -151,6 +160,8 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         server_metrics_networks=config.server_metrics_networks,
         iam=IamApp(store, identity, issuers, clock=now_s).handle,
         proxies=TrustedProxies(config.trusted_proxies),
+        storage_domains=storage_domains if config.swift_domains else None,
+        cross_domain_policy=config.cross_domain_policy,
     )
     limits = http_limits(config, raise_file_limit())
     handle = tracing.handler(proxy_server.handle) if tracing else proxy_server.handle

@@ -145,6 +145,18 @@ class ProxyConfig(ServiceConfig):
         'Domains of websites: with "example.org", BUCKET.example.org shows that bucket, and example.org the bucket '
         "`example.org`. The APIs need a host name outside of these.",
     )
+    swift_domains: tuple[str, ...] = setting(
+        (),
+        'Domains under which Swift\'s accounts and containers are host names: "example.com" makes '
+        "CONTAINER.auth-PROJECT.example.com work.",
+    )
+    swift_quoted_etags: bool = setting(
+        False, "Whether the Swift API puts ETags in quotes where neither the container nor its account says."
+    )
+    cross_domain_policy: str = setting(
+        "",
+        'The elements of /crossdomain.xml, such as `<allow-access-from domain="*.example.com" />`. "": no such page.',
+    )
     bucket_log_interval_s: float = setting(
         60.0, "How often buckets' access logs are stored. Seconds.", minimum=0.1, maximum=3600.0
     )

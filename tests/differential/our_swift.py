@@ -23,13 +23,14 @@ from proxy.server import ProxyServer
 from proxy.store.policies.policy import StoragePolicy
 from proxy.swift.app import SwiftApp
 from proxy.swift.settings import SwiftSettings
+from proxy.swift.web.domains import StorageDomains
 from ring.layouts import Layout
-from tests.differential.real_swift import PASSWORD
+from tests.differential.real_swift import PASSWORD, STORAGE_DOMAIN
 from tests.support.small_cluster import CLUSTER_KEY, small_cluster
 
 T = TypeVar("T")
 
-SETTINGS = SwiftSettings(allow_open_expired=True)
+SETTINGS = SwiftSettings(domain_remap=True, crossdomain=True, allow_open_expired=True)
 
 
 class OurSwift:
@@ -76,7 +77,13 @@ class OurSwift:
             await self.store.policies.create(StoragePolicy("cold", Layout(2, 1)))
             swift = SwiftApp(self.store, self.identity, SETTINGS)
             s3 = S3App(self.store, self.identity, S3Settings())
-            proxy = ProxyServer(swift.handle, s3.handle, Metrics("proxy"))
+            proxy = ProxyServer(
+                swift.handle,
+                s3.handle,
+                Metrics("proxy"),
+                storage_domains=StorageDomains(swift.handle, [STORAGE_DOMAIN]),
+                cross_domain_policy='<allow-access-from domain="*" secure="false" />',
+            )
             listeners = open_listeners("127.0.0.1", 0)
             self.port = listeners[0].getsockname()[1]
             await nursery.start(partial(HttpServer(proxy.handle).serve, listeners))

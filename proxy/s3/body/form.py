@@ -1,10 +1,10 @@
 """multipart/form-data, as browsers post it: some short fields, then one file that may be large.
 
 Problem: the fields must be known before the first byte of the file is stored (they say where, and whether the sender may),
-and the file must not be held in memory; its end is a boundary that may lie across any two pieces of the body.
+and the file must not be held in memory.
 
 Idea: `FormReader` reads the parts before the file into a dictionary, within a limit, and then is itself the body of the
-file: it gives bytes as they come, holding back only as many as could be the beginning of the boundary.
+file. `proxy.http.multipart` finds the boundaries.
 
 Source: RFC 7578 and RFC 2046 section 5.1; "POST Object" of the Amazon S3 API Reference (fields after the file are ignored).
 
@@ -16,8 +16,8 @@ Invariants:
 from __future__ import annotations
 
 import re
-from typing import Protocol
 
+from proxy.http.multipart import Parts, Pieces, TooLong, Truncated
 from proxy.s3.errors import S3Error
 
 FIELDS_BYTES_MAX = 20 * 1024
@@ -25,11 +25,7 @@ FIELDS_BYTES_MAX = 20 * 1024
 FIELD_COUNT_MAX = 100
 _BOUNDARY = re.compile(rb'boundary=(?:"([^"\r\n]{1,70})"|([^\s;,"]{1,70}))', re.IGNORECASE)
 _PARAMETER = re.compile(r'(name|filename)="((?:[^"\\\r\n]|\\.)*)"', re.IGNORECASE)
-_HEADER_END = b"\r\n\r\n"
-
-
-class _Body(Protocol):
-    async def read(self) -> bytes: ...
+_TRUNCATED = "The form ends before its closing boundary."
 
 
 def boundary_of(content_type: bytes) -> bytes:
@@ -43,11 +39,9 @@ def boundary_of(content_type: bytes) -> bytes:
 class FormReader:
     """A form being read: first `read_fields`, then `read` for the file (a `BodySource`)."""
 
-    def __init__(self, body: _Body, boundary: bytes) -> None:
+    def __init__(self, body: Pieces, boundary: bytes) -> None:
         self._body = body
-        self._delimiter = b"\r\n--" + boundary
-        self._buffer = b"\r\n"  # so that the first boundary, which no line end precedes, looks like the others
-        self._ended = False
+        self._parts = Parts(body, boundary)
         self.file_name = ""
         """As the browser says it; without folders."""
 
@@ -58,69 +52,41 @@ class FormReader:
 
     async def read_fields(self) -> dict[str, str]:
         """The fields before the file, names in lower case. Raises MalformedPOSTRequest and its like."""
+        try:
+            return await self._fields()
+        except Truncated:
+            raise _malformed(_TRUNCATED) from None
+        except TooLong:
+            raise S3Error("MaxPostPreDataLengthExceededError", close=True) from None
+
+    async def _fields(self) -> dict[str, str]:
         fields: dict[str, str] = {}
         consumed_bytes = 0
-        await self._until(self._delimiter)
-        while True:
-            await self._fill(2)
-            if self._buffer[:2] == b"--":
-                raise S3Error("IncorrectNumberOfFilesInPostRequest", close=True)
-            head = await self._until(_HEADER_END)
+        await self._parts.content(FIELDS_BYTES_MAX)
+        while (head := await self._parts.head(FIELDS_BYTES_MAX)) is not None:
             name, file_name = _disposition(head)
             if name == "file":
                 self.file_name = file_name
                 return fields
-            value = await self._until(self._delimiter)
+            value = await self._parts.content(FIELDS_BYTES_MAX)
             consumed_bytes += len(head) + len(value)
             if consumed_bytes > FIELDS_BYTES_MAX or len(fields) >= FIELD_COUNT_MAX:
-                raise S3Error("MaxPostPreDataLengthExceededError", close=True)
+                raise TooLong
             try:
                 fields[name] = value.decode()
             except UnicodeDecodeError:
                 raise _malformed(f"The field {name} is not UTF-8.") from None
+        raise S3Error("IncorrectNumberOfFilesInPostRequest", close=True)
 
     async def read(self) -> bytes:
         """The next piece of the file; b"" at its end. Raises MalformedPOSTRequest if the body ends before it."""
-        hold_bytes = len(self._delimiter) - 1
-        while not self._ended:
-            at = self._buffer.find(self._delimiter)
-            if at >= 0:
-                piece, self._buffer, self._ended = self._buffer[:at], b"", True
-                await self._drain()
-                return piece
-            if len(self._buffer) > hold_bytes:
-                piece, self._buffer = self._buffer[:-hold_bytes], self._buffer[-hold_bytes:]
-                return piece
-            await self._more()
-        return b""
-
-    async def _until(self, mark: bytes) -> bytes:
-        """What comes before `mark`, which is consumed as well."""
-        searched = 0
-        while True:
-            at = self._buffer.find(mark, searched)
-            if at >= 0:
-                found, self._buffer = self._buffer[:at], self._buffer[at + len(mark) :]
-                return found
-            if len(self._buffer) > FIELDS_BYTES_MAX:
-                raise S3Error("MaxPostPreDataLengthExceededError", close=True)
-            searched = max(0, len(self._buffer) - len(mark) + 1)
-            await self._more()
-
-    async def _fill(self, size_bytes: int) -> None:
-        while len(self._buffer) < size_bytes:
-            await self._more()
-
-    async def _more(self) -> None:
-        piece = await self._body.read()
-        if not piece:
-            raise _malformed("The form ends before its closing boundary.")
-        self._buffer += piece
-
-    async def _drain(self) -> None:
-        """Read what follows the file, so that the connection can be used again."""
-        while await self._body.read():
-            pass
+        try:
+            piece = await self._parts.read()
+        except Truncated:
+            raise _malformed(_TRUNCATED) from None
+        while not piece and await self._body.read():
+            pass  # what follows the file is read, so that the connection can be used again
+        return piece
 
 
 def _disposition(head: bytes) -> tuple[str, str]:

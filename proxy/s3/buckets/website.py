@@ -1,4 +1,4 @@
-"""Get-, Put- and DeleteBucketWebsite. `proxy.website` serves the pages.
+"""Get-, Put- and DeleteBucketWebsite. `proxy.website` serves the pages; `proxy.store.websites` shares them with Swift.
 
 Source: WebsiteConfiguration in botocore's model of S3.
 """
@@ -9,15 +9,18 @@ import re
 from typing import Final
 from xml.etree.ElementTree import Element
 
+import orjson
+
 from proxy.http.message import Response
+from proxy.s3.buckets.changes import change_settings
 from proxy.s3.buckets.shapes import Document, Shape, read
-from proxy.s3.buckets.stored_documents import load, save, shown
+from proxy.s3.buckets.stored_documents import shown
 from proxy.s3.call import Call, Operation
 from proxy.s3.errors import S3Error, invalid_argument
 from proxy.s3.settings import XML_BODY_BYTES_MAX
 from proxy.s3.xml import children
-from proxy.store.settings import WEBSITE
 from proxy.store.store import ObjectStore
+from proxy.store.websites import website_changes, website_of
 
 RULES_MAX: Final = 50
 _ROOT: Final = "WebsiteConfiguration"
@@ -54,20 +57,20 @@ class WebsiteSettings:
 
     async def get(self, call: Call) -> Response:
         """GetBucketWebsite."""
-        configuration = await load(self._store, call, WEBSITE)
+        configuration = website_of((await self._store.head_container(call.account, call.bucket)).metadata)
         if not configuration:
             raise S3Error("NoSuchWebsiteConfiguration", fields=(("BucketName", call.bucket_text),))
-        return shown(_ROOT, configuration)
+        return shown(_ROOT, orjson.loads(configuration))
 
     async def put(self, call: Call) -> Response:
         """PutBucketWebsite."""
         configuration = read_website(await call.document(_ROOT, XML_BODY_BYTES_MAX))
-        await save(self._store, call, WEBSITE, configuration)
+        await change_settings(self._store, call, website_changes(orjson.dumps(configuration).decode()))
         return Response(200)
 
     async def delete(self, call: Call) -> Response:
         """DeleteBucketWebsite."""
-        await save(self._store, call, WEBSITE, {})
+        await change_settings(self._store, call, website_changes(""))
         return Response(204)
 
 

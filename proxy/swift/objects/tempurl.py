@@ -77,7 +77,7 @@ async def check_signature(service: Service, request: Request, target: Target) ->
     parameters = parameters_of(request.query)
     method = request.method
     expires_s = _expiry(parameters.get("temp_url_expires", ""))
-    signature = _signature(parameters.get("temp_url_sig", ""))
+    signature = parse_signature(parameters.get("temp_url_sig", ""))
     path = _signed_path(method, target, parameters.get("temp_url_prefix"))
     ip_range = parameters.get("temp_url_ip_range", "")
     if signature is None or path is None or expires_s is None or expires_s <= service.clock():
@@ -194,7 +194,7 @@ def _expiry(text: str) -> int | None:
         return None
 
 
-def _signature(text: str) -> tuple[str, bytes] | None:
+def parse_signature(text: str) -> tuple[str, bytes] | None:
     """Digest and value of a signature: hexadecimal, or `sha512:` and base64 in either alphabet, padded or not."""
     name, colon, encoded = text.partition(":")
     if not colon:

@@ -8,20 +8,16 @@ from proxy.swift.settings import SwiftSettings, info_document
 from tests.proxy.swift.conftest import Cloud
 
 MISSING_IN_INFO = (
-    "bulk_upload", "container_sync", "etag_quoter", "formpost",
-    "object_versioning", "staticweb", "versioned_writes",
+    "container_sync",
+    "object_versioning", "versioned_writes",
 )  # fmt: skip
 """What Swift's /info calls the features whose requests are refused."""
-ACCOUNT = (("X-Account-Rfc-Compliant-Etags", "true"),)
 CONTAINER = (
     ("X-Versions-Location", "old"),
     ("X-History-Location", "old"),
     ("X-Versions-Enabled", "true"),
     ("X-Container-Sync-To", "//realm/cluster/AUTH_x/c"),
     ("X-Container-Sync-Key", "secret"),
-    ("X-Container-Meta-Web-Index", "index.html"),
-    ("X-Container-Meta-Web-Listings", "true"),
-    ("X-Container-Rfc-Compliant-Etags", "true"),
     ("X-Container-Sharding", "true"),
 )
 OBJECT = (
@@ -44,7 +40,6 @@ async def state(cloud: Cloud) -> list[object]:
 @pytest.mark.parametrize(
     ("path", "methods", "headers"),
     [
-        ("/v1/AUTH_science", ("POST",), ACCOUNT),
         ("c", ("PUT", "POST"), CONTAINER),
         ("new", ("PUT",), CONTAINER),
         ("c/o", ("PUT", "POST", "DELETE", "COPY"), OBJECT),
@@ -77,9 +72,6 @@ async def test_headers_of_missing_features(
         ("COPY", "c/o?version-id=1600000000.00000"),
         ("GET", "c?versions"),
         ("GET", "c?version_marker=1&marker=o"),
-        ("PUT", "/v1/AUTH_science?extract-archive=tar"),
-        ("PUT", "new?extract-archive=tar.gz"),
-        ("PUT", "c/prefix?extract-archive=tar.bz2"),
         ("PUT", "c/o?part-number=1"),
         ("DELETE", "c/o?part-number=1"),
     ],
@@ -94,14 +86,6 @@ async def test_parameters_of_missing_features(cloud: Cloud, method: str, path: s
     assert await state(cloud) == before
 
 
-async def test_a_form_is_not_taken_for_metadata(cloud: Cloud) -> None:
-    """A browser that uploads by a form is told that this does not work here."""
-    for path in ("c", "c/o"):
-        answer = await cloud.ask("POST", path, b"--x--", by=None, content_type="multipart/form-data; boundary=x")
-        assert answer.status == 400
-        assert b"multipart/form-data" in answer.body
-
-
 async def test_settings_that_ask_for_what_is_the_case(cloud: Cloud) -> None:
     """Nothing to switch off or remove is no error; neither is the one version that an object has."""
     for name, value in (
@@ -110,7 +94,6 @@ async def test_settings_that_ask_for_what_is_the_case(cloud: Cloud) -> None:
         ("X-Remove-Versions-Location", "x"),
         ("X-Container-Sync-To", ""),
         ("X-Container-Meta-Quota-Bytes", ""),
-        ("X-Remove-Container-Meta-Web-Index", "x"),
     ):
         assert (await cloud.ask("POST", "c", **{name.replace("-", "_"): value})).status == 204, name
     for value in ("", "{}"):

@@ -1,0 +1,1 @@
+"""What browsers and caches need of the Swift dialect: static pages, form uploads, host names, quoted ETags."""
