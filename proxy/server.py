@@ -18,6 +18,7 @@ Invariant: the hot path pays a few tests for all this.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Sequence
 
 from proxy.forwarding import UNIX, TrustedProxies, host_of, may_hide_client
@@ -34,6 +35,8 @@ from proxy.swift.web.domains import StorageDomains
 __all__ = ["PRIVATE_NETWORKS", "ProxyServer", "host_of"]
 
 _SIGNED = (b"X-Amz-Signature=", b"X-Amz-Algorithm=", b"AWSAccessKeyId=")
+_MEANT_FOR_SWIFT = re.compile(rb"//|/v[\d.]+(/|$)")
+"""With a token, these paths are a Swift client's: another version of its API, or a mistake."""
 _TEXT = (b"Content-Type", b"text/plain; charset=utf-8")
 _EXPOSITION = (b"Content-Type", b"text/plain; version=0.0.4; charset=utf-8")
 
@@ -101,7 +104,7 @@ class ProxyServer:
         if b"x-auth-token" not in headers and self._websites and self._websites[0](request):
             return await self._websites[1](request)
         dialect = dialect_of(request.target)
-        if dialect == "swift":
+        if dialect == "swift" or (b"x-auth-token" in headers and _MEANT_FOR_SWIFT.match(request.path)):
             return await self._swift(request)
         if dialect == "own":
             return await self._own_page(request)

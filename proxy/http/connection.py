@@ -162,10 +162,12 @@ class Connection:
                     and not service.stopping
                 ):
                     if head.method == "HEAD":
-                        data = render_head(response, framing(response, "HEAD", True), b"", stamps, transaction_id)
+                        data = render_head(
+                            response, framing(response, "HEAD", True), b"", stamps, request.transaction_id
+                        )
                     else:
                         length_line = b"Content-Length: %d\r\n" % len(content)
-                        data = render_head(response, length_line, b"", stamps, transaction_id) + content
+                        data = render_head(response, length_line, b"", stamps, request.transaction_id) + content
                     sent = wire.give(data)
                     if sent < len(data):
                         await wire.send_rest(data, sent)

@@ -42,6 +42,13 @@ SINGLE_HEADERS: Final = frozenset(
 TOKEN: Final = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 METHOD_BYTES_MAX: Final = 32
 
+SWIFT_REQUEST: Final = re.compile(rb"(%b) /v1/" % TOKEN.pattern)
+"""Swift's clients expect 405 for an unknown method and 400 for a long header, and may name metadata in UTF-8."""
+_METADATA_NAME: Final = re.compile(
+    rb"(?<=\r\n)x-(?:remove-)?(?:account|container|object)-meta-[!#$%&'*+.^_`|~0-9a-z\x80-\xff-]*(?=:)", re.IGNORECASE
+)
+_BEYOND_ASCII: Final = re.compile(rb"[%\x80-\xff]")
+
 
 class HttpError(Exception):
     """A request that the HTTP layer itself refuses. The message is fit for the client."""
@@ -188,14 +195,36 @@ class HeadParser:
             raise HttpError(400, "HTTP/1.0 has no Transfer-Encoding")
         raise HttpError(501, "the only transfer coding that is understood is chunked")
 
+    def _with_utf8_names(self, head: bytes) -> RequestHead | None:
+        """The head, if llhttp has refused it for the names of metadata. It gets to see them percent-encoded."""
+        names: dict[bytes, bytes] = {}
+
+        def encode(found: re.Match[bytes]) -> bytes:
+            name = found[0].lower()
+            encoded = _BEYOND_ASCII.sub(lambda byte: b"%%%02x" % byte[0][0], name)
+            names[encoded] = name
+            return encoded
+
+        encoded = _METADATA_NAME.sub(encode, head)
+        if all(name.isascii() for name in names.values()):
+            return None
+        parsed = self.parse(encoded)
+        return parsed._replace(headers={names.get(name, name): value for name, value in parsed.headers.items()})
+
     def _second_look(self, head: bytes, error: httptools.HttpParserError) -> RequestHead:
-        """What to tell the client, or, for a target with raw UTF-8 in it, the head of what it meant."""
+        """The head that the client meant, where llhttp is stricter than our clients expect. Raises `HttpError`."""
         line_end = head.find(b"\r\n")
         if isinstance(error, httptools.HttpParserInvalidURLError) and not head[:line_end].isascii():
             # curl and others send what the user typed. It can mean only one thing: encode it, and parse again.
             quoted = b"".join(b"%%%02X" % byte if byte > 0x7F else bytes((byte,)) for byte in head[:line_end])
             return self.parse(quoted + head[line_end:])
-        raise explain(head, error, self._headers)
+        refusal = explain(head, error, self._headers)
+        if swift := SWIFT_REQUEST.match(head):
+            if isinstance(error, httptools.HttpParserInvalidMethodError) and refusal.status == 501:
+                return self.parse(b"POST" + head[swift.end(1) :])._replace(method=swift[1].decode())
+            if parsed := self._with_utf8_names(head):
+                return parsed
+        raise refusal
 
 
 def check_limits(head: bytes, limits: HttpLimits) -> None:
@@ -210,7 +239,13 @@ def check_limits(head: bytes, limits: HttpLimits) -> None:
     if len(head) > limits.head_bytes_max:
         raise HttpError(431, f"the headers may have {limits.head_bytes_max} bytes together at most")
     if max(map(len, lines[1:])) > limits.header_bytes_max:
-        raise HttpError(431, f"a header may have {limits.header_bytes_max} bytes at most")
+        raise header_too_long(head, limits)
+
+
+def header_too_long(head: bytes, limits: HttpLimits) -> HttpError:
+    """The error for one header line that is too long."""
+    status = 400 if SWIFT_REQUEST.match(head) else 431
+    return HttpError(status, f"a header may have {limits.header_bytes_max} bytes at most")
 
 
 def check_partial(buffer: bytes, limits: HttpLimits) -> None:
@@ -235,7 +270,7 @@ def check_partial(buffer: bytes, limits: HttpLimits) -> None:
     if (line_end if line_end >= 0 else len(buffer)) > limits.request_line_bytes_max:
         raise HttpError(414, f"the request line may have {limits.request_line_bytes_max} bytes at most")
     if len(buffer) - buffer.rfind(b"\n") > limits.header_bytes_max and line_end >= 0:
-        raise HttpError(431, f"a header may have {limits.header_bytes_max} bytes at most")
+        raise header_too_long(buffer, limits)
     if len(buffer) > limits.head_bytes_max:
         raise HttpError(431, f"the headers may have {limits.head_bytes_max} bytes together at most")
 

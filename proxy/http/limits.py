@@ -26,7 +26,7 @@ class HttpLimits:
     header_count_max: int = 200
     """Header lines of one request. Beyond: 431."""
     header_bytes_max: int = 16 * KIB
-    """One header line. Beyond: 431."""
+    """One header line. Beyond: 431, or 400 in Swift's API."""
     head_bytes_max: int = 64 * KIB
     """Request line and all headers together. Beyond: 431."""
     body_bytes_max: int = 6 * 1024 * MIB

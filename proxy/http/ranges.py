@@ -18,7 +18,7 @@ from proxy.http.message import ResponseStream
 RANGES_MAX = 50
 _OVERLAPS_MAX = 2
 _DESCENTS_MAX = 8
-_DIGITS_MAX = 20
+_DIGITS_MAX = 40
 
 
 class ByteRange(NamedTuple):

@@ -47,7 +47,7 @@ class Servers:
 
 
 class Both:
-    """One test's view: `owner` with an account and a container `c`, `other` with an account, and the administrator `root`."""
+    """What one test has: `owner` with an account and a container `c`, `other` with an account, and `root`."""
 
     def __init__(self, servers: Servers) -> None:
         self.servers = servers

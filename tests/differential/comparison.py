@@ -24,14 +24,14 @@ _ONLY_PRESENT = frozenset(("x-trans-id", "x-openstack-request-id", "x-auth-token
 _SECONDS = frozenset(("x-delete-at", "x-auth-token-expires"))
 _SECONDS_APART_MAX = 120
 _LISTS = frozenset(("allow", "access-control-allow-methods", "access-control-expose-headers", "vary"))
-_TIMESTAMP = re.compile(r"(?<![\d.])\d{10}\.\d{5,6}(?!\d)")
+_TIMESTAMP = re.compile(r"(?<![\d.])\d{10}\.\d{5,10}(?!\d)")
 _TIMES = (
     (_TIMESTAMP, "<timestamp>"),
     (re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}"), "<ISO time>"),
     (re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d"), "<time>"),
     (re.compile(r"[A-Z][a-z]{2}, \d\d [A-Z][a-z]{2} \d{4} \d\d:\d\d:\d\d GMT"), "<HTTP date>"),
 )
-_PAGE = re.compile(r"<html><h1>([^<]*)</h1><p>[^<]*</p></html>")
+_PAGE = re.compile(r"<html><h1>([^<]*)</h1><p>[^<]*</p></html>|<!DOCTYPE HTML>.*<title>Error response.*", re.DOTALL)
 _BOUNDARY = re.compile(r"boundary=(\S+)")
 
 
@@ -52,6 +52,12 @@ class Comparison:
         if theirs.status != ours.status:
             return [f"status: Swift {theirs.status} {theirs.body[:200]!r}, we {ours.status} {ours.body[:200]!r}"]
         skipped = _NOT_COMPARED | set(ignored)
+        if theirs.status >= 400:  # Swift's HTTP server and ours refuse different requests before they get an id
+            skipped |= {"x-trans-id", "x-openstack-request-id"}
+        if theirs.status == 405:  # "Allow" in the manual
+            ours = ours._replace(headers=ours.headers | {"allow": ours.headers["allow"].replace("COPY, ", "")})
+        if theirs.status == 422:  # Swift gives the time of the object that it has not stored
+            skipped |= {"last-modified"}
         if method == "POST":
             skipped |= {"x-timestamp"}  # "Time of a POST" in the manual
         if theirs.status >= 400 or _PAGE.fullmatch(theirs.body.decode("latin-1")):

@@ -35,9 +35,26 @@ def exchange(port: int, method: str, target: bytes, headers: Sequence[tuple[byte
         with suppress(ConnectionError):  # a server may refuse before it has read the body
             connection.sendall(head + body)
         with http.client.HTTPResponse(connection, method=method) as response:
-            response.begin()
-            found = {name.lower(): ", ".join(response.headers.get_all(name, ())) for name in response.headers}
+            found = _begin(response)
             try:
                 return Answer(response.status, found, response.read())
             except http.client.IncompleteRead as error:
                 return Answer(response.status, found, error.partial, cut=True)
+
+
+def _begin(response: http.client.HTTPResponse) -> dict[str, str]:
+    """Read the head. `http.client` takes only 100 headers, with ASCII names, so it is left only the body."""
+    while True:
+        response.status = int(response.fp.readline().split()[1])
+        headers: dict[str, str] = {}
+        while line := response.fp.readline().rstrip(b"\r\n"):
+            raw_name, _, raw_value = line.partition(b":")
+            name, value = raw_name.lower().decode("latin-1"), raw_value.strip().decode("latin-1")
+            headers[name] = f"{headers[name]}, {value}" if name in headers else value
+        if response.status != 100:
+            break
+    response.chunked, response.chunk_left = headers.get("transfer-encoding") == "chunked", None
+    response.length = int(headers["content-length"]) if "content-length" in headers else None
+    if response.status in (204, 304):
+        response.chunked, response.length = False, 0
+    return headers

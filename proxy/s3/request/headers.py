@@ -143,8 +143,12 @@ def written_version(info: ObjectInfo) -> HeaderList:
 
 
 def _append_metadata(headers: HeaderList, metadata: Metadata, with_checksums: bool) -> None:
+    missing_count = 0
     for name, value in metadata.items():
         if name[:5] == "meta:":
+            if not name.isascii():  # set through Swift; S3's clients would stop reading headers at it
+                missing_count += 1
+                continue
             header = b"x-amz-meta-" + name[5:].encode("utf-8")
         elif name[:9] == "checksum:":
             if not with_checksums:
@@ -163,6 +167,8 @@ def _append_metadata(headers: HeaderList, metadata: Metadata, with_checksums: bo
         else:
             continue
         headers.append((header, value.encode("utf-8", "surrogateescape")))
+    if missing_count:
+        headers.append((b"x-amz-missing-meta", b"%d" % missing_count))
 
 
 def override_headers(headers: HeaderList, parameters: Mapping[str, str]) -> HeaderList:
