@@ -56,8 +56,8 @@ from proxy.store.settings import ContainerSettings
 from proxy.swift import metadata as swift_metadata
 from proxy.swift.errors import SwiftError
 from proxy.swift.listings import chosen_format
-from proxy.swift.objects import segments
-from proxy.swift.objects.bulk import bulk_delete
+from proxy.swift.objects import manifest_deletion
+from proxy.swift.objects.bulk import parse_paths
 from proxy.swift.objects.static_large import parse_manifest
 from proxy.swift.settings import SwiftSettings
 from ringstead.api.console.frame.inputs import Inputs, cookie_value, decode
@@ -152,8 +152,8 @@ def read_acl(document: Any, headers: dict[bytes, bytes] | None = None) -> None:
 
 
 def delete_in_bulk(data: bytes) -> None:
-    """Only for a body that is refused."""
-    finished(bulk_delete(SimpleNamespace(settings=SWIFT), SimpleNamespace(request=SimpleNamespace(body=Body(data)))))
+    """The list of a bulk delete, as it is parsed."""
+    parse_paths(data, SWIFT.bulk_delete_count_max)
 
 
 SIGNED_S = 1_369_353_600
@@ -479,23 +479,24 @@ def test_invalid_input_costs_linear_work(name: str) -> None:
     assert case.cost(case.count) <= 5 * case.cost(case.count // 4)
 
 
-def test_the_segments_of_nested_manifests_are_collected_in_linear_work() -> None:
+def test_the_segments_of_nested_manifests_are_collected_in_linear_work(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each name is hashed a few times, not once for each nested manifest."""
 
     class Account(str):
         def __hash__(self) -> int:  # in Python, so that it is counted
             return 0
 
-    def manifest(*names: bytes) -> Manifest:
-        return Manifest(tuple(Segment(Account("a"), b"c", name, 1, "") for name in names), owned=False)
+    def large(*names: bytes) -> object:
+        listed = (Segment(Account("a"), b"c", name, 1, "etag-1" if name.isdigit() else "etag") for name in names)
+        return SimpleNamespace(manifest=Manifest(tuple(listed), owned=False))
 
-    async def head_object(account: str, container: bytes, name: bytes) -> object:
-        return SimpleNamespace(manifest=manifest(b"part" + name) if name.isdigit() else None, metadata={})
+    async def read_manifest(_service: None, _call: None, deletion: Any) -> object:
+        return large(b"part" + deletion.target.name)
 
-    service = SimpleNamespace(store=SimpleNamespace(head_object=head_object))
+    monkeypatch.setattr(manifest_deletion, "_read_manifest", read_manifest)
     case = Case(
-        lambda given: finished(segments._collect(service, given, [], set(), 1)),
-        lambda count: manifest(*(b"%d" % n for n in range(count))),
+        lambda given: finished(manifest_deletion._collect(None, None, given, None)),
+        lambda count: large(*(b"%d" % n for n in range(count))),
         SWIFT.slo_segment_count_max,
     )
     assert case.cost(case.count) <= 5 * case.cost(case.count // 4)

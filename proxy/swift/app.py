@@ -20,11 +20,12 @@ from importlib.metadata import PackageNotFoundError, version
 
 import orjson
 
-from proxy.access.authorization import Action, SignedUrl, owned
+from proxy.access.authorization import Action, Refused, SignedUrl, owned
 from proxy.access.container_acl import owns
 from proxy.http.message import Request, Response
 from proxy.identity.identity import Identity, User
 from proxy.store.exemptions import BEYOND_PROJECT_QUOTA, OPEN_EXPIRED, exempt
+from proxy.store.settings import ContainerSettings
 from proxy.store.store import ObjectStore
 from proxy.swift import auth, callers, cors
 from proxy.swift.call import Call, Service, authorized
@@ -102,6 +103,8 @@ _ACTIONS: dict[Operation, Action] = {
     delete_manifest: Action.DELETE_OBJECT,
 }
 """What an operation does with the thing that its path names."""
+_OF_SUBREQUESTS: frozenset[Operation] = frozenset((bulk_delete, copy_object, put_copy, delete_manifest))
+"""Operations whose every step is authorized by itself. A user who is refused the path can still try them."""
 
 
 class SwiftApp:
@@ -199,7 +202,13 @@ async def perform(service: Service, call: Call) -> Response:
     settings = None
     if user is not None:
         settings = owned(service.store, user, account, container, action, name, call)
-    call.settings = settings or await authorized(service, call, action, account, container, name)
+    try:
+        call.settings = settings or await authorized(service, call, action, account, container, name)
+    except Refused:
+        if user is None or operation not in _OF_SUBREQUESTS or IMPORT in call.headers:
+            raise
+        call.settings = ContainerSettings(account, container)
+        return await operation(service, call)
     if not (call.owner or name) and user is not None:
         await callers.settle_privileges(service, call)
     call.request.account = account
@@ -219,7 +228,7 @@ def operation_of(call: Call) -> Operation:
     if "bulk-delete" in call.parameters and method in ("POST", "DELETE"):
         return bulk_delete  # whatever the path: the names are in the body
     if operation is put_object:
-        if b"x-copy-from" in call.headers:
+        if call.headers.get(b"x-copy-from"):
             return put_copy
         if call.parameters.get("multipart-manifest") == "put":
             return put_manifest

@@ -23,7 +23,7 @@ from functools import lru_cache
 from proxy.access.container_acl import blocks_public_acls, clean_read_acl, clean_write_acl
 from proxy.http.message import HeaderList
 from proxy.store.accounts import ACCOUNT_ACL
-from proxy.store.dynamic_large import DLO, parse_dlo
+from proxy.store.dynamic_large import DLO, DLO_INCLUSIVE, parse_dlo
 from proxy.store.exemptions import OPEN_EXPIRED
 from proxy.store.model import Metadata
 from proxy.store.quota_limits import ACCOUNT_QUOTA, CONTAINER_QUOTA
@@ -36,6 +36,7 @@ from proxy.swift.settings import SwiftSettings
 
 META = "meta:"
 DELETE_AT = "delete-at"
+BAD_OBJECT_MANIFEST = "X-Object-Manifest must be in the format container/prefix"
 
 STANDARD = {
     "content-encoding": b"Content-Encoding",
@@ -74,9 +75,10 @@ def object_metadata(headers: Mapping[bytes, bytes], settings: SwiftSettings, now
     manifest = headers.get(b"x-object-manifest")
     if manifest:
         place = header_text(b"x-object-manifest", manifest)
-        if parse_dlo(place) is None:
-            raise SwiftError(400, "X-Object-Manifest must be in the format container/prefix")
-        metadata[DLO] = place.lstrip("/")
+        container, _, prefix = place.lstrip("/").partition("/")
+        if parse_dlo(place) is None or not (container and prefix) or prefix.startswith("/"):
+            raise SwiftError(400, BAD_OBJECT_MANIFEST)
+        metadata |= {DLO: place.lstrip("/"), DLO_INCLUSIVE: "1"}
     return metadata
 
 

@@ -121,6 +121,8 @@ def info_document(settings: SwiftSettings, version: str, policies: PolicyTable |
             "max_manifest_segments": settings.slo_segment_count_max,
             "max_manifest_size": settings.slo_manifest_bytes_max,
             "min_segment_size": 1,
+            "yield_frequency": round(settings.quiet_s_max),
+            "allow_async_delete": True,
         },
         "dlo": {"max_segments": SEGMENTS_MAX},
         "symlink": {"symloop_max": SYMLOOP_MAX, "static_links": True},

@@ -15,14 +15,13 @@ only those that say who asks.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from copy import copy
 from urllib.parse import urlencode
 
 from proxy.access.container_acl import owns
 from proxy.http.message import BodyReader, Request, Response
 from proxy.store.streams import EMPTY_BODY
 from proxy.swift.call import NO_PARAMETERS, Call, Service
-from proxy.swift.paths import quote_name
+from proxy.swift.paths import Target, quote_name
 
 _OF_THE_CALLER = (b"host", b"referer", b"user-agent", b"x-auth-token", b"x-storage-token", b"x-service-token")
 
@@ -42,15 +41,10 @@ def derived_call(
     if parameters:
         path += "?" + urlencode(parameters, errors="surrogateescape")
     sent = {header: call.headers[header] for header in _OF_THE_CALLER if header in call.headers} | dict(headers or {})
-    derived = copy(call)
-    derived.request = Request(method, path.encode(), sent, body, outer.client, outer.transaction_id, outer.scheme)
-    derived.request.caller = outer.caller
-    derived.headers, derived.parameters = sent, parameters
-    derived.account, derived.container, derived.name = target
-    derived.found, derived.inherited, derived.location = None, None, b""
-    if account != call.account:
-        derived.owner = owns(call.user, account)
-    return derived
+    request = Request(method, path.encode(), sent, body, outer.client, outer.transaction_id, outer.scheme)
+    request.caller = outer.caller
+    owner = owns(call.user, account) or (call.signed is not None and call.signed.account == account)
+    return Call(request, Target(*target), call.user, owner, signed=call.signed)
 
 
 async def subrequest(

@@ -37,6 +37,9 @@ _SWITCHES = frozenset(
 )
 """Headers that ask for something only where they say yes."""
 _LARGE = b"x-static-large-object"
+_OF_MANIFESTS = {"PUT": ("put", "get"), "COPY": ("get",), "DELETE": ("delete",)}
+"""The values of multipart-manifest with which a request may have that header. A copy's PUT is checked again."""
+_RESERVED = "X-Static-Large-Object is a reserved header. To create a static large object add query param multipart-manifest=put."
 _OBJECT_HEADERS = {
     b"x-container-sync-auth": SYNC,
     b"content-range": "writing a part of an object",
@@ -76,16 +79,16 @@ def _check_parameters(call: Call) -> None:
         version = parameters.get("version-id")
         if version is not None and version not in _CURRENT_VERSIONS.get(method, ()):
             raise _missing("version-id", VERSIONING)
-        if "part-number" in parameters and method not in ("GET", "HEAD"):
-            raise _missing("part-number", f"{method} of a part")
     elif call.container and ("versions" in parameters or "version_marker" in parameters):
         raise _missing("versions" if "versions" in parameters else "version_marker", VERSIONING)
 
 
 def _check_object_headers(call: Call) -> None:
     for header in _OBJECT_HEADER_NAMES.intersection(call.headers):
-        if header == _LARGE and call.parameters.get("multipart-manifest") in ("put", "delete"):
-            continue  # true, if unnecessary
+        if header == _LARGE:
+            if call.parameters.get("multipart-manifest") in _OF_MANIFESTS.get(call.request.method, ()):
+                continue  # true, if unnecessary
+            raise SwiftError(400, _RESERVED)
         raise _missing(_spelled(header), _OBJECT_HEADERS[header])
 
 

@@ -16,28 +16,30 @@ from __future__ import annotations
 from dataclasses import replace
 from functools import partial
 
-from proxy.access.manifests import TooDeep, check_parts, segment_links
+from proxy.access.manifests import segment_links
 from proxy.http.conditions import if_range_holds
 from proxy.http.dates import http_date
 from proxy.http.message import HeaderList, Response, ResponseStream
 from proxy.http.ranges import ByteRange, MultipartRanges, parse_ranges
 from proxy.store.conditions import check_read as check_conditions
 from proxy.store.dynamic_large import DLO
-from proxy.store.model import SYMLINK, NotModified, ObjectInfo, ObjectStream, PreconditionFailed
+from proxy.store.model import SYMLINK, NotModified, ObjectInfo, ObjectStream, Overwritten, PreconditionFailed
 from proxy.store.names import ObjectName
 from proxy.store.object_reads import OpenObject, ended
-from proxy.store.streams import looked_up_again
+from proxy.store.streams import BytesStream, looked_up_again
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import SwiftError
 from proxy.swift.metadata import add_object_headers, expired, header_value, truthy
+from proxy.swift.objects.large_reading import check_segments, part_number, part_range
 from proxy.swift.objects.preconditions import read_conditions
-from proxy.swift.objects.static_large import manifest_document, shown, shown_etag
+from proxy.swift.objects.static_large import is_static, manifest_document, manifest_md5, shown, shown_etag
 from proxy.swift.objects.symlinks import follows, link_headers, located, raise_located, through_link
 from proxy.swift.times import decimal_seconds
 
 DEGRADED = (b"X-Ringstead-Consistency", b"degraded")
 _ACCEPT_RANGES = (b"Accept-Ranges", b"bytes")
 _STATIC_LARGE_OBJECT = (b"X-Static-Large-Object", b"True")
+_MANIFEST_ETAG = b"X-Manifest-Etag"
 _VALIDATORS = frozenset((b"Etag", b"Last-Modified", b"X-Timestamp", b"Accept-Ranges"))
 """What 304, 412 and 416 say of the object, so that a client knows which version it was compared with."""
 _CACHING = frozenset((b"Cache-Control", b"Expires"))
@@ -54,17 +56,19 @@ async def get_object(service: Service, call: Call) -> Response:
     return located(call, response) if call.location else response
 
 
-async def _get_object(service: Service, call: Call) -> Response:
-    """The object as it is now. Raises Overwritten."""
+async def _get_object(service: Service, call: Call, *, raw: bool = False) -> Response:
+    """The object as it is now; `raw`: a dynamic large object's own bytes. Raises Overwritten."""
     target = ObjectName(call.account, call.container, call.name)
-    opened = await open_readable(service, call, target)
+    opened = await open_readable(service, call, target, raw=raw)
     info = call.found = opened.info
     streaming = False
     try:
+        if raw and DLO not in info.metadata:
+            raise Overwritten("the object is being overwritten all the time; retry")
         headers = object_headers(info)
+        part = None if info.manifest is None else _part(call, info, headers)
         if is_unchanged(call, shown(info), headers):
             return not_modified(info, headers)
-        part = _part(call, info, headers)
         ranges = _ranges(call, info) if part is None else [part]
         if ranges is not None:
             response = await _partial(call, opened, ranges, headers)
@@ -98,9 +102,9 @@ async def _head_object(service: Service, call: Call) -> Response:
         return response
     info = call.found = await describe(service, call, ObjectName(call.account, call.container, call.name))
     headers = object_headers(info)
+    part = None if info.manifest is None else _part(call, info, headers)
     if is_unchanged(call, shown(info), headers):
         return not_modified(info, headers)
-    part = _part(call, info, headers)
     if part is not None:
         headers.append(_content_range(part, info.size_bytes))
         return Response(206, headers, b"", part.stop - part.start)
@@ -110,7 +114,7 @@ async def _head_object(service: Service, call: Call) -> Response:
 async def open_readable(service: Service, call: Call, name: ObjectName, *, raw: bool = False) -> OpenObject:
     """An object to be read; `raw`: a large object's own bytes, not its segments'.
 
-    Raises NoSuchObject for one that has expired, Refused where its segments may not be read, SwiftError 409 (too deep).
+    Raises NoSuchObject for one that has expired, and as `check_segments`.
     """
     newest = truthy(call.headers.get(b"x-newest"))
     opened = await service.store.open_object(*name, newest=newest, raw_manifest=raw, version=call.version_of(name))
@@ -125,7 +129,7 @@ async def open_readable(service: Service, call: Call, name: ObjectName, *, raw: 
         if info.manifest is not None:
             opened.links = segment_links(service.store, call.who)
         try:
-            await _check(service, call, name.account, info)
+            await _check(service, call, name.account, info, for_bytes=True)
         except BaseException:
             await opened.aclose()
             raise
@@ -146,14 +150,12 @@ async def describe(service: Service, call: Call, name: ObjectName, *, raw: bool 
     return info
 
 
-async def _check(service: Service, call: Call, account: str, info: ObjectInfo) -> None:
+async def _check(service: Service, call: Call, account: str, info: ObjectInfo, *, for_bytes: bool = False) -> None:
     """Whether the object is still there, and the caller may read what it is made of."""
     if expired(info.metadata, service.clock()):
         raise ended(info)
-    try:
-        await check_parts(service.store, call.who, account, info)
-    except TooDeep as error:
-        raise SwiftError(409, str(error)) from None
+    if info.manifest is not None:
+        await check_segments(service, call, account, info, for_bytes=for_bytes)
 
 
 def object_headers(info: ObjectInfo) -> HeaderList:
@@ -174,7 +176,7 @@ def object_headers(info: ObjectInfo) -> HeaderList:
         if SYMLINK in metadata:
             headers += link_headers(metadata)
     if large and DLO not in metadata:
-        headers.append(_STATIC_LARGE_OBJECT)
+        headers += (_STATIC_LARGE_OBJECT, (_MANIFEST_ETAG, manifest_md5(info).encode()))
     if info.consistency.degraded:
         headers.append(DEGRADED)
     return headers
@@ -209,6 +211,8 @@ def _ranges(call: Call, info: ObjectInfo) -> list[ByteRange] | None:
     value = call.headers.get(b"range")
     if value is None or not if_range_holds(call.headers.get(b"if-range"), shown_etag(info), info.modified_us):
         return None
+    if b"," in value and info.manifest is not None and not is_static(info):
+        return None  # Swift gives a dynamic large object in one range or whole
     ranges = parse_ranges(value, info.size_bytes)
     if ranges == []:
         raise unsatisfiable(info)
@@ -218,27 +222,9 @@ def _ranges(call: Call, info: ObjectInfo) -> list[ByteRange] | None:
 
 
 def _part(call: Call, info: ObjectInfo, headers: HeaderList) -> ByteRange | None:
-    """The bytes that `?part-number=` asks for: those of one segment, counted from 1. `headers` get the number of segments.
-
-    As in Swift (`get_valid_part_num` in swift/common/request_helpers.py) only static large objects have such parts; for
-    others the parameter is ignored. Raises SwiftError 400, 416.
-    """
-    given = call.parameters.get("part-number")
-    if given is None or info.manifest is None or DLO in info.metadata:
-        return None
-    number = int(given[:20]) if given.isascii() and given.isdigit() else 0
-    if not number:
-        raise SwiftError(400, "part-number must be an integer greater than 0")
-    if b"range" in call.headers:
-        raise SwiftError(400, "Range and part-number exclude each other")
-    if not info.size_bytes:
-        return None
-    segments = info.manifest.segments
-    start = sum(segment.size_bytes for segment in segments[: number - 1])
-    if number > len(segments) or not segments[number - 1].size_bytes:
-        raise unsatisfiable(info)
-    headers.append((b"X-Parts-Count", b"%d" % len(segments)))
-    return ByteRange(start, start + segments[number - 1].size_bytes)
+    """The bytes that `?part-number=` asks for, if it does. Raises SwiftError 400, 416."""
+    number = part_number(call, info)
+    return part_range(number, info, headers) if number else None
 
 
 def _content_range(part: ByteRange, size_bytes: int) -> tuple[bytes, bytes]:
@@ -251,7 +237,9 @@ def unsatisfiable(info: ObjectInfo) -> SwiftError:
     return SwiftError(416, headers=(content_range, *validators(object_headers(info))))
 
 
-async def _partial(call: Call, opened: OpenObject, ranges: list[ByteRange], headers: HeaderList) -> Response:
+async def _partial(
+    call: Call, opened: OpenObject | _Document, ranges: list[ByteRange], headers: HeaderList
+) -> Response:
     """206: one range as it is, several as multipart/byteranges."""
     size_bytes = opened.info.size_bytes
     if len(ranges) == 1:
@@ -260,6 +248,8 @@ async def _partial(call: Call, opened: OpenObject, ranges: list[ByteRange], head
         if opened.small is not None:
             return Response(206, headers, memoryview(opened.small)[start:stop])
         return Response(206, headers, await opened.begin(start, stop), stop - start)
+    if opened.info.manifest is not None:  # a first segment that is gone is 409, not a cut connection
+        await (await opened.begin(*ranges[0])).aclose()
     boundary = b"ringstead-%b" % call.request.transaction_id.encode("ascii", "replace")
     body = MultipartRanges(ranges, size_bytes, headers[0][1], boundary, opened.stream)
     headers[0] = (b"Content-Type", b"multipart/byteranges;boundary=" + boundary)
@@ -267,30 +257,45 @@ async def _partial(call: Call, opened: OpenObject, ranges: list[ByteRange], head
 
 
 async def _get_manifest(service: Service, call: Call) -> Response:
-    """The manifest itself: an SLO's as JSON, a dynamic one's own bytes; any other object as it is."""
+    """The manifest itself: a static one as JSON, a dynamic one's own bytes; any other object as it is."""
     name = ObjectName(call.account, call.container, call.name)
-    info = await describe(service, call, name)
-    static = info.manifest is not None and DLO not in info.metadata
-    if not static:
-        info = await describe(service, call, name, raw=True)
-    headers = object_headers(info)
+    info = await describe(service, call, name, raw=True)
+    if "-" in info.etag:
+        info = await describe(service, call, name)
+    head = call.request.method == "HEAD"
+    if not (head or is_static(info)):
+        return await _get_object(service, call, raw=DLO in info.metadata and info.manifest is None)
+    call.found = info
+    headers = [header for header in object_headers(info) if header[0] != _MANIFEST_ETAG]
     document = b""
-    if static:
-        document, etag = manifest_document(info, raw=call.parameters.get("format") == "raw")
-        headers[0] = (b"Content-Type", b"application/json; charset=utf-8")
+    if is_static(info):
+        raw = call.parameters.get("format") == "raw"
+        document, etag = manifest_document(info, raw=raw)
+        if not raw:  # the raw form keeps the object's type, so that it can be uploaded again as it came
+            headers[0] = (b"Content-Type", b"application/json; charset=utf-8")
         headers[1] = (b"Etag", etag)
-        info = replace(info, etag=etag.decode())
+        info = replace(info, etag=etag.decode(), size_bytes=len(document), manifest=None)
     if is_unchanged(call, info, headers):
         return not_modified(info, headers)
-    if static:
-        return Response(200, headers, document)
-    if call.request.method == "HEAD":
-        return Response(200, headers, b"", info.size_bytes)
-    opened = await open_readable(service, call, name, raw=True)
-    size_bytes = opened.info.size_bytes
-    return Response(
-        200, object_headers(opened.info), _ClosingStream(await opened.begin(0, size_bytes), opened), size_bytes
-    )
+    if not head and (ranges := _ranges(call, info)) is not None:
+        return await _partial(call, _Document(info, document), ranges, headers)
+    return Response(200, headers, document, info.size_bytes)
+
+
+class _Document:
+    """A manifest's JSON in the place of an open object."""
+
+    def __init__(self, info: ObjectInfo, data: bytes) -> None:
+        self.info = info
+        self.small = data
+
+    def stream(self, start: int, stop: int) -> BytesStream:
+        """Bytes start up to, not including, stop."""
+        return BytesStream(self.small[start:stop])
+
+    async def begin(self, start: int, stop: int) -> BytesStream:
+        """The same."""
+        return self.stream(start, stop)
 
 
 class _ClosingStream:

@@ -18,12 +18,13 @@ from os.path import splitext
 from proxy.http.dates import http_date
 from proxy.http.message import HeaderList, Response
 from proxy.store.conditions import OTHER_EXPIRY
+from proxy.store.dynamic_large import DLO
 from proxy.store.model import Conditions, NoSuchObject, ObjectInfo, PreconditionFailed, PutObjectRequest
 from proxy.store.names import ObjectName
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import HTML, SwiftError, page
 from proxy.swift.expiry import expected_delete_at
-from proxy.swift.metadata import expired, header_text, kept_metadata, object_metadata, truthy
+from proxy.swift.metadata import BAD_OBJECT_MANIFEST, expired, header_text, kept_metadata, object_metadata, truthy
 from proxy.swift.objects import symlinks
 from proxy.swift.objects.preconditions import write_conditions
 from proxy.swift.objects.reading import DEGRADED
@@ -64,6 +65,8 @@ async def post_object(service: Service, call: Call) -> Response:
     info = await service.store.head_object(*name, raw_manifest=True)
     if expired(info.metadata, service.clock()):
         raise SwiftError(404)
+    if DLO in metadata and "-" in info.etag:
+        raise SwiftError(400, "X-Object-Manifest can't be set on a static large object")
     metadata.update(kept_metadata(info.metadata))
     content_type = given_content_type(call)
     updated = await service.store.update_object(*name, metadata, content_type)
@@ -118,6 +121,8 @@ def put_request(service: Service, call: Call, conditions: Conditions) -> PutObje
     """All that a PUT's headers say of the object. Raises SwiftError 400, 422."""
     headers = call.headers
     etag = headers.get(b"etag")
+    if headers.get(b"x-object-manifest") == b"":  # on a POST it is none
+        raise SwiftError(400, BAD_OBJECT_MANIFEST)
     metadata = object_metadata(headers, service.settings, service.clock())
     return PutObjectRequest(
         content_type_of(call),

@@ -83,7 +83,7 @@ async def test_a_static_large_object(cloud: Cloud) -> None:
     assert b"\r\n\r\nbc\r\n" in several.body
     assert (await cloud.ask("GET", "c/big", if_none_match=ETAG)).status == 304
     rows = (await cloud.ask("GET", "c?format=json")).json()
-    assert [(row["name"], row["bytes"], row["hash"]) for row in rows] == [("big", len(WHOLE), ETAG)]
+    assert [(row["name"], row["bytes"], row["slo_etag"]) for row in rows] == [("big", len(WHOLE), f'"{ETAG}"')]
     listed = await cloud.ask("GET", "c/big?multipart-manifest=get")
     assert [(row["name"], row["bytes"], row["hash"]) for row in listed.json()] == [
         (row["path"], row["size_bytes"], row["etag"]) for row in manifest
@@ -123,14 +123,14 @@ async def test_manifests_that_are_refused(cloud: Cloud) -> None:
     assert refused.status == 400
     assert [problem for _, problem in refused.json()["Errors"]] == [
         "Etag Mismatch",
+        "Unsatisfiable Range",
         "Size Mismatch",
         "404 Not Found",
         "404 Not Found",
-        "Too Small; each segment must be at least 1 byte.",
-        "Unsatisfiable Range",
+        "Too small; each segment must be at least 1 byte.",
     ]
     assert "/s/missing, 404 Not Found" in (await put_manifest(cloud, wrong)).lines
-    assert (await put_manifest(cloud, [{"path": "/c/big"}])).status == 409
+    assert (await put_manifest(cloud, [{"path": "/c/big"}])).status == 400
     assert (await put_manifest(cloud, manifest, etag="0" * 32)).status == 422
     assert (await put_manifest(cloud, [manifest[0]] * 21)).status == 413
     assert (await put_manifest(cloud, manifest, path="none/big")).status == 404
@@ -172,7 +172,7 @@ async def test_deleting_with_the_segments(cloud: Cloud) -> None:
     plain = (await cloud.ask("DELETE", "c/plain?multipart-manifest=delete", accept="application/json")).json()
     assert (plain["Response Status"], len(plain["Errors"])) == ("400 Bad Request", 1)
     none = (await cloud.ask("DELETE", "c/none?multipart-manifest=delete", accept="application/json")).json()
-    assert (none["Response Status"], none["Number Not Found"]) == ("404 Not Found", 1)
+    assert (none["Response Status"], none["Number Not Found"]) == ("200 OK", 1)
     assert await cloud.names("c") == ["plain"]
 
 
@@ -230,9 +230,11 @@ async def test_a_prefix_without_a_slash_gets_none(cloud: Cloud) -> None:
 
 
 async def test_dynamic_manifests_of_nothing(cloud: Cloud, monkeypatch: pytest.MonkeyPatch) -> None:
-    """No segments are an empty object, no container too; too many are a conflict."""
+    """No segments are an empty object, no container is 404; too many are a conflict."""
     monkeypatch.setattr("proxy.store.dynamic_large.SEGMENTS_MAX", 5)
     await cloud.put("c/big", b"", x_object_manifest="none/x")
+    assert (await cloud.ask("GET", "c/big")).status == 404
+    await cloud.ask("PUT", "none")
     got = await cloud.ask("GET", "c/big")
     assert (got.status, got.body) == (200, b"")
     await cloud.put("c/many", b"", x_object_manifest="c/seg")

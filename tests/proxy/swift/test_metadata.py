@@ -117,7 +117,7 @@ def test_expired() -> None:
 
 def test_dynamic_manifests() -> None:
     """X-Object-Manifest names a container and a prefix, percent-encoded, and is kept as it came."""
-    assert of_object(x_object_manifest=b"c/p%20q") == {"dlo": "c/p%20q"}
+    assert of_object(x_object_manifest=b"c/p%20q") == {"dlo": "c/p%20q", "dlo-inclusive": "1"}
     for value in (b"c", b"c/", b"/", b"c/p?x", b"%00c/p"):
         assert "container/prefix" in refused(x_object_manifest=value)
 

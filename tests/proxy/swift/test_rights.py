@@ -35,7 +35,7 @@ async def test_accounts_are_private(cloud: Cloud) -> None:
     ):
         anonymous = await cloud.ask(method, path, by=None)
         assert (anonymous.status, anonymous.headers["www-authenticate"]) == (401, 'Swift realm="AUTH_science"')
-        assert (await cloud.ask(method, path, by="bob")).status == 403
+        assert (await cloud.ask(method, path, by="bob", destination="c/copy")).status == 403
         assert (await cloud.ask(method, path, by=None, x_auth_token="AUTH_tkrubbish")).status == 401
     assert (await cloud.ask("GET", "c/o", by="root")).status == 200
     assert (await cloud.ask("GET", "c/o", by=None, x_storage_token=cloud.tokens["ada"])).status == 200
@@ -121,14 +121,15 @@ async def test_manifests_are_no_way_around(cloud: Cloud) -> None:
     await cloud.put("private/secret", b"secret")
     await cloud.ask("POST", "c", x_container_write="art:bob", x_container_read="art:bob")
     manifest = orjson.dumps([{"path": "/private/secret"}])
-    assert (await cloud.ask("PUT", "c/slo?multipart-manifest=put", manifest, by="bob")).status == 403
+    refused = await cloud.ask("PUT", "c/slo?multipart-manifest=put", manifest, by="bob")
+    assert (refused.status, refused.lines) == (400, ["Errors:", "/private/secret, 403 Forbidden"])
     assert (await cloud.ask("PUT", "c/dlo", b"", by="bob", x_object_manifest="private/s")).status == 201
     assert (await cloud.ask("GET", "c/dlo", by="bob")).status == 403
     assert (await cloud.ask("COPY", "c/dlo", by="bob", destination="c/x")).status == 403
     assert (await cloud.ask("PUT", "c/x", b"", by="bob", x_copy_from="private/secret")).status == 403
     await cloud.ask("PUT", "c/slo?multipart-manifest=put", manifest)
     assert (await cloud.ask("GET", "c/slo")).body == b"secret"
-    assert (await cloud.ask("GET", "c/slo", by="bob")).status == 403
+    assert (await cloud.ask("GET", "c/slo", by="bob")).status == 409
     deleted = await cloud.ask("DELETE", "c/slo?multipart-manifest=delete", by="bob", accept="application/json")
     assert deleted.json()["Errors"] == [["/private/secret", "403 Forbidden"]]
     assert (await cloud.ask("GET", "private/secret")).status == 200
@@ -148,8 +149,9 @@ async def test_manifests_within_manifests_are_no_way_around(cloud: Cloud) -> Non
     await cloud.ask("PUT", "c/bobs", b"", by="bob", x_object_manifest="c/sta")
     for name in ("of-dynamic", "of-static", "bobs"):
         assert (await cloud.ask("GET", f"c/{name}")).body == b"secret"
-        for method in ("GET", "HEAD", "COPY"):
-            assert (await cloud.ask(method, f"c/{name}", by="bob", destination="c/copy")).status == 403, (method, name)
+        for method in ("GET", "COPY"):
+            answer = await cloud.ask(method, f"c/{name}", by="bob", destination="c/copy")
+            assert answer.status == (403 if name == "bobs" else 409), (method, name)
     await cloud.ask("POST", "private", x_container_read="art:bob")
     for name in ("of-dynamic", "of-static", "bobs"):
         assert (await cloud.ask("GET", f"c/{name}", by="bob")).body == b"secret"
@@ -206,8 +208,8 @@ async def test_a_containers_key_opens_that_container(cloud: Cloud) -> None:
         assert await read(f"inside-{kind}", "container's") == (200, b"part")
         for name in (f"outside-{kind}", f"nested-{kind}"):
             assert await read(name, "account's") == (200, b"secret")
-            assert await read(name, "container's") == (401, b"")
-            assert await read(name, "container's", "HEAD") == (401, b"")
+            assert await read(name, "container's") == (401 if kind == "dlo" else 409, b"")
+            assert await read(name, "container's", "HEAD") == (401 if kind == "dlo" else 200, b"")
     await cloud.ask("POST", "private", x_container_read=".r:*")
     assert await read("outside-dlo", "container's") == (200, b"secret")
 

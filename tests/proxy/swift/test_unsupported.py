@@ -72,8 +72,6 @@ async def test_headers_of_missing_features(
         ("COPY", "c/o?version-id=1600000000.00000"),
         ("GET", "c?versions"),
         ("GET", "c?version_marker=1&marker=o"),
-        ("PUT", "c/o?part-number=1"),
-        ("DELETE", "c/o?part-number=1"),
     ],
 )
 async def test_parameters_of_missing_features(cloud: Cloud, method: str, path: str) -> None:

@@ -11,7 +11,7 @@ from tests.proxy.swift.conftest import Cloud
 
 @pytest.mark.parametrize("method", ["POST", "DELETE"])
 async def test_many_at_once(cloud: Cloud, method: str) -> None:
-    """Objects and the containers that they leave empty, in the order of the list."""
+    """Objects and the containers that they leave empty."""
     for name in ("a", "b%20c", "%C3%BC"):
         await cloud.put(f"c/{name}", b"")
     body = b"c/a\n/c/b%20c\nc/%C3%BC\n\nc/missing\nnone\nc\n"
@@ -51,22 +51,25 @@ async def test_what_cannot_be_deleted_is_told(cloud: Cloud) -> None:
         assert "409 Conflict" in text
         assert "412 Precondition Failed" in text
         if accept == "application/json":
-            assert len(answer.json()["Errors"]) == 4
+            assert len(answer.json()["Errors"]) == 3
         elif accept == "application/xml":
             root = ElementTree.fromstring(answer.body)
-            assert (root.findtext("number_deleted"), len(root.findall("errors/object"))) == ("1", 4)
+            assert (root.findtext("number_deleted"), len(root.findall("errors/object"))) == ("1", 3)
         assert await cloud.names("c") == ["keep"]
 
 
 async def test_limits_of_bulk(cloud: Cloud) -> None:
     """Too many names, none at all, too many failures, and nobody else's."""
     path = "/v1/AUTH_science?bulk-delete"
-    assert (await cloud.ask("POST", path, b"c/x\n" * 51)).status == 413
+    assert "Response Status: 413 Request Entity Too Large" in (await cloud.ask("POST", path, b"c/x\n" * 51)).lines
     empty = (await cloud.ask("POST", path, b"", accept="application/json")).json()
     assert empty["Response Status"] == "400 Bad Request"
     failing = (await cloud.ask("POST", path, b"c/%FF\n" * 20, accept="application/json")).json()
     assert (failing["Response Body"], len(failing["Errors"])) == ("Max delete failures exceeded", 10)
-    assert (await cloud.ask("POST", path, b"c", by="bob")).status == 403
+    assert (await cloud.ask("POST", path, b"c", by="bob")).lines[-1] == "c, 403 Forbidden"
+    assert (await cloud.ask("POST", path, b"c", by=None)).status == 401
+    assert (await cloud.ask("POST", path, b"/", by="root")).lines[-1] == "/, 403 Forbidden"
+    assert await cloud.names("/v1/AUTH_science") == ["c"]
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
