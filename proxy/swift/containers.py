@@ -15,7 +15,7 @@ from typing import TypeVar
 
 from proxy.access.authorization import Action
 from proxy.access.container_acl import is_own
-from proxy.http.dates import http_date
+from proxy.http.dates import SECOND_US, http_date
 from proxy.http.message import HeaderList, Response
 from proxy.store.cors import swift_changes, swift_metadata
 from proxy.store.entry import listed_metadata
@@ -31,6 +31,7 @@ from proxy.store.model import (
     NoSuchAccount,
     NoSuchContainer,
     NoSuchObject,
+    Unavailable,
 )
 from proxy.store.policy_table import name_of
 from proxy.store.settings import READ_ACL, WRITE_ACL
@@ -38,7 +39,7 @@ from proxy.store.websites import WEB_PREFIX, web_header_changes, with_web_header
 from proxy.swift.call import Call, Service, authorized
 from proxy.swift.callers import account_acl_changes
 from proxy.swift.errors import HTML, SwiftError, page
-from proxy.swift.listings import TEXT, Item, chosen_format, list_query, rendered
+from proxy.swift.listings import TEXT, Item, chosen_format, format_headers, list_query, rendered
 from proxy.swift.metadata import add_catalog_headers, catalog_changes, check_merged
 from proxy.swift.objects.reading import DEGRADED
 from proxy.swift.policies import check_same_policy, policy_headers, policy_metadata, policy_name, requested_policy
@@ -65,7 +66,7 @@ async def get_account(service: Service, call: Call) -> Response:
     listing = await _with_own_account(service, call, list_containers)
     headers = _account_headers(listing.account, owner=call.sees_secrets)
     headers += await policy_headers(service, call.account, listing.account)
-    return _listed(listing.items, media_type, "account", call.account, headers)
+    return _listed(call, listing.items, media_type, "account", call.account, headers)
 
 
 async def head_account(service: Service, call: Call) -> Response:
@@ -76,7 +77,7 @@ async def head_account(service: Service, call: Call) -> Response:
 
     info = await _with_own_account(service, call, head)
     headers = _account_headers(info, owner=call.sees_secrets) + await policy_headers(service, call.account, info)
-    return Response(204, [(b"Content-Type", f"{chosen_format(call)}; charset=utf-8".encode()), *headers])
+    return Response(204, format_headers(call, chosen_format(call)) + headers)
 
 
 async def put_account(service: Service, call: Call) -> Response:
@@ -87,7 +88,7 @@ async def put_account(service: Service, call: Call) -> Response:
     try:
         new = await service.store.create_account(call.account, changes)
     except AccountDeleted as error:
-        message = "the account was deleted, and what it held is not removed yet"
+        message = "Recently deleted: what the account held is not removed yet"
         raise SwiftError(403, message, headers=((b"X-Account-Status", b"Deleted"),)) from error
     return Response(201, [HTML]) if new else Response(202, [HTML], page(202))
 
@@ -102,7 +103,11 @@ async def post_account(service: Service, call: Call) -> Response:
             check_merged(info.metadata, changes, service.settings)
             await service.store.update_account(call.account, changes)
 
-    await _with_own_account(service, call, update)
+    try:
+        await update()
+    except NoSuchAccount:  # whoever may change it may make it: an administrator sets quotas before the first use
+        await service.store.create_account(call.account, {})
+        await update()
     return Response(204, [HTML])
 
 
@@ -113,6 +118,8 @@ async def _account_changes(service: Service, call: Call) -> dict[str, str]:
 
 async def delete_account(service: Service, call: Call) -> Response:
     """DELETE: 204; all that the account holds is gone for clients, and removed later. For administrators."""
+    if call.request.query:  # a request such as ?bulk-delete with a typing error must not delete everything
+        raise SwiftError(400, "an account's DELETE takes no parameters")
     await service.store.delete_account(call.account)
     return Response(204, [HTML])
 
@@ -156,14 +163,13 @@ async def get_container(service: Service, call: Call) -> Response:
         listing = await service.store.list_objects(call.account, call.container, query)
         info, items = listing.container, listing.items
     name = call.container.decode()
-    return _listed(items, media_type, "container", name, _container_headers(info, owner=call.sees_secrets))
+    return _listed(call, items, media_type, "container", name, _container_headers(info, owner=call.sees_secrets))
 
 
 async def head_container(service: Service, call: Call) -> Response:
     """HEAD: 204; 404."""
     info = await service.store.head_container(call.account, call.container)
-    content_type = f"{chosen_format(call)}; charset=utf-8".encode()
-    return Response(204, [(b"Content-Type", content_type), *_container_headers(info, owner=call.sees_secrets)])
+    return Response(204, format_headers(call, chosen_format(call)) + _container_headers(info, owner=call.sees_secrets))
 
 
 async def put_container(service: Service, call: Call) -> Response:
@@ -184,7 +190,17 @@ async def put_container(service: Service, call: Call) -> Response:
             changes = {name: value for name, value in changes.items() if value}
             changes.update(await policy_metadata(service, policy))
     new = await service.store.create_container(call.account, call.container, changes)
+    if not new and not changes:
+        await _renew_modified(service, call)
     return Response(201, [HTML]) if new else Response(202, [HTML], page(202))
+
+
+async def _renew_modified(service: Service, call: Call) -> None:
+    """Move Last-Modified on. Clients PUT a container before each upload, so this writes at most once a second."""
+    with suppress(NoSuchContainer, Unavailable):
+        info = await service.store.head_container(call.account, call.container)
+        if info.modified_us // SECOND_US < service.store.now_us() // SECOND_US:
+            await service.store.update_container(call.account, call.container, {_TOUCHED: ""})
 
 
 async def post_container(service: Service, call: Call) -> Response:
@@ -271,8 +287,8 @@ def _container_headers(info: ContainerInfo, *, owner: bool) -> HeaderList:
     return headers
 
 
-def _listed(items: Sequence[Item], media_type: str, root: str, name: str, headers: HeaderList) -> Response:
-    headers.insert(0, (b"Content-Type", f"{media_type}; charset=utf-8".encode()))
+def _listed(call: Call, items: Sequence[Item], media_type: str, root: str, name: str, headers: HeaderList) -> Response:
+    headers[:0] = format_headers(call, media_type)
     if not items and media_type == TEXT:
         return Response(204, headers)
     return Response(200, headers, rendered(items, media_type, root, name))

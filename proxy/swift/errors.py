@@ -135,6 +135,8 @@ def translated(error: Exception) -> SwiftError | None:
 
 def _from_store(error: model.StoreError) -> SwiftError:
     match error:
+        case model.AccountDeleted():
+            return SwiftError(404, headers=((b"X-Account-Status", b"Deleted"),))
         case model.NoSuchAccount() | model.NoSuchContainer() | model.NoSuchObject():
             return SwiftError(404)
         case model.ObjectLocked() | model.EncryptionRefused():

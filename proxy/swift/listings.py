@@ -10,11 +10,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 from xml.sax.saxutils import escape, quoteattr
 
 import orjson
 
+from proxy.http.message import HeaderList
 from proxy.store.model import ListedContainer, ListedObject, ListedPrefix, ListQuery
 from proxy.store.object_page import ObjectPage
 from proxy.store.policy_table import name_of
@@ -39,56 +41,45 @@ Item = ListedContainer | ListedObject | ListedPrefix
 
 
 def chosen_format(call: Call) -> str:
-    """The media type of the answer. Raises SwiftError 406 where Accept excludes all that there is."""
-    wanted = call.parameters.get("format")
-    if wanted is not None:
-        return FORMATS.get(wanted.lower(), TEXT)
+    """The media type of the answer. Raises SwiftError: 400, or 406 where Accept excludes all that there is."""
+    if call.parameters and (wanted := call.parameter("format")):
+        return FORMATS.get(wanted.decode().lower(), TEXT)
     accept = call.headers.get(b"accept")
     if not accept or accept == b"*/*":
         return TEXT
-    best, best_quality = "", 0.0
-    ranges = _media_ranges(accept[:_ACCEPT_BYTES_MAX].decode("latin-1"))
-    for offered in _OFFERED:
-        quality = _quality(offered, ranges)
-        if quality > best_quality:
-            best, best_quality = offered, quality
-    if not best:
-        raise SwiftError(406)
-    return best
+    ranges = [_media_range(part) for part in accept[:_ACCEPT_BYTES_MAX].decode("latin-1").lower().split(",")]
+    excluded = {media for media, quality in ranges if quality <= 0}
+    # The best quality wins, then a type without a wildcard, then the one that the client names first.
+    for media, quality in sorted(ranges, key=lambda each: (-each[1], "*" in each[0])):
+        for offered in _OFFERED:
+            covering = (offered, offered.partition("/")[0] + "/*", "*/*", "*")
+            if quality > 0 and media in covering and excluded.isdisjoint(covering[: covering.index(media)]):
+                return offered
+    raise SwiftError(406)
 
 
-def _media_ranges(accept: str) -> list[tuple[str, float]]:
-    ranges = []
-    for part in accept.split(","):
-        media, *parameters = (piece.strip() for piece in part.split(";"))
-        quality = 1.0
-        for parameter in parameters:
-            name, _, value = parameter.partition("=")
-            if name.strip().lower() == "q":
-                try:
-                    quality = float(value)
-                except ValueError:
-                    quality = 0.0
-        if media:
-            ranges.append((media.lower(), quality))
-    return ranges
+def _media_range(text: str) -> tuple[str, float]:
+    """One item of Accept: its type and quality. Raises SwiftError 400."""
+    media, *parameters = (piece.strip() for piece in text.split(";"))
+    qualities = [value for name, _, value in (each.partition("=") for each in parameters) if name.strip() == "q"]
+    # A lone star is not HTTP, but Java's client sends it.
+    if (media == "*" or media.count("/") == 1) and len(qualities) <= 1:
+        with suppress(ValueError):
+            return media, float(qualities[0]) if qualities else 1.0
+    raise SwiftError(400, "Invalid Accept header")
 
 
-def _quality(offered: str, ranges: Sequence[tuple[str, float]]) -> float:
-    """The quality of the most specific range that covers a media type."""
-    kind = offered.partition("/")[0]
-    for pattern in (offered, f"{kind}/*", "*/*", "*"):
-        for media, quality in ranges:
-            if media == pattern:
-                return quality
-    return 0.0
+def format_headers(call: Call, media_type: str) -> HeaderList:
+    """What the answer says of its form."""
+    content_type = (b"Content-Type", f"{media_type}; charset=utf-8".encode())
+    return [content_type] if "format" in call.parameters else [content_type, (b"Vary", b"Accept")]
 
 
 def list_query(call: Call, settings: SwiftSettings) -> ListQuery:
     """The page that a request asks for. Raises SwiftError 412 for a limit beyond the announced one."""
     limit = settings.listing_limit
-    given = call.parameters.get("limit", "")
-    if given.isascii() and given.isdigit():
+    given = call.parameter("limit")
+    if given.isdigit():
         limit = int(given[:20])
         if limit > settings.listing_limit:
             raise SwiftError(412, f"Maximum limit is {settings.listing_limit}")
@@ -112,7 +103,7 @@ def rendered(items: Sequence[Item], media_type: str, root: str, name: str) -> by
             return json_page(items)
         objects = iter(json_objects([item for item in items if isinstance(item, ListedObject)]))
         return orjson.dumps([next(objects) if isinstance(item, ListedObject) else _json_row(item) for item in items])
-    rows = "".join([_xml_row(item) for item in items])
+    rows = "".join([_xml_row(item, root) for item in items])
     return (f'<?xml version="1.0" encoding="UTF-8"?>\n<{root} name={_xml_attribute(name)}>{rows}</{root}>').encode()
 
 
@@ -136,9 +127,11 @@ def _json_row(item: Item) -> dict[str, Any]:
             return {"subdir": _text(item.prefix)}
 
 
-def _xml_row(item: Item) -> str:
+def _xml_row(item: Item, root: str) -> str:
     if isinstance(item, ListedPrefix):
         prefix = _text(item.prefix)
+        if root == "account":
+            return f"<subdir name={_xml_attribute(prefix)} />"
         return f"<subdir name={_xml_attribute(prefix)}><name>{_xml(prefix)}</name></subdir>"
     kind = "object" if isinstance(item, ListedObject) else "container"
     fields = "".join(

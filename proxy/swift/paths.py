@@ -29,23 +29,29 @@ class Target(NamedTuple):
     """b"": the container itself."""
 
 
-def parse_path(path: bytes, settings: SwiftSettings) -> Target:
-    """The target of a path that begins with /v1/. Raises SwiftError: 404, 412 for bytes that are no UTF-8, 400."""
+def parse_path(path: bytes, settings: SwiftSettings, method: str = "PUT") -> Target:
+    """The target of a path that begins with /v1/. Raises SwiftError: 404, 412 for bytes that are no UTF-8, 400.
+
+    A name that is too long is 400 for the request that would create it, and 404 for others.
+    """
     if b"%" in path:
         path = unquote_to_bytes(path)
     if not path.isascii() or b"\x00" in path:
         check_utf8(path)
     _, _, rest = path.partition(_PREFIX)
     account, _, rest = rest.partition(b"/")
-    container, _, name = rest.partition(b"/")
-    if not account or (name and not container):
-        raise SwiftError(404)
+    container, slash, name = rest.partition(b"/")
+    if not account or (slash and not container):
+        raise SwiftError(412, "Bad URL") if path == _PREFIX else SwiftError(404)
     if (
         len(name) > settings.object_name_bytes_max
         or len(container) > settings.container_name_bytes_max
         or len(account) > ACCOUNT_NAME_BYTES_MAX
     ):
-        check_lengths(container, name, settings)
+        if len(account) > ACCOUNT_NAME_BYTES_MAX:
+            raise SwiftError(400, f"Account name length of {len(account)} longer than {ACCOUNT_NAME_BYTES_MAX}")
+        if method == "PUT":
+            check_lengths(b"" if name else container, name, settings)
         raise SwiftError(404)
     return Target(account.decode(), container, name)
 

@@ -46,7 +46,6 @@ def call(query: bytes = b"", accept: bytes | None = None) -> Call:
         (b"", b"application/xml;q=0.5, application/json;q=0.9", JSON),
         (b"", b"text/html, application/*;q=0.3", JSON),
         (b"", b"text/*;q=0.1, application/xml", XML),
-        (b"", b"application/json;q=bogus, text/plain;q=0.1", TEXT),
     ],
 )
 def test_the_form_is_what_was_asked_for(query: bytes, accept: bytes | None, chosen: str) -> None:

@@ -47,7 +47,7 @@ def test_paths_and_what_they_name(path: bytes, target: tuple[str, bytes, bytes])
 
 def test_paths_that_name_nothing() -> None:
     """No account or no container is 404, bad bytes are 412, long names 400."""
-    assert status_of(b"/v1/") == 404
+    assert status_of(b"/v1/") == 412
     assert status_of(b"/v1//c/o") == 404
     assert status_of(b"/v1/AUTH_a//o") == 404
     assert status_of(b"/v1/AUTH_a/c/%FF") == 412
