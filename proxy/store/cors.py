@@ -7,6 +7,7 @@ Idea: one typed value, a tuple of `Rule`, in `ContainerSettings`. It is kept as 
 `RULES`, Swift's headers as the metadata that they are. Whoever writes one of the two removes the other in the same write.
 
 - Swift's headers are one rule: its origins, every method, every request header; pages may read all headers of an answer.
+  Its answers have the form of Swift's (`cors_validation` and `OPTIONS` in swift/proxy/controllers/base.py).
 - S3's rules are shown in Swift's headers as far as these go: the origins and exposed headers of all rules, up to what a
   header may hold, and the first time that is given. Sending back what was shown changes nothing; any other value makes the
   headers as shown, with that change, the only rule (`swift_changes`).
@@ -46,8 +47,11 @@ _SWIFT_EXPOSED: Final = (
     *("X-Trans-Id", "X-Openstack-Request-Id"),
 )
 """What an answer has in any case; some of it is added after the answer has been looked at."""
+_SAFELISTED: Final = ("cache-control", "content-language", "expires", "pragma")
+"""Every page may read these. Swift names them all the same."""
 _REQUESTED_HEADERS_MAX: Final = 100
 """Of one preflight. Each is held against each pattern of a rule, and anybody may ask."""
+_OF_PREFLIGHTS: Final = (b"Access-Control-Allow-Methods", b"Access-Control-Max-Age")
 _SHOWN_BYTES_MAX: Final = 256
 """Of one of Swift's headers: as long as its clients may set it."""
 
@@ -71,10 +75,15 @@ class Rule:
     exposes_all: bool = False
     """Pages may read every header of an answer."""
 
+    @property
+    def allowed_methods(self) -> Sequence[str]:
+        """The methods as pages are told them. Swift's rule has OPTIONS too."""
+        return sorted((*self.methods, "OPTIONS")) if self.exposes_all else self.methods
+
     def fits(self, origin: str, method: str, headers: Sequence[str] = ()) -> bool:
         """Whether the rule is about such a request. `headers` are in lower case."""
         return (
-            method in self.methods
+            method in self.allowed_methods
             and any(_matches(pattern, origin) for pattern in self.origins)
             and all(any(_matches(pattern.lower(), name) for pattern in self.headers) for name in headers)
         )
@@ -101,12 +110,15 @@ def first_rule(rules: Rules, origin: bytes, method: str, headers: Sequence[str] 
 
 def preflight_headers(rules: Rules, origin: bytes, method: bytes, requested: bytes) -> Headers | None:
     """The answer to a browser that asks before it sends `method` with the headers `requested`; None: it may not."""
-    names = [name for name in (part.strip().lower() for part in requested.decode("latin-1").split(",")) if name]
+    given = [name for name in (part.strip() for part in requested.decode("latin-1").split(",")) if name]
+    names = [name.lower() for name in given]
     if len(names) > _REQUESTED_HEADERS_MAX:
         return None
     rule = first_rule(rules, origin, method.decode("latin-1"), names)
     if rule is None:
         return None
+    if rule.exposes_all:
+        return _swift_preflight(rule, origin, given)
     headers = _granted(rule, origin, rule.exposed)
     if names:
         headers.append((b"Access-Control-Allow-Headers", ", ".join(names).encode("latin-1")))
@@ -114,27 +126,39 @@ def preflight_headers(rules: Rules, origin: bytes, method: bytes, requested: byt
     return headers
 
 
+def _swift_preflight(rule: Rule, origin: bytes, requested: Sequence[str]) -> Headers:
+    headers = _granted(rule, origin, rule.exposed)
+    varying = [] if rule.origins == ("*",) else [b"Origin"]
+    if requested:
+        headers.append((b"Access-Control-Allow-Headers", ", ".join(dict.fromkeys(requested)).encode("latin-1")))
+        varying.append(b"Access-Control-Request-Headers")
+    return [*headers, (b"Vary", b", ".join(varying))] if varying else headers
+
+
 def answer_headers(rules: Rules, origin: bytes, method: str, sent: Iterable[tuple[bytes, bytes]]) -> Headers:
     """What lets the page at `origin` read an answer that has the headers `sent`.
 
-    Where rules let in some pages and not this one, a cache must still keep the answers to them apart.
+    Where S3's rules let in some pages and not this one, a cache must still keep the answers to them apart.
     """
     if not rules:
         return []
     rule = first_rule(rules, origin, method)
     if rule is None:
-        return [(b"Vary", b"Origin")]
-    exposed = rule.exposed
-    if rule.exposes_all:
-        exposed = tuple(sorted({name.lower() for name in (*exposed, *(name.decode("latin-1") for name, _ in sent))}))
-    return [*_granted(rule, origin, exposed), (b"Vary", b"Origin")]
+        return [] if rules[0].exposes_all else [(b"Vary", b"Origin")]
+    if not rule.exposes_all:
+        return [*_granted(rule, origin, rule.exposed), (b"Vary", b"Origin")]
+    names = (*rule.exposed, *_SAFELISTED, *(name.decode("latin-1") for name, _ in sent))
+    granted = _granted(rule, origin, sorted({name.lower() for name in names}))
+    headers = [header for header in granted if header[0] not in _OF_PREFLIGHTS]
+    return headers if rule.origins == ("*",) else [*headers, (b"Vary", b"Origin")]
 
 
 def _granted(rule: Rule, origin: bytes, exposed: Sequence[str]) -> Headers:
     anybody = "*" in rule.origins
+    starred = rule.origins == ("*",) if rule.exposes_all else anybody
     headers: Headers = [
-        (b"Access-Control-Allow-Origin", b"*" if anybody else origin),
-        (b"Access-Control-Allow-Methods", ", ".join(rule.methods).encode()),
+        (b"Access-Control-Allow-Origin", b"*" if starred else origin),
+        (b"Access-Control-Allow-Methods", ", ".join(rule.allowed_methods).encode()),
     ]
     if not anybody:  # browsers refuse the two together
         headers.append((b"Access-Control-Allow-Credentials", b"true"))

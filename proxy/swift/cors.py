@@ -16,11 +16,13 @@ from proxy.swift.call import Service
 from proxy.swift.errors import SwiftError
 from proxy.swift.paths import Target, parse_path
 
+_METHODS = b"Access-Control-Allow-Methods"
+
 
 async def preflight(service: Service, target: Target, headers: dict[bytes, bytes], allow: bytes) -> Response:
     """OPTIONS: 200 with the methods; for a page's preflight 200 or 401, as the container says."""
     origin = headers.get(b"origin")
-    if origin is None:
+    if not origin or not target.container:
         return Response(200, [(b"Allow", allow)])
     wanted = headers.get(b"access-control-request-method", b"")
     granted = None
@@ -29,12 +31,14 @@ async def preflight(service: Service, target: Target, headers: dict[bytes, bytes
         granted = preflight_headers(await _rules(service, target), origin, wanted, requested)
     if granted is None:
         raise SwiftError(401, headers=((b"Allow", allow),))
+    if not target.name:  # a container can't be copied
+        granted = [(name, value.removeprefix(b"COPY, ") if name == _METHODS else value) for name, value in granted]
     return Response(200, [(b"Allow", allow), *granted])
 
 
 async def answer_page(service: Service, request: Request, headers: HeaderList) -> None:
     """`expose` for the container that a request names, if it names one."""
-    if request.path.startswith(b"/v1/"):
+    if request.path.startswith(b"/v1/") and request.headers[b"origin"]:
         with suppress(SwiftError):
             target = parse_path(request.path, service.settings)
             await expose(service, target, request.headers[b"origin"], headers, request.method)
@@ -49,7 +53,12 @@ async def expose(service: Service, target: Target, origin: bytes, headers: Heade
             rules = await _rules(service, target)
         except StoreError:
             return  # the answer itself stands
-    headers.extend(answer_headers(rules, origin, method, headers))
+    for name, value in answer_headers(rules, origin, method, headers):
+        at = next((at for at, header in enumerate(headers) if header[0] == name == b"Vary"), None)
+        if at is None:
+            headers.append((name, value))
+        else:
+            headers[at] = (name, headers[at][1] + b", " + value)
 
 
 async def _rules(service: Service, target: Target) -> Rules:
