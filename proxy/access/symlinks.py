@@ -15,11 +15,12 @@ exists.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import TypeVar
 
 from proxy.access.authorization import Action, Who, authorize
 from proxy.store.dynamic_large import DLO
-from proxy.store.model import DeleteMarker, NoSuchAccount, NoSuchContainer, NoSuchObject, ObjectInfo
+from proxy.store.model import DEGRADED, DeleteMarker, NoSuchAccount, NoSuchContainer, NoSuchObject, ObjectInfo
 from proxy.store.names import ObjectName
 from proxy.store.object_reads import OpenObject
 from proxy.store.store import ObjectStore
@@ -42,11 +43,18 @@ async def follow_link(
     chain = chain or Chain()
     step = symlink_of(link.metadata)
     assert step is not None
+    degraded = link.consistency.degraded
     while step is not None:
         name = chain.follow(step)
         found = await read_target(store, who, name, look_up)
         info = found if isinstance(found, ObjectInfo) else found.info
         step = symlink_of(info.metadata)
+        degraded |= info.consistency.degraded
+    if degraded:  # a link on the way may lead elsewhere by now
+        if isinstance(found, ObjectInfo):
+            found = replace(found, consistency=DEGRADED)
+        else:
+            found.info = replace(info, consistency=DEGRADED)
     if DLO in info.metadata and chain.last is not None and chain.last.etag:
         info = await store.head_object(*name, raw_manifest=True)
     chain.check_end(info)
