@@ -39,7 +39,10 @@ _SWITCHES = frozenset(
 _LARGE = b"x-static-large-object"
 _OF_MANIFESTS = {"PUT": ("put", "get"), "COPY": ("get",), "DELETE": ("delete",)}
 """The values of multipart-manifest with which a request may have that header. A copy's PUT is checked again."""
-_RESERVED = "X-Static-Large-Object is a reserved header. To create a static large object add query param multipart-manifest=put."
+_RESERVED = (
+    "X-Static-Large-Object is a reserved header. "
+    "To create a static large object add query param multipart-manifest=put."
+)
 _OBJECT_HEADERS = {
     b"x-container-sync-auth": SYNC,
     b"content-range": "writing a part of an object",

@@ -169,8 +169,8 @@ async def test_what_is_refused_at_once_has_its_own_status(world: S3World) -> Non
 @pytest.mark.parametrize(
     ("accept", "beginning", "told"),
     [
-        ("application/json", b"\n", b'{"Number Deleted":1'),
-        ("text/plain", b"\n", b"Number Deleted: 1"),
+        ("application/json", b" ", b'"Number Deleted": 1'),
+        ("text/plain", b" ", b"Number Deleted: 1"),
         ("text/xml", b"<?xml", b"<number_deleted>1</number_deleted>"),
     ],
 )
