@@ -14,11 +14,10 @@ large objects, bulk) ask for themselves about that one.
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Awaitable, Callable
 from importlib.metadata import PackageNotFoundError, version
-
-import orjson
 
 from proxy.access.authorization import Action, Refused, SignedUrl, owned
 from proxy.access.container_acl import owns
@@ -44,6 +43,7 @@ from proxy.swift.containers import (
 from proxy.swift.errors import SwiftError, response_to
 from proxy.swift.expiry import may_open_expired
 from proxy.swift.imports import IMPORT, as_import
+from proxy.swift.info import answer_info
 from proxy.swift.metadata import truthy
 from proxy.swift.objects import tempurl
 from proxy.swift.objects.archives import extract_archive, is_extraction
@@ -52,12 +52,16 @@ from proxy.swift.objects.copying import copy_object, put_copy
 from proxy.swift.objects.reading import get_object, head_object
 from proxy.swift.objects.segments import delete_manifest, put_manifest
 from proxy.swift.objects.writing import delete_object, post_object, put_object
-from proxy.swift.paths import Target, parse_path
-from proxy.swift.settings import SwiftSettings, info_document
+from proxy.swift.paths import Target, parse_path, quote_name
+from proxy.swift.settings import SwiftSettings
 from proxy.swift.unsupported import refuse_unsupported
 from proxy.swift.web import etags, forms, static
 
 Operation = Callable[[Service, Call], Awaitable[Response]]
+
+_ID_EXTRA_BYTES_MAX = 32
+"""Of what a client adds to the transaction id, so that it finds its requests in the log."""
+_OTHER_VERSION = re.compile(rb"/v[\d.]+/.")
 
 _ACCOUNT: dict[str, Operation] = {
     "GET": get_account,
@@ -125,6 +129,8 @@ class SwiftApp:
 
     async def handle(self, request: Request) -> Response:
         """Answer a request. Raises only for what is a defect of ours."""
+        if b"x-trans-id-extra" in request.headers:
+            request.transaction_id += "-" + quote_name(request.headers[b"x-trans-id-extra"][:_ID_EXTRA_BYTES_MAX])
         try:
             response = await self._answer(request)
         except Exception as error:
@@ -139,7 +145,7 @@ class SwiftApp:
         if not path.startswith(b"/v1/"):
             return await self._answer_elsewhere(request)
         service = self._service
-        target = parse_path(path, service.settings)
+        target = parse_path(path, service.settings, request.method)
         headers = request.headers
         method = request.method
         token = headers.get(b"x-auth-token") or headers.get(b"x-storage-token")
@@ -172,6 +178,9 @@ class SwiftApp:
         except SwiftError as error:
             if error.headers and etags.wants_quotes(service, service.store.cached_settings(*target[:2])):
                 error.headers = etags.quoted(list(error.headers))
+            if signed:
+                error.headers = shown = list(error.headers)
+                tempurl.hide_metadata(shown)
             raise
         if call.name and (call.settings.quoted_etags or self._quoting_accounts or service.settings.quoted_etags):
             etags.quote_if_wanted(service, call.settings, response)
@@ -182,15 +191,15 @@ class SwiftApp:
     async def _answer_elsewhere(self, request: Request) -> Response:
         if auth.is_login(request.path):
             return await auth.authenticate(self._service, request)
-        if request.path == b"/info":
-            if request.method not in ("GET", "HEAD"):
-                raise SwiftError(405, headers=((b"Allow", b"GET, HEAD"),))
-            if b"swiftinfo_sig=" in request.query:
-                raise SwiftError(403, "swiftinfo_sig: there is no information for administrators only")
-            policies = await self._service.store.policies.table_or_empty()
-            document = orjson.dumps(info_document(self._service.settings, self._version, policies))
-            return Response(200, [(b"Content-Type", b"application/json; charset=UTF-8")], document)
-        raise SwiftError(404)
+        path = request.path
+        if path == b"/info":
+            return await answer_info(self._service, request, self._version)
+        if path.startswith(b"/v1.0/"):
+            request.path = b"/v1" + path.removeprefix(b"/v1.0")
+            return await self._answer(request)
+        if _OTHER_VERSION.match(path):
+            raise SwiftError(400, "the path must begin with /v1/")
+        raise SwiftError(404) if path.startswith(b"//") else SwiftError(412, "Bad URL")
 
 
 async def perform(service: Service, call: Call) -> Response:

@@ -62,7 +62,7 @@ def object_metadata(headers: Mapping[bytes, bytes], settings: SwiftSettings, now
     count = 0
     for header, value in headers.items():
         if header.startswith(_OBJECT_PREFIX):
-            metadata[META + header[14:].decode("ascii")] = header_text(header, value)
+            metadata[_item_name(header[14:])] = value.decode("utf-8", "surrogateescape")
             count += 1
         elif header in _STANDARD_NAMES:
             if len(value) > _STANDARD_VALUE_BYTES_MAX:
@@ -80,6 +80,17 @@ def object_metadata(headers: Mapping[bytes, bytes], settings: SwiftSettings, now
             raise SwiftError(400, BAD_OBJECT_MANIFEST)
         metadata |= {DLO: place.lstrip("/"), DLO_INCLUSIVE: "1"}
     return metadata
+
+
+def _item_name(name: bytes) -> str:
+    return META + _item_text(name)
+
+
+def _item_text(text: bytes) -> str:
+    try:
+        return text.decode()
+    except UnicodeDecodeError:
+        raise SwiftError(400, "Metadata must be valid UTF-8") from None
 
 
 def kept_metadata(metadata: Metadata) -> dict[str, str]:
@@ -103,10 +114,10 @@ def catalog_changes(headers: Mapping[bytes, bytes], kind: bytes, settings: Swift
     removed: list[str] = []
     for header, value in headers.items():
         if header.startswith(prefix):
-            changes[META + header[len(prefix) :].decode("ascii")] = header_text(header, value)
+            changes[_item_name(header[len(prefix) :])] = _item_text(value)
         elif header.startswith(removal):
-            removed.append(META + header[len(removal) :].decode("ascii"))
-    changes.update(dict.fromkeys(removed, ""))
+            removed.append(_item_name(header[len(removal) :]))
+    changes = dict.fromkeys(removed, "") | changes
     check_limits(changes, settings)
     if headers.get(b"x-remove-%b-rfc-compliant-etags" % kind):
         changes[QUOTED_ETAGS] = ""
@@ -151,7 +162,7 @@ def check_limits(metadata: Metadata, settings: SwiftSettings) -> None:
     for key, value in metadata.items():
         if not key.startswith(META):
             continue
-        name_bytes, value_bytes = len(key) - len(META), len(value.encode("utf-8", "surrogateescape"))
+        name_bytes, value_bytes = len(key.encode()) - len(META), len(value.encode("utf-8", "surrogateescape"))
         if not name_bytes:
             raise SwiftError(400, "Metadata name cannot be empty")
         if name_bytes > settings.meta_name_bytes_max:
@@ -203,7 +214,7 @@ def add_catalog_headers(headers: HeaderList, metadata: Metadata, prefix: bytes, 
 @lru_cache(maxsize=4096)
 def meta_header(prefix: bytes, name: str) -> bytes:
     """The header of a metadata item, each word with a capital, as Swift sends it."""
-    return prefix + name[len(META) :].title().encode("utf-8", "surrogateescape")
+    return prefix + name[len(META) :].encode("utf-8", "surrogateescape").title()
 
 
 def header_value(value: str) -> bytes:

@@ -12,6 +12,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
+from proxy.http.limits import HttpLimits
+from proxy.s3 import settings as s3
 from proxy.slow_answers import QUIET_S
 from proxy.store.dynamic_large import SEGMENTS_MAX
 from proxy.store.model import CONTAINER_NAME_BYTES_MAX, LIST_LIMIT_MAX, OBJECT_NAME_BYTES_MAX, OBJECT_SIZE_BYTES_MAX
@@ -99,6 +101,7 @@ def info_document(settings: SwiftSettings, version: str, policies: PolicyTable |
             "max_meta_value_length": settings.meta_value_bytes_max,
             "max_meta_overall_size": settings.meta_overall_bytes_max,
             "max_header_size": settings.header_bytes_max,
+            "max_request_line": HttpLimits().request_line_bytes_max,
             "extra_header_count": settings.extra_header_count,
             "account_listing_limit": settings.listing_limit,
             "container_listing_limit": settings.listing_limit,
@@ -115,6 +118,15 @@ def info_document(settings: SwiftSettings, version: str, policies: PolicyTable |
         "tempauth": {"account_acls": True},
         "keystoneauth": {},
         "container_acl": {},
+        "s3api": {
+            "max_bucket_listing": s3.LIST_KEYS_MAX,
+            "max_parts_listing": s3.LIST_KEYS_MAX,
+            "max_upload_part_num": s3.PART_NUMBER_MAX,
+            "max_multi_delete_objects": s3.DELETE_KEYS_MAX,
+            "allow_multipart_uploads": True,
+            "min_segment_size": s3.PART_BYTES_MIN,
+            "s3_acl": True,
+        },
         "account_quotas": {},
         "container_quotas": {},
         "slo": {

@@ -23,7 +23,15 @@ from proxy.http.message import HeaderList, Response, ResponseStream
 from proxy.http.ranges import ByteRange, MultipartRanges, parse_ranges
 from proxy.store.conditions import check_read as check_conditions
 from proxy.store.dynamic_large import DLO
-from proxy.store.model import SYMLINK, NotModified, ObjectInfo, ObjectStream, Overwritten, PreconditionFailed
+from proxy.store.model import (
+    SYMLINK,
+    NoSuchObject,
+    NotModified,
+    ObjectInfo,
+    ObjectStream,
+    Overwritten,
+    PreconditionFailed,
+)
 from proxy.store.names import ObjectName
 from proxy.store.object_reads import OpenObject, ended
 from proxy.store.streams import BytesStream, looked_up_again
@@ -40,9 +48,8 @@ DEGRADED = (b"X-Ringstead-Consistency", b"degraded")
 _ACCEPT_RANGES = (b"Accept-Ranges", b"bytes")
 _STATIC_LARGE_OBJECT = (b"X-Static-Large-Object", b"True")
 _MANIFEST_ETAG = b"X-Manifest-Etag"
-_VALIDATORS = frozenset((b"Etag", b"Last-Modified", b"X-Timestamp", b"Accept-Ranges"))
-"""What 304, 412 and 416 say of the object, so that a client knows which version it was compared with."""
-_CACHING = frozenset((b"Cache-Control", b"Expires"))
+_OF_THE_BODY = frozenset((b"Content-Type", b"Content-Encoding"))
+"""An error about an object has its other headers. These would misdescribe the error's text."""
 
 
 async def get_object(service: Service, call: Call) -> Response:
@@ -51,7 +58,7 @@ async def get_object(service: Service, call: Call) -> Response:
     try:
         response = await looked_up_again(partial(read, service, call))
     except Exception as error:
-        raise_located(call, error)
+        _explain(call, error)
         raise
     return located(call, response) if call.location else response
 
@@ -90,9 +97,18 @@ async def head_object(service: Service, call: Call) -> Response:
     try:
         response = await _head_object(service, call)
     except Exception as error:
-        raise_located(call, error)
+        _explain(call, error)
         raise
     return located(call, response) if call.location else response
+
+
+def _explain(call: Call, error: Exception) -> None:
+    """Raise the error that a failed read shows, if that is not `error` itself."""
+    if isinstance(error, NoSuchObject) and "*" in read_conditions(call.headers).if_match:
+        missing, error = error, SwiftError(412)
+        raise_located(call, error)
+        raise error from missing
+    raise_located(call, error)
 
 
 async def _head_object(service: Service, call: Call) -> Response:
@@ -197,14 +213,13 @@ def is_unchanged(call: Call, info: ObjectInfo, headers: HeaderList) -> bool:
 
 
 def not_modified(info: ObjectInfo, headers: HeaderList | None = None) -> Response:
-    """304, with what a cache wants to know (RFC 9110, section 15.4.5). `headers`: the object's, if they are at hand."""
-    kept = _VALIDATORS | _CACHING
-    return Response(304, [header for header in headers or object_headers(info) if header[0] in kept])
+    """304. `headers`: the object's, if they are at hand."""
+    return Response(304, headers or object_headers(info))
 
 
 def validators(headers: HeaderList) -> HeaderList:
     """Of an object's headers those that an error about the object has, too."""
-    return [header for header in headers if header[0] in _VALIDATORS]
+    return [header for header in headers if header[0] not in _OF_THE_BODY]
 
 
 def _ranges(call: Call, info: ObjectInfo) -> list[ByteRange] | None:

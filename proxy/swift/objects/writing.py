@@ -9,6 +9,7 @@ Invariant: everything that can be refused is refused before the first byte of th
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache
@@ -24,7 +25,7 @@ from proxy.store.names import ObjectName
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import HTML, SwiftError, page
 from proxy.swift.expiry import expected_delete_at
-from proxy.swift.metadata import BAD_OBJECT_MANIFEST, expired, header_text, kept_metadata, object_metadata, truthy
+from proxy.swift.metadata import BAD_OBJECT_MANIFEST, expired, kept_metadata, object_metadata, truthy
 from proxy.swift.objects import symlinks
 from proxy.swift.objects.preconditions import write_conditions
 from proxy.swift.objects.reading import DEGRADED
@@ -35,6 +36,8 @@ _UNKNOWN_TYPE = "application/octet-stream"
 _CONTENT_TYPE_BYTES_MAX = 1024
 _MD5_HEX_LENGTH = 32
 _TYPES = MimeTypes()
+_RESERVED_PARAMETER = re.compile(r";\s*swift_")
+"""Such parameters mark the delete markers of X-History-Location."""
 
 
 async def put_object(service: Service, call: Call) -> Response:
@@ -45,7 +48,7 @@ async def put_object(service: Service, call: Call) -> Response:
         if length == 0 and b"content-length" not in call.headers:
             raise SwiftError(411, "Missing Content-Length header.")
         if length > service.settings.file_size_bytes_max:
-            raise SwiftError(413, close=True)
+            raise SwiftError(413, "Your request is too large.", close=True)
     request = put_request(service, call, await conditions_of(service, call))
     if symlinks.TARGET in call.headers or call.inherited:
         request = await symlinks.link_request(service, call, request)
@@ -155,6 +158,8 @@ def content_type_of(call: Call) -> str:
     if not truthy(call.headers.get(b"x-detect-content-type")):
         given = given_content_type(call)
         if given is not None:
+            if "swift_" in given and _RESERVED_PARAMETER.search(given) and call.imported is None:
+                raise SwiftError(400, "Invalid Content-Type, swift_* is not a valid parameter name.")
             return given
     return guessed_type(call.name)
 
@@ -166,12 +171,18 @@ def given_content_type(call: Call) -> str | None:
         return None
     if len(value) > _CONTENT_TYPE_BYTES_MAX:
         raise SwiftError(400, f"Content-Type is longer than {_CONTENT_TYPE_BYTES_MAX} bytes")
-    return header_text(b"content-type", value)
+    try:
+        return value.decode()
+    except UnicodeDecodeError:
+        raise SwiftError(400, "Invalid Content-Type: it must be UTF-8") from None
 
 
 def guessed_type(name: bytes) -> str:
     """The media type that a name's ending suggests."""
-    return _type_of_ending(splitext(name[-64:].decode("utf-8", "replace"))[1].lower())
+    stem, ending = splitext(name[-64:].decode("utf-8", "replace"))
+    if ending in _TYPES.encodings_map:  # as in Swift, a.tar.gz has the type of a.tar
+        ending = splitext(stem)[1]
+    return _type_of_ending(ending.lower())
 
 
 @lru_cache(maxsize=1024)
