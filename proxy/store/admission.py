@@ -83,7 +83,7 @@ class Admission:
             return await self._writes.put_object(account, container, name, body, request)
         settings = self._containers.cached_settings(account, bucket) or await self._settings(account, bucket)
         until_s = self._containers.confirmed_until_s(account, bucket)
-        if settings.archive is not None and bucket == container:
+        if settings.archive is not None and bucket == container and not request.conditions.archived:
             request = self.archives.keeping(ObjectName(account, container, name), settings.archive.container, request)
         if settings.quota is None and account not in self._accounts.quotas:
             info = await self._writes.put_object(account, container, name, body, request)
@@ -112,7 +112,7 @@ class Admission:
         target = ObjectName(account, container, name)
         settings = await self._settings(account, container)
         until_s = self._containers.confirmed_until_s(account, container)
-        if settings.archive is not None:
+        if settings.archive is not None and not request.conditions.archived:
             request = self.archives.keeping(target, settings.archive.container, request)
         with closing(self._reservation(settings, target, request)) as reservation:
             await reservation.add(Usage(0 if manifest.owned else size_bytes, 1))
@@ -159,7 +159,7 @@ class Admission:
         if version == NULL and not internal(container) and (await self._settings(account, container)).archive:
             conditions = replace(conditions, archived=True)  # for good, as with any version's id
         try:
-            if settings is not None and settings.archive is not None:
+            if settings is not None and settings.archive is not None and not conditions.archived:
                 target = ObjectName(account, container, name)
                 info = await self.archives.delete(target, settings.archive.container, conditions)
             else:

@@ -25,7 +25,7 @@ from contextlib import suppress
 from typing import Final
 
 from proxy.access.authorization import Action
-from proxy.http.message import Response
+from proxy.http.message import HeaderList, Response
 from proxy.store.conditions import check_write
 from proxy.store.expiry_queue import delete_at_of
 from proxy.store.imported import check_import
@@ -50,10 +50,10 @@ async def as_import(
     """Run an operation whose request has the import's header. Raises SwiftError 400 and 409, Refused."""
     conditions = _conditions(call)
     if call.request.method in ("GET", "HEAD"):
-        state = await _state(service, call, conditions) if call.name else b""
+        info = await _stored(service, call, conditions) if call.name else None
         response = await operation(service, call)
-        if state:
-            response.headers.append((b"X-Ringstead-Import-State", state))
+        if info is not None:
+            _add_state(response.headers, info)
     else:
         await _admit(service, call, conditions)
         call.imported = conditions
@@ -84,6 +84,7 @@ def _conditions(call: Call) -> Conditions:
         if_state=state,
         imported=timestamp if kind == "version" else 0,
         imported_time=timestamp if kind == "object" else 0,
+        archived=True,  # the import copies the old server's archive itself
     )
 
 
@@ -112,13 +113,19 @@ async def _admit(service: Service, call: Call, conditions: Conditions) -> None:
         raise SwiftError(400, "The object's time is in the future; check the clocks of both servers")
 
 
-async def _state(service: Service, call: Call, conditions: Conditions) -> bytes:
-    """Empty where there is no such object. It is read first: if the answer describes a later state, a write fails."""
+async def _stored(service: Service, call: Call, conditions: Conditions) -> ObjectInfo | None:
+    """None where there is no such object. It is read first: if the answer describes a later state, a write fails."""
     with suppress(NoSuchObject, NoSuchContainer):
         version = id_of(conditions.imported) if conditions.imported else NULL
-        info = await service.store.head_object(*_target(call), raw_manifest=True, version=version)
-        return f"{id_of(info.timestamp)}-{id_of(info.meta_timestamp)}".encode()
-    return b""
+        return await service.store.head_object(*_target(call), raw_manifest=True, version=version)
+    return None
+
+
+def _add_state(headers: HeaderList, info: ObjectInfo) -> None:
+    """The condition for replacing the object, and its expiry, which Swift does not show of a version."""
+    headers.append((b"X-Ringstead-Import-State", f"{id_of(info.timestamp)}-{id_of(info.meta_timestamp)}".encode()))
+    if (due_s := delete_at_of(info.metadata)) and all(name != b"X-Delete-At" for name, _ in headers):
+        headers.append((b"X-Delete-At", b"%d" % due_s))
 
 
 async def _post(service: Service, call: Call) -> Response:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from proxy.store.settings import ENABLED, VERSIONING
+from proxy.store.settings import ARCHIVE, ENABLED, VERSIONING
 from proxy.store.version_names import id_of
 from storage_node.timestamp import from_microseconds
 from tests.proxy.swift.conftest import Cloud
@@ -78,3 +78,13 @@ async def test_only_managers_import_and_only_single_objects(cloud: Cloud) -> Non
     assert (await cloud.ask("COPY", "c/o", destination="c/p", x_ringstead_import="object")).status == 400
     assert (await cloud.ask("POST", "c", x_ringstead_import="object")).status == 400
     assert await cloud.names("c") == ["o"]
+
+
+async def test_an_import_archives_nothing(cloud: Cloud) -> None:
+    """Neither what it replaces nor what it deletes."""
+    await cloud.ask("PUT", "old")
+    await cloud.store.update_container("AUTH_science", b"c", {ARCHIVE: "history old"})
+    await cloud.put("c/o", x_ringstead_import=at("object"))
+    await cloud.put("c/o", b"new", x_ringstead_import=at("object", 1))
+    assert (await cloud.ask("DELETE", "c/o", x_ringstead_import="object")).status == 204
+    assert await cloud.names("old") == []
