@@ -42,6 +42,7 @@ from proxy.store.replicas.locking import DeviceTime, hold_object, version_of
 from proxy.store.replicas.newest import Version, find_certainly
 from proxy.store.replicas.quorum import Confirm
 from proxy.store.store import ObjectStore
+from proxy.store.unlinking import unlink_expired
 from proxy.store.version_names import is_version, own_name, version_id
 from storage_node.timestamp import wall_clock_us
 from storage_node.wire.operations import DeleteObject, DeleteReleased, Entry, Status
@@ -74,7 +75,8 @@ class Expiry:
             if due_s == row.due_s:
                 if due_s * 1_000_000 > self._now_us():
                     return "early"
-                await self._delete(version, entry, take)
+                if not await unlink_expired(store, ObjectName(*split_object_key(row.key)), entry):
+                    await self._delete(version, entry, take)
                 await store.expiry_queue.remove(row)
                 return "deleted"
         elif entry is not None:

@@ -17,8 +17,8 @@ Rejected: holding the object's lock during the copy (a large copy outlasts the l
 (clients read, write and delete the archive as an ordinary container).
 
 Invariants:
-- An object is replaced or deleted only after its present state is in the archive. The exceptions are `pop`, expiry, and
-  a deletion that names the null version.
+- An object is replaced or deleted only after its present state is in the archive. The exceptions are `pop`, expiry,
+  imports, and a deletion that names the null version.
 - Nothing in the archive is replaced by another object's copy, and no degraded read decides anything.
 """
 
@@ -106,7 +106,9 @@ class Archives:
         self._now_us = now_us
 
     def keeping(self, target: ObjectName, archive: bytes, request: PutObjectRequest) -> PutObjectRequest:
-        """The request, with the condition that what it replaces is archived."""
+        """The request, with the condition that what it replaces is archived. An import brings its own archive."""
+        if request.conditions.imported is not None:
+            return replace(request, conditions=replace(request.conditions, archived=True))
         copied: set[tuple[int, int]] = set()
 
         async def attempt() -> Conditions:
@@ -115,7 +117,7 @@ class Archives:
                 await self._archive(target, archive, current)
                 copied.add(state_of(current))
             check_write(request.conditions, current)
-            return replace(_exactly(current), imported=request.conditions.imported)
+            return _exactly(current)
 
         return replace(request, conditions=replace(request.conditions, keep=partial(_repeated, attempt)))
 
@@ -124,6 +126,8 @@ class Archives:
 
         Raises NotArchived, and as `delete_object`.
         """
+        if conditions.imported is not None:
+            return await self._writes.delete_object(*target, replace(conditions, archived=True))
         return await _repeated(partial(self._delete, target, archive, conditions))
 
     async def pop(self, target: ObjectName, archive: bytes, conditions: Conditions) -> None:

@@ -48,6 +48,8 @@ VERSIONING: Final = "sys:versioning"
 """ENABLED or SUSPENDED; without it no versions were ever kept."""
 ENABLED: Final = "Enabled"
 SUSPENDED: Final = "Suspended"
+SWIFT_VERSIONING: Final = "sys:swift-versioning"
+"""ENABLED once a Swift client has enabled versioning. SUSPENDED: one has turned it off while it had never been on."""
 ARCHIVE: Final = "sys:archive"
 """STACK or HISTORY, a space, and the percent-encoded name of the container that gets what is replaced (see archives)."""
 STACK: Final = "stack"
@@ -123,6 +125,8 @@ class ContainerSettings:
     """See CONVERSION. If there is one, older objects are to have that policy too."""
     archive: Archive | None = None
     """Where overwritten and deleted objects are copied to. A container that keeps versions has none."""
+    keeps_expired: bool = False
+    """A version whose time is over only stops being the current one, as in Swift (see unlinking)."""
     static_web: StaticWeb | None = None
     """The pages that the Swift dialect serves. They share the index and the error page with `website`."""
     quoted_etags: bool | None = None
@@ -162,6 +166,7 @@ def parse(account: str, container: bytes, info: ContainerInfo) -> ContainerSetti
         notifications=metadata.get(NOTIFICATIONS, ""),
         storage_policy=unpack_policy(metadata[STORAGE_POLICY]) if STORAGE_POLICY in metadata else None,
         archive=archive_of(metadata),
+        keeps_expired=metadata.get(SWIFT_VERSIONING) == ENABLED,
         conversion=metadata.get(CONVERSION, ""),
         blocks_public_acls=metadata.get(PUBLIC_ACCESS_BLOCK, "")[:1] == "1",
         ignores_public_acls=metadata.get(PUBLIC_ACCESS_BLOCK, "")[1:2] == "1",

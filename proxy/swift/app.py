@@ -17,6 +17,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from importlib.metadata import PackageNotFoundError, version
 
 from proxy.access.authorization import Action, Refused, SignedUrl, owned
@@ -55,6 +56,7 @@ from proxy.swift.objects.writing import delete_object, post_object, put_object
 from proxy.swift.paths import Target, parse_path, quote_name
 from proxy.swift.settings import SwiftSettings
 from proxy.swift.unsupported import refuse_unsupported
+from proxy.swift.versions.objects import choose_version, with_versions
 from proxy.swift.web import etags, forms, static
 
 Operation = Callable[[Service, Call], Awaitable[Response]]
@@ -208,6 +210,10 @@ async def perform(service: Service, call: Call) -> Response:
     operation = operation_of(call)
     refuse_unsupported(call)
     action = _action_of(operation, call, user)
+    call.version = None
+    names_version = "version-id" in call.parameters and bool(name)
+    if names_version:
+        action = await choose_version(service, call, action)
     settings = None
     if user is not None:
         settings = owned(service.store, user, account, container, action, name, call)
@@ -221,6 +227,8 @@ async def perform(service: Service, call: Call) -> Response:
     if not (call.owner or name) and user is not None:
         await callers.settle_privileges(service, call)
     call.request.account = account
+    if names_version or (name and (call.settings.versioning or call.settings.archive is not None)):
+        operation = partial(with_versions, operation)
     if b"x-open-expired" in call.headers or (user is not None and user.is_reseller and user.account != account):
         operation = _with_exemptions(service, call, operation)
     if IMPORT in call.headers:
@@ -261,6 +269,8 @@ def _action_of(operation: Operation, target: Call, user: User | None) -> Action:
         if user is not None and user.iam is not None and user.account == target.account:
             return Action.DELETE_OBJECTS
         return Action.DELETE_OBJECT if target.name else Action.MANAGE_BUCKET
+    if operation is get_container and "versions" in target.parameters:
+        return Action.LIST_BUCKET_VERSIONS
     return _ACTIONS[operation]
 
 

@@ -145,7 +145,8 @@ async def authorized(
     Raises Refused, Unavailable.
     """
     try:
-        return await authorize(service.store, call.who, action, account, container, name)
+        version = call.version_of((account, container, name))
+        return await authorize(service.store, call.who, action, account, container, name, version=version)
     except NoSuchContainer:
         return ContainerSettings(account, container)  # the operation says so, each in its own way
 

@@ -34,17 +34,20 @@ from proxy.store.model import (
     Unavailable,
 )
 from proxy.store.policy_table import name_of
-from proxy.store.settings import READ_ACL, WRITE_ACL
+from proxy.store.settings import READ_ACL, WRITE_ACL, versioning_of
 from proxy.store.websites import WEB_PREFIX, web_header_changes, with_web_headers
 from proxy.swift.call import Call, Service, authorized
 from proxy.swift.callers import account_acl_changes
 from proxy.swift.errors import HTML, SwiftError, page
-from proxy.swift.listings import TEXT, Item, chosen_format, format_headers, list_query, rendered
+from proxy.swift.listings import JSON, TEXT, Item, chosen_format, format_headers, list_query, rendered
 from proxy.swift.metadata import add_catalog_headers, catalog_changes, check_merged
 from proxy.swift.objects.reading import DEGRADED
 from proxy.swift.policies import check_same_policy, policy_headers, policy_metadata, policy_name, requested_policy
 from proxy.swift.quotas import account_quota_headers, authorized_quota_changes
 from proxy.swift.times import decimal_seconds
+from proxy.swift.versions.deleting import delete_versioned_container
+from proxy.swift.versions.listing import versions_page, with_bytes_of_versions, with_version_links
+from proxy.swift.versions.switches import requested_switch, versioning_headers
 from storage_node.timestamp import microseconds
 
 T = TypeVar("T")
@@ -157,18 +160,34 @@ async def get_container(service: Service, call: Call) -> Response:
     """GET: 200 with a page of objects, 204 for an empty page of text; 404, 406, 412."""
     media_type = chosen_format(call)
     query = list_query(call, service.settings)
+    if "versions" in call.parameters:
+        info, document = await versions_page(service, call, query)
+        return await _with_json(service, call, info, document)
     if "path" in call.parameters:
         info, items = await _directory(service, call, query)
     else:
         listing = await service.store.list_objects(call.account, call.container, query)
         info, items = listing.container, listing.items
+    if versioning_of(info.metadata):
+        if media_type == JSON:
+            return await _with_json(service, call, info, await with_version_links(service.store, call, items))
+        info = await with_bytes_of_versions(service.store, call.account, call.container, info)
     name = call.container.decode()
     return _listed(call, items, media_type, "container", name, _container_headers(info, owner=call.sees_secrets))
+
+
+async def _with_json(service: Service, call: Call, info: ContainerInfo, document: bytes) -> Response:
+    """The answer for a page that tells of versions."""
+    info = await with_bytes_of_versions(service.store, call.account, call.container, info)
+    response = _listed((), JSON, "container", "", _container_headers(info, owner=call.sees_secrets))
+    response.body = document
+    return response
 
 
 async def head_container(service: Service, call: Call) -> Response:
     """HEAD: 204; 404."""
     info = await service.store.head_container(call.account, call.container)
+    info = await with_bytes_of_versions(service.store, call.account, call.container, info)
     return Response(204, format_headers(call, chosen_format(call)) + _container_headers(info, owner=call.sees_secrets))
 
 
@@ -176,6 +195,8 @@ async def put_container(service: Service, call: Call) -> Response:
     """PUT: 201 for a new container, 202 for one that was there; 400, 409 for another storage policy."""
     policy = requested_policy(call)
     changes = catalog_changes(call.headers, b"container", service.settings)
+    switch = await requested_switch(service, call)
+    changes |= switch.changes
     if changes or policy:
         try:
             info = await service.store.head_container(call.account, call.container)
@@ -190,6 +211,7 @@ async def put_container(service: Service, call: Call) -> Response:
             changes = {name: value for name, value in changes.items() if value}
             changes.update(await policy_metadata(service, policy))
     new = await service.store.create_container(call.account, call.container, changes)
+    await switch.settle(service, new=new)
     if not new and not changes:
         await _renew_modified(service, call)
     return Response(201, [HTML]) if new else Response(202, [HTML], page(202))
@@ -206,11 +228,14 @@ async def _renew_modified(service: Service, call: Call) -> None:
 async def post_container(service: Service, call: Call) -> Response:
     """POST: merge metadata and ACLs. 204; 400, 404. Last-Modified becomes now, even if nothing changes, as in Swift."""
     changes = catalog_changes(call.headers, b"container", service.settings)
+    switch = await requested_switch(service, call)
+    changes |= switch.changes
     info = await service.store.head_container(call.account, call.container)
     await _check_rights(service, call, changes)
     changes = web_header_changes(info.metadata, swift_changes(info.metadata, changes))
     check_merged(info.metadata, changes, service.settings)
     await service.store.update_container(call.account, call.container, changes or {_TOUCHED: ""})
+    await switch.settle(service)
     return Response(204, [HTML])
 
 
@@ -231,7 +256,10 @@ async def _check_rights(service: Service, call: Call, changes: Metadata) -> None
 
 async def delete_container(service: Service, call: Call) -> Response:
     """DELETE: 204; 404, 409 while there are objects."""
-    await service.store.delete_container(call.account, call.container)
+    if call.settings.versioning:
+        await delete_versioned_container(service.store, call.account, call.container)
+    else:
+        await service.store.delete_container(call.account, call.container)
     await service.store.policy_totals.note_deletion(call.account, name_of(call.settings.storage_policy))
     return Response(204, [HTML])
 
@@ -281,6 +309,7 @@ def _container_headers(info: ContainerInfo, *, owner: bool) -> HeaderList:
         (b"X-Storage-Policy", policy_name(info).encode()),
         (b"Accept-Ranges", b"bytes"),
     ]
+    headers += versioning_headers(info.metadata)
     add_catalog_headers(headers, with_web_headers(swift_metadata(info.metadata)), b"X-Container-Meta-", owner=owner)
     if info.consistency.degraded:
         headers.append(DEGRADED)

@@ -77,7 +77,9 @@ def page(status: int) -> bytes:
 
 def error_response(error: SwiftError, path: bytes = b"") -> Response:
     """The answer to a request for `path` that failed."""
-    headers: HeaderList = [PLAIN if error.message else HTML, *error.headers]
+    headers: HeaderList = [*error.headers]
+    if not any(name == b"Content-Type" for name, _ in headers):
+        headers.insert(0, PLAIN if error.message else HTML)
     if error.status == 401 and not any(name == b"Www-Authenticate" for name, _ in headers):
         headers.append(challenge(path))
     body = error.message.rstrip().encode("utf-8", "replace") if error.message else page(error.status)

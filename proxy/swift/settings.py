@@ -15,6 +15,7 @@ from typing import Any
 from proxy.http.limits import HttpLimits
 from proxy.s3 import settings as s3
 from proxy.slow_answers import QUIET_S
+from proxy.store.containers import CACHE_S
 from proxy.store.dynamic_large import SEGMENTS_MAX
 from proxy.store.model import CONTAINER_NAME_BYTES_MAX, LIST_LIMIT_MAX, OBJECT_NAME_BYTES_MAX, OBJECT_SIZE_BYTES_MAX
 from proxy.store.policy_table import BUILT_IN, PolicyTable, name_of
@@ -77,6 +78,8 @@ class SwiftSettings:
     """Whether the proxy has these two (`proxy.server`)."""
     allow_open_expired: bool = False
     """X-Open-Expired shows an expired object until it is removed."""
+    settle_s: float = CACHE_S
+    """How long a change of versioning waits, so that every proxy knows of it when it is answered."""
 
     def __post_init__(self) -> None:
         """Refuse what no request could meet."""
@@ -136,6 +139,8 @@ def info_document(settings: SwiftSettings, version: str, policies: PolicyTable |
             "yield_frequency": round(settings.quiet_s_max),
             "allow_async_delete": True,
         },
+        "object_versioning": {},
+        "versioned_writes": {"allowed_flags": ["x-versions-location", "x-history-location"]},
         "dlo": {"max_segments": SEGMENTS_MAX},
         "symlink": {"symloop_max": SYMLOOP_MAX, "static_links": True},
         "bulk_delete": {

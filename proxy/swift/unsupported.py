@@ -18,23 +18,14 @@ from proxy.swift.call import Call
 from proxy.swift.errors import SwiftError
 from proxy.swift.metadata import truthy
 
-VERSIONING = "object versioning"
 SYNC = "container synchronisation"
 
 _CONTAINER_HEADERS = {
-    b"x-versions-location": VERSIONING,
-    b"x-history-location": VERSIONING,
-    b"x-versions-enabled": VERSIONING,
     b"x-container-sync-to": SYNC,
     b"x-container-sync-key": SYNC,
     b"x-container-sharding": "sharding of containers on request",
 }
-_SWITCHES = frozenset(
-    (
-        b"x-versions-enabled",
-        b"x-container-sharding",
-    )
-)
+_SWITCHES = frozenset((b"x-container-sharding",))
 """Headers that ask for something only where they say yes."""
 _LARGE = b"x-static-large-object"
 _OF_MANIFESTS = {"PUT": ("put", "get"), "COPY": ("get",), "DELETE": ("delete",)}
@@ -49,18 +40,10 @@ _OBJECT_HEADERS = {
     _LARGE: "a large object without ?multipart-manifest=put",
 }
 _OBJECT_HEADER_NAMES = frozenset(_OBJECT_HEADERS)
-_READ_VERSIONS = ("", "null")
-_CURRENT_VERSIONS = {"GET": _READ_VERSIONS, "HEAD": _READ_VERSIONS, "COPY": _READ_VERSIONS, "DELETE": ("null",)}
-"""The values of version-id that mean the one version that there is: Swift calls it null where nothing was versioned.
-
-An empty value is no reason to delete it.
-"""
 
 
 def refuse_unsupported(call: Call) -> None:
     """Raise SwiftError 400 for a request that asks for something that there is not."""
-    if call.parameters:
-        _check_parameters(call)
     method = call.request.method
     if method in ("GET", "HEAD"):
         return
@@ -74,16 +57,6 @@ def refuse_unsupported(call: Call) -> None:
         feature = _CONTAINER_HEADERS.get(header) if call.container else None
         if feature is not None and _asks(header, value):
             raise _missing(_spelled(header), feature)
-
-
-def _check_parameters(call: Call) -> None:
-    parameters, method = call.parameters, call.request.method
-    if call.name:
-        version = parameters.get("version-id")
-        if version is not None and version not in _CURRENT_VERSIONS.get(method, ()):
-            raise _missing("version-id", VERSIONING)
-    elif call.container and ("versions" in parameters or "version_marker" in parameters):
-        raise _missing("versions" if "versions" in parameters else "version_marker", VERSIONING)
 
 
 def _check_object_headers(call: Call) -> None:

@@ -30,7 +30,7 @@ from tests.support.small_cluster import CLUSTER_KEY, small_cluster
 
 T = TypeVar("T")
 
-SETTINGS = SwiftSettings(domain_remap=True, crossdomain=True, allow_open_expired=True)
+SETTINGS = SwiftSettings(settle_s=0.0, domain_remap=True, crossdomain=True, allow_open_expired=True)
 
 
 class OurSwift:

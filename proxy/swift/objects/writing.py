@@ -22,6 +22,7 @@ from proxy.store.conditions import OTHER_EXPIRY
 from proxy.store.dynamic_large import DLO
 from proxy.store.model import Conditions, NoSuchObject, ObjectInfo, PreconditionFailed, PutObjectRequest
 from proxy.store.names import ObjectName
+from proxy.store.version_names import parse_id
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import HTML, SwiftError, page
 from proxy.swift.expiry import expected_delete_at
@@ -31,6 +32,7 @@ from proxy.swift.objects.preconditions import write_conditions
 from proxy.swift.objects.reading import DEGRADED
 from proxy.swift.objects.static_large import shown_etag
 from proxy.swift.times import decimal_seconds
+from proxy.swift.versions.ids import current_id
 
 _UNKNOWN_TYPE = "application/octet-stream"
 _CONTENT_TYPE_BYTES_MAX = 1024
@@ -198,6 +200,8 @@ def created(info: ObjectInfo, extra: HeaderList | None = None) -> Response:
         (b"Etag", b'"%b"' % etag if info.manifest is not None else etag),
         (b"Last-Modified", http_date(info.modified_us)),
     ]
+    if info.version and parse_id(info.version):
+        headers.append((b"X-Object-Version-Id", current_id(info).encode()))
     if extra:
         headers.extend(extra)
     if info.consistency.degraded:

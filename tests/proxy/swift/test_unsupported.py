@@ -7,15 +7,9 @@ import pytest
 from proxy.swift.settings import SwiftSettings, info_document
 from tests.proxy.swift.conftest import Cloud
 
-MISSING_IN_INFO = (
-    "container_sync",
-    "object_versioning", "versioned_writes",
-)  # fmt: skip
+MISSING_IN_INFO = ("container_sync",)
 """What Swift's /info calls the features whose requests are refused."""
 CONTAINER = (
-    ("X-Versions-Location", "old"),
-    ("X-History-Location", "old"),
-    ("X-Versions-Enabled", "true"),
     ("X-Container-Sync-To", "//realm/cluster/AUTH_x/c"),
     ("X-Container-Sync-Key", "secret"),
     ("X-Container-Sharding", "true"),
@@ -57,30 +51,6 @@ async def test_headers_of_missing_features(
             answer = await cloud.ask(method, path, b"", destination="c/copy", **{name.replace("-", "_"): value})
             assert answer.status == 400, (method, name)
             assert name in answer.body.decode()
-    assert await state(cloud) == before
-
-
-@pytest.mark.parametrize(
-    ("method", "path"),
-    [
-        ("GET", "c/o?version-id=1600000000.00000"),
-        ("HEAD", "c/o?version-id=1600000000.00000"),
-        ("PUT", "c/o?version-id=1600000000.00000"),
-        ("POST", "c/o?version-id=null"),
-        ("DELETE", "c/o?version-id=1600000000.00000"),
-        ("DELETE", "c/o?version-id="),
-        ("COPY", "c/o?version-id=1600000000.00000"),
-        ("GET", "c?versions"),
-        ("GET", "c?version_marker=1&marker=o"),
-    ],
-)
-async def test_parameters_of_missing_features(cloud: Cloud, method: str, path: str) -> None:
-    """400 with the parameter's name, and account, container and object are as before."""
-    await cloud.put("c/o", b"data")
-    before = await state(cloud)
-    answer = await cloud.ask(method, path, b"", destination="c/copy", by="root" if "AUTH" in path else "ada")
-    assert answer.status == 400
-    assert path.partition("?")[2].partition("=")[0] in answer.body.decode()
     assert await state(cloud) == before
 
 

@@ -1,0 +1,185 @@
+"""Deletions in a container that keeps versions.
+
+Problem: S3 makes the previous version current when the newest is deleted. Swift leaves the object without a current version,
+and its clients rely on that: deleting an object's last version or its marker must not publish an older one.
+
+Idea: the object is unlinked first (proxy.store.unlinking), and the version is deleted then. A crash in between leaves the
+version in the listing, and the client's retry deletes it. The unlinking markers go when nothing else is left of the object.
+
+Invariants: only the version that the client names is deleted, with the copies that restored it; no degraded read decides.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing, suppress
+from typing import Final, TypeVar
+
+from proxy.store.conditions import check_write
+from proxy.store.exact_copies import state_of
+from proxy.store.model import (
+    NO_CONDITIONS,
+    Conditions,
+    ContainerNotEmpty,
+    ListQuery,
+    NoSuchObject,
+    NoSuchVersion,
+    ObjectInfo,
+    Overwritten,
+    PreconditionFailed,
+    Unavailable,
+)
+from proxy.store.names import ObjectName
+from proxy.store.object_lock import check_deletion
+from proxy.store.store import ObjectStore
+from proxy.store.unlinking import newest_version, stored_version, unlink
+from proxy.store.version_listing import ListedVersion
+from proxy.store.version_names import NULL
+from proxy.swift.errors import SwiftError
+from proxy.swift.versions.history import History, is_unlinking
+from proxy.swift.versions.ids import origin_of
+
+T = TypeVar("T")
+
+_ATTEMPTS: Final = 16
+_MARKERS_MAX: Final = 1_000
+"""Unlinking markers that one request removes."""
+
+
+async def repeated(attempt: Callable[[], Awaitable[T]]) -> T:
+    """`attempt`, again while it raises Overwritten. Raises Unavailable in the end."""
+    for _ in range(_ATTEMPTS):
+        with suppress(Overwritten):
+            return await attempt()
+    raise Unavailable("the object is being written by others all the time; retry")
+
+
+async def remove_current(store: ObjectStore, target: ObjectName, conditions: Conditions) -> ObjectInfo:
+    """Leave the object without a current version, and add no marker that Swift shows. Only a null version is lost.
+
+    Returns what was current. Raises NoSuchObject, PreconditionFailed, ObjectLocked, Overwritten.
+    """
+    newest = await newest_version(store, target)
+    live = None if newest is None or newest.delete_marker else newest
+    check_write(conditions, live)
+    if newest is not None and newest.version == NULL:
+        await _delete(store, target, newest, [newest])
+    elif live is not None:
+        await _unlink(store, target, live)
+    if live is None:
+        raise NoSuchObject("the object does not exist")
+    return live
+
+
+async def delete_version(store: ObjectStore, target: ObjectName, version: str, conditions: Conditions) -> None:
+    """Delete the version with that id of the store for good. Raises NoSuchVersion, and as `remove_current`."""
+    info = await stored_version(store, target, version)
+    newest = await newest_version(store, target)
+    doomed = await _copies_of(store, target, version, newest)
+    if info is not None:
+        doomed.append(info)
+    if newest is None or not doomed:
+        if version != NULL:
+            await store.delete_object(*target, version=version)  # it repairs what an earlier attempt has left
+        raise NoSuchVersion("the object has no such version")
+    check_write(conditions, doomed[-1])
+    await _delete(store, target, newest, doomed)
+
+
+async def _copies_of(
+    store: ObjectStore, target: ObjectName, version: str, newest: ObjectInfo | None
+) -> list[ObjectInfo]:
+    """The copies that have restored a version. They are newer than it."""
+    copies = {newest.version: newest} if newest is not None and origin_of(newest) == version else {}
+    history = History(store, target.account, target.container, certain=True)
+    async with aclosing(history.of_name(target.name)) as versions:
+        async for listed in versions:
+            if NULL != listed.version <= version or version == NULL:
+                break
+            if await history.origin(listed) == version and (
+                copy := await stored_version(store, target, listed.version)
+            ):
+                copies[copy.version] = copy
+    return list(copies.values())
+
+
+async def _delete(store: ObjectStore, target: ObjectName, newest: ObjectInfo, doomed: list[ObjectInfo]) -> None:
+    """Delete these versions, such that no other becomes current."""
+    for info in doomed:
+        check_deletion(info.metadata, store.now_us(), bypass=False)
+    ids = {info.version for info in doomed}
+    if newest.version in ids and await _would_uncover(store, target, ids):
+        await _unlink(store, target, newest)
+    for info in doomed:
+        # A null version is overwritten in place: what a racing PUT has stored stays.
+        exactly = Conditions(if_state=state_of(info)) if info.version == NULL else NO_CONDITIONS
+        try:
+            await store.delete_object(*target, exactly, info.version)
+        except PreconditionFailed as error:
+            now = await stored_version(store, target, info.version)
+            if now is not None and now.timestamp == info.timestamp:
+                raise Overwritten(str(error)) from error
+        except NoSuchObject:
+            continue
+    await _tidy(store, target)
+
+
+async def _would_uncover(store: ObjectStore, target: ObjectName, ids: set[str]) -> bool:
+    """Whether a version that Swift shows would be the newest without these. A marker counts: it may be deleted too."""
+    async with aclosing(
+        History(store, target.account, target.container, certain=True).of_name(target.name)
+    ) as versions:
+        async for listed in versions:
+            if listed.version not in ids:
+                return not is_unlinking(listed)
+    return False
+
+
+async def _unlink(store: ObjectStore, target: ObjectName, newest: ObjectInfo) -> None:
+    try:
+        await unlink(store, target, newest)
+    except PreconditionFailed as error:
+        raise Overwritten(str(error)) from error
+
+
+async def _tidy(store: ObjectStore, target: ObjectName) -> None:
+    """Remove an object's unlinking markers if there is nothing else."""
+    markers: list[ListedVersion] = []
+    async with aclosing(
+        History(store, target.account, target.container, certain=True).of_name(target.name)
+    ) as versions:
+        async for listed in versions:
+            if not is_unlinking(listed):
+                return
+            if len(markers) < _MARKERS_MAX:
+                markers.append(listed)
+    await remove_markers(store, target, markers)
+
+
+async def remove_markers(store: ObjectStore, container: ObjectName, markers: list[ListedVersion]) -> None:
+    """Delete these unlinking markers of objects in a container, the oldest first."""
+    for marker in reversed(markers):
+        with suppress(NoSuchObject):
+            await store.delete_object(container.account, container.container, marker.name, version=marker.version)
+
+
+async def delete_versioned_container(store: ObjectStore, account: str, container: bytes) -> None:
+    """Delete a container in which Swift shows no version. Raises SwiftError 409, and as `delete_container`.
+
+    Racing deletions of an object's last versions can leave an unlinking marker, which Swift's clients can't name.
+    """
+    with suppress(ContainerNotEmpty):
+        await store.delete_container(account, container)
+        return
+    markers: list[ListedVersion] = []
+    async with aclosing(History(store, account, container, certain=True).stored(ListQuery(limit=100))) as versions:
+        async for listed in versions:
+            assert isinstance(listed, ListedVersion)
+            if not is_unlinking(listed):
+                if listed.version == NULL and listed.latest and not listed.delete_marker:
+                    raise ContainerNotEmpty("the container still holds objects")
+                raise SwiftError(409, "Delete all versions before deleting container.")
+            if len(markers) < _MARKERS_MAX:
+                markers.append(listed)
+    await remove_markers(store, ObjectName(account, container, b""), markers)
+    await store.delete_container(account, container)

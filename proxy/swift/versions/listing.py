@@ -1,0 +1,218 @@
+"""Listings of a container that keeps versions: `?versions`, and what the plain listing and the totals say of them.
+
+The store lists versions forwards only. For `reverse` the two listings of rows tell how far back a page of names reaches;
+that stretch is then read forwards and turned around.
+
+Invariant: memory is bounded by the page that was asked for.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing, suppress
+from dataclasses import replace
+from typing import Any, Final
+
+import orjson
+
+from proxy.store.archives import SWIFT_MARKER_TYPE
+from proxy.store.model import DEGRADED, ContainerInfo, ListedObject, ListedPrefix, ListQuery, NoSuchContainer
+from proxy.store.settings import SOURCE, versioning_of
+from proxy.store.store import ObjectStore
+from proxy.store.version_listing import PAGE, ListedVersion
+from proxy.store.version_names import NULL, id_of, parse_id, versions_container
+from proxy.swift.call import Call, Service
+from proxy.swift.errors import SwiftError
+from proxy.swift.listings import Item
+from proxy.swift.object_rows import json_objects
+from proxy.swift.paths import quote_name
+from proxy.swift.versions.history import History, Line
+from proxy.swift.versions.ids import parse_version, shown_id
+
+_EMPTY_MD5: Final = "d41d8cd98f00b204e9800998ecf8427e"
+_ID_CHARACTERS: Final = frozenset(b"0123456789.\x00")
+"""Swift refuses these in a delimiter, because they occur in the names of its versions."""
+_JSON_RANGES: Final = (b"application/json", b"application/*", b"*/*")
+_COUNTED_ROWS_MAX: Final = 1_000
+
+
+async def versions_page(service: Service, call: Call, query: ListQuery) -> tuple[ContainerInfo, bytes]:
+    """`?versions`: the container, and the page as JSON. Raises SwiftError 400 and 406, NoSuchContainer."""
+    store = service.store
+    info = await store.head_container(call.account, call.container)
+    accept = call.headers.get(b"accept")
+    if accept and not any(media_range in accept for media_range in _JSON_RANGES):
+        raise SwiftError(406)
+    version_marker = _version_marker(call)
+    if not _ID_CHARACTERS.isdisjoint(query.delimiter):
+        raise SwiftError(400, "invalid delimiter param")
+    history = History(store, call.account, call.container)
+    if query.reverse:
+        walk = _backwards(store, call, history, query, version_marker, migrating=SOURCE in info.metadata)
+    else:
+        walk = history.lines(query, version_marker)
+    rows: list[dict[str, Any]] = []
+    async with aclosing(walk) as lines:
+        async for line in lines:
+            name, end = _name(line), query.end_marker
+            if not query.limit or (end and (name <= end if query.reverse else name >= end)):
+                break
+            rows.append(_row(line))
+            if len(rows) == query.limit:
+                break
+    return replace(info, consistency=DEGRADED) if history.degraded else info, orjson.dumps(rows)
+
+
+def _version_marker(call: Call) -> str:
+    """The parameter as the store's id; "" without one. Raises SwiftError 400."""
+    given = call.parameters.get("version_marker")
+    if given is None:
+        return ""
+    if "marker" not in call.parameters:
+        raise SwiftError(400, "version_marker param requires marker")
+    try:
+        return NULL if given == NULL else id_of(parse_version(given))
+    except ValueError:
+        raise SwiftError(400, "invalid version_marker param") from None
+
+
+async def _backwards(
+    store: ObjectStore, call: Call, history: History, query: ListQuery, version_marker: str, *, migrating: bool
+) -> AsyncGenerator[Line | ListedPrefix, None]:
+    """By name from the last, and of each name the null version first, then the others from the oldest."""
+    upper = query.marker
+    if upper and (not query.delimiter or query.delimiter not in upper[len(query.prefix) :]):
+        # As in Swift, the marker's own versions follow it even without a version_marker.
+        newer: deque[Line] = deque(maxlen=query.limit)
+        async with aclosing(history.lines(ListQuery(upper, limit=PAGE))) as lines:
+            async for line in lines:
+                if not isinstance(line, Line) or _name(line) != upper or not upper.startswith(query.prefix):
+                    break
+                if line.position > parse_id(version_marker):
+                    newer.appendleft(line)
+        for line in newer:
+            yield line
+    while True:
+        lower = b"" if migrating else await _reach(store, call, replace(query, marker=upper))
+        for item in await _stretch_reversed(history, query, lower, upper):
+            yield item
+        if not lower:
+            return
+        upper = lower
+
+
+async def _reach(store: ObjectStore, call: Call, query: ListQuery) -> bytes:
+    """The name down to which a page of rows reaches in both listings; b"" if both end before."""
+    query = replace(query, end_marker=b"", limit=max(1, min(query.limit, PAGE)))
+    lower = b""
+    for container in (call.container, versions_container(call.container)):
+        with suppress(NoSuchContainer):
+            page = await store.containers.list_objects(call.account, container, query)
+            if page.truncated:
+                lower = max(lower, page.next_marker.partition(b"\x00")[0])
+    return lower
+
+
+async def _stretch_reversed(
+    history: History, query: ListQuery, lower: bytes, upper: bytes
+) -> deque[Line | ListedPrefix]:
+    """The first `limit` lines, backwards, of the names from `lower` up to but not including `upper`."""
+    found: deque[Line | ListedPrefix] = deque(maxlen=query.limit)
+    null: Line | None = None
+    async with aclosing(history.lines(replace(query, marker=_just_before(lower)))) as lines:
+        async for line in lines:
+            if upper and _name(line) >= upper:
+                break
+            if null is not None and _name(null) != _name(line):
+                found.appendleft(null)
+                null = None
+            if isinstance(line, Line) and not line.position:
+                null = line
+            elif _name(line) >= lower:
+                found.appendleft(line)
+    if null is not None:
+        found.appendleft(null)
+    return found
+
+
+def _just_before(name: bytes) -> bytes:
+    """A marker behind which `name` is the first possible one: no UTF-8 has the byte 0xff."""
+    return name[:-1] + bytes((name[-1] - 1, 0xFF)) if name else b""
+
+
+def _name(line: Line | ListedPrefix) -> bytes:
+    return line.prefix if isinstance(line, ListedPrefix) else line.stored.name
+
+
+def _row(line: Line | ListedPrefix) -> dict[str, Any]:
+    if isinstance(line, ListedPrefix):
+        return {"subdir": line.prefix.decode("utf-8", "replace")}
+    listed = line.stored.row._replace(name=line.stored.name)
+    if line.stored.delete_marker:
+        listed = listed._replace(etag=_EMPTY_MD5, content_type=SWIFT_MARKER_TYPE)
+    version_id = shown_id(line.position) if line.position else NULL
+    return {**json_objects([listed])[0], "version_id": version_id, "is_latest": line.latest}
+
+
+async def with_version_links(store: ObjectStore, call: Call, items: Sequence[Item]) -> bytes:
+    """A plain page as JSON, in which each object names its current version, as Swift's links to them do."""
+    history = History(store, call.account, call.container)
+    current = await _current_versions(history, [item.name for item in items if isinstance(item, ListedObject)])
+    rows: list[dict[str, Any]] = []
+    for item in items:
+        if not isinstance(item, ListedObject):
+            assert isinstance(item, ListedPrefix)
+            rows.append(_row(item))
+            continue
+        row: dict[str, Any] = json_objects([item])[0]
+        if position := current.get(item.name):
+            path = quote_name(b"/v1/%b/%b/%b" % (call.account.encode(), call.container, item.name))
+            row |= {"symlink_path": f"{path}?version-id={shown_id(position)}", "version_symlink": True}
+            row.pop("symlink_etag", None)
+            row.pop("symlink_bytes", None)
+        rows.append(row)
+    return orjson.dumps(rows)
+
+
+async def _current_versions(history: History, names: list[bytes]) -> dict[bytes, int]:
+    """The positions of these objects' current versions. A long run of other rows is jumped over."""
+    wanted = deque(sorted(names))
+    found: dict[bytes, int] = {}
+    while wanted:
+        page_size, passed = min(2 * len(wanted), PAGE), 0
+        async with aclosing(history.stored(ListQuery(marker=_just_before(wanted[0]), limit=page_size))) as versions:
+            async for version in versions:
+                assert isinstance(version, ListedVersion)
+                passed += 1
+                while wanted and wanted[0] <= version.name:
+                    if wanted.popleft() == version.name:
+                        found[version.name] = parse_id(await history.origin(version) or version.version)
+                if not wanted or passed == page_size:
+                    break
+            else:
+                break
+    return found
+
+
+async def with_bytes_of_versions(
+    store: ObjectStore, account: str, container: bytes, info: ContainerInfo
+) -> ContainerInfo:
+    """The container's totals with the bytes of its older versions.
+
+    A small container is counted. For a large one the larger total of its two listings is taken, as quotas do.
+    """
+    if not versioning_of(info.metadata):
+        return info
+    try:
+        versions = await store.head_container(account, versions_container(container))
+    except NoSuchContainer:
+        return info
+    if max(info.object_count, versions.object_count) > _COUNTED_ROWS_MAX or SOURCE in info.metadata:
+        return replace(info, size_bytes=max(info.size_bytes, versions.size_bytes))
+    size_bytes = 0
+    async with aclosing(History(store, account, container).lines(ListQuery())) as lines:
+        async for line in lines:
+            assert isinstance(line, Line)
+            size_bytes += line.stored.row.size_bytes
+    return replace(info, size_bytes=size_bytes)

@@ -1,0 +1,261 @@
+"""Requests for objects in containers that keep versions, and `?version-id=` anywhere.
+
+`choose_version` runs before a request is authorized, because policies tell reading or deleting a version from doing so to
+the object. `with_versions` then wraps the operation. It adds the headers that name versions, and takes over the writes that
+mean something else here. Copies, bulk deletes and deletions of manifests need nothing: their steps come by as subrequests.
+
+Invariant: a request that names a version never acts on another one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from proxy.access.authorization import Action
+from proxy.http.dates import http_date
+from proxy.http.message import HeaderList, Response
+from proxy.store.archives import SWIFT_MARKER_TYPE
+from proxy.store.exemptions import OPEN_EXPIRED, exempt
+from proxy.store.model import UNLINKED, Conditions, DeleteMarker, NoSuchContainer, NoSuchObject, ObjectInfo
+from proxy.store.names import ObjectName
+from proxy.store.settings import ENABLED, STACK
+from proxy.store.unlinking import newest_version, stored_version
+from proxy.store.version_names import NULL, id_of, parse_id
+from proxy.swift.call import Call, Service, authorized
+from proxy.swift.errors import HTML, SwiftError, translated
+from proxy.swift.metadata import expired
+from proxy.swift.objects.reading import DEGRADED
+from proxy.swift.objects.static_large import shown_etag
+from proxy.swift.objects.writing import conditions_of, delete_object, unmatched
+from proxy.swift.paths import quote_name
+from proxy.swift.versions.deleting import delete_version, remove_current, repeated
+from proxy.swift.versions.ids import coarse, current_id, null_position, origin_of, parse_version
+from proxy.swift.versions.restoring import keep_covered_null, pass_on_metadata, restore
+
+Operation = Callable[[Service, Call], Awaitable[Response]]
+
+VERSION_ID: Final = b"X-Object-Version-Id"
+_OF_A_VERSION: Final = {
+    Action.GET_OBJECT: Action.GET_OBJECT_VERSION,
+    Action.DELETE_OBJECT: Action.DELETE_OBJECT_VERSION,
+}
+
+
+class _Missing(SwiftError, NoSuchObject):
+    """A 404 with headers, which is still a missing object to whoever made the subrequest."""
+
+    def __init__(self, headers: HeaderList) -> None:
+        SwiftError.__init__(self, 404, headers=headers)
+
+
+async def choose_version(service: Service, call: Call, action: Action) -> Action:
+    """Set `call.version` from `?version-id=`, and return what the request then does. Raises SwiftError 400.
+
+    `null` names the current object in Swift, so it chooses nothing. An invalid id is refused after the authorization.
+    """
+    given, method = call.parameters["version-id"], call.request.method
+    if not given and method == "DELETE":
+        raise SwiftError(400, "version-id is empty; leave it out to delete the current version")
+    if given and method == "POST":
+        raise SwiftError(400, "POST to a specific version is not allowed")
+    if given in ("", NULL) or _is_copy(call):
+        return action
+    with suppress(ValueError):
+        call.version = await _stored_id(service, _target(call), parse_version(given))
+    return _OF_A_VERSION.get(action, action)
+
+
+async def _stored_id(service: Service, target: ObjectName, position: int) -> str:
+    """The store's id for what Swift's id names."""
+    if position == coarse(position) and await stored_version(service.store, target, id_of(position)) is None:
+        null = await stored_version(service.store, target, NULL)
+        if null is not None and null_position(null) == position:
+            newest = await newest_version(service.store, target)
+            if newest is not None and newest.version != NULL:
+                return NULL
+    return id_of(position)
+
+
+async def with_versions(operation: Operation, service: Service, call: Call) -> Response:
+    """Run an object's operation in a container with versions or an archive, or with `?version-id=`."""
+    method, settings = call.request.method, call.settings
+    if _is_copy(call) or (method in ("POST", "DELETE") and "bulk-delete" in call.parameters):
+        return await operation(service, call)
+    if method == "DELETE" and operation is not delete_object:
+        return await operation(service, call)
+    given = call.parameters.get("version-id", "")
+    if given and given != NULL and not settings.versioning:
+        raise SwiftError(400, "version-aware operations require that the container is versioned")
+    if given and call.version is None and (given != NULL or method == "PUT"):
+        raise SwiftError(400, "Invalid version parameter")
+    if method in ("GET", "HEAD"):
+        return await _read(operation, service, call, given)
+    if call.imported is not None:  # it writes the store's versions as they are
+        if method == "DELETE" and given:
+            await service.store.delete_object(*_target(call), call.imported, call.version or NULL)
+            return Response(204, [HTML])
+    elif method == "DELETE" and (settings.versioning or (settings.archive and settings.archive.mode == STACK)):
+        return await _delete(service, call, given)
+    elif method == "PUT" and call.version is not None:
+        return await _restore(service, call, call.version, given)
+    elif method == "PUT" and settings.versioning not in ("", ENABLED):
+        await repeated(partial(keep_covered_null, service.store, _target(call)))
+    response = await operation(service, call)
+    if method == "POST" and settings.versioning:
+        await pass_on_metadata(service.store, _target(call))
+    return response
+
+
+# ----------------------------------------------------------------------------------------------------------------- reads
+
+
+async def _read(operation: Operation, service: Service, call: Call, given: str) -> Response:
+    if not given and not call.settings.versioning:
+        return await operation(service, call)
+    if call.version is not None and call.settings.keeps_expired:
+        operation = exempt(OPEN_EXPIRED, operation)
+    try:
+        response = await operation(service, call)
+    except DeleteMarker as marker:
+        if call.version is None or marker.info.etag == UNLINKED:
+            raise _with_headers(marker, [] if given else [(VERSION_ID, b"null")]) from marker
+        raise _with_headers(marker, [(b"Content-Type", SWIFT_MARKER_TYPE.encode()), _echoed(given)]) from marker
+    except (NoSuchObject, SwiftError) as error:
+        if given:
+            raise
+        raise _with_headers(error, _current_headers(call, None if call.location else call.found)) from error
+    headers = response.headers
+    own = None if call.location else call.found  # else it is a link's target
+    if given == NULL and own is not None and current_id(own) != NULL:
+        if not isinstance(response.body, (bytes, memoryview)):
+            await response.body.aclose()
+        raise SwiftError(404)
+    if own is not None and parse_id(own.version):
+        _as_a_version(headers, own, call)
+    if not given:
+        headers += _current_headers(call, own)
+    elif response.status < 300:
+        headers.append(_echoed(given))
+    return response
+
+
+def _current_headers(call: Call, info: ObjectInfo | None) -> HeaderList:
+    """Which version a read without `?version-id=` has found."""
+    version = NULL if info is None else current_id(info)
+    if version == NULL:
+        return [(VERSION_ID, b"null")]
+    path = quote_name(b"/v1/%b/%b/%b" % (call.account.encode(), call.container, call.name))
+    return [(VERSION_ID, version.encode()), (b"Content-Location", f"{path}?version-id={version}".encode())]
+
+
+def _as_a_version(headers: HeaderList, info: ObjectInfo, call: Call) -> None:
+    """X-Timestamp is the id until a POST renews it. In Swift the time of expiry is the link's, and is not shown."""
+    for index, (name, _) in enumerate(headers):
+        if name == b"X-Timestamp" and not info.changed_timestamp:
+            headers[index] = name, current_id(info).encode()
+    if call.settings.keeps_expired:
+        headers[:] = [header for header in headers if header[0] != b"X-Delete-At"]
+
+
+# ---------------------------------------------------------------------------------------------------------------- writes
+
+
+async def _restore(service: Service, call: Call, version: str, given: str) -> Response:
+    """PUT ?version-id=: 201; 400, 404, 411, 412."""
+    body = call.request.body
+    if body.length == 0 and b"content-length" not in call.headers:
+        raise SwiftError(411)
+    if body.length or await body.read():
+        raise SwiftError(400, "PUT version-id requests require a zero byte body")
+    if call.settings.policy or (call.user is not None and call.user.is_restricted):
+        # A write ACL is enough, as in Swift. But a policy may keep old versions from a writer.
+        await authorized(service, call, Action.GET_OBJECT_VERSION, *_target(call))
+    conditions = await conditions_of(service, call)
+    try:
+        info = await repeated(partial(restore, service.store, _target(call), version, conditions))
+    except NoSuchObject as error:
+        raise unmatched(conditions) from error
+    modified = (b"Last-Modified", http_date(service.store.now_us()))
+    shown = (VERSION_ID, current_id(info).encode())
+    return Response(201, [HTML, (b"Etag", shown_etag(info).partition("-")[0].encode()), modified, shown])
+
+
+async def _delete(service: Service, call: Call, given: str) -> Response:
+    """DELETE: 204; 403 for a locked version, 404, 412."""
+    store, target, settings = service.store, _target(call), call.settings
+    conditions = await conditions_of(service, call)
+    headers: HeaderList = []
+    try:
+        if settings.archive is not None:
+            await store.archives.pop(target, settings.archive.container, conditions)
+        elif call.version is not None:
+            current = await _current(service, target)
+            stays = current is not None and call.version not in (current.version, origin_of(current))
+            remaining = current_id(current) if current is not None and stays else NULL
+            headers += _echoed(given), (b"X-Object-Current-Version-Id", remaining.encode())
+            if settings.source:  # the old server may be the only one that has it
+                await store.delete_object(*target, conditions, call.version)
+            else:
+                await repeated(partial(delete_version, store, target, call.version, conditions))
+        elif given or (settings.versioning != ENABLED and not settings.source):
+            await _remove_current(service, call, conditions, by_id=bool(given))
+        else:
+            current = await _current(service, target)
+            marker = await store.delete_object(*target, conditions)
+            if parse_id(marker.version):
+                headers.append((VERSION_ID, current_id(marker).encode()))
+            if marker.consistency.degraded:
+                headers.append(DEGRADED)
+            if current is None:
+                raise NoSuchObject("the object does not exist")
+    except NoSuchObject as missing:
+        raise _with_headers(unmatched(conditions) if conditions.if_match else missing, headers) from missing
+    return Response(204, [HTML, *headers])
+
+
+async def _remove_current(service: Service, call: Call, conditions: Conditions, *, by_id: bool) -> None:
+    """Raises NoSuchObject, also for what has expired."""
+    target = _target(call)
+    if by_id:
+        call.version = NULL
+        await authorized(service, call, Action.DELETE_OBJECT_VERSION, *target)
+    if call.settings.source:
+        removed = await service.store.delete_object(*target, conditions, NULL)
+    else:
+        removed = await repeated(partial(remove_current, service.store, target, conditions))
+    if expired(removed.metadata, service.clock()):
+        raise NoSuchObject("the object has expired")
+
+
+async def _current(service: Service, target: ObjectName) -> ObjectInfo | None:
+    try:
+        return await service.store.head_object(*target, raw_manifest=True)
+    except (NoSuchObject, NoSuchContainer):
+        return None
+
+
+def _is_copy(call: Call) -> bool:
+    """Whether the version, if one is named, is that of a copy's source, which a subrequest reads."""
+    return call.request.method == "COPY" or (call.request.method == "PUT" and b"x-copy-from" in call.headers)
+
+
+def _target(call: Call) -> ObjectName:
+    return ObjectName(call.account, call.container, call.name)
+
+
+def _echoed(given: str) -> tuple[bytes, bytes]:
+    """The id as the client has spelled it. It was parsed as a number, so it has only white space to lose."""
+    return VERSION_ID, "".join(given.split()).encode()
+
+
+def _with_headers(error: Exception, headers: HeaderList) -> SwiftError:
+    known = translated(error)
+    assert known is not None
+    present = {name for name, _ in known.headers}
+    added = [header for header in headers if header[0] not in present]
+    if isinstance(error, NoSuchObject):
+        return _Missing([*known.headers, *added])
+    return SwiftError(known.status, known.message, [*known.headers, *added], known.close)

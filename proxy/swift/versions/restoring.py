@@ -1,0 +1,111 @@
+"""Making an older version current again (`PUT ?version-id=`), and keeping a null version that Swift shows with an id.
+
+Problem: Swift moves its link to the version. Here only the newest version can be current.
+
+Idea: if only unlinking markers lie above the version, they are removed. Otherwise the version is copied to the top, as an
+S3 client would do. The copy says which version it stands for, and Swift's clients see that one as current (history).
+
+A covered null version has an id for Swift's clients, who expect it to outlast a suspension. But the next write without
+versioning replaces it. So before such a write it is moved to a version of that id.
+
+Invariant: a null version is deleted only after its copy is stored, and only in the state that was copied.
+"""
+
+from __future__ import annotations
+
+from contextlib import aclosing, suppress
+from dataclasses import replace
+
+from proxy.store.conditions import check_write
+from proxy.store.exact_copies import copy_exactly, state_of
+from proxy.store.exemptions import OPEN_EXPIRED, exempt
+from proxy.store.expiry_queue import DELETE_AT
+from proxy.store.model import Conditions, Metadata, NoSuchObject, ObjectInfo, Overwritten, PreconditionFailed
+from proxy.store.names import ObjectName
+from proxy.store.object_lock import without_locks
+from proxy.store.store import ObjectStore
+from proxy.store.unlinking import newest_version, position_above, stored_version
+from proxy.store.version_listing import ListedVersion
+from proxy.store.version_names import NULL, id_of, parse_id
+from proxy.swift.errors import SwiftError
+from proxy.swift.versions.deleting import remove_markers
+from proxy.swift.versions.history import History, is_unlinking
+from proxy.swift.versions.ids import RESTORED, null_position, origin_of
+
+
+async def restore(store: ObjectStore, target: ObjectName, version: str, conditions: Conditions) -> ObjectInfo:
+    """Make the version with that id of the store current, and return it. Raises SwiftError 404, Overwritten."""
+    if version == NULL:
+        version = await keep_covered_null(store, target) or NULL
+    info = await stored_version(store, target, version)
+    if info is None or info.delete_marker:
+        raise SwiftError(404, "The specified version does not exist")
+    newest = await newest_version(store, target)
+    if newest is None:
+        raise Overwritten("the version was deleted meanwhile")
+    check_write(conditions, None if newest.delete_marker else newest)
+    if version in (newest.version, origin_of(newest)) and DELETE_AT not in newest.metadata:
+        return info
+    if DELETE_AT not in info.metadata and (markers := await _unlinking_above(store, target, version)):
+        await remove_markers(store, target, markers)
+        return info
+    store.cluster.observe(target.key, max(parse_id(newest.version), *state_of(newest)))
+    position = position_above(store.cluster.stamp(target.key))
+    metadata = {**_lasting(info.metadata), RESTORED: f"{version} {id_of(position)}"}
+    try:
+        placed = replace(conditions, position=position)
+        await exempt(OPEN_EXPIRED, copy_exactly)(store.reads, store, target, info, target, metadata, placed)
+    except PreconditionFailed as error:
+        raise Overwritten(str(error)) from error
+    return info
+
+
+async def _unlinking_above(store: ObjectStore, target: ObjectName, version: str) -> list[ListedVersion]:
+    """What lies above a version, if that is only unlinking markers; else nothing."""
+    markers: list[ListedVersion] = []
+    async with aclosing(
+        History(store, target.account, target.container, certain=True).of_name(target.name)
+    ) as versions:
+        async for listed in versions:
+            if not is_unlinking(listed):
+                return markers if listed.version == version else []
+            markers.append(listed)
+    return []
+
+
+async def pass_on_metadata(store: ObjectStore, target: ObjectName) -> None:
+    """After a POST: if it has changed a restoring copy, give the same to the version that the client means."""
+    with suppress(NoSuchObject):
+        info = await store.head_object(*target, raw_manifest=True)
+        if origin := origin_of(info):
+            await store.update_object(*target, _lasting(info.metadata), info.content_type, origin)
+
+
+async def keep_covered_null(store: ObjectStore, target: ObjectName) -> str:
+    """Move a covered null version to the id that Swift shows for it; the store's id of that, or "" if there is none.
+
+    Raises Overwritten, and as `copy_exactly`.
+    """
+    null = await stored_version(store, target, NULL)
+    if null is None or null.delete_marker:
+        return ""
+    newest = await newest_version(store, target)
+    if newest is None or newest.version == NULL:
+        return ""
+    position = null_position(null)
+    placed = Conditions(imported=position, position=position)
+    try:
+        await exempt(OPEN_EXPIRED, copy_exactly)(store.reads, store.writes, target, null, target, null.metadata, placed)
+    except PreconditionFailed as error:
+        if await stored_version(store, target, id_of(position)) is None:
+            raise Overwritten(str(error)) from error
+    try:
+        await store.writes.delete_object(*target, Conditions(if_state=state_of(null)), NULL)
+    except (PreconditionFailed, NoSuchObject) as error:
+        raise Overwritten(str(error)) from error
+    return id_of(position)
+
+
+def _lasting(metadata: Metadata) -> Metadata:
+    """What a version and the copy that restores it share."""
+    return {name: value for name, value in without_locks(metadata).items() if name not in (DELETE_AT, RESTORED)}
