@@ -28,7 +28,7 @@ from proxy.s3.access import check_segments, may_bypass
 from proxy.s3.acls import ACL_HEADERS, Acls
 from proxy.s3.call import Call
 from proxy.s3.errors import S3Error, invalid_argument, no_such_version, not_implemented
-from proxy.s3.objects.symlinks import describe_target, open_target
+from proxy.s3.objects.symlinks import describe_target, link_headers, open_target
 from proxy.s3.request.conditions import read_conditions, write_conditions
 from proxy.s3.request.encryption import (
     customer_key,
@@ -152,10 +152,10 @@ class Objects:
             info = opened.info
         small = opened.small
         range_value = headers.get(b"range")
-        if small is not None and range_value is None and not call.parameters and info.envelope is None:
+        if small is not None and range_value is None and not call.parameters and info.envelope is None and own is info:
             plain = _describe(info, headers.get(b"x-amz-checksum-mode") is not None)
             if call.settings.lifecycle:
-                plain += expiration_header(call.settings.lifecycle, call.key, own, self._day_us)
+                plain += expiration_header(call.settings.lifecycle, call.key, info, self._day_us)
             return Response(200, plain, small)
         try:
             if info.manifest is not None:
@@ -194,6 +194,7 @@ class Objects:
         whole = selection.stop - selection.start == info.size_bytes and selection.part_index is None
         answer = _describe(info, wants_checksum and whole)
         answer += encryption_headers(info.envelope, call.headers)
+        answer += link_headers(own)
         if call.settings.lifecycle:
             answer += expiration_header(call.settings.lifecycle, call.key, own, self._day_us)
         if selection.partial:

@@ -10,9 +10,11 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
+from typing import Final
 
 from proxy.access.authorization import Refused
 from proxy.access.symlinks import Found, follow_link
+from proxy.http.message import HeaderList
 from proxy.s3.call import Call
 from proxy.s3.errors import S3Error
 from proxy.store.conditions import check_read
@@ -20,6 +22,16 @@ from proxy.store.model import NO_CONDITIONS, BrokenLink, Conditions, NameInvalid
 from proxy.store.names import ObjectName
 from proxy.store.object_reads import OpenObject
 from proxy.store.store import ObjectStore
+from proxy.store.symlinks import symlink_of
+
+LINK: Final = "x-ringstead-symlink"
+"""In the answer to a GET or HEAD of a link: its target's path in the Swift API."""
+
+
+def link_headers(info: ObjectInfo) -> HeaderList:
+    """LINK, if the object is a link."""
+    link = symlink_of(info.metadata)
+    return [] if link is None else [(LINK.encode(), link.path.encode())]
 
 
 async def open_target(

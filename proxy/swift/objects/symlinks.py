@@ -35,7 +35,7 @@ from proxy.store.model import (
 from proxy.store.names import ObjectName
 from proxy.store.symlinks import Chain, Symlink, mismatch, slo_etag_of, symlink_of
 from proxy.swift.call import Call, Service
-from proxy.swift.errors import SwiftError, translated
+from proxy.swift.errors import HTML, SwiftError, challenge, translated
 from proxy.swift.metadata import truthy
 from proxy.swift.objects.static_large import manifest_document
 from proxy.swift.paths import check_lengths, quote_name
@@ -81,7 +81,9 @@ def located(call: Call, response: Response) -> Response:
 def raise_located(call: Call, error: Exception) -> None:
     """Raise the SwiftError for `error` with the target's path, if the read has followed a link."""
     if call.location and (known := translated(error)) is not None:
-        headers = (*known.headers, (b"Content-Location", call.location))
+        headers = [*known.headers, (b"Content-Location", call.location)]
+        if known.status == 401:
+            headers.append(challenge(call.location))
         raise SwiftError(known.status, known.message, headers, known.close) from error
 
 
@@ -110,28 +112,18 @@ def refuse_target(call: Call) -> None:
         raise SwiftError(400, "A PUT request is required to set a symlink target")
 
 
-def redirect_post(updated: ObjectInfo) -> None:
-    """Raise SwiftError 307 if a POST has changed a link: the client may have meant its target."""
-    link = symlink_of(updated.metadata)
-    if link is not None:
-        headers: HeaderList = [(b"Location", link.path.encode())]
-        if link.etag:
-            headers.append((b"X-Symlink-Target-Etag", link.etag.encode()))
-        message = (
-            "The requested POST was applied to a symlink. POST directly to the target to apply requested metadata."
-        )
-        raise SwiftError(307, message, headers)
+def redirect(link: Symlink) -> Response:
+    """307 for a POST that has changed a link: the client may have meant its target."""
+    headers: HeaderList = [HTML, (b"Location", link.path.encode())]
+    if link.etag:
+        headers.append((b"X-Symlink-Target-Etag", link.etag.encode()))
+    message = b"The requested POST was applied to a symlink. POST directly to the target to apply requested metadata."
+    return Response(307, headers, message)
 
 
 async def link_request(service: Service, call: Call, request: PutObjectRequest) -> PutObjectRequest:
-    """A PUT's request, as that of a link if its headers name a target or it copies a link.
-
-    Raises SwiftError 400, 409, 412; Refused.
-    """
-    headers = {header.lower(): value for header, value in link_headers(request.metadata)} | dict(call.headers)
-    if TARGET not in headers:
-        return request
-    body = call.request.body
+    """The request of a PUT that names a target, as that of a link. Raises SwiftError 400, 409, 412; Refused."""
+    headers, body = call.headers, call.request.body
     if body.length or (body.length is None and await body.read()):
         raise SwiftError(400, "Symlink requests require a zero byte body")
     link = parse_link(service, ObjectName(call.account, call.container, call.name), headers)

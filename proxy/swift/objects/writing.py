@@ -22,6 +22,7 @@ from proxy.store.conditions import OTHER_EXPIRY
 from proxy.store.dynamic_large import DLO
 from proxy.store.model import Conditions, NoSuchObject, ObjectInfo, PreconditionFailed, PutObjectRequest
 from proxy.store.names import ObjectName
+from proxy.store.symlinks import symlink_of
 from proxy.store.version_names import parse_id
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import HTML, SwiftError, page
@@ -52,7 +53,7 @@ async def put_object(service: Service, call: Call) -> Response:
         if length > service.settings.file_size_bytes_max:
             raise SwiftError(413, "Your request is too large.", close=True)
     request = put_request(service, call, await conditions_of(service, call))
-    if symlinks.TARGET in call.headers or call.inherited:
+    if symlinks.TARGET in call.headers:
         request = await symlinks.link_request(service, call, request)
     try:
         info = await service.store.put_object(call.account, call.container, call.name, body, request)
@@ -75,7 +76,8 @@ async def post_object(service: Service, call: Call) -> Response:
     metadata.update(kept_metadata(info.metadata))
     content_type = given_content_type(call)
     updated = await service.store.update_object(*name, metadata, content_type)
-    symlinks.redirect_post(updated)
+    if (link := symlink_of(updated.metadata)) is not None:
+        return symlinks.redirect(link)
     answer: HeaderList = [HTML, (b"X-Timestamp", decimal_seconds(updated.modified_us))]
     if updated.consistency.degraded:
         answer.append(DEGRADED)

@@ -45,7 +45,8 @@ async def zipped(bucket: BucketClient, prefix: str, entries: Sequence[Entry]) ->
             modified = time.gmtime(max(entry.modified_s, _EARLIEST_S))[:6]
             info = zipfile.ZipInfo(member_name(entry.key.removeprefix(prefix)), modified)
             info.file_size = entry.size_bytes
-            with archive.open(info, "w") as member:
+            # What is listed as empty may be a symbolic link to an object of any size.
+            with archive.open(info, "w", force_zip64=not entry.size_bytes) as member:
                 async with aclosing(bucket.read(entry.key, {})) as pieces:
                     async for piece in pieces:
                         member.write(piece)

@@ -15,6 +15,7 @@ from urllib.parse import quote, urlencode
 import trio
 
 from proxy.s3.errors import S3Error
+from proxy.s3.objects.symlinks import LINK
 from proxy.s3.settings import COPY_BYTES_MAX
 from ringstead.api.console.buckets import multipart
 from ringstead.api.console.buckets.client import Answer, BucketClient
@@ -49,6 +50,8 @@ async def copy_object(
 ) -> str:
     """Copy onto itself or to a free name; the ETag of the source. `metadata` replaces STANDARD and META."""
     head = (await bucket.ask("HEAD", key, of_version(version))).headers
+    if LINK in head:  # the copy would have the target's bytes
+        raise S3Error("InvalidRequest", "This is a symbolic link. Change it with a Swift client.")
     acl = await _shared_acl(bucket, key, version) if keep_acl else b""
     if metadata is None:
         metadata = {name: value for name, value in head.items() if name.startswith((META, *STANDARD))}

@@ -13,6 +13,7 @@ from starlette.responses import RedirectResponse, Response
 
 from proxy.access.actions import Action
 from proxy.s3.errors import S3Error
+from proxy.s3.objects.symlinks import LINK
 from proxy.s3.xml import document, element
 from ringstead.api.console.buckets import previews
 from ringstead.api.console.buckets.bucket import Bucket, bucket_of, client_of
@@ -156,6 +157,8 @@ async def _cards(bucket: Bucket, entry: Entry, head: Mapping[str, str]) -> list[
         "ETag": Code(head["etag"].strip('"')),
         "Encryption": head.get("x-amz-server-side-encryption", "none"),
     }
+    if LINK in head:
+        details["Link to"] = Code(head[LINK])
     if "x-amz-expiration" in head:
         details["Deleted by a rule"] = Time(parsedate_to_datetime(head["x-amz-expiration"].split('"')[1]).timestamp())
     if bucket.may(Action.GET_OBJECT_TAGGING, entry.key):
