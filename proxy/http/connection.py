@@ -58,6 +58,11 @@ AnyBody: TypeAlias = LengthBody | ChunkedBody | NoBody
 class ResponseBroken(Exception):
     """A response could not be sent to its end; its client must not take it for whole."""
 
+    def __init__(self, message: str, *, announced: bool = False) -> None:
+        super().__init__(message)
+        self.announced = announced
+        """The head has told the length, so an ordinary end of the connection shows that bytes are missing."""
+
 
 class Connection:
     """Serves one client until one of the two has enough."""
@@ -88,8 +93,10 @@ class Connection:
         except HandshakeFailed as error:
             self._note_failed_handshake(error)
             reset = False  # which would take back what TLS has just told the client
-        except (ClientGone, ResponseBroken):
-            pass  # the client's end of it, or logged where it was found
+        except ClientGone:
+            pass  # the client's end of it
+        except ResponseBroken as error:  # logged where it was found
+            reset = not error.announced  # a reset could take back the head and the bytes that were sent
         except Exception:
             log.exception("connection failed", client=self.wire.client)
         finally:
@@ -386,7 +393,8 @@ class Connection:
                     "response broke off", transaction_id=request.transaction_id, method=request.method,
                     path=request.path.decode("latin-1"), client=request.client, exc_info=error,
                 )  # fmt: skip
-            raise ResponseBroken(str(error)) from error
+            announced = response.length is not None and not isinstance(error, ResponseBroken)
+            raise ResponseBroken(str(error), announced=announced) from error
         return keep_alive
 
     async def _close_stream(self, stream: ResponseStream, request: Request) -> None:

@@ -44,14 +44,19 @@ def chosen_format(call: Call) -> str:
     """The media type of the answer. Raises SwiftError: 400, or 406 where Accept excludes all that there is."""
     if call.parameters and (wanted := call.parameter("format")):
         return FORMATS.get(wanted.decode().lower(), TEXT)
+    return accepted_format(call)
+
+
+def accepted_format(call: Call, formats: Sequence[str] = _OFFERED) -> str:
+    """The one of `formats` that Accept prefers. Raises as `chosen_format`."""
     accept = call.headers.get(b"accept")
     if not accept or accept == b"*/*":
-        return TEXT
+        return formats[0]
     ranges = [_media_range(part) for part in accept[:_ACCEPT_BYTES_MAX].decode("latin-1").lower().split(",")]
     excluded = {media for media, quality in ranges if quality <= 0}
     # The best quality wins, then a type without a wildcard, then the one that the client names first.
     for media, quality in sorted(ranges, key=lambda each: (-each[1], "*" in each[0])):
-        for offered in _OFFERED:
+        for offered in formats:
             covering = (offered, offered.partition("/")[0] + "/*", "*/*", "*")
             if quality > 0 and media in covering and excluded.isdisjoint(covering[: covering.index(media)]):
                 return offered

@@ -11,7 +11,6 @@ Invariant: names and messages are escaped in JSON and XML. Callers percent-encod
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 from xml.sax.saxutils import escape
@@ -22,7 +21,7 @@ from proxy.http.message import HeaderList, Response
 from proxy.slow_answers import answer_at_once, answer_slowly
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import HTML, SwiftError, reason, translated
-from proxy.swift.listings import JSON, TEXT, TEXT_XML, XML
+from proxy.swift.listings import JSON, TEXT, TEXT_XML, XML, accepted_format
 
 log = structlog.get_logger("proxy.swift")
 
@@ -30,8 +29,6 @@ FORMATS: Final = (TEXT, JSON, XML, TEXT_XML)
 SEPARATOR: Final = b"\r\n\r\n"
 """Between the white space and the document."""
 _DECLARATION: Final = b'<?xml version="1.0" encoding="UTF-8"?>\n'
-_MEDIA_RANGE: Final = re.compile(r"([\w!#$%&'*+.^`|~-]+)/([\w!#$%&'*+.^`|~-]+)")
-_MEDIA_RANGES_MAX: Final = 100
 
 Errors = Sequence[tuple[str, str]]
 """Quoted names, and what stood in the way of each."""
@@ -39,30 +36,10 @@ Errors = Sequence[tuple[str, str]]
 
 def summary_format(call: Call, offered: Sequence[str] = FORMATS) -> str | None:
     """The media type that Accept prefers; None if the header is malformed or accepts none."""
-    accept = call.headers.get(b"accept")
-    if not accept:
-        return offered[0]
     try:
-        ranges = [_media_range(part) for part in accept.decode("latin-1").split(",", _MEDIA_RANGES_MAX)]
-    except ValueError:
+        return accepted_format(call, offered)
+    except SwiftError:
         return None
-    for _, kind, subtype in sorted(ranges, key=lambda each: (-each[0], "*" in each[1:])):
-        for media_type in offered:
-            own_kind, _, own_subtype = media_type.partition("/")
-            if kind in ("*", own_kind) and subtype in ("*", own_subtype):
-                return media_type
-    return None
-
-
-def _media_range(text: str) -> tuple[float, str, str]:
-    """Quality, type and subtype. Raises ValueError."""
-    media, *parameters = text.split(";")
-    found = _MEDIA_RANGE.fullmatch(media.strip())
-    pairs = [parameter.split("=") for parameter in parameters]
-    qualities = [float(value) for name, value in pairs if name.strip() == "q"]
-    if found is None or len(qualities) > 1:
-        raise ValueError(text)
-    return qualities[0] if qualities else 1.0, found[1], found[2]
 
 
 def summary_document(media_type: str | None, fields: Mapping[str, object], errors: Errors, root: str) -> bytes:

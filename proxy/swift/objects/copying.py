@@ -64,7 +64,7 @@ async def copy_object(service: Service, call: Call) -> Response:
     account = source_account = call.account
     if b"destination-account" in call.headers:
         account = _account(call.headers[b"destination-account"])
-    container, name = parse_object_path(destination, service.settings, "Destination")
+    container, name = _path(service, destination, "Destination")
     if b"destination-account" not in call.headers and call.headers.get(b"x-copy-from-account"):
         source_account = _account(call.headers[b"x-copy-from-account"])
     source = ObjectName(source_account, call.container, call.name)
@@ -78,9 +78,19 @@ async def put_copy(service: Service, call: Call) -> Response:
     account = call.account
     if call.headers.get(b"x-copy-from-account"):
         account = _account(call.headers[b"x-copy-from-account"])
-    container, name = parse_object_path(call.headers[b"x-copy-from"], service.settings, "X-Copy-From")
+    container, name = _path(service, call.headers[b"x-copy-from"], "X-Copy-From")
     target = ObjectName(call.account, call.container, call.name)
     return await _copy(service, call, ObjectName(account, container, name), target)
+
+
+def _path(service: Service, value: bytes, header: str) -> tuple[bytes, bytes]:
+    """A name that is too long is not found, unless the copy is to get it. Raises SwiftError 400, 404, 412."""
+    try:
+        return parse_object_path(value, service.settings, header)
+    except SwiftError as error:
+        if error.status == 400 and not (header == "Destination" and error.message.startswith("Object")):
+            raise SwiftError(404) from None
+        raise
 
 
 def _account(value: bytes) -> str:

@@ -73,10 +73,10 @@ async def _get_object(service: Service, call: Call, *, raw: bool = False) -> Res
         if raw and DLO not in info.metadata:
             raise Overwritten("the object is being overwritten all the time; retry")
         headers = object_headers(info)
-        part = None if info.manifest is None else _part(call, info, headers)
+        number = 0 if info.manifest is None else part_number(call, info)
         if is_unchanged(call, shown(info), headers):
             return not_modified(info, headers)
-        ranges = _ranges(call, info) if part is None else [part]
+        ranges = [part_range(number, info, headers)] if number else _ranges(call, info)
         if ranges is not None:
             response = await _partial(call, opened, ranges, headers)
         elif opened.small is not None:
@@ -118,10 +118,13 @@ async def _head_object(service: Service, call: Call) -> Response:
         return response
     info = call.found = await describe(service, call, ObjectName(call.account, call.container, call.name))
     headers = object_headers(info)
-    part = None if info.manifest is None else _part(call, info, headers)
+    number = 0 if info.manifest is None else part_number(call, info)
     if is_unchanged(call, shown(info), headers):
         return not_modified(info, headers)
-    if part is not None:
+    if info.manifest is not None and not is_static(info):
+        _ranges(call, info)  # as in Swift, a dynamic large object gives 416 to a HEAD too
+    if number:
+        part = part_range(number, info, headers)
         headers.append(_content_range(part, info.size_bytes))
         return Response(206, headers, b"", part.stop - part.start)
     return Response(200, headers, b"", info.size_bytes)
@@ -236,12 +239,6 @@ def _ranges(call: Call, info: ObjectInfo) -> list[ByteRange] | None:
     return ranges
 
 
-def _part(call: Call, info: ObjectInfo, headers: HeaderList) -> ByteRange | None:
-    """The bytes that `?part-number=` asks for, if it does. Raises SwiftError 400, 416."""
-    number = part_number(call, info)
-    return part_range(number, info, headers) if number else None
-
-
 def _content_range(part: ByteRange, size_bytes: int) -> tuple[bytes, bytes]:
     return b"Content-Range", b"bytes %d-%d/%d" % (part.start, part.stop - 1, size_bytes)
 
@@ -249,6 +246,8 @@ def _content_range(part: ByteRange, size_bytes: int) -> tuple[bytes, bytes]:
 def unsatisfiable(info: ObjectInfo) -> SwiftError:
     """416: the object has no such bytes."""
     content_range = (b"Content-Range", b"bytes */%d" % info.size_bytes)
+    if info.manifest is not None and not is_static(info):
+        return SwiftError(416, headers=(content_range, _ACCEPT_RANGES))
     return SwiftError(416, headers=(content_range, *validators(object_headers(info))))
 
 
