@@ -31,7 +31,7 @@ from proxy.store.accounts import DELETED
 from proxy.store.model import NoSuchContainer
 from proxy.store.settings import signing_keys
 from proxy.swift.call import Call, Service
-from proxy.swift.errors import SwiftError
+from proxy.swift.errors import SwiftError, challenge
 from proxy.swift.paths import Target
 from proxy.swift.settings import SIGNATURE_DIGESTS, TEMPURL_DROPPED, TEMPURL_HIDDEN, TEMPURL_METHODS, TEMPURL_SHOWN
 
@@ -66,7 +66,7 @@ def parameters_of(query: bytes) -> dict[str, str]:
 
 
 def _invalid() -> SwiftError:
-    return SwiftError(401, "401 Unauthorized: Temp URL invalid\n")
+    return SwiftError(401, "401 Unauthorized: Temp URL invalid\n", (challenge(b""),))
 
 
 async def check_signature(service: Service, request: Request, target: Target) -> bool:

@@ -21,7 +21,7 @@ from proxy.identity.users import Conflict, NotFound, UnknownAccessKey
 from tests.proxy.iam.client import Caller, Proxy, allow, trusting
 from tests.support.small_cluster import small_cluster
 
-READER, MEMBER, ADMIN = ProjectRole
+READER, MEMBER, ADMIN = ProjectRole.READER, ProjectRole.MEMBER, ProjectRole.ADMIN
 
 
 class World:
@@ -70,7 +70,7 @@ async def test_a_reader_changes_nothing(world: World) -> None:
         assert (await swift("POST", path, token)).status == 403
     for method, more in (("PUT", {}), ("POST", {}), ("DELETE", {}), ("COPY", {"destination": "bucket/b"})):
         assert (await swift(method, f"{account}/bucket/a", token | more)).status == 403
-    assert (await swift("POST", f"{account}?bulk-delete", token, b"bucket/a")).status == 403
+    assert b"bucket/a, 403" in (await swift("POST", f"{account}?bulk-delete", token, b"bucket/a")).body
     assert (await swift("GET", f"{account}/bucket/a", token)).status == 200
     rita = Caller(world.proxy, made.access_key, made.secret_key)
     for caller in (rita, await rita.session("GetSessionToken")):
@@ -146,13 +146,14 @@ async def test_random_changes_against_a_model(world: World) -> None:
         "project": lambda on: world.projects.update("main", enabled=on),
         "group": lambda on: world.members.set_membership("main:ada", group, present=on),
     }
-    for role in ProjectRole:
+    roles = (ProjectRole.GUEST, READER, MEMBER, ProjectRole.SERVICE, ADMIN)
+    for role in roles:
         changes[role] = lambda on, role=role: world.members.set_user_role("main:ada", "main", role, present=on)
         changes[f"group {role}"] = lambda on, role=role: world.members.set_group_role(group, "main", role, present=on)
     state, seen = {"user", "project", MEMBER}, set()
-    for _ in range(150):
+    for _ in range(300):
         what = random.choice(list(changes))
-        on = random.random() < (0.8 if what in ("user", "project") else 0.4)
+        on = random.random() < (0.8 if what in ("user", "project") else 0.25)
         with suppress(NotFound):
             await changes[what](on)
         state = state | {what} if on else state - {what}
@@ -167,10 +168,10 @@ async def test_random_changes_against_a_model(world: World) -> None:
 
         old = json.loads((await world.identity.store.read_object(ACCOUNT, USERS, b"main:ada"))[1])
         stamp = (await world.identity.show_user("main:ada")).stamp.hex()
-        is_owner = expected is not None and not state.isdisjoint((MEMBER, ADMIN))
+        is_owner = expected is not None and any(MEMBER in role.implied for role in ProjectRole if role in state)
         assert [bool(old["keys"]), bool(old["password"]["hash"]), old["stamp"] == stamp] == [is_owner] * 3, state
         assert expected is ADMIN or not old["admin"]
-    assert seen == {None, *ProjectRole}
+    assert seen == {None, *roles}
 
 
 async def test_parallel_clients_read_their_own_writes(world: World) -> None:

@@ -48,7 +48,7 @@ async def test_every_401_has_a_challenge(cloud: Cloud) -> None:
         ("/v1/AUTH_a%0Ab/c", "AUTH_a%0Ab"),
         ("/v1/AUTH_%22%0D%0A", "AUTH_%22%0D%0A"),
         ("/v1/AUTH_%C3%BC", "AUTH_%C3%BC"),
-        ("/v1/AUTH_science/c/o?temp_url_sig=00&temp_url_expires=1", "AUTH_science"),
+        ("/v1/AUTH_science/c/o?temp_url_sig=00&temp_url_expires=1", "unknown"),
         ("/auth/v1.0", "unknown"),
     ):
         answer = await cloud.ask("GET", path, by=None)

@@ -62,7 +62,7 @@ def test_credentials_env_serves_both_clients(cloud: TestCluster, admin: Openstac
     assert admin.column("catalog list", "Type") == admin.column("service list", "Type")
     assert admin.column("endpoint list --service image --interface public", "URL") == [f"{cloud.api_url}/image"]
     assert admin.column("region list", "Region") == ["one"]
-    assert admin.column("role list") == ["admin", "member", "reader"]
+    assert admin.column("role list") == ["ResellerAdmin", "admin", "guest", "member", "reader", "service"]
     assert "not supported" in admin.fails("role create auditor")
 
 
