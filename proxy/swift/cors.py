@@ -13,7 +13,7 @@ from proxy.http.message import HeaderList, Request, Response
 from proxy.store.cors import Rules, answer_headers, first_rule, preflight_headers
 from proxy.store.model import NoSuchAccount, NoSuchContainer, StoreError
 from proxy.swift.call import Service
-from proxy.swift.errors import SwiftError
+from proxy.swift.errors import HTML, SwiftError
 from proxy.swift.paths import Target, parse_path
 
 _METHODS = b"Access-Control-Allow-Methods"
@@ -23,7 +23,7 @@ async def preflight(service: Service, target: Target, headers: dict[bytes, bytes
     """OPTIONS: 200 with the methods; for a page's preflight 200 or 401, as the container says."""
     origin = headers.get(b"origin")
     if not origin or not target.container:
-        return Response(200, [(b"Allow", allow)])
+        return Response(200, [HTML, (b"Allow", allow)])
     wanted = headers.get(b"access-control-request-method", b"")
     granted = None
     if wanted in allow.split(b", "):

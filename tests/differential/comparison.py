@@ -54,6 +54,7 @@ class Comparison:
         skipped = _NOT_COMPARED | set(ignored)
         if theirs.status >= 400:  # Swift's HTTP server and ours refuse different requests before they get an id
             skipped |= {"x-trans-id", "x-openstack-request-id"}
+            skipped |= {"accept-ranges", "content-encoding"}  # "Error pages" in the manual
         if theirs.status == 405:  # "Allow" in the manual
             ours = ours._replace(headers=ours.headers | {"allow": ours.headers["allow"].replace("COPY, ", "")})
         if theirs.status == 422:  # Swift gives the time of the object that it has not stored

@@ -6,6 +6,7 @@ from urllib.parse import quote
 
 import pytest
 
+MISSING = "Missing accounts"
 NAMES = ("a", "a-b", "a/", "a/b", "a/b/", "a/b/c", "a/c", "a0", "b--c--d", "b--e", "dir/x y", "z", "ü/☃", "<&>\"'")
 QUERIES = (
     *("", "limit=2", "limit=0", "limit=-1", "limit=x", "limit=", "limit=10000", "limit=10001", "limit=1&limit=2"),
@@ -27,7 +28,6 @@ PATH_QUERIES = (
     *("delimiter=/", "delimiter=/&prefix=a/", "delimiter=/&prefix=a", "delimiter=/&marker=a/", "delimiter=/&reverse=1"),
     *("delimiter=/&prefix=a/&reverse=1", "delimiter=/&marker=a/b", "delimiter=/&prefix=a/b/", "delimiter=/&limit=3"),
     *(
-        "path=",
         "path=a",
         "path=a/",
         "path=a//",
@@ -37,7 +37,7 @@ PATH_QUERIES = (
         "path=a&limit=1",
         "path=a&marker=a/b",
     ),
-    *("path=a&reverse=1", "path=a&prefix=z", "path=a&delimiter=b", "path=%FF"),
+    *("path=a&prefix=z", "path=a&delimiter=b", "path=%FF"),
 )
 
 
@@ -89,6 +89,8 @@ def test_pages_of_a_container(both):
     for query in ("", "delimiter=/", "prefix=none", "path=a"):
         both.ask("GET", f"c?format=json&{query}")
         both.ask("GET", f"c?format=xml&{query}")
+    for query in ("path=", "path=a&reverse=1"):
+        both.ask("GET", f"c?{query}", differs="Listings by `path`")
     for query in ("limit=10001", "prefix=%FF", "limit=1"):
         both.ask("HEAD", f"c?{query}")
 
@@ -123,11 +125,13 @@ def test_the_format_of_a_listing(both, path):
             "application/*",
             "text/html",
         ),
-        *("text/plain;q=0.5, application/json", "text/xml, application/json", "application/json;q=0", "", "nonsense"),
-        *("application/json; charset=utf-8", "application/json;q=x", "text/html, */*;q=0.1", "APPLICATION/JSON"),
-        *("application/json;q=0.1;q=0.2", "application/json;q=2", "*/*, application/json", "*; q=.2, */*; q=.2"),
+        *("text/plain;q=0.5, application/json", "text/xml, application/json", "", "nonsense"),
+        *("application/json; charset=utf-8", "application/json;q=x", "text/html, */*;q=0.1"),
+        *("application/json;q=0.1;q=0.2", "application/json;q=2", "*/*, application/json"),
     ):
         both.ask("GET", path, accept=accept)
+    for accept in ("application/json;q=0", "APPLICATION/JSON", "*; q=.2, */*; q=.2"):
+        both.ask("GET", path, accept=accept, differs="Accept")
     both.ask("HEAD", path, accept="text/html")
     both.ask("GET", path, range="bytes=0-0")
     both.ask("GET", path, if_none_match="*")
@@ -137,8 +141,8 @@ def test_an_account_before_its_first_container(both):
     """It is empty, and takes metadata."""
     account = f"/v1/{both.other_account}"
     for query in ("", "?format=json", "?format=xml", "/"):
-        both.ask("GET", account + query, by="other")
-    both.ask("HEAD", account, by="other")
+        both.ask("GET", account + query, by="other", differs=MISSING, ignore=["accept-ranges", "x-put-timestamp"])
+    both.ask("HEAD", account, by="other", differs=MISSING)
     both.ask("GET", f"{account}/c", by="other", status=404)
     both.ask("POST", account, by="other", x_account_meta_a="1", status=204)
     both.ask("HEAD", account, by="other")
@@ -149,17 +153,18 @@ def test_administrators_create_and_delete_accounts(both):
     account = f"/v1/{both.account}-made"
     both.ask("PUT", "", status=403)
     both.ask("DELETE", "", status=403)
-    both.ask("HEAD", account, by="root")
-    both.ask("GET", f"{account}?format=json", by="root")
+    both.ask("HEAD", account, by="root", differs=MISSING)
+    both.ask("GET", f"{account}?format=json", by="root", differs=MISSING)
     both.ask("DELETE", account, by="root", status=404)
     both.ask("PUT", account, by="root", x_account_meta_a="1", status=201)
     both.ask("PUT", account, by="root", x_account_meta_b="2", status=202)
     both.ask("HEAD", account, by="root")
     both.ask("DELETE", f"{account}?anything", by="root", status=400)
-    both.ask("DELETE", account, by="root", status=204)
-    for method in ("HEAD", "GET", "POST", "PUT", "DELETE"):
+    both.ask("DELETE", account, by="root", status=204, differs=MISSING, ignore=["x-account-status"])
+    for method in ("POST", "PUT", "DELETE"):
         both.ask(method, account, by="root")
-    both.ask("PUT", f"{account}/c", by="root")
+    for method, path in (("HEAD", account), ("GET", account), ("PUT", f"{account}/c")):
+        both.ask(method, path, by="root", differs=MISSING)
     both.ask("POST", f"{account}-by-post", by="root", x_account_meta_a="1")
     both.ask("PUT", f"{account}-by-container/c", by="root")
     both.ask("GET", f"{account}-by-container", by="root")

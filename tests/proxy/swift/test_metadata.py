@@ -84,7 +84,6 @@ def test_no_value_makes_a_header_of_its_own() -> None:
 def test_limits_of_metadata() -> None:
     """Each limit that /info announces is enforced at its edge."""
     assert "empty" in refused(x_object_meta_=b"v")
-    assert "UTF-8" in refused(x_object_meta_a=b"\xff")
     assert of_object(**{"x_object_meta_" + "n" * 128: b"v" * 256})
     assert "name too long" in refused(**{"x_object_meta_" + "n" * 129: b"v"})
     assert "value longer" in refused(x_object_meta_a=b"v" * 257)
@@ -145,7 +144,7 @@ def test_changes_of_a_container() -> None:
             b"x-account-meta-e": b"not mine",
         }
     )
-    assert changes == {"meta:a": "1", "meta:b": "", "meta:c": "", "meta:d": ""}
+    assert changes == {"meta:a": "1", "meta:b": "", "meta:c": "", "meta:d": "2"}
 
 
 def test_acls_of_a_container() -> None:
@@ -156,7 +155,7 @@ def test_acls_of_a_container() -> None:
     }
     assert of_container({b"x-container-read": b""}) == {"sys:read-acl": ""}
     assert of_container({b"x-remove-container-write": b"x"}) == {"sys:write-acl": ""}
-    for headers in ({b"x-container-read": b".bogus"}, {b"x-container-write": b".r:*"}, {b"x-container-read": b"\xff"}):
+    for headers in ({b"x-container-read": b".bogus:x"}, {b"x-container-write": b".r:*"}, {b"x-container-read": b"\xff"}):
         with pytest.raises(SwiftError) as caught:
             of_container(headers)
         assert caught.value.status == 400

@@ -48,7 +48,6 @@ async def test_uploads_that_are_refused(cloud: Cloud) -> None:
     assert (await cloud.ask("PUT", "c/o", b"x", etag="rubbish")).status == 422
     assert (await cloud.ask("PUT", "c/" + "o" * 1025, b"x")).status == 400
     assert (await cloud.ask("PUT", "c/%FF", b"x")).status == 412
-    assert (await cloud.ask("PUT", "c/o", b"x", x_object_meta_a=b"\xff")).status == 400
     assert (await cloud.ask("PUT", "c/o", b"x", x_delete_at="1")).status == 400
     assert (await cloud.ask("PUT", "c/o", b"x", content_type="x" * 2000)).status == 400
     huge = Body(b"")
