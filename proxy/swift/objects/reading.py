@@ -76,7 +76,7 @@ async def _get_object(service: Service, call: Call, *, raw: bool = False) -> Res
         number = 0 if info.manifest is None else part_number(call, info)
         if is_unchanged(call, shown(info), headers):
             return not_modified(info, headers)
-        ranges = [part_range(number, info, headers)] if number else _ranges(call, info)
+        ranges = [part_range(number, info, headers)] if number else _ranges(call, info, headers)
         if ranges is not None:
             response = await _partial(call, opened, ranges, headers)
         elif opened.small is not None:
@@ -122,7 +122,7 @@ async def _head_object(service: Service, call: Call) -> Response:
     if is_unchanged(call, shown(info), headers):
         return not_modified(info, headers)
     if info.manifest is not None and not is_static(info):
-        _ranges(call, info)  # as in Swift, a dynamic large object gives 416 to a HEAD too
+        _ranges(call, info, headers)  # as in Swift, a dynamic large object gives 416 to a HEAD too
     if number:
         part = part_range(number, info, headers)
         headers.append(_content_range(part, info.size_bytes))
@@ -225,7 +225,7 @@ def validators(headers: HeaderList) -> HeaderList:
     return [header for header in headers if header[0] not in _OF_THE_BODY]
 
 
-def _ranges(call: Call, info: ObjectInfo) -> list[ByteRange] | None:
+def _ranges(call: Call, info: ObjectInfo, headers: HeaderList) -> list[ByteRange] | None:
     value = call.headers.get(b"range")
     if value is None or not if_range_holds(call.headers.get(b"if-range"), shown_etag(info), info.modified_us):
         return None
@@ -233,7 +233,7 @@ def _ranges(call: Call, info: ObjectInfo) -> list[ByteRange] | None:
         return None  # Swift gives a dynamic large object in one range or whole
     ranges = parse_ranges(value, info.size_bytes)
     if ranges == []:
-        raise unsatisfiable(info)
+        raise unsatisfiable(info, headers)
     if ranges is not None and info.size_bytes == 0:
         return None
     return ranges
@@ -243,12 +243,12 @@ def _content_range(part: ByteRange, size_bytes: int) -> tuple[bytes, bytes]:
     return b"Content-Range", b"bytes %d-%d/%d" % (part.start, part.stop - 1, size_bytes)
 
 
-def unsatisfiable(info: ObjectInfo) -> SwiftError:
-    """416: the object has no such bytes."""
+def unsatisfiable(info: ObjectInfo, headers: HeaderList | None = None) -> SwiftError:
+    """416: the object has no such bytes. `headers`: the object's, if they are at hand."""
     content_range = (b"Content-Range", b"bytes */%d" % info.size_bytes)
     if info.manifest is not None and not is_static(info):
         return SwiftError(416, headers=(content_range, _ACCEPT_RANGES))
-    return SwiftError(416, headers=(content_range, *validators(object_headers(info))))
+    return SwiftError(416, headers=(content_range, *validators(headers or object_headers(info))))
 
 
 async def _partial(
@@ -291,7 +291,7 @@ async def _get_manifest(service: Service, call: Call) -> Response:
         info = replace(info, etag=etag.decode(), size_bytes=len(document), manifest=None)
     if is_unchanged(call, info, headers):
         return not_modified(info, headers)
-    if not head and (ranges := _ranges(call, info)) is not None:
+    if not head and (ranges := _ranges(call, info, headers)) is not None:
         return await _partial(call, _Document(info, document), ranges, headers)
     return Response(200, headers, document, info.size_bytes)
 
