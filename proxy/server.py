@@ -112,7 +112,9 @@ class ProxyServer:
             return minio_probes.answer(request, self._healthy(), self._cluster_health())
         if self._cross_domain_policy and request.path == crossdomain.PATH and request.method == "GET":
             stored = await self._s3(request)
-            return crossdomain.policy_page(self._cross_domain_policy) if stored.status in (403, 404) else stored
+            return (
+                crossdomain.policy_page(request, self._cross_domain_policy) if stored.status in (403, 404) else stored
+            )
         if (b"x-auth-user" in headers or b"x-storage-user" in headers) and request.path.startswith(b"/auth/"):
             return await self._swift(request)  # without these headers it is an object of the bucket `auth`
         return await self._s3(request)

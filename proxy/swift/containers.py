@@ -48,6 +48,7 @@ from proxy.swift.times import decimal_seconds
 from proxy.swift.versions.deleting import delete_versioned_container
 from proxy.swift.versions.listing import versions_page, with_bytes_of_versions, with_version_links
 from proxy.swift.versions.switches import requested_switch, versioning_headers
+from proxy.swift.web import etags
 from storage_node.timestamp import microseconds
 
 T = TypeVar("T")
@@ -86,13 +87,16 @@ async def head_account(service: Service, call: Call) -> Response:
 async def put_account(service: Service, call: Call) -> Response:
     """PUT: 201, 202; 403 while the reaper has not removed what a deleted one held. For administrators."""
     changes = await _account_changes(service, call)
+    before = None
     with suppress(NoSuchAccount):
-        check_merged((await service.store.head_account(call.account)).metadata, changes, service.settings)
+        before = (await service.store.head_account(call.account)).metadata
+        check_merged(before, changes, service.settings)
     try:
         new = await service.store.create_account(call.account, changes)
     except AccountDeleted as error:
         message = "Recently deleted: what the account held is not removed yet"
         raise SwiftError(403, message, headers=((b"X-Account-Status", b"Deleted"),)) from error
+    await etags.settle(service, before, changes)
     return Response(201, [HTML]) if new else Response(202, [HTML], page(202))
 
 
@@ -105,6 +109,7 @@ async def post_account(service: Service, call: Call) -> Response:
         if changes:
             check_merged(info.metadata, changes, service.settings)
             await service.store.update_account(call.account, changes)
+            await etags.settle(service, info.metadata, changes)
 
     try:
         await update()
@@ -197,9 +202,11 @@ async def put_container(service: Service, call: Call) -> Response:
     changes = catalog_changes(call.headers, b"container", service.settings)
     switch = await requested_switch(service, call)
     changes |= switch.changes
+    before = None
     if changes or policy:
         try:
             info = await service.store.head_container(call.account, call.container)
+            before = info.metadata
             await check_same_policy(service, policy, info)
             if changes:
                 await _check_rights(service, call, changes)
@@ -212,6 +219,7 @@ async def put_container(service: Service, call: Call) -> Response:
             changes.update(await policy_metadata(service, policy))
     new = await service.store.create_container(call.account, call.container, changes)
     await switch.settle(service, new=new)
+    await etags.settle(service, before, changes)
     if not new and not changes:
         await _renew_modified(service, call)
     return Response(201, [HTML]) if new else Response(202, [HTML], page(202))
@@ -236,6 +244,7 @@ async def post_container(service: Service, call: Call) -> Response:
     check_merged(info.metadata, changes, service.settings)
     await service.store.update_container(call.account, call.container, changes or {_TOUCHED: ""})
     await switch.settle(service)
+    await etags.settle(service, info.metadata, changes)
     return Response(204, [HTML])
 
 

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from proxy.http.message import HeaderList, Request, Response
+from proxy.http.message import HeaderList, Refusal, Request, Response
 from proxy.store.cors import Rules, answer_headers, first_rule, preflight_headers
 from proxy.store.model import NoSuchAccount, NoSuchContainer, StoreError
 from proxy.swift.call import Service
-from proxy.swift.errors import HTML, SwiftError
+from proxy.swift.errors import HTML, SwiftError, page
 from proxy.swift.paths import Target, parse_path
 
 _METHODS = b"Access-Control-Allow-Methods"
@@ -30,7 +30,9 @@ async def preflight(service: Service, target: Target, headers: dict[bytes, bytes
         requested = headers.get(b"access-control-request-headers", b"")
         granted = preflight_headers(await _rules(service, target), origin, wanted, requested)
     if granted is None:
-        raise SwiftError(401, headers=((b"Allow", allow),))
+        # As in Swift, without COPY, and without a challenge: no credentials could change this answer.
+        headers_of_refusal = [HTML, (b"Allow", allow.removeprefix(b"COPY, "))]
+        return Refusal(401, "no CORS rule allows this", headers_of_refusal, page(401))
     if not target.name:  # a container can't be copied
         granted = [(name, value.removeprefix(b"COPY, ") if name == _METHODS else value) for name, value in granted]
     return Response(200, [(b"Allow", allow), *granted])

@@ -19,24 +19,20 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from typing import Final
-from xml.sax.saxutils import escape
 
-import orjson
-import structlog
 import trio
 
 from proxy.http.message import BodyReader, ClientDisconnected, Handler, Request, Response, parse_query
 from proxy.store.events.publisher import ORIGIN
 from proxy.store.streams import EMPTY_BODY
 from proxy.swift.call import Call, Service
-from proxy.swift.errors import SwiftError, page, reason, response_to, translated
-from proxy.swift.listings import JSON, chosen_format
+from proxy.swift.errors import SwiftError, page, response_to
+from proxy.swift.listings import TEXT_XML, XML
 from proxy.swift.objects.decompression import BadArchive, Expanded
 from proxy.swift.objects.tar_stream import TarFile, TarStream
 from proxy.swift.paths import Target, check_utf8, quote_name
 from proxy.swift.subrequests import derived_call
-
-log = structlog.get_logger("proxy.swift")
+from proxy.swift.summaries import SEPARATOR, late_error, status_line, summary_document, summary_format, summary_headers
 
 SKIPPED_BYTES_MAX: Final = 16 * 1024**3
 """Of headers, and of entries that are not stored. They cost time to expand, and count towards no quota."""
@@ -64,9 +60,7 @@ async def extract_archive(service: Service, request: Request, target: Target, an
     if compression is None:
         raise SwiftError(400, "Unsupported archive format")
     extraction = _Extraction(service, call, compression, answer)
-    return Response(
-        200, [(b"Content-Type", (extraction.media_type or "text/html; charset=UTF-8").encode())], extraction
-    )
+    return Response(200, summary_headers(extraction.media_type), extraction)
 
 
 class _Extraction:
@@ -103,21 +97,21 @@ class _Extraction:
             ORIGIN.reset(token)
         begun, self._begun = self._begun, True
         if outcome is None:
-            return _DECLARATION if not begun and self.media_type.endswith("/xml") else b" "
+            return _DECLARATION if not begun and self.media_type in (XML, TEXT_XML) else b" "
         self._ended = True
         fields = {
-            "Response Status": _status_line(outcome[0]),
+            "Response Status": status_line(outcome[0]),
             "Response Body": outcome[1],
             "Number Files Created": self._file_count,
         }
-        return b"\r\n\r\n" * begun + summary_document(self.media_type, fields, self._errors, "extract")
+        return SEPARATOR * begun + summary_document(self.media_type, fields, self._errors, "extract")
 
     async def aclose(self) -> None:
         """Nothing is open between files."""
 
     async def _work(self, until_s: float) -> tuple[int, str] | None:
         """The status and message of the summary; None if there is more to do."""
-        if not self.media_type:
+        if self.media_type is None:
             raise SwiftError(406)
         if self._call.request.body.length == 0 and b"content-length" not in self._call.headers:
             raise SwiftError(411)
@@ -135,10 +129,7 @@ class _Extraction:
     def _outcome_of(self, error: Exception) -> tuple[int, str]:
         if isinstance(error, BadArchive):
             return 400, f"Invalid Tar File: {error}"
-        known = translated(error)
-        if known is None:
-            log.error("request failed", transaction_id=self._call.request.transaction_id, exc_info=error)
-            return 500, ""
+        known = late_error(self._call, error)
         return known.status, known.message or page(known.status).decode()
 
     async def _extract(self, file: TarFile) -> None:
@@ -210,7 +201,7 @@ class _Extraction:
 
     def _note(self, path: bytes, status: int) -> None:
         bytes_max = self._settings.container_name_bytes_max + self._settings.object_name_bytes_max + 2
-        self._errors.append((quote_name(path[:bytes_max]), _status_line(status)))
+        self._errors.append((quote_name(path[:bytes_max]), status_line(status)))
 
 
 def _file_headers(outer: Mapping[bytes, bytes], file: TarFile) -> dict[bytes, bytes]:
@@ -223,30 +214,3 @@ def _file_headers(outer: Mapping[bytes, bytes], file: TarFile) -> dict[bytes, by
                 raise SwiftError(400)
             headers[name] = value
     return headers | {b"content-length": b"%d" % file.length}
-
-
-def _status_line(status: int) -> str:
-    return f"{status} {reason(status)}"
-
-
-def summary_format(call: Call) -> str:
-    """By Accept alone; "" where that excludes all."""
-    try:
-        return chosen_format(derived_call(call, "PUT", (call.account, b"", b""), call.headers))
-    except SwiftError:
-        return ""
-
-
-def summary_document(media_type: str, fields: Mapping[str, object], errors: list[tuple[str, str]], root: str) -> bytes:
-    """The summary as JSON, XML or text."""
-    if media_type == JSON:
-        return orjson.dumps({**fields, "Errors": errors})
-    items = sorted(fields.items())
-    if not media_type.endswith("/xml"):
-        lines = [*(f"{name}: {value}" for name, value in items), "Errors:", *map(", ".join, errors)]
-    else:
-        tags = [(name.lower().replace(" ", "_"), escape(str(value))) for name, value in items]
-        lines = [f"<{root}>", *(f"<{tag}>{value}</{tag}>" for tag, value in tags), "<errors>"]
-        lines += [f"<object><name>{escape(name)}</name><status>{status}</status></object>" for name, status in errors]
-        lines += ["</errors>", f"</{root}>"]
-    return "".join(f"{line}\n" for line in lines).encode()

@@ -21,6 +21,9 @@ from proxy.http.multipart import Pieces
 STEP_BYTES: Final = 256 * 1024
 _INPUT_BYTES: Final = 64 * 1024
 """Given to the decompressor at once: it copies what it leaves unused."""
+_STREAM_BYTES_MIN: Final = 4096
+_SHORT_STREAM_COUNT_MAX: Final = 1000
+"""Beginning a stream costs time, so beyond this many they must have `_STREAM_BYTES_MIN` on average."""
 _THREADS_MAX: Final = 2
 _THREADS: Final[trio.lowlevel.RunVar[trio.CapacityLimiter]] = trio.lowlevel.RunVar("bzip2 threads")
 _MAGIC: Final = {"gzip": b"\x1f\x8b", "bzip2": b"BZh"}
@@ -38,7 +41,9 @@ class Expanded:
         self._compression = compression
         self._input = bytearray()
         self._stream: bz2.BZ2Decompressor | zlib._Decompress | None = None
-        self._begun = self._hungry = False
+        self._stream_count = self._expanded_bytes = 0
+        self._hungry = False
+        """The stream gives nothing more without input."""
 
     async def read(self) -> bytes:
         """The next piece; b"" where the body ends, or goes on with something else. Raises BadArchive."""
@@ -50,6 +55,7 @@ class Expanded:
             except (OSError, zlib.error):
                 raise BadArchive("invalid compressed data") from None
             if piece:
+                self._expanded_bytes += len(piece)
                 return piece
         return b""
 
@@ -58,13 +64,16 @@ class Expanded:
         magic = _MAGIC[self._compression]
         await self._fill(len(magic))
         if not self._input.startswith(magic):
-            if self._begun:
+            if self._stream_count:
                 return False
             if self._compression == "gzip":
                 raise BadArchive("not a gzip file")
             raise BadArchive("invalid compressed data" if self._input else "empty file")
         self._stream = zlib.decompressobj(16 + zlib.MAX_WBITS) if self._compression == "gzip" else bz2.BZ2Decompressor()
-        self._begun = self._hungry = True
+        self._hungry = True
+        self._stream_count += 1
+        if self._stream_count > _SHORT_STREAM_COUNT_MAX + self._expanded_bytes // _STREAM_BYTES_MIN:
+            raise BadArchive(f"too many short {self._compression} streams")
         return True
 
     async def _step(self) -> bytes:

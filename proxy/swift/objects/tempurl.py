@@ -65,7 +65,8 @@ def parameters_of(query: bytes) -> dict[str, str]:
     return {name: value for name, value in reversed(pairs) if name in _PARAMETERS}
 
 
-def _invalid() -> SwiftError:
+def invalid() -> SwiftError:
+    """The refusal of a signed URL."""
     return SwiftError(401, "401 Unauthorized: Temp URL invalid\n", (challenge(b""),))
 
 
@@ -81,9 +82,9 @@ async def check_signature(service: Service, request: Request, target: Target) ->
     path = _signed_path(method, target, parameters.get("temp_url_prefix"))
     ip_range = parameters.get("temp_url_ip_range", "")
     if signature is None or path is None or expires_s is None or expires_s <= service.clock():
-        raise _invalid()
+        raise invalid()
     if ip_range and not _address_fits(ip_range, request.client):
-        raise _invalid()
+        raise invalid()
     digest, expected = signature
     beginning = b"ip=%b\n" % ip_range.encode() if ip_range else b""
     texts = [
@@ -96,7 +97,7 @@ async def check_signature(service: Service, request: Request, target: Target) ->
 
     by_account = signed_with(await _account_keys(service, target))
     if not by_account and not await _signed_by_container(service, target, signed_with):
-        raise _invalid()
+        raise invalid()
     if method not in _READS:
         for header in request.headers:
             if header in _REFERENCES:
@@ -132,7 +133,7 @@ def finish(call: Call, response: Response) -> None:
         headers.remove(GENERATED)
         parameters = {**parameters, "inline": ""}
     elif not call.name and response.status < 300:
-        raise _invalid()
+        raise invalid()
     hide_metadata(headers)
     if call.request.method in _READS and response.status < 300:
         decorate(headers, parameters, Target(call.account, call.container, call.name))

@@ -9,13 +9,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from proxy.http.message import Response
+from proxy.http.message import Request, Response
 
 PATH: Final = b"/crossdomain.xml"
 _DOCTYPE: Final = '<!DOCTYPE cross-domain-policy SYSTEM "http://www.adobe.com/xml/dtds/cross-domain-policy.dtd" >'
 
 
-def policy_page(policy: str) -> Response:
+def policy_page(request: Request, policy: str) -> Response:
     """The document around the operator's elements."""
     lines = ('<?xml version="1.0"?>', _DOCTYPE, "<cross-domain-policy>", policy, "</cross-domain-policy>")
-    return Response(200, [(b"Content-Type", b"application/xml")], "\n".join(lines).encode())
+    headers = [(b"Content-Type", b"application/xml"), (b"X-Openstack-Request-Id", request.transaction_id.encode())]
+    return Response(200, headers, "\n".join(lines).encode())

@@ -1,14 +1,19 @@
 """ETags in quotes, as RFC 9110 has them and some caches need them. Swift's own are bare, unless a setting says otherwise.
 
 The container's X-Container-Rfc-Compliant-Etags counts; without it the account's header, and without that the cluster's
-default. Both headers are in the caches that every request looks into anyway.
+default. Both headers are in the caches that every request looks into anyway. A change is answered once those caches have
+it, or a client would see both forms in turn.
 
 Source: Swift's middleware etag_quoter.
 """
 
 from __future__ import annotations
 
+import trio
+
 from proxy.http.message import HeaderList, Response
+from proxy.store.model import Metadata
+from proxy.store.quoted_etags import QUOTED_ETAGS
 from proxy.store.settings import ContainerSettings
 from proxy.swift.call import Service
 
@@ -26,6 +31,12 @@ def quote_if_wanted(service: Service, settings: ContainerSettings, response: Res
     """Quote the ETag in an answer about an object of this container."""
     if wants_quotes(service, settings):
         response.headers = quoted(response.headers)
+
+
+async def settle(service: Service, before: Metadata | None, changes: Metadata) -> None:
+    """After a change of metadata: wait until no proxy has the earlier choice. `before` is None for what is new."""
+    if before is not None and QUOTED_ETAGS in changes and changes[QUOTED_ETAGS] != before.get(QUOTED_ETAGS, ""):
+        await trio.sleep(service.settings.settle_s)
 
 
 def quoted(headers: HeaderList) -> HeaderList:

@@ -273,4 +273,4 @@ def _with_attributes(value: str) -> tuple[str, dict[str, str]]:
 
 
 def _unauthorized(message: str) -> SwiftError:
-    return SwiftError(401, f"FormPost: {message}")
+    return SwiftError(401, f"FormPost: {message}", ((b"Www-Authenticate", b'Swift realm="unknown"'),))

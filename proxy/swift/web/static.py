@@ -31,6 +31,7 @@ from proxy.store.websites import StaticWeb
 from proxy.swift.auth import requested_address
 from proxy.swift.call import NO_PARAMETERS, Call, Service, authorized
 from proxy.swift.errors import HTML, SwiftError, error_response, page, response_to
+from proxy.swift.listings import chosen_format
 from proxy.swift.metadata import truthy
 from proxy.swift.objects import tempurl
 from proxy.swift.subrequests import derived_call
@@ -40,6 +41,7 @@ WEB_MODE: Final = b"x-web-mode"
 _DIRECTORY_TYPE: Final = "application/directory"
 _SITE_HEADERS: Final = (b"X-Container-Meta-Web-Index", b"X-Container-Meta-Web-Listings")
 _NO_SITE: Final = StaticWeb()
+_NO_SETTINGS: Final = ContainerSettings("")
 _ROWS_INLINE_MAX: Final = 500
 """A longer listing is written in a thread: a row takes some microseconds."""
 
@@ -52,7 +54,7 @@ def is_visit(call: Call) -> bool:
 
 async def serve(service: Service, call: Call) -> Response:
     """Answer a visit."""
-    call.settings = ContainerSettings(call.account, call.container)  # until the visitor is let in
+    call.settings = _NO_SETTINGS  # until the visitor is let in
     if not call.name:
         return await _container(service, call)
     plain = await _attempt(service, call)
@@ -77,12 +79,13 @@ async def _container(service: Service, call: Call) -> Response:
     web_mode = truthy(call.headers.get(WEB_MODE))
     if not web_mode and (known is None or known.static_web is None):
         plain = await _attempt(service, call)
-        if plain.status not in (400, 401, 406, 412) and not any(name in _SITE_HEADERS for name, _ in plain.headers):
+        known = service.store.cached_settings(call.account, call.container)  # a refusal has just read them
+        if (known is None or known.static_web is None) and not any(name in _SITE_HEADERS for name, _ in plain.headers):
             return plain
     try:
         call.settings = await authorized(service, call, Action.LIST_BUCKET, call.account, call.container)
     except Refused as error:
-        known = service.store.cached_settings(call.account, call.container)  # a refusal has just read them
+        known = service.store.cached_settings(call.account, call.container)
         visit = _Visit(service, call, (known and known.static_web) or _NO_SITE)
         return await visit.failure(response_to(error, call.request.path))
     web = await _current(service, call)
@@ -115,12 +118,20 @@ class _Visit:
 
     async def root(self) -> Response:
         """The container's own address."""
+        chosen_format(self._call)  # Swift treats Accept here as for any listing
         if not self._path.endswith(b"/"):
             return self._with_slash()
-        index = await self._index(b"")
-        if index is None:
-            return await self._listing()
-        return index if index.status < 400 else await self.failure(index)
+        response = await self._index(b"")
+        if response is None:
+            response = await self._listing()
+        elif response.status >= 400:
+            return await self.failure(response)
+        elif self._call.signed is not None and response.status < 300:
+            await _drop(response)
+            raise tempurl.invalid()  # as in Swift: only a listing stands in for the container
+        if response.status == 200 and "format" not in self._call.parameters:
+            response.headers.append((b"Vary", b"Accept"))
+        return response
 
     async def directory(self) -> Response:
         """An address in the container at which there is no object, or only a directory's marker."""
@@ -199,7 +210,10 @@ class _Visit:
     def _with_slash(self) -> Response:
         """Relative links need the slash. The query is left behind, and with it a signature."""
         address = requested_address(self._service, self._call.request)
-        return Response(301, [HTML, (b"Location", f"{address}{quote_from_bytes(self._path)}/".encode())], page(301))
+        response = Response(301, [HTML, (b"Location", f"{address}{quote_from_bytes(self._path)}/".encode())], page(301))
+        if self._call.request.method == "HEAD":
+            response.length = None
+        return response
 
 
 async def _attempt(service: Service, call: Call) -> Response:
