@@ -33,6 +33,7 @@ from proxy.store.model import (
     NoSuchObject,
     ObjectInfo,
     SegmentMissing,
+    SegmentRefused,
 )
 from proxy.store.names import ObjectName
 from proxy.store.object_reads import FollowLink, OpenObject
@@ -99,7 +100,9 @@ def segment_links(store: ObjectStore, who: Who) -> FollowLink:
         try:
             name, opened = await follow_link(store, who, link, look_up)
             await check_parts(store, who, name.account, opened.info)
-        except (Refused, TooDeep, BrokenLink, NameInvalid) as error:
+        except Refused as error:
+            raise SegmentRefused("a segment of this object may not be read") from error
+        except (TooDeep, BrokenLink, NameInvalid) as error:
             raise SegmentMissing("a segment of this object is a symbolic link that can't be followed") from error
         return opened
 

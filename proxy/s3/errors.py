@@ -244,6 +244,8 @@ def from_store_error(error: model.StoreError, bucket: str, key: str) -> S3Error:
             return S3Error(_OF_ENCRYPTION.get(type(error), "InvalidRequest"), str(error))
         case model.Unavailable():
             return S3Error("SlowDown", "Too few replicas answered in time. Please try again.")
+        case model.SegmentRefused():
+            return S3Error("AccessDenied")
         case model.SegmentMissing():
             return S3Error("InternalError", "A part of the object is missing.")
         case _:

@@ -546,3 +546,7 @@ class BrokenLink(StoreError):
 
 class SegmentMissing(StoreError):
     """A manifest names a segment that is gone or has changed (409)."""
+
+
+class SegmentRefused(SegmentMissing):
+    """A segment is a symbolic link to an object that the reader may not read (409 in Swift, 403 in S3)."""

@@ -37,7 +37,7 @@ from proxy.store.symlinks import Chain, Symlink, mismatch, slo_etag_of, symlink_
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import HTML, SwiftError, challenge, translated
 from proxy.swift.metadata import truthy
-from proxy.swift.objects.static_large import manifest_document
+from proxy.swift.objects.static_large import manifest_md5
 from proxy.swift.paths import check_lengths, quote_name
 
 TARGET: Final = b"x-symlink-target"
@@ -196,4 +196,4 @@ async def _etag_for_links(service: Service, name: ObjectName, info: ObjectInfo) 
     if MANIFEST_ETAG in info.metadata:
         return info.metadata[MANIFEST_ETAG]
     whole = await service.store.head_object(*name)
-    return whole.etag if whole.manifest is None else manifest_document(whole, raw=False)[1].decode()
+    return whole.etag if whole.manifest is None else manifest_md5(whole)

@@ -76,6 +76,21 @@ def test_odd_keys_are_listed_downloaded_zipped_and_deleted(owner, s3, bucket):
     assert [one["Key"] for one in s3.list_objects_v2(Bucket=bucket)["Contents"]] == ["oddly"]
 
 
+def test_a_symbolic_link_is_downloaded_and_stays_a_link(console_cluster, owner, s3, bucket):
+    """Pages and downloads give the target, and no edit replaces the link by a copy of that."""
+    s3.put_object(Bucket=bucket, Key="target", Body=b"data")
+    account, token = console_cluster.log_in()
+    headers = {"X-Auth-Token": token, "X-Symlink-Target": f"{bucket}/target"}
+    assert anybody("PUT", f"{account}/{bucket}/links/l", headers=headers).status_code == 201
+    query = {"bucket": bucket, "key": "links/l"}
+    assert f"/{bucket}/target" in owner.page("/buckets/object", query)
+    assert owner.get("/buckets/object/download", query).content == b"data"
+    archive = zipfile.ZipFile(io.BytesIO(owner.get("/buckets/zip", {"bucket": bucket, "key": "links/"}).content))
+    assert archive.read("l") == b"data"
+    assert "symbolic link" in owner.post("/buckets/object/rename", query, to="other").json()["error"]
+    assert [one["Size"] for one in s3.list_objects_v2(Bucket=bucket)["Contents"]] == [0, 4]
+
+
 def test_a_large_folder_is_paged_and_emptied_in_rounds(owner, s3, bucket):
     """Following Next shows each name once, and a bucket can be deleted after the last round."""
     keys, query = [f"k{number:04}" for number in range(ROUND_KEYS + 3)], {"bucket": bucket}
