@@ -84,7 +84,7 @@ def json_objects(items: Iterable[ListedObject]) -> list[dict[str, str | int]]:
                 "name": name.decode("utf-8", "replace"),
                 "hash": etag if len(etag) == 32 else etag.partition("-")[0],
                 "bytes": size_bytes,
-                "content_type": content_type if content_type.isascii() else _plain(content_type),
+                "content_type": _listed_type(content_type),
                 "last_modified": beginning + str(us + _SECOND_US)[-6:],
             }
         )
@@ -110,7 +110,15 @@ def _special_fields(etag: str, metadata: Metadata) -> dict[str, str | int]:
 
 
 def _content_type(content_type: str, _: str) -> bytes:
-    return _inside(_plain(content_type))
+    return _inside(_listed_type(content_type))
+
+
+def _listed_type(content_type: str) -> str:
+    """As in Swift's listings, without spaces around parameters."""
+    if ";" in content_type and '"' not in content_type:
+        media, *parameters = content_type.split(";")
+        content_type = ";".join((media, *map(str.strip, parameters)))
+    return _plain(content_type)
 
 
 def _inside(text: str) -> bytes:

@@ -20,7 +20,11 @@ from tests.differential.exchange import Answer
 _NOT_COMPARED = frozenset(
     ("date", "server", "connection", "transfer-encoding", "keep-alive", "x-ringstead-consistency")
 )
-_ONLY_PRESENT = frozenset(("x-trans-id", "x-openstack-request-id", "x-auth-token", "x-storage-token"))
+_ONLY_PRESENT = frozenset(
+    ("x-manifest-etag", "x-trans-id", "x-openstack-request-id", "x-auth-token", "x-storage-token")
+)
+_OF_MANIFEST_TEXT = ("hash", "symlink_etag")
+"""These, like X-Manifest-Etag, are the MD5 of a manifest's JSON, which holds times."""
 _SECONDS = frozenset(("x-delete-at", "x-auth-token-expires"))
 _SECONDS_APART_MAX = 120
 _LISTS = frozenset(("allow", "access-control-allow-methods", "access-control-expose-headers", "vary"))
@@ -126,6 +130,8 @@ class Comparison:
 
     def _values(self, where: str, theirs: Any, ours: Any, ignored: Collection[str]) -> Iterator[str]:
         if isinstance(theirs, dict) and isinstance(ours, dict):
+            if "slo_etag" in theirs:
+                ignored = {*ignored, *_OF_MANIFEST_TEXT}
             for key in sorted((theirs.keys() | ours.keys()).difference(ignored)):
                 yield from self._values(f"{where}.{key}", theirs.get(key, ...), ours.get(key, ...), ignored)
         elif isinstance(theirs, list) and isinstance(ours, list) and len(theirs) == len(ours):

@@ -81,7 +81,9 @@ def test_content_types(both):
     for given in ("c/d", None, ""):
         both.ask("POST", "c/o.png", content_type=given)
         both.ask("HEAD", "c/o.png")
+    both.put("c/spaced", content_type="text/plain; charset=utf-8")
     both.ask("GET", "c?format=json")
+    both.ask("GET", "c?format=xml")
 
 
 def test_a_post_replaces_metadata(both):
