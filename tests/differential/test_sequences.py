@@ -88,6 +88,8 @@ class Sequence:
     def read(self) -> None:
         method, path = self.random.choice(("GET", "GET", "HEAD")), self.path()
         query = self.random.choice(("", "", "", "?symlink=get", "?part-number=1", "signed"))
+        if "symlink" in query and path.startswith("versioned"):
+            query = ""  # Swift would show the link that it keeps in the object's place
         if query == "signed":
             message = f"{method}\n{NEVER}\n/v1/{self.both.account}/{path.replace('%C3%BC%20', 'ü ')}"
             signature = hmac.new(KEY.encode(), message.encode(), hashlib.sha256).hexdigest()
@@ -105,6 +107,8 @@ class Sequence:
     def copy(self) -> None:
         source, target = self.path(), self.path()
         query = self.random.choice(("", "", "?symlink=get", "?multipart-manifest=get"))
+        if "symlink" in query and source.startswith("versioned"):
+            query = ""
         headers = self.metadata() | self.some(x_fresh_metadata="true")
         if self.random.random() < 0.5:
             self.ask("COPY", source + query, destination=target, **headers)
@@ -112,12 +116,14 @@ class Sequence:
             self.ask("PUT", target + query, x_copy_from=source, **headers)
 
     def link(self) -> None:
-        target = self.random.choice((self.path(), self.path(), SEGMENTS[0]))
+        path, target = self.path(), self.random.choice((self.path(), self.path(), SEGMENTS[0]))
         headers = self.metadata()
-        if self.random.random() < 0.3:
-            etag = self.both.ask("HEAD", target).headers.get("etag", "0" * 32)
-            headers["x_symlink_target_etag"] = etag.strip('"')
-        self.ask("PUT", self.path(), x_symlink_target=target, **headers)
+        if self.random.random() < 0.3 and (target in SEGMENTS or not path.startswith(("stack", "history"))):
+            # Swift can't archive a static link whose target has changed. A manifest's ETag holds times.
+            found = self.both.ask("HEAD", target).headers
+            if "x-manifest-etag" not in found:
+                headers["x_symlink_target_etag"] = found.get("etag", "0" * 32).strip('"')
+        self.ask("PUT", path, x_symlink_target=target, **headers)
 
     def static_manifest(self) -> None:
         entries = [{"path": f"/{segment}"} for segment in self.random.choices(SEGMENTS, k=self.random.randint(1, 3))]
