@@ -166,8 +166,8 @@ class SwiftApp:
             user = service.identity.known_token(token) or await callers.user_of(service, token)
             if callers.SERVICE_TOKEN in headers and user is not None:
                 user = await callers.with_service_token(service, user, headers[callers.SERVICE_TOKEN])
-            if callers.ACCOUNT_ACL_HEADER in headers:
-                callers.requested_account_acl(headers)  # as in Swift, whatever the request is about
+        if callers.ACCOUNT_ACL_HEADER in headers and not signed:
+            callers.requested_account_acl(headers)  # as in Swift, whatever the request is about
         request.caller = user
         call = Call(request, target, user, signed or owns(user, target.account), signed=scope)
         if signed:
@@ -178,6 +178,9 @@ class SwiftApp:
             else:
                 response = await perform(service, call)
         except SwiftError as error:
+            if signed:
+                error.headers = list(error.headers)
+                tempurl.hide_metadata(error.headers)
             if error.headers and etags.wants_quotes(service, service.store.cached_settings(*target[:2])):
                 error.headers = etags.quoted(list(error.headers))
             if signed:
