@@ -410,7 +410,7 @@ class Reads:
         async def attempt() -> ObjectStream:
             try:
                 opened = await find(raw=False)
-                if DLO in opened.info.metadata and opened.info.etag != segment.etag:  # listed with its own bytes
+                if DLO in opened.info.metadata and "-" not in segment.etag:  # listed with its own bytes
                     opened = await find(raw=True)
             except (NoSuchObject, NoSuchContainer) as error:
                 raise SegmentMissing("a segment of this object is gone") from error

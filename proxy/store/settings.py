@@ -190,7 +190,7 @@ def archive_of(metadata: Metadata) -> Archive | None:
 def missed_setting(before: ContainerSettings, now: ContainerSettings, written: ObjectInfo, *, deletion: bool) -> str:
     """The setting that changed during a write and that the write does not obey; "" if there is none.
 
-    A manifest has the encryption of its parts, which was decided when they were stored.
+    A manifest has the encryption of its parts, which was decided when they were stored. Inline data has none.
     """
     if now == before:
         return ""
@@ -198,7 +198,8 @@ def missed_setting(before: ContainerSettings, now: ContainerSettings, written: O
         return "versioning"
     if deletion:
         return ""
-    if now.encryption is not None and now.encryption != before.encryption and written.manifest is None:
+    has_bytes = written.manifest is None or any(segment.data for segment in written.manifest.segments)
+    if now.encryption is not None and now.encryption != before.encryption and has_bytes:
         return "default encryption"
     lock = now.object_lock
     if lock is not None and lock.mode and (lock != before.object_lock or RETENTION not in written.metadata):

@@ -5,7 +5,8 @@ the one answer. So the caller must be allowed to read each segment, else a manif
 
 With `?heartbeat=on` the answer is 202 as soon as the list is parsed, and the outcome is in its body (see summaries).
 
-Invariants: a manifest's paths mean the account that holds it; inline data is stored only in data format 3.
+Invariants: a manifest's paths mean the account that holds it; inline data is stored only in data format 3, and never in a
+container that encrypts: a manifest is plaintext, so that describing and repairing it need no key.
 """
 
 from __future__ import annotations
@@ -77,8 +78,8 @@ async def put_manifest(service: Service, call: Call) -> Response:
     """PUT ?multipart-manifest=put: 201, 202 for a heartbeat; 400 with the segments that are wrong, 411, 413, 422."""
     data = await _read_manifest(call, service.settings.slo_manifest_bytes_max)
     entries = parse_manifest(data, service.settings, (call.container, call.name))
-    if any(entry.data for entry in entries) and not has_format_3(service.store.cluster):
-        raise SwiftError(400, "Inline data can be stored once all nodes are upgraded (see `ringstead upgrade finish`).")
+    if any(entry.data for entry in entries):
+        _check_inline(service, call)
     if says_yes(call, "heartbeat"):
         work = partial(_store_and_summarize, service, call, entries)
         return await with_heartbeat(service, summary_format(call) or TEXT, work, partial(_failure, call))
@@ -96,6 +97,16 @@ async def _read_manifest(call: Call, bytes_max: int) -> bytes:
         return await read_whole(call.request.body, bytes_max)
     except SwiftError:
         raise SwiftError(413, f"Manifest File > {bytes_max} bytes") from None
+
+
+def _check_inline(service: Service, call: Call) -> None:
+    """Raise SwiftError 400 where inline data can't be stored."""
+    if not has_format_3(service.store.cluster):
+        raise SwiftError(400, "Inline data can be stored once all nodes are upgraded (see `ringstead upgrade finish`).")
+    if call.settings.encryption is not None:
+        raise SwiftError(
+            400, "This container encrypts its objects, and inline data would not be; upload it as a segment."
+        )
 
 
 async def _store(service: Service, call: Call, entries: Sequence[ManifestEntry]) -> Response:

@@ -200,7 +200,8 @@ def checked_segment(
     modified_s = (info.modified_us if modified_us is None else modified_us) // SECOND_US
     media_type = info.content_type.partition(";")[0].encode("utf-8", "surrogateescape").decode("latin-1")
     details = SegmentDetails(info.size_bytes, media_type, modified_s, is_static(info))
-    start, stop = ((entry.byte_range and _ranges(entry.byte_range, info.size_bytes)) or [(0, info.size_bytes)])[0]
+    ranges = _ranges(entry.byte_range, info.size_bytes) if entry.byte_range else None
+    start, stop = ranges[0] if ranges else (0, info.size_bytes)
     whole = stop - start == info.size_bytes
     return Segment(account, entry.container, entry.name, stop - start, info.etag, start, whole, details)
 

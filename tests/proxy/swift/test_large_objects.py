@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import hashlib
+from base64 import b64encode
 from typing import Any
 
+import msgpack
 import orjson
 import pytest
 
 from proxy.http.message import Request
 from proxy.identity.user_store import BytesBody
+from proxy.store.entry import pack_manifest
+from proxy.store.envelope import ENCRYPTION, BucketEncryption, Encryption, Mode, pack_bucket_encryption
 from proxy.store.model import Manifest, PutObjectRequest, Segment
 from proxy.store.store import ObjectStore
 from proxy.swift.app import SwiftApp
@@ -23,6 +27,7 @@ def md5(data: bytes) -> str:
 
 
 PIECES = [b"a" * 100, b"b" * 150_000, b"c" * 700_000]
+PLACE = ["AUTH_science", b"s"]
 WHOLE = b"".join(PIECES)
 ETAG = md5("".join(md5(piece) for piece in PIECES).encode())
 
@@ -307,3 +312,74 @@ async def test_a_deletion_with_segments_that_broke_off_can_be_repeated(cloud: Cl
         assert (await cloud.ask("GET", "c/big")).status == 404, step
         assert await cloud.names("s") == [], step
     assert step > 5
+
+
+async def test_before_the_upgrade_only_what_release_0_2_reads_is_stored(
+    cloud: Cloud, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Inline data is refused. A manifest of objects has the former version and rows, and still shows its details."""
+    monkeypatch.setattr("proxy.swift.objects.segments.has_format_3", lambda _: False)
+    manifest = await segments(cloud)
+    refused = await put_manifest(cloud, [{"data": "YQ=="}, *manifest])
+    assert (refused.status, b"ringstead upgrade finish" in refused.body) == (400, True)
+    assert (await put_manifest(cloud, [manifest[0], manifest[1] | {"range": "1-2"}])).status == 201
+    info = await cloud.store.head_object("AUTH_science", b"c", b"big")
+    assert (info.metadata, info.manifest is not None) == ({}, True)
+    version, _, places, _, rows = msgpack.unpackb(pack_manifest(info.manifest))
+    assert (version, [(places[row[0]], row[4:]) for row in rows]) == (1, [(PLACE, []), (PLACE, [1])])
+    listed = await cloud.ask("GET", "c/big?multipart-manifest=get")
+    assert [row["bytes"] for row in listed.json()] == [len(PIECES[0]), len(PIECES[1])]
+    assert (await cloud.ask("HEAD", "c/big")).headers["x-manifest-etag"] == md5(listed.body)
+
+
+async def test_manifests_of_release_0_2(cloud: Cloud) -> None:
+    """Without details they are read, listed, copied and deleted with their nested segments."""
+    await put_manifest(cloud, await segments(cloud), path="c/inner")
+    old = (Segment("AUTH_science", b"c", b"inner", 10, f"{ETAG}-3", 95, whole=False),)
+    await cloud.store.put_manifest(
+        "AUTH_science", b"c", b"big", Manifest(old, owned=False), "e-1", 10, PutObjectRequest()
+    )
+    assert (await cloud.ask("GET", "c/big")).body == WHOLE[95:105]
+    (row,) = (await cloud.ask("GET", "c/big?multipart-manifest=get")).json()
+    assert (row["bytes"], row["range"], row["content_type"]) == (10, "95-104", "application/octet-stream")
+    assert (await cloud.ask("COPY", "c/big?multipart-manifest=get", destination="c/copy")).status == 201
+    assert (await cloud.ask("GET", "c/copy")).body == WHOLE[95:105]
+    assert "Number Deleted: 5" in (await cloud.ask("DELETE", "c/big?multipart-manifest=delete")).lines
+
+
+async def test_a_dynamic_manifest_of_release_0_2_is_not_its_own_segment(cloud: Cloud) -> None:
+    """It reads as it did; a new one in the same place has its own bytes."""
+    await cloud.put("c/p1", b"one")
+    await cloud.store.put_object("AUTH_science", b"c", b"p2", BytesBody(b"two"), PutObjectRequest("", {"dlo": "c/p"}))
+    assert (await cloud.ask("GET", "c/p2")).body == b"one"
+    await cloud.put("c/p2", b"two", x_object_manifest="c/p")
+    assert (await cloud.ask("GET", "c/p2")).body == b"onetwo"
+
+
+async def test_s3_reads_inline_data(cloud: Cloud) -> None:
+    """The store's own stream has it, between the segments."""
+    first = (await segments(cloud))[0]
+    await put_manifest(cloud, [{"data": "aGVhZA=="}, first, {"data": "dGFpbA=="}])
+    info, data = await cloud.store.read_object("AUTH_science", b"c", b"big")
+    assert (data, info.etag[-2:]) == (b"head" + PIECES[0] + b"tail", "-3")
+
+
+async def test_inline_data_up_to_the_size_of_a_manifest(cloud: Cloud) -> None:
+    """Megabytes of it are stored, read and replaced; a longer manifest is 413."""
+    await cloud.put("c/o")
+    data = bytes(range(256)) * 20_000
+    assert (await put_manifest(cloud, [{"data": b64encode(data).decode()}, {"path": "c/o"}])).status == 201
+    assert (await cloud.ask("GET", "c/big")).body == data + b"data"
+    refused = await put_manifest(cloud, [{"data": b64encode(data * 2).decode()}, {"path": "c/o"}])
+    assert (refused.status, refused.body) == (413, b"Manifest File > 8388608 bytes")
+    await cloud.put("c/big")
+
+
+async def test_no_inline_data_where_objects_are_encrypted(cloud: Cloud) -> None:
+    """A manifest is stored as plaintext, so it must hold no content there."""
+    await cloud.put("c/o")
+    encrypted = {ENCRYPTION: pack_bucket_encryption(BucketEncryption(Encryption(Mode.S3)))}
+    await cloud.store.create_container("AUTH_science", b"secret", encrypted)
+    refused = await put_manifest(cloud, [{"data": "YQ=="}, {"path": "c/o"}], path="secret/big")
+    assert (refused.status, b"encrypt" in refused.body) == (400, True)
+    assert (await put_manifest(cloud, [{"path": "c/o"}], path="secret/big")).status == 201

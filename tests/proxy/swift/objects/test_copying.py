@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import hashlib
+from dataclasses import replace
 
 import orjson
 
-from tests.proxy.swift.conftest import Cloud
+from proxy.store.model import PutObjectRequest
+from proxy.store.streams import BytesBody
+from proxy.swift.app import SwiftApp
+from tests.proxy.swift.conftest import SETTINGS, Cloud
 
 
 async def test_a_copy_is_the_same(cloud: Cloud) -> None:
@@ -113,3 +117,21 @@ async def test_copies_of_large_objects(cloud: Cloud) -> None:
         copied = await cloud.ask("GET", f"c/{name}2")
         assert copied.body == whole
         assert {"x-static-large-object", "x-object-manifest"} & set(copied.headers)
+
+
+async def test_what_a_copy_takes_of_s3s_metadata(cloud: Cloud) -> None:
+    """Tags, long values, and a checksum of the same bytes; never an ACL or an owner."""
+    kept = {"sys:tagging": "a=b", "meta:long": "v" * 1000}
+    metadata = kept | {"checksum:crc32": "AAAAAA==", "sys:acl": "", "sys:owner": "x", "sys:manifest-etag": "e"}
+    await cloud.store.put_object("AUTH_science", b"c", b"o", BytesBody(b"data"), PutObjectRequest("x/y", metadata))
+    for headers, expected in (({}, kept | {"checksum:crc32": "AAAAAA=="}), ({"range": "bytes=0-1"}, kept)):
+        assert (await cloud.ask("COPY", "c/o", destination="c/copy", **headers)).status == 201
+        assert (await cloud.store.head_object("AUTH_science", b"c", b"copy")).metadata == expected
+
+
+async def test_a_copy_is_no_larger_than_an_upload(cloud: Cloud) -> None:
+    """A range of the source can still be copied."""
+    await cloud.put("c/o", b"12345")
+    cloud.app = SwiftApp(cloud.store, cloud.identity, replace(SETTINGS, file_size_bytes_max=4), cloud.time)
+    assert (await cloud.ask("COPY", "c/o", destination="c/copy")).status == 413
+    assert (await cloud.ask("COPY", "c/o", destination="c/copy", range="bytes=1-")).status == 201
