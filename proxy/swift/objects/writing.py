@@ -33,7 +33,7 @@ from proxy.swift.objects.preconditions import write_conditions
 from proxy.swift.objects.reading import DEGRADED
 from proxy.swift.objects.static_large import shown_etag
 from proxy.swift.times import decimal_seconds
-from proxy.swift.versions.ids import current_id
+from proxy.swift.version_ids import current_id
 
 _UNKNOWN_TYPE = "application/octet-stream"
 _CONTENT_TYPE_BYTES_MAX = 1024

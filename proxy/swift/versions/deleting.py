@@ -36,8 +36,8 @@ from proxy.store.unlinking import newest_version, stored_version, unlink
 from proxy.store.version_listing import ListedVersion
 from proxy.store.version_names import NULL
 from proxy.swift.errors import SwiftError
+from proxy.swift.version_ids import origin_of
 from proxy.swift.versions.history import History, is_unlinking
-from proxy.swift.versions.ids import origin_of
 
 T = TypeVar("T")
 

@@ -23,7 +23,7 @@ from proxy.store.store import ObjectStore
 from proxy.store.unlinking import may_be_placed, stored_version
 from proxy.store.version_listing import PAGE, ListedVersion, list_versions
 from proxy.store.version_names import NULL, parse_id
-from proxy.swift.versions.ids import coarse, origin_of
+from proxy.swift.version_ids import coarse, origin_of
 
 _PAGE_OF_ONE_NAME = 16
 

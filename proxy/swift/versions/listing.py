@@ -27,8 +27,8 @@ from proxy.swift.errors import SwiftError
 from proxy.swift.listings import Item
 from proxy.swift.object_rows import json_objects
 from proxy.swift.paths import quote_name
+from proxy.swift.version_ids import parse_version, shown_id
 from proxy.swift.versions.history import History, Line
-from proxy.swift.versions.ids import parse_version, shown_id
 
 _EMPTY_MD5: Final = "d41d8cd98f00b204e9800998ecf8427e"
 _ID_CHARACTERS: Final = frozenset(b"0123456789.\x00")

@@ -31,8 +31,8 @@ from proxy.swift.objects.reading import DEGRADED
 from proxy.swift.objects.static_large import shown_etag
 from proxy.swift.objects.writing import conditions_of, delete_object, unmatched
 from proxy.swift.paths import quote_name
+from proxy.swift.version_ids import coarse, current_id, null_position, origin_of, parse_version
 from proxy.swift.versions.deleting import delete_version, remove_current, repeated
-from proxy.swift.versions.ids import coarse, current_id, null_position, origin_of, parse_version
 from proxy.swift.versions.restoring import keep_covered_null, pass_on_metadata, restore
 
 Operation = Callable[[Service, Call], Awaitable[Response]]

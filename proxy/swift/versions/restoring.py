@@ -28,9 +28,9 @@ from proxy.store.unlinking import newest_version, position_above, stored_version
 from proxy.store.version_listing import ListedVersion
 from proxy.store.version_names import NULL, id_of, parse_id
 from proxy.swift.errors import SwiftError
+from proxy.swift.version_ids import RESTORED, null_position, origin_of
 from proxy.swift.versions.deleting import remove_markers
 from proxy.swift.versions.history import History, is_unlinking
-from proxy.swift.versions.ids import RESTORED, null_position, origin_of
 
 
 async def restore(store: ObjectStore, target: ObjectName, version: str, conditions: Conditions) -> ObjectInfo:
