@@ -174,7 +174,7 @@ class Proxy:
     @cached_property
     def swift(self) -> SwiftApp:
         """Its Swift application."""
-        return SwiftApp(self.store, self.identity, SwiftSettings(), self._wall_s)
+        return SwiftApp(self.store, self.identity, SwiftSettings(allow_open_expired=True), self._wall_s)
 
     def _wall_s(self) -> float:
         return self.store.now_us() / 1e6
@@ -498,7 +498,7 @@ class Keeper:
             ReplicatorSettings(interval_s=shape.round_s, settle_s=shape.settle_s, move_s_min=20.0),
             AuditorSettings(interval_s=120.0, unlisted_s=60.0),
             UpdaterSettings(interval_s=10.0, again_s=300.0),
-            ExpirerSettings(interval_s=shape.expirer_s),
+            ExpirerSettings(interval_s=shape.expirer_s, delay_s=shape.expired_s),
             LifecycleSettings(day_s=shape.day_s),
             AborterSettings(age_s=shape.upload_age_s),
             ReaperSettings(interval_s=60.0),

@@ -41,6 +41,8 @@ class Shape:
     """How long after its last part an unfinished upload is aborted."""
     expirer_s: float = 30.0
     """Between two looks of the expirer."""
+    expired_s: float = 0.0
+    """How long it keeps what has expired."""
     reclaimer_s: float = 60.0
     """Between two passes of the reclaimer."""
     stale_s: float = STALE_S

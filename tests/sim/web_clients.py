@@ -72,14 +72,15 @@ class WebClients(Clients):
         *,
         query: str = "",
         token: str | None = None,
+        account: str = ACCOUNT,
         interruption: Interruption | None = None,
         what: str = "",
     ) -> Answer | Exception:
-        """One Swift request for `/container/object` in the user's account. The token "" makes it anonymous."""
+        """One Swift request for `/container/object`, by default in the user's account. The token "" makes it anonymous."""
         if token is None:
             token, _ = proxy.identity.issue_token(self.user)
         sent = {"x-auth-token": token, **headers} if token else headers
-        request = make_request(method, f"/v1/{ACCOUNT}{path}", query, body, sent)
+        request = make_request(method, f"/v1/{account}{path}", query, body, sent)
         what = f"{what or f'Swift-{method}'} {path}{'?' if query else ''}{query}"
         return await self.ask(what, proxy, lambda _: send(proxy.swift.handle, request), interruption)
 
