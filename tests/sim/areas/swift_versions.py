@@ -15,7 +15,7 @@ from math import inf
 from random import Random
 
 from proxy.store.version_names import id_of
-from proxy.swift.versions.ids import parse_version, shown_id
+from proxy.swift.version_ids import parse_version, shown_id
 from tests.sim.areas.setting_history import Change, History
 from tests.sim.areas.swift_clients import SwiftClients, etag_of, is_certain, status_of
 from tests.sim.clients import Action
