@@ -176,7 +176,7 @@ async def _static_target(service: Service, call: Call, link: Symlink) -> ObjectI
         info = await read_target(store, call.who, name, look_up)
         if (further := symlink_of(info.metadata)) is not None and further.etag:
             return (await follow_link(store, call.who, info, look_up, chain))[1]
-        if (found := await _etag_for_links(service, name, info)) != link.etag:
+        if (found := await etag_for_links(service, name, info)) != link.etag:
             raise mismatch(found, link)
     except NameInvalid:
         raise SwiftError(412) from None
@@ -189,7 +189,7 @@ async def _static_target(service: Service, call: Call, link: Symlink) -> ObjectI
     return info
 
 
-async def _etag_for_links(service: Service, name: ObjectName, info: ObjectInfo) -> str:
+async def etag_for_links(service: Service, name: ObjectName, info: ObjectInfo) -> str:
     """An object's ETag; for a static large object that of `?multipart-manifest=get`."""
     if not slo_etag_of(info):
         return info.etag

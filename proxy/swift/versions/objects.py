@@ -26,12 +26,14 @@ from proxy.store.unlinking import newest_version, stored_version
 from proxy.store.version_names import NULL, id_of, parse_id
 from proxy.swift.call import Call, Service, authorized
 from proxy.swift.errors import HTML, SwiftError, translated
+from proxy.swift.imports import IMPORT
 from proxy.swift.metadata import expired
 from proxy.swift.objects.reading import DEGRADED
 from proxy.swift.objects.static_large import shown_etag
 from proxy.swift.objects.writing import conditions_of, delete_object, unmatched
 from proxy.swift.paths import quote_name
 from proxy.swift.version_ids import coarse, current_id, null_position, origin_of, parse_version
+from proxy.swift.versions.current_link import current_link
 from proxy.swift.versions.deleting import delete_version, remove_current, repeated
 from proxy.swift.versions.restoring import keep_covered_null, pass_on_metadata, restore
 
@@ -115,6 +117,9 @@ async def with_versions(operation: Operation, service: Service, call: Call) -> R
 async def _read(operation: Operation, service: Service, call: Call, given: str) -> Response:
     if not given and not call.settings.versioning:
         return await operation(service, call)
+    as_link = not given and call.parameters.get("symlink") == "get" and IMPORT not in call.headers
+    if as_link and (link := await current_link(service, call)) is not None:
+        return link
     if call.version is not None and call.settings.keeps_expired:
         operation = exempt(OPEN_EXPIRED, operation)
     try:
