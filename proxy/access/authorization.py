@@ -92,6 +92,7 @@ _NOT_BY_IAM: Final = frozenset((Action.MANAGE_ACCOUNT, Action.ADMINISTER_ACCOUNT
 _FOR_ANYBODY: Final = READS | LISTS | WRITES
 """What a policy can allow to people whom nobody knows: objects and listings, not the bucket itself."""
 
+_BY_VERSION_ID: Final = frozenset((Action.GET_OBJECT_VERSION, Action.DELETE_OBJECT_VERSION))
 _DEGRADED_READS: Final = READS | LISTS
 """What an owner can do while no majority confirms the settings."""
 
@@ -145,6 +146,8 @@ class Who(NamedTuple):
     signed: SignedUrl | None = None
     facts: RequestFacts = NO_FACTS
     """What a policy's conditions look at."""
+    swift: bool = False
+    """The request is Swift's, where a container's ACLs open only its current objects."""
 
     def __str__(self) -> str:
         if self.signed is not None:
@@ -255,7 +258,9 @@ def _by_acls(who: Who, action: Action, resource: Resource) -> Decision:
     level = level_of(resource.account_acl, user, settings.account)
     if level is not None and action in ACTIONS_OF[level]:
         return _ACCOUNT_ACL
-    if action in WRITES:
+    if who.swift and action in _BY_VERSION_ID:
+        missing = "a container's ACLs don't open older versions"
+    elif action in WRITES:
         if may_write(settings.write_acl, user, settings.account):
             return _WRITE_ACL
         missing = "the write ACL does not name them"

@@ -101,7 +101,7 @@ class Call:
     @property
     def who(self) -> Who:
         """Who asks, for `proxy.access`."""
-        return Who(self.user, self.headers.get(b"referer"), self.signed, self.facts)
+        return Who(self.user, self.headers.get(b"referer"), self.signed, self.facts, True)
 
     @property
     def facts(self) -> RequestFacts:

@@ -24,7 +24,7 @@ from proxy.store.version_listing import PAGE, ListedVersion
 from proxy.store.version_names import NULL, id_of, parse_id, versions_container
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import SwiftError
-from proxy.swift.listings import Item
+from proxy.swift.listings import JSON, Item, accepted_format
 from proxy.swift.object_rows import json_objects
 from proxy.swift.paths import quote_name
 from proxy.swift.version_ids import parse_version, shown_id
@@ -33,7 +33,6 @@ from proxy.swift.versions.history import History, Line
 _EMPTY_MD5: Final = "d41d8cd98f00b204e9800998ecf8427e"
 _ID_CHARACTERS: Final = frozenset(b"0123456789.\x00")
 """Swift refuses these in a delimiter, because they occur in the names of its versions."""
-_JSON_RANGES: Final = (b"application/json", b"application/*", b"*/*")
 _COUNTED_ROWS_MAX: Final = 1_000
 
 
@@ -41,9 +40,7 @@ async def versions_page(service: Service, call: Call, query: ListQuery) -> tuple
     """`?versions`: the container, and the page as JSON. Raises SwiftError 400 and 406, NoSuchContainer."""
     store = service.store
     info = await store.head_container(call.account, call.container)
-    accept = call.headers.get(b"accept")
-    if accept and not any(media_range in accept for media_range in _JSON_RANGES):
-        raise SwiftError(406)
+    accepted_format(call, (JSON,))
     version_marker = _version_marker(call)
     if not _ID_CHARACTERS.isdisjoint(query.delimiter):
         raise SwiftError(400, "invalid delimiter param")

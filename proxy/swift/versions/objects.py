@@ -14,22 +14,29 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from proxy.access.authorization import Action
+from proxy.access.authorization import Action, authorize
 from proxy.http.dates import http_date
 from proxy.http.message import HeaderList, Response
 from proxy.store.archives import SWIFT_MARKER_TYPE
 from proxy.store.exemptions import OPEN_EXPIRED, exempt
-from proxy.store.model import UNLINKED, Conditions, DeleteMarker, NoSuchContainer, NoSuchObject, ObjectInfo
+from proxy.store.model import (
+    MANIFEST_ETAG,
+    UNLINKED,
+    Conditions,
+    DeleteMarker,
+    NoSuchContainer,
+    NoSuchObject,
+    ObjectInfo,
+)
 from proxy.store.names import ObjectName
 from proxy.store.settings import ENABLED, STACK
 from proxy.store.unlinking import newest_version, stored_version
 from proxy.store.version_names import NULL, id_of, parse_id
-from proxy.swift.call import Call, Service, authorized
+from proxy.swift.call import Call, Service
 from proxy.swift.errors import HTML, SwiftError, translated
 from proxy.swift.imports import IMPORT
 from proxy.swift.metadata import expired
 from proxy.swift.objects.reading import DEGRADED
-from proxy.swift.objects.static_large import shown_etag
 from proxy.swift.objects.writing import conditions_of, delete_object, unmatched
 from proxy.swift.paths import quote_name
 from proxy.swift.version_ids import coarse, current_id, null_position, origin_of, parse_version
@@ -67,7 +74,7 @@ async def choose_version(service: Service, call: Call, action: Action) -> Action
         return action
     with suppress(ValueError):
         call.version = await _stored_id(service, _target(call), parse_version(given))
-    return _OF_A_VERSION.get(action, action)
+    return action if call.version is None else _OF_A_VERSION.get(action, action)
 
 
 async def _stored_id(service: Service, target: ObjectName, position: int) -> str:
@@ -102,7 +109,7 @@ async def with_versions(operation: Operation, service: Service, call: Call) -> R
     elif method == "DELETE" and (settings.versioning or (settings.archive and settings.archive.mode == STACK)):
         return await _delete(service, call, given)
     elif method == "PUT" and call.version is not None:
-        return await _restore(service, call, call.version, given)
+        return await _restore(service, call, call.version)
     elif method == "PUT" and settings.versioning not in ("", ENABLED):
         await repeated(partial(keep_covered_null, service.store, _target(call)))
     response = await operation(service, call)
@@ -168,7 +175,7 @@ def _as_a_version(headers: HeaderList, info: ObjectInfo, call: Call) -> None:
 # ---------------------------------------------------------------------------------------------------------------- writes
 
 
-async def _restore(service: Service, call: Call, version: str, given: str) -> Response:
+async def _restore(service: Service, call: Call, version: str) -> Response:
     """PUT ?version-id=: 201; 400, 404, 411, 412."""
     body = call.request.body
     if body.length == 0 and b"content-length" not in call.headers:
@@ -177,7 +184,7 @@ async def _restore(service: Service, call: Call, version: str, given: str) -> Re
         raise SwiftError(400, "PUT version-id requests require a zero byte body")
     if call.settings.policy or (call.user is not None and call.user.is_restricted):
         # A write ACL is enough, as in Swift. But a policy may keep old versions from a writer.
-        await authorized(service, call, Action.GET_OBJECT_VERSION, *_target(call))
+        await _authorize_as_s3(service, call, Action.GET_OBJECT_VERSION, version)
     conditions = await conditions_of(service, call)
     try:
         info = await repeated(partial(restore, service.store, _target(call), version, conditions))
@@ -185,7 +192,8 @@ async def _restore(service: Service, call: Call, version: str, given: str) -> Re
         raise unmatched(conditions) from error
     modified = (b"Last-Modified", http_date(service.store.now_us()))
     shown = (VERSION_ID, current_id(info).encode())
-    return Response(201, [HTML, (b"Etag", shown_etag(info).partition("-")[0].encode()), modified, shown])
+    etag = info.metadata.get(MANIFEST_ETAG, info.etag) if "-" in info.etag else info.etag
+    return Response(201, [HTML, (b"Etag", etag.partition("-")[0].encode()), modified, shown])
 
 
 async def _delete(service: Service, call: Call, given: str) -> Response:
@@ -225,14 +233,18 @@ async def _remove_current(service: Service, call: Call, conditions: Conditions, 
     """Raises NoSuchObject, also for what has expired."""
     target = _target(call)
     if by_id:
-        call.version = NULL
-        await authorized(service, call, Action.DELETE_OBJECT_VERSION, *target)
+        await _authorize_as_s3(service, call, Action.DELETE_OBJECT_VERSION, NULL)
     if call.settings.source:
         removed = await service.store.delete_object(*target, conditions, NULL)
     else:
         removed = await repeated(partial(remove_current, service.store, target, conditions))
     if expired(removed.metadata, service.clock()):
         raise NoSuchObject("the object has expired")
+
+
+async def _authorize_as_s3(service: Service, call: Call, action: Action, version: str) -> None:
+    """For what Swift allows by a container's ACL, and a policy can deny. Raises Refused."""
+    await authorize(service.store, call.who._replace(swift=False), action, *_target(call), version=version)
 
 
 async def _current(service: Service, target: ObjectName) -> ObjectInfo | None:
