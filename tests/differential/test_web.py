@@ -168,6 +168,7 @@ def test_host_names(both: Both) -> None:
     visit(both, "/", host=f"a.b.auth-{project}.{domain}", status=400)
     for other in (domain, f"www.{domain}", f"c.other-{project}.{domain}", f"auth-{project}.not{domain}"):
         visit(both, "c/index.html", by="owner", host=other, status=200)
+    visit(both, "c/index.html", by="owner", host=f"auth.{domain}", differs="Host names")
     configure(both, index="index.html", listings="true")
     visit(both, "/", "/news", "/news/", "/plain", "/plain/", "/nothing", host=host)
     visit(both, "/c", "/c/", "/c/news", host=f"auth-{project}.{domain}")
