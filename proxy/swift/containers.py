@@ -178,13 +178,13 @@ async def get_container(service: Service, call: Call) -> Response:
             return await _with_json(service, call, info, await with_version_links(service.store, call, items))
         info = await with_bytes_of_versions(service.store, call.account, call.container, info)
     name = call.container.decode()
-    return _listed(call, items, media_type, "container", name, _container_headers(info, owner=call.sees_secrets))
+    return _listed(call, items, media_type, "container", name, _container_headers(call, info))
 
 
 async def _with_json(service: Service, call: Call, info: ContainerInfo, document: bytes) -> Response:
     """The answer for a page that tells of versions."""
     info = await with_bytes_of_versions(service.store, call.account, call.container, info)
-    response = _listed(call, (), JSON, "container", "", _container_headers(info, owner=call.sees_secrets))
+    response = _listed(call, (), JSON, "container", "", _container_headers(call, info))
     response.body = document
     return response
 
@@ -193,7 +193,7 @@ async def head_container(service: Service, call: Call) -> Response:
     """HEAD: 204; 404."""
     info = await service.store.head_container(call.account, call.container)
     info = await with_bytes_of_versions(service.store, call.account, call.container, info)
-    return Response(204, format_headers(call, chosen_format(call)) + _container_headers(info, owner=call.sees_secrets))
+    return Response(204, format_headers(call, chosen_format(call)) + _container_headers(call, info))
 
 
 async def put_container(service: Service, call: Call) -> Response:
@@ -308,7 +308,7 @@ async def _marker_object(service: Service, call: Call, name: bytes) -> ListedObj
     return ListedObject(name, timestamp, info.size_bytes, info.etag, info.content_type, metadata=listed_metadata(info))
 
 
-def _container_headers(info: ContainerInfo, *, owner: bool) -> HeaderList:
+def _container_headers(call: Call, info: ContainerInfo) -> HeaderList:
     created_us = microseconds(info.timestamp)
     headers: HeaderList = [
         (b"X-Container-Object-Count", b"%d" % info.object_count),
@@ -319,7 +319,11 @@ def _container_headers(info: ContainerInfo, *, owner: bool) -> HeaderList:
         (b"Accept-Ranges", b"bytes"),
     ]
     headers += versioning_headers(info.metadata)
-    add_catalog_headers(headers, with_web_headers(swift_metadata(info.metadata)), b"X-Container-Meta-", owner=owner)
+    add_catalog_headers(
+        headers, with_web_headers(swift_metadata(info.metadata)), b"X-Container-Meta-", owner=call.sees_secrets
+    )
+    if call.user is not None and call.user.is_reseller:
+        headers.append((b"X-Container-Sharding", b"False"))
     if info.consistency.degraded:
         headers.append(DEGRADED)
     return headers

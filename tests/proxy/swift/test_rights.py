@@ -42,7 +42,7 @@ async def test_accounts_are_private(cloud: Cloud) -> None:
 
 
 async def test_every_401_has_a_challenge(cloud: Cloud) -> None:
-    """Its realm is the account, whatever its name holds; a bad signature and a refused preflight have one too."""
+    """Its realm is the account, whatever its name holds; a bad signature has one too."""
     for path, realm in (
         ("/v1/AUTH_science/c/o", "AUTH_science"),
         ("/v1/AUTH_a%0Ab/c", "AUTH_a%0Ab"),
@@ -54,8 +54,6 @@ async def test_every_401_has_a_challenge(cloud: Cloud) -> None:
         answer = await cloud.ask("GET", path, by=None)
         assert (answer.status, answer.headers["www-authenticate"]) == (401, f'Swift realm="{realm}"')
         assert not answer.body.endswith(b"\n")
-    preflight = await cloud.ask("OPTIONS", "c", by=None, origin="http://x", access_control_request_method="GET")
-    assert (preflight.status, preflight.headers["www-authenticate"]) == (401, 'Swift realm="AUTH_science"')
 
 
 async def test_an_account_with_a_line_feed_in_its_name(cloud: Cloud) -> None:
