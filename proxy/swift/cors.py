@@ -39,10 +39,11 @@ async def preflight(service: Service, target: Target, headers: dict[bytes, bytes
 
 
 async def answer_page(service: Service, request: Request, headers: HeaderList) -> None:
-    """`expose` for the container that a request names, if it names one."""
+    """`expose` for the container that a request names, if it names one. Through a symbolic link, for the target's."""
     if request.path.startswith(b"/v1/") and request.headers[b"origin"]:
         with suppress(SwiftError):
-            target = parse_path(request.path, service.settings)
+            location = dict(headers).get(b"Content-Location") if request.method in ("GET", "HEAD") else None
+            target = parse_path(location or request.path, service.settings)
             await expose(service, target, request.headers[b"origin"], headers, request.method)
 
 
