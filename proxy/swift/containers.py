@@ -46,8 +46,9 @@ from proxy.swift.policies import check_same_policy, policy_headers, policy_metad
 from proxy.swift.quotas import account_quota_headers, authorized_quota_changes
 from proxy.swift.times import decimal_seconds
 from proxy.swift.versions.deleting import delete_versioned_container
-from proxy.swift.versions.listing import versions_page, with_bytes_of_versions, with_version_links
+from proxy.swift.versions.listing import versions_page, with_version_links
 from proxy.swift.versions.switches import requested_switch, versioning_headers
+from proxy.swift.versions.totals import containers_with_versions, with_bytes_of_versions
 from proxy.swift.web import etags
 from storage_node.timestamp import microseconds
 
@@ -70,7 +71,10 @@ async def get_account(service: Service, call: Call) -> Response:
     listing = await _with_own_account(service, call, list_containers)
     headers = _account_headers(listing.account, owner=call.sees_secrets)
     headers += await policy_headers(service, call.account, listing.account)
-    return _listed(call, listing.items, media_type, "account", call.account, headers)
+    items = (
+        listing.items if media_type == TEXT else await containers_with_versions(service.store, call.account, listing)
+    )
+    return _listed(call, items, media_type, "account", call.account, headers)
 
 
 async def head_account(service: Service, call: Call) -> Response:
@@ -167,7 +171,9 @@ async def get_container(service: Service, call: Call) -> Response:
     query = list_query(call, service.settings)
     if "versions" in call.parameters:
         info, document = await versions_page(service, call, query)
-        return await _with_json(service, call, info, document)
+        response = await _with_json(service, call, info, document)
+        response.headers[:] = [header for header in response.headers if header[0] != b"Vary"]  # it has one form
+        return response
     if "path" in call.parameters:
         info, items = await _directory(service, call, query)
     else:
@@ -218,7 +224,7 @@ async def put_container(service: Service, call: Call) -> Response:
             changes = {name: value for name, value in changes.items() if value}
             changes.update(await policy_metadata(service, policy))
     new = await service.store.create_container(call.account, call.container, changes)
-    await switch.settle(service, new=new)
+    await switch.settle(service, call.account, new=new)
     await etags.settle(service, before, changes)
     if not new and not changes:
         await _renew_modified(service, call)
@@ -243,7 +249,7 @@ async def post_container(service: Service, call: Call) -> Response:
     changes = web_header_changes(info.metadata, swift_changes(info.metadata, changes))
     check_merged(info.metadata, changes, service.settings)
     await service.store.update_container(call.account, call.container, changes or {_TOUCHED: ""})
-    await switch.settle(service)
+    await switch.settle(service, call.account)
     await etags.settle(service, info.metadata, changes)
     return Response(204, [HTML])
 

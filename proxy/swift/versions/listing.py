@@ -1,4 +1,4 @@
-"""Listings of a container that keeps versions: `?versions`, and what the plain listing and the totals say of them.
+"""Listings of a container that keeps versions: `?versions`, and what the plain listing says of them.
 
 The store lists versions forwards only. For `reverse` the two listings of rows tell how far back a page of names reaches;
 that stretch is then read forwards and turned around.
@@ -18,13 +18,13 @@ import orjson
 
 from proxy.store.archives import SWIFT_MARKER_TYPE
 from proxy.store.model import DEGRADED, ContainerInfo, ListedObject, ListedPrefix, ListQuery, NoSuchContainer
-from proxy.store.settings import SOURCE, versioning_of
+from proxy.store.settings import SOURCE
 from proxy.store.store import ObjectStore
 from proxy.store.version_listing import PAGE, ListedVersion
 from proxy.store.version_names import NULL, id_of, parse_id, versions_container
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import SwiftError
-from proxy.swift.listings import JSON, Item, accepted_format
+from proxy.swift.listings import JSON, Item, accepted_format, chosen_format
 from proxy.swift.object_rows import json_objects
 from proxy.swift.paths import quote_name
 from proxy.swift.version_ids import parse_version, shown_id
@@ -33,14 +33,14 @@ from proxy.swift.versions.history import History, Line
 _EMPTY_MD5: Final = "d41d8cd98f00b204e9800998ecf8427e"
 _ID_CHARACTERS: Final = frozenset(b"0123456789.\x00")
 """Swift refuses these in a delimiter, because they occur in the names of its versions."""
-_COUNTED_ROWS_MAX: Final = 1_000
 
 
 async def versions_page(service: Service, call: Call, query: ListQuery) -> tuple[ContainerInfo, bytes]:
     """`?versions`: the container, and the page as JSON. Raises SwiftError 400 and 406, NoSuchContainer."""
     store = service.store
     info = await store.head_container(call.account, call.container)
-    accepted_format(call, (JSON,))
+    if (chosen_format(call) if call.parameters.get("format") else accepted_format(call, (JSON,))) != JSON:
+        raise SwiftError(406)
     version_marker = _version_marker(call)
     if not _ID_CHARACTERS.isdisjoint(query.delimiter):
         raise SwiftError(400, "invalid delimiter param")
@@ -190,26 +190,3 @@ async def _current_versions(history: History, names: list[bytes]) -> dict[bytes,
             else:
                 break
     return found
-
-
-async def with_bytes_of_versions(
-    store: ObjectStore, account: str, container: bytes, info: ContainerInfo
-) -> ContainerInfo:
-    """The container's totals with the bytes of its older versions.
-
-    A small container is counted. For a large one the larger total of its two listings is taken, as quotas do.
-    """
-    if not versioning_of(info.metadata):
-        return info
-    try:
-        versions = await store.head_container(account, versions_container(container))
-    except NoSuchContainer:
-        return info
-    if max(info.object_count, versions.object_count) > _COUNTED_ROWS_MAX or SOURCE in info.metadata:
-        return replace(info, size_bytes=max(info.size_bytes, versions.size_bytes))
-    size_bytes = 0
-    async with aclosing(History(store, account, container).lines(ListQuery())) as lines:
-        async for line in lines:
-            assert isinstance(line, Line)
-            size_bytes += line.stored.row.size_bytes
-    return replace(info, size_bytes=size_bytes)

@@ -38,6 +38,7 @@ from proxy.swift.call import Call, Service, authorized
 from proxy.swift.errors import SwiftError
 from proxy.swift.metadata import header_text, header_value, truthy
 from proxy.swift.paths import check_lengths, check_utf8
+from proxy.swift.versions.totals import mark_account
 from storage_node.timestamp import microseconds
 from storage_node.wire.codec import ROUTES
 from storage_node.wire.operations import GetNewest
@@ -58,8 +59,10 @@ class Switch(NamedTuple):
     predecessor: bool = False
     """A container of this name was deleted lately, and proxies may remember its settings."""
 
-    async def settle(self, service: Service, *, new: bool = False) -> None:
+    async def settle(self, service: Service, account: str, *, new: bool = False) -> None:
         """After the changes are stored: wait until no proxy has older settings. `new`: the container was just created."""
+        if self.changes.get(VERSIONING) == ENABLED:
+            await mark_account(service.store, account)
         if (VERSIONING in self.changes or ARCHIVE in self.changes) and (self.predecessor or not new):
             await trio.sleep(service.settings.settle_s)
 

@@ -18,7 +18,9 @@ from proxy.swift.app import SwiftApp
 from proxy.swift.settings import SwiftSettings
 from tests.support.small_cluster import CLUSTER_KEY, SmallCluster, small_cluster
 
-SETTINGS = SwiftSettings(slo_segment_count_max=20, bulk_delete_count_max=50, bulk_delete_failure_count_max=10)
+SETTINGS = SwiftSettings(
+    settle_s=0.0, slo_segment_count_max=20, bulk_delete_count_max=50, bulk_delete_failure_count_max=10
+)
 
 
 class Time:
