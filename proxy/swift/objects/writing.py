@@ -52,7 +52,12 @@ async def put_object(service: Service, call: Call) -> Response:
             raise SwiftError(411, "Missing Content-Length header.")
         if length > service.settings.file_size_bytes_max:
             raise SwiftError(413, "Your request is too large.", close=True)
-    request = put_request(service, call, await conditions_of(service, call))
+    conditions = await conditions_of(service, call)
+    try:
+        request = put_request(service, call, conditions)
+    except SwiftError:
+        await service.store.ensure_container(call.account, call.container)  # Swift says this first
+        raise
     if symlinks.TARGET in call.headers:
         request = await symlinks.link_request(service, call, request)
     try:
@@ -67,7 +72,11 @@ async def post_object(service: Service, call: Call) -> Response:
     symlinks.refuse_target(call)
     headers = call.headers
     name = ObjectName(call.account, call.container, call.name)
-    metadata = object_metadata(headers, service.settings, service.clock())
+    try:
+        metadata = object_metadata(headers, service.settings, service.clock())
+    except SwiftError:
+        await service.store.ensure_container(call.account, call.container)  # Swift says this first
+        raise
     info = await service.store.head_object(*name, raw_manifest=True)
     if expired(info.metadata, service.clock()):
         raise SwiftError(404)
