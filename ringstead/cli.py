@@ -64,7 +64,7 @@ _ELSEWHERE: Mapping[str, tuple[str, str]] = {
     "upgrade": ("ringstead.commands.cluster.upgrade", "Finish an upgrade, or prepare going back."),
     "ring": ("ringstead.commands.ring.group", "Make and change rings."),
     "rebalance": ("ringstead.commands.cluster.rebalance", "Move data to where a changed ring wants it."),
-    "import": ("ringstead.commands.imports.group", "Copy buckets from another S3 server."),
+    "import": ("ringstead.commands.imports.group", "Copy data from another S3 or Swift server."),
     "bench": ("ringstead.commands.bench", "Measure, beside Swift and other peers that are installed."),
     "fsck": ("ringstead.commands.cluster.fsck", "Check a device that no process serves."),
     "xensim": ("ringstead.commands.xensim", "Simulate XenAPI pools."),

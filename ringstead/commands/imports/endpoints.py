@@ -64,7 +64,7 @@ class Keys:
     session_token: str | None = None
 
 
-class S3Failure(Exception):
+class Failure(Exception):
     """A request that failed, in one line that names the server."""
 
     def __init__(
@@ -78,6 +78,17 @@ class S3Failure(Exception):
         """The same request may succeed later."""
         self.unreachable = unreachable
         """No connection could be made."""
+        self.throttled_s: float | None = None
+        """If the server limits the rate of requests: for how long it asks to be left alone, or 0."""
+
+    @property
+    def ends_all(self) -> bool:
+        """No other request can succeed either."""
+        return self.unreachable
+
+
+class S3Failure(Failure):
+    """The failure of a request to an S3 server; `code` is S3's."""
 
     @property
     def forbids(self) -> bool:
@@ -137,7 +148,7 @@ def check_endpoint(url: str) -> str:
 class Retries:
     """Repeats what may succeed later, with growing pauses; an interruption ends them.
 
-    A server that is being restarted is waited for much longer than a single request that fails again and again.
+    A server that is being restarted, or limits the rate, is waited for much longer than a request that keeps failing.
     """
 
     def __init__(
@@ -154,20 +165,21 @@ class Retries:
         self._first_s = first_s
         self._longest_s = longest_s
 
-    def pause(self, failure: S3Failure, count: int) -> None:
+    def pause(self, failure: Failure, count: int) -> None:
         """Wait after the failure number `count`. Raises the failure where another attempt makes no sense, or Stopped."""
-        if not failure.again or count >= (self._most_unreachable if failure.unreachable else self._most):
+        patient = failure.unreachable or failure.throttled_s is not None
+        if not failure.again or count >= (self._most_unreachable if patient else self._most):
             raise failure
         pause_s = min(self._longest_s, self._first_s * 2 ** (count - 1))
-        if self.stop.wait(pause_s * random.uniform(0.5, 1.0)):
+        if self.stop.wait(max(pause_s * random.uniform(0.5, 1.0), failure.throttled_s or 0)):
             raise Stopped
 
     def call(self, function: Callable[[], T]) -> T:
-        """What `function` returns in the end. Raises S3Failure, Stopped."""
+        """What `function` returns in the end. Raises Failure, Stopped."""
         for count in itertools.count(1):
             try:
                 return function()
-            except S3Failure as failure:
+            except Failure as failure:
                 self.pause(failure, count)
         raise AssertionError
 

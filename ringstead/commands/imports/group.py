@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 import os
 import sys
 import threading
 import time
-from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -16,25 +14,37 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from ringstead.commands.figures import parse_rate
+from ringstead.commands.imports.options import (
+    ca_option,
+    delete_option,
+    dry_run_option,
+    latest_only_option,
+    limit_option,
+    overwrite_option,
+    parallel_option,
+    state_file,
+    state_option,
+)
+from ringstead.commands.imports.swift.command import swift
 from ringstead.commands.options import config_option, data_option, json_option
-from ringstead.commands.output import count_text, decimal_size_text, duration_text, print_table
+from ringstead.commands.output import print_table
 from ringstead.errors import RingsteadError, UsageError
 
 if TYPE_CHECKING:
     from ringstead.commands.imports.endpoints import Endpoint, Keys
-    from ringstead.commands.imports.s3 import Result
     from ringstead.commands.imports.survey import BucketPlan, Choices
 
 ACCESS_KEY_VARIABLE: Final = "RINGSTEAD_SOURCE_ACCESS_KEY"
 SECRET_KEY_VARIABLE: Final = "RINGSTEAD_SOURCE_SECRET_KEY"
 TOKEN_VARIABLE: Final = "RINGSTEAD_SOURCE_SESSION_TOKEN"
-_SHOWN: Final = 10
-"""Failures that are printed; all are in a file."""
 
 
 @click.group(name="import")
 def import_() -> None:
-    """Copy buckets from another S3 server."""
+    """Copy data from another S3 or Swift server."""
+
+
+import_.add_command(swift)
 
 
 @import_.command(name="s3")
@@ -62,11 +72,11 @@ def import_() -> None:
     "--exclude", "excluded", multiple=True, metavar="NAME", help="Bucket or pattern to leave out; repeatable."
 )
 @click.option("--rename", multiple=True, metavar="OLD=NEW", help="Another name for a bucket in Ringstead; repeatable.")
-@click.option("--dry-run", is_flag=True, help="Only show what there is, and what cannot be taken over.")
+@dry_run_option
 @click.option(
     "--inspect", is_flag=True, help="Ask for each object's headers first, to count those that cannot be read."
 )
-@click.option("--latest-only", is_flag=True, help="Copy only the newest version of each object.")
+@latest_only_option
 @click.option("--without-settings", is_flag=True, help="Copy no settings of buckets but their tags, and no locks.")
 @click.option(
     "--skip-setting", multiple=True, metavar="NAME", help="A setting to leave out, such as lifecycle; repeatable."
@@ -83,13 +93,11 @@ def import_() -> None:
     "--skip-unreadable", is_flag=True, help="Go on without objects that the source does not give to these keys."
 )
 @click.option("--merge", is_flag=True, help="Copy into buckets that hold other objects; these stay as they are.")
-@click.option(
-    "--overwrite", is_flag=True, help="Replace objects and settings that differ and were not written by the import."
-)
+@overwrite_option
 @click.option("--tags", is_flag=True, help="Compare the tags of objects that are there already, two requests for each.")
-@click.option("--delete", is_flag=True, help="Delete copies whose source was deleted since.")
-@click.option("--parallel", type=click.IntRange(1, 256), default=16, show_default=True, help="Transfers at a time.")
-@click.option("--limit", metavar="RATE", help="At most so many bytes a second, such as 50MB/s.")
+@delete_option
+@parallel_option
+@limit_option
 @click.option("--region", default="us-east-1", show_default=True, help="Region of the old server.")
 @click.option(
     "--style",
@@ -98,18 +106,8 @@ def import_() -> None:
     show_default=True,
     help="Where the old server expects a bucket's name: in the path or in the host name.",
 )
-@click.option(
-    "--ca",
-    type=click.Path(path_type=Path, dir_okay=False, exists=True),
-    metavar="FILE",
-    help="Certificates (PEM) that servers are verified with, instead of the public ones.",
-)
-@click.option(
-    "--state",
-    type=click.Path(path_type=Path, dir_okay=False),
-    metavar="FILE",
-    help="What was copied, for the next run.  [a file for each pair of servers in ~/.local/state/ringstead]",
-)
+@ca_option
+@state_option
 @json_option
 def s3(source_url: str, data: Path, as_json: bool, **options: Any) -> int:
     """Copy buckets from an S3 server; run again, it goes on, or copies what has changed.
@@ -118,16 +116,23 @@ def s3(source_url: str, data: Path, as_json: bool, **options: Any) -> int:
     """
     from ringstead.commands.imports.endpoints import S3Failure
     from ringstead.commands.imports.memory import Memory
-    from ringstead.commands.imports.s3 import S3Import, cleaned_up
+    from ringstead.commands.imports.report import (
+        check_losses,
+        describe_plan,
+        describe_result,
+        print_plans,
+        print_result,
+    )
+    from ringstead.commands.imports.s3 import S3Import
     from ringstead.commands.imports.survey import check_bucket_names, choose_buckets
-    from ringstead.commands.imports.workers import Workers
+    from ringstead.commands.imports.workers import Workers, cleaned_up
 
     limit = None if options["limit"] is None else parse_rate(options["limit"])
     choices = _choices(options)
     stop = threading.Event()
     source, target = _endpoints(source_url, data, stop, options)
     start_read_through = _read_through(source, target, data, options) if choices.read_through else None
-    state = options["state"] or _state_file(source.url, target.url)
+    state = options["state"] or state_file(source.url, target.url)
     memory = Memory(state, source.url, target.url)
     workers = Workers(options["parallel"], stop)
     started_s = time.monotonic()
@@ -140,16 +145,16 @@ def s3(source_url: str, data: Path, as_json: bool, **options: Any) -> int:
             job = S3Import(source, target, memory, workers, choices)
             plans = list(job.plan(pairs))
             if not as_json:
-                _print_plans(plans)
+                print_plans(plans)
             todo = [plan for plan in plans if not plan.finished]
             if not options["dry_run"]:
-                _check_losses(plans, options, choices)
+                check_losses(plans, options, choices.skipped)
                 job.prepare(todo, choices.read_through or options["no_copy"])
                 if start_read_through is not None and todo:
                     start_read_through(todo)
             if options["dry_run"] or options["no_copy"]:
                 if as_json:
-                    click.echo(json.dumps({"buckets": [_describe(plan) for plan in plans]}))
+                    click.echo(json.dumps({"buckets": [describe_plan(plan) for plan in plans]}))
                 return 0
             result = job.run(todo, limit, options["delete"], options["tags"])
     except S3Failure as error:
@@ -160,9 +165,9 @@ def s3(source_url: str, data: Path, as_json: bool, **options: Any) -> int:
     finally:
         memory.close()
     if as_json:
-        click.echo(json.dumps({"buckets": [_describe(plan) for plan in plans], **_describe_result(result)}))
+        click.echo(json.dumps({"buckets": [describe_plan(plan) for plan in plans], **describe_result(result)}))
     else:
-        _print_result(result, time.monotonic() - started_s, state.with_suffix(".failed"))
+        print_result(result, time.monotonic() - started_s, state.with_suffix(".failed"))
     return 0 if result.good(options["skip_unreadable"]) else 1
 
 
@@ -332,113 +337,3 @@ def _renamed(pairs: Sequence[str]) -> dict[str, str]:
             raise UsageError(f"--rename {pair}: write OLD=NEW")
         renamed[old] = new
     return renamed
-
-
-def _state_file(source_url: str, target_url: str) -> Path:
-    """Where the import between these two servers keeps its notes."""
-    home = Path(os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state")
-    name = hashlib.sha256(f"{source_url} {target_url}".encode()).hexdigest()[:16]
-    return home / "ringstead" / f"import-{name}.db"
-
-
-def _print_plans(plans: Sequence[BucketPlan]) -> None:
-    from ringstead.commands.imports.compare import Verdict
-
-    rows = [
-        (
-            plan.pair.source if plan.pair.source == plan.pair.target else f"{plan.pair.source} -> {plan.pair.target}",
-            f"{plan.objects:,}",
-            decimal_size_text(plan.size_bytes),
-            f"{plan.copy_objects:,}",
-            decimal_size_text(plan.copy_bytes),
-        )
-        for plan in plans
-    ]
-    print_table(("bucket", "objects", "size", "to copy", "size"), rows, left=("bucket",))
-    for plan in plans:
-        if plan.finished:
-            click.echo(f"{plan.pair.target}: its migration was finished; nothing more is imported")
-        elif names := [name for name, value in plan.settings.items() if value]:
-            click.echo(f"{plan.pair.source}: with {', '.join(names)}")
-    if any(plan.losses for plan in plans):
-        click.echo("\nNothing is copied until the options in brackets accept this:")
-    for plan in plans:
-        for option in sorted({loss.option for loss in plan.losses}):
-            texts = ", ".join(loss.text for loss in plan.losses if loss.option == option)
-            click.echo(f"  {plan.pair.source}: {texts} ({option})")
-    left = {
-        Verdict.GONE: "Deleted at the source; --delete deletes the copies:",
-        Verdict.KEPT: "Changed or deleted in Ringstead since they were copied, and left so:",
-        Verdict.CONFLICT: "Other objects of the same names are in Ringstead; --overwrite replaces them:",
-    }
-    for verdict, text in left.items():
-        if count := sum(plan.verdicts[verdict] for plan in plans):
-            click.echo(f"\n{text} {count_text(count, 'object')}")
-
-
-def _check_losses(plans: Sequence[BucketPlan], options: dict[str, Any], choices: Choices) -> None:
-    """Raises UsageError for what would be lost without an option that accepts it."""
-    given = {f"--{name.replace('_', '-')}" for name, value in options.items() if value is True}
-    given |= {f"--skip-setting {name}" for name in choices.skipped}
-    missing = sorted({loss.option for plan in plans for loss in plan.losses} - given)
-    if missing:
-        raise UsageError(
-            f"nothing was copied: not everything can be taken over; to go on without it, add {' '.join(missing)}"
-        )
-
-
-def _print_result(result: Result, took_s: float, failed_file: Path) -> None:
-    from ringstead.commands.imports.compare import Verdict
-
-    click.echo(
-        f"\ncopied {count_text(result.copied, 'object')} ({decimal_size_text(result.copied_bytes)})"
-        f" in {duration_text(took_s)}; {count_text(result.compared[Verdict.SAME], 'object')} the same on both servers"
-    )
-    for count, text in (
-        (result.deleted, "deleted in Ringstead, as at the source"),
-        (result.compared[Verdict.KEPT], "changed or deleted in Ringstead since they were copied, and left so"),
-        (result.compared[Verdict.GONE], "deleted at the source, and still in Ringstead (--delete)"),
-        (result.newer, "changed at the source meanwhile; run the import again to copy them"),
-    ):
-        if count:
-            click.echo(f"{count_text(count, 'object')} {text}")
-    failed_file.unlink(missing_ok=True)
-    if result.failed:
-        for failure in result.failed[:_SHOWN]:
-            version = f" (version {failure.version})" if failure.version else ""
-            click.echo(f"{failure.bucket}/{failure.key}{version}: {failure.reason}", err=True)
-        failed_file.write_text("".join(f"{json.dumps(vars(failure))}\n" for failure in result.failed))
-        counts = Counter("object" if failure.key else "setting" for failure in result.failed)
-        what = " and ".join(count_text(count, noun) for noun, count in counts.items())
-        click.echo(f"{what} not copied; {failed_file} lists them", err=True)
-
-
-def _describe(plan: BucketPlan) -> dict[str, Any]:
-    return {
-        "source": plan.pair.source,
-        "bucket": plan.pair.target,
-        "exists": plan.exists,
-        "objects": plan.objects,
-        "bytes": plan.size_bytes,
-        "to_copy": plan.copy_objects,
-        "to_copy_bytes": plan.copy_bytes,
-        "settings": [name for name, value in plan.settings.items() if value],
-        "read_through": plan.read_through and not plan.finished,
-        "finished": plan.finished,
-        "not_taken_over": [{"what": loss.text, "option": loss.option} for loss in plan.losses],
-    }
-
-
-def _describe_result(result: Result) -> dict[str, Any]:
-    from ringstead.commands.imports.compare import Verdict
-
-    return {
-        "copied": result.copied,
-        "copied_bytes": result.copied_bytes,
-        "same": result.compared[Verdict.SAME],
-        "kept": result.compared[Verdict.KEPT],
-        "gone": result.compared[Verdict.GONE],
-        "deleted": result.deleted,
-        "changed_meanwhile": result.newer,
-        "failed": [vars(failure) for failure in result.failed],
-    }

@@ -98,6 +98,12 @@ class Memory:
                 return
             last = rows[-1][0]
 
+    def copied(self, bucket: str, key: str) -> Copied | None:
+        """The note on one object."""
+        statement = "SELECT source_etag, source_modified_s, etag, complete FROM objects WHERE bucket = ? AND key = ?"
+        row = self._one(statement, bucket, key)
+        return None if row is None else Copied(key, row[0], row[1], row[2], bool(row[3]))
+
     def begin(self, bucket: str, source: Listed) -> None:
         """This version is about to be copied."""
         self._run(
@@ -126,6 +132,10 @@ class Memory:
     def note_version(self, bucket: str, key: str, note: CopiedVersion) -> None:
         """This version is in Ringstead, or was deleted there."""
         self._run("INSERT OR REPLACE INTO versions VALUES (?, ?, ?, ?, ?, ?)", bucket, key, *astuple(note))
+
+    def forget_version(self, bucket: str, key: str, identity: str) -> None:
+        """The copy of a version was deleted, like its source."""
+        self._run("DELETE FROM versions WHERE bucket = ? AND key = ? AND identity = ?", bucket, key, identity)
 
     def setting(self, bucket: str, name: str) -> tuple[str, str] | None:
         """A setting at the source and in Ringstead, when it was last copied."""

@@ -16,10 +16,9 @@ Invariants:
 from __future__ import annotations
 
 import threading
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
@@ -27,48 +26,18 @@ from ringstead.commands.imports.compare import Copied, CopiedVersion, Listed, St
 from ringstead.commands.imports.endpoints import Endpoint, S3Failure
 from ringstead.commands.imports.locks import follow, locks_of
 from ringstead.commands.imports.memory import Memory
+from ringstead.commands.imports.results import Failed, Result
 from ringstead.commands.imports.settings import Value, copy_setting, current
 from ringstead.commands.imports.survey import SKIP_SETTING, BucketPlan, Choices, Survey
 from ringstead.commands.imports.transfer import Job, Pair, Transfer
-from ringstead.commands.imports.workers import Amount, Limit, Progress, Workers, show
+from ringstead.commands.imports.workers import CLEAN_UP_S, Amount, Limit, Progress, Workers, cleaned_up, show
 from ringstead.errors import RingsteadError
 
-CLEAN_UP_S: Final = 5.0
-"""For so long an interrupted import aborts its uploads. What it leaves, Ringstead aborts later."""
+__all__ = ["CLEAN_UP_S", "Failed", "Result", "S3Import", "cleaned_up"]
+
 _PROGRESS_OBJECTS: Final = 100
 _FIRST: Final = ("object-lock", "encryption")
 """Settings without which copies would be stored wrongly."""
-
-
-@dataclass(frozen=True)
-class Failed:
-    """An object or version that was not copied; without a key, a setting."""
-
-    bucket: str
-    key: str
-    reason: str
-    unreadable: bool = False
-    """The source does not give it to these keys."""
-    version: str = ""
-    """Its id at the source."""
-
-
-@dataclass
-class Result:
-    """What an import did, and how both sides compare now. Threads add to it."""
-
-    copied: int = 0
-    copied_bytes: int = 0
-    deleted: int = 0
-    vanished: int = 0
-    failed: list[Failed] = field(default_factory=list)
-    compared: Counter[Verdict] = field(default_factory=Counter)
-    newer: int = 0
-    """Objects that changed at the source since they were copied or listed."""
-
-    def good(self, skip_unreadable: bool) -> bool:
-        """Nothing is missing but what changed meanwhile, and what was to be left out."""
-        return all(failure.unreadable and skip_unreadable for failure in self.failed)
 
 
 class _Report:
@@ -291,12 +260,3 @@ class S3Import:
 def _copy_of(job: Job, step: Step) -> dict[str, Any]:
     """The parameters that name the copy in Ringstead."""
     return {"Bucket": job.pair.target, "Key": job.listed.key} | ({"VersionId": step.here_id} if step.here_id else {})
-
-
-@contextmanager
-def cleaned_up(workers: Workers) -> Iterator[None]:
-    """End the threads, however the import ends."""
-    try:
-        yield
-    finally:
-        workers.close(CLEAN_UP_S)

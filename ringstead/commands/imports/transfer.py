@@ -34,23 +34,23 @@ from proxy.migration.history import SourceRow
 from proxy.migration.sources import key_name
 from proxy.s3.request.imports import IMPORT, OBJECT
 from proxy.store.imported import DELETED_BY_CLIENT
+from ringstead.commands.imports import results, streams
 from ringstead.commands.imports.compare import CopiedVersion, Listed
-from ringstead.commands.imports.endpoints import Endpoint, S3Failure, Stopped
+from ringstead.commands.imports.endpoints import Endpoint, S3Failure
 from ringstead.commands.imports.locks import locks_of
 from ringstead.commands.imports.memory import Memory
+from ringstead.commands.imports.results import Refusals
+from ringstead.commands.imports.streams import WHOLE_BYTES_MAX, Body
 from ringstead.commands.imports.workers import Limit, Progress, Task
-from ringstead.errors import RingsteadError
 
 AS_IMPORT: Final = {IMPORT.decode(): OBJECT.decode()}
-CHUNK_BYTES: Final = 256 * 1024
-WHOLE_BYTES_MAX: Final = 1024**2
-"""Up to this size an object is read before it is sent: one request less to wait for, and it can be sent again."""
+CHUNK_BYTES: Final = streams.CHUNK_BYTES
+REFUSED_MAX: Final = results.REFUSED_MAX
+"""The former places of these two."""
 PUT_BYTES_MAX: Final = 5 * 1024**3
 """Of one request; larger objects become multipart."""
 PART_BYTES_MIN: Final = 64 * 1024**2
 PARTS_MAX: Final = 10_000
-REFUSED_MAX: Final = 20
-"""So many objects in a row that Ringstead did not take, each after several attempts, end the import."""
 _KEPT: Final = frozenset(
     {"cache-control", "content-disposition", "content-encoding", "content-language", "content-type", "expires"}
     | {"x-amz-website-redirect-location"}
@@ -170,7 +170,7 @@ class Transfer:
         self._limit = limit
         self._progress = progress
         self._add_parts = add_parts
-        self._refused_in_a_row = 0
+        self._refusals = Refusals()
 
     def copy(self, job: Job) -> None:
         """Copy one object, or begin to; the report hears how it ended. Raises S3Failure where no other can be copied."""
@@ -205,7 +205,7 @@ class Transfer:
             version = version_of(job.listed.key, answer)
             headers = {**self._kept(job, answer), **_checksums(answer)}
             expected = job.trusted or (version.etag if _is_md5(version.etag, answer) else "")
-            content: _Body | bytes = body
+            content: Body | bytes = body
             if version.size_bytes <= WHOLE_BYTES_MAX:
                 content = body.read_all()
                 if expected not in ("", body.digest):
@@ -410,7 +410,7 @@ class Transfer:
             self._memory.note_version(job.pair.target, version.key, note)
 
     def _done(self, job: Job, version: Listed, etag: str) -> None:
-        self._refused_in_a_row = 0
+        self._refusals.reset()
         self.note(job, version, etag)
         self._progress.add(objects=1)
         self._report.copied(job.pair, version)
@@ -419,10 +419,8 @@ class Transfer:
     def ended(self, job: Job, failure: S3Failure) -> None:
         """An object was not copied. Raises RingsteadError where Ringstead takes none any more, because it is full, say."""
         ours = failure.server == self._target.name
-        if failure.again and ours:
-            self._refused_in_a_row += 1
-            if self._refused_in_a_row >= REFUSED_MAX:
-                raise RingsteadError(f"stopped, since Ringstead takes no objects: {failure}")
+        if ours:
+            self._refusals.add(failure)
         self._progress.add(objects=1)
         failed = False
         if failure.code in ("NoSuchKey", "NoSuchVersion", "404"):  # HEAD has no code
@@ -458,67 +456,19 @@ class _Reported:
         return True
 
 
-class _Body:
-    """A response of the source as the body of a request: hashed, counted, and held to the limit."""
+class _Body(Body):
+    """The body of an answer to GetObject."""
 
     def __init__(self, answer: Mapping[str, Any], limit: Limit, progress: Progress, source: Endpoint) -> None:
-        self._stream = answer["Body"]
-        self._size_bytes = answer["ContentLength"]
-        self._limit = limit
-        self._progress = progress
-        self._source = source
-        self._hash = hashlib.md5(usedforsecurity=False)
-        self._read_bytes = 0
-        self._failure: Exception | None = None
-        self.sent = False
-
-    @property
-    def digest(self) -> str:
-        """Of what was read so far."""
-        return self._hash.hexdigest()
-
-    @property
-    def complete(self) -> bool:
-        """All of it was read."""
-        return bool(self._read_bytes == self._size_bytes)
-
-    def read(self, _: int = -1) -> bytes:
-        """The next piece. Its size is ours: HTTP clients ask for little and take more."""
         from botocore.exceptions import BotoCoreError
 
-        try:
-            piece: bytes = self._stream.read(CHUNK_BYTES)
-            self._limit.take(len(piece))
-        except BotoCoreError as error:
-            self._failure = self._source.broken(error)
-            raise self._failure from error
-        except Stopped as error:
-            self._failure = error
-            raise
-        self._hash.update(piece)
-        self._read_bytes += len(piece)
-        self._progress.add(size_bytes=len(piece))
-        return piece
+        def read(size_bytes: int) -> bytes:
+            try:
+                return bytes(answer["Body"].read(size_bytes))
+            except BotoCoreError as error:
+                raise source.broken(error) from error
 
-    def read_all(self) -> bytes:
-        """All of it, for small objects."""
-        pieces = []
-        while piece := self.read():
-            pieces.append(piece)
-        return b"".join(pieces)
-
-    def raise_failure(self) -> None:
-        """Raise what went wrong at the source; a client reports it as a failure of the request that it was the body of."""
-        if self._failure is not None:
-            raise self._failure
-
-    def __enter__(self) -> _Body:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._stream.close()
-        if not self.sent:
-            self._progress.add(size_bytes=-self._read_bytes)
+        super().__init__(read, answer["Body"].close, answer["ContentLength"], limit, progress)
 
 
 def ranges(size_bytes: int) -> list[tuple[int, int]]:

@@ -16,7 +16,8 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from types import TracebackType
 from typing import Final
@@ -29,6 +30,8 @@ from ringstead.commands.output import decimal_size_text, duration_text
 Task = Callable[[], None]
 TERMINAL_PERIOD_S: Final = 0.5
 LOG_PERIOD_S: Final = 30.0
+CLEAN_UP_S: Final = 5.0
+"""For so long an interrupted import aborts its uploads. What it leaves, Ringstead aborts later."""
 _RATE_SPAN_S: Final = 30.0
 
 
@@ -101,6 +104,15 @@ class Workers:
                 self._busy -= 1
                 self._failure = self._failure or failure
                 self._changed.notify_all()
+
+
+@contextmanager
+def cleaned_up(workers: Workers) -> Iterator[None]:
+    """End the threads, however the import ends."""
+    try:
+        yield
+    finally:
+        workers.close(CLEAN_UP_S)
 
 
 class Limit:
@@ -176,7 +188,12 @@ class Progress:
 def show(text: str) -> None:
     """Replace the last line of a terminal. Elsewhere nothing is shown."""
     if sys.stderr.isatty():
-        click.echo(f"\r\033[K{text}", err=True, nl=False)
+        click.echo(f"\r\033[K{printable(text)}", err=True, nl=False)
+
+
+def printable(text: str) -> str:
+    """Names may have line ends and a terminal's control sequences."""
+    return "".join(letter if letter.isprintable() else ascii(letter)[1:-1] for letter in text)
 
 
 def progress_text(done: Amount, all_: Amount, lately: Amount, span_s: float) -> str:

@@ -14,9 +14,9 @@ import pytest
 from botocore.exceptions import ClientError
 
 from ringstead.cli import cli
-from tests.ringstead.commands.imports.test_s3 import Line
 from tests.support.cluster import TestCluster
 from tests.support.command_line import Answer, call
+from tests.support.line import Line
 from tests.support.minio import Minio, running_minio, s3_client
 
 long = pytest.mark.skipif(not os.environ.get("RINGSTEAD_ALL_CLIENTS"), reason="set RINGSTEAD_ALL_CLIENTS=1 (make long)")

@@ -5,7 +5,6 @@ One cluster is source and target: the import sees two servers, since it reaches 
 
 from __future__ import annotations
 
-import http.client
 import json
 import os
 import subprocess
@@ -13,7 +12,6 @@ import sys
 import threading
 import uuid
 from collections.abc import Callable, Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -25,56 +23,10 @@ from ringstead.cli import cli
 from ringstead.commands.imports import transfer
 from tests.support.cluster import TestCluster
 from tests.support.command_line import Answer, call
+from tests.support.line import Line
 
 pytestmark = pytest.mark.cluster
 MIB = 1024**2
-
-
-class Line:
-    """Passes requests on to a server, and harms what comes back if a test says so.
-
-    `harm` gets method, path and body of an answer, and returns the body to send on, or None for 503.
-    """
-
-    def __init__(self, host: str, port: int) -> None:
-        self.harm: Callable[[str, str, bytes], bytes | None] = lambda method, path, body: body
-        self.requests: list[tuple[str, str]] = []
-        line = self
-
-        class Handler(BaseHTTPRequestHandler):
-            protocol_version = "HTTP/1.1"
-
-            def pass_on(self) -> None:
-                connection = http.client.HTTPConnection(host, port, timeout=60)
-                connection.request(self.command, self.path, headers=dict(self.headers))
-                answer = connection.getresponse()
-                body: bytes | None = answer.read()
-                if body is not None:
-                    body = line.harm(self.command, self.path, body)
-                line.requests.append((self.command, self.path))
-                self.send_response_only(503 if body is None else answer.status)
-                for name, value in answer.getheaders() if body is not None else ():
-                    if name.lower() not in ("content-length", "connection"):
-                        self.send_header(name, value)
-                length = answer.getheader("content-length") if self.command == "HEAD" else None
-                self.send_header("Content-Length", length or str(len(body or b"")))
-                self.end_headers()
-                if self.command != "HEAD":
-                    self.wfile.write(body or b"")
-                connection.close()
-
-            do_GET = do_HEAD = pass_on  # noqa: N815
-
-            def log_message(self, *_: Any) -> None:
-                pass
-
-        self._server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-        self.url = f"http://127.0.0.1:{self._server.server_port}"
-        threading.Thread(target=self._server.serve_forever, daemon=True).start()
-
-    def close(self) -> None:
-        self._server.shutdown()
-        self._server.server_close()
 
 
 class Old(NamedTuple):

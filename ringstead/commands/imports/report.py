@@ -1,0 +1,141 @@
+"""What an operator reads of an import's plan and result, whichever kind of server it copies from."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Collection, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from ringstead.commands.imports.compare import Verdict
+from ringstead.commands.imports.results import Failed, Result
+from ringstead.commands.imports.survey import BucketPlan
+from ringstead.commands.imports.workers import printable
+from ringstead.commands.output import count_text, decimal_size_text, duration_text, print_table
+from ringstead.errors import UsageError
+
+_SHOWN: Final = 10
+"""Failures that are printed; all are in a file."""
+
+
+def print_plans(plans: Sequence[BucketPlan]) -> None:
+    """A table of the buckets, and what has to be said of them."""
+    names = [
+        pair.source if pair.source == pair.target else f"{pair.source} -> {pair.target}"
+        for pair in (plan.pair for plan in plans)
+    ]
+    print_sizes("bucket", names, plans)
+    print_remarks(plans)
+
+
+def print_sizes(noun: str, names: Sequence[str], plans: Sequence[BucketPlan]) -> None:
+    """What each bucket or container holds, and how much of it is to be copied."""
+    rows = [
+        (
+            printable(name),
+            f"{plan.objects:,}",
+            decimal_size_text(plan.size_bytes),
+            f"{plan.copy_objects:,}",
+            decimal_size_text(plan.copy_bytes),
+        )
+        for name, plan in zip(names, plans, strict=True)
+    ]
+    print_table((noun, "objects", "size", "to copy", "size"), rows, left=(noun,))
+
+
+def print_remarks(plans: Sequence[BucketPlan]) -> None:
+    """Settings, what would be lost, and what is left as it is."""
+    for plan in plans:
+        if plan.finished:
+            click.echo(f"{plan.pair.target}: its migration was finished; nothing more is imported")
+        elif names := [name for name, value in plan.settings.items() if value]:
+            click.echo(printable(f"{plan.pair.source}: with {', '.join(names)}"))
+    if any(plan.losses for plan in plans):
+        click.echo("\nNothing is copied until the options in brackets accept this:")
+    for plan in plans:
+        for option in sorted({loss.option for loss in plan.losses}):
+            texts = ", ".join(loss.text for loss in plan.losses if loss.option == option)
+            click.echo(printable(f"  {plan.pair.source}: {texts} ({option})"))
+    left = {
+        Verdict.GONE: "Deleted at the source; --delete deletes the copies:",
+        Verdict.KEPT: "Changed or deleted in Ringstead since they were copied, and left so:",
+        Verdict.CONFLICT: "Other objects of the same names are in Ringstead; --overwrite replaces them:",
+    }
+    for verdict, text in left.items():
+        if count := sum(plan.verdicts[verdict] for plan in plans):
+            click.echo(f"\n{text} {count_text(count, 'object')}")
+
+
+def check_losses(plans: Sequence[BucketPlan], options: dict[str, Any], skipped: Collection[str]) -> None:
+    """Raises UsageError for what would be lost without an option that accepts it."""
+    given = {f"--{name.replace('_', '-')}" for name, value in options.items() if value is True}
+    given |= {f"--skip-setting {name}" for name in skipped}
+    missing = sorted({loss.option for plan in plans for loss in plan.losses} - given)
+    if missing:
+        raise UsageError(
+            f"nothing was copied: not everything can be taken over; to go on without it, add {' '.join(missing)}"
+        )
+
+
+def print_result(result: Result, took_s: float, failed_file: Path) -> None:
+    """What was copied, and what was not."""
+    click.echo(
+        f"\ncopied {count_text(result.copied, 'object')} ({decimal_size_text(result.copied_bytes)})"
+        f" in {duration_text(took_s)}; {count_text(result.compared[Verdict.SAME], 'object')} the same on both servers"
+    )
+    for count, text in (
+        (result.deleted, "deleted in Ringstead, as at the source"),
+        (result.compared[Verdict.KEPT], "changed or deleted in Ringstead since they were copied, and left so"),
+        (result.compared[Verdict.GONE], "deleted at the source, and still in Ringstead (--delete)"),
+        (result.newer, "changed at the source meanwhile; run the import again to copy them"),
+    ):
+        if count:
+            click.echo(f"{count_text(count, 'object')} {text}")
+    print_failures(result.failed, failed_file, "not copied")
+
+
+def print_failures(failed: Sequence[Failed], file: Path, what_happened: str) -> None:
+    """Print the first few, and write all to the file."""
+    file.unlink(missing_ok=True)
+    if failed:
+        for failure in failed[:_SHOWN]:
+            version = f" (version {failure.version})" if failure.version else ""
+            click.echo(printable(f"{failure.bucket}/{failure.key}{version}: {failure.reason}"), err=True)
+        file.write_text("".join(f"{json.dumps(vars(failure))}\n" for failure in failed))
+        counts = Counter("object" if failure.key else "setting" for failure in failed)
+        what = " and ".join(count_text(count, noun) for noun, count in counts.items())
+        click.echo(f"{what} {what_happened}; {file} lists them", err=True)
+
+
+def describe_plan(plan: BucketPlan) -> dict[str, Any]:
+    """For --json."""
+    return {
+        "source": plan.pair.source,
+        "bucket": plan.pair.target,
+        "exists": plan.exists,
+        "objects": plan.objects,
+        "bytes": plan.size_bytes,
+        "to_copy": plan.copy_objects,
+        "to_copy_bytes": plan.copy_bytes,
+        "settings": [name for name, value in plan.settings.items() if value],
+        "read_through": plan.read_through and not plan.finished,
+        "finished": plan.finished,
+        "not_taken_over": [{"what": loss.text, "option": loss.option} for loss in plan.losses],
+    }
+
+
+def describe_result(result: Result) -> dict[str, Any]:
+    """For --json."""
+    return {
+        "copied": result.copied,
+        "copied_bytes": result.copied_bytes,
+        "same": result.compared[Verdict.SAME],
+        "kept": result.compared[Verdict.KEPT],
+        "gone": result.compared[Verdict.GONE],
+        "deleted": result.deleted,
+        "changed_meanwhile": result.newer,
+        "failed": [vars(failure) for failure in result.failed],
+    }

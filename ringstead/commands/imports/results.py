@@ -1,0 +1,62 @@
+"""How an import ended, whichever kind of server it copied from."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+from typing import Final
+
+from ringstead.commands.imports.compare import Verdict
+from ringstead.commands.imports.endpoints import Failure
+from ringstead.errors import RingsteadError
+
+REFUSED_MAX: Final = 20
+"""So many objects in a row that Ringstead did not take, each after several attempts, end the import."""
+
+
+@dataclass(frozen=True)
+class Failed:
+    """An object or version that was not copied; without a key, a setting."""
+
+    bucket: str
+    key: str
+    reason: str
+    unreadable: bool = False
+    """The source does not give it to these keys."""
+    version: str = ""
+    """Its id at the source."""
+
+
+@dataclass
+class Result:
+    """What an import did, and how both sides compare now. Threads add to it."""
+
+    copied: int = 0
+    copied_bytes: int = 0
+    deleted: int = 0
+    vanished: int = 0
+    failed: list[Failed] = field(default_factory=list)
+    compared: Counter[Verdict] = field(default_factory=Counter)
+    newer: int = 0
+    """Objects that changed at the source since they were copied or listed."""
+
+    def good(self, skip_unreadable: bool) -> bool:
+        """Nothing is missing but what changed meanwhile, and what was to be left out."""
+        return all(failure.unreadable and skip_unreadable for failure in self.failed)
+
+
+class Refusals:
+    """Notices that Ringstead takes no objects any more, because it is full, say."""
+
+    def __init__(self) -> None:
+        self._in_a_row = 0
+
+    def reset(self) -> None:
+        """It took one."""
+        self._in_a_row = 0
+
+    def add(self, failure: Failure) -> None:
+        """It did not take one. Raises RingsteadError."""
+        self._in_a_row += failure.again
+        if self._in_a_row >= REFUSED_MAX:
+            raise RingsteadError(f"stopped, since Ringstead takes no objects: {failure}")
