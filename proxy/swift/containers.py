@@ -190,9 +190,7 @@ async def get_container(service: Service, call: Call) -> Response:
 async def _with_json(service: Service, call: Call, info: ContainerInfo, document: bytes) -> Response:
     """The answer for a page that tells of versions."""
     info = await with_bytes_of_versions(service.store, call.account, call.container, info)
-    response = _listed(call, (), JSON, "container", "", _container_headers(call, info))
-    response.body = document
-    return response
+    return Response(200, format_headers(call, JSON) + _container_headers(call, info), document)
 
 
 async def head_container(service: Service, call: Call) -> Response:

@@ -75,22 +75,17 @@ async def delete_version(store: ObjectStore, target: ObjectName, version: str, c
     """Delete the version with that id of the store for good. Raises NoSuchVersion, and as `remove_current`."""
     info = await stored_version(store, target, version)
     newest = await newest_version(store, target)
-    doomed = await _copies_of(store, target, version, newest)
-    if info is not None:
-        doomed.append(info)
-    if newest is None or not doomed:
-        if version != NULL:
+    if info is None or newest is None:
+        if info is None and version != NULL:
             await store.delete_object(*target, version=version)  # it repairs what an earlier attempt has left
         raise NoSuchVersion("the object has no such version")
-    check_write(conditions, doomed[-1])
-    await _delete(store, target, newest, doomed)
+    check_write(conditions, info)
+    await _delete(store, target, newest, [*await _copies_of(store, target, version, newest), info])
 
 
-async def _copies_of(
-    store: ObjectStore, target: ObjectName, version: str, newest: ObjectInfo | None
-) -> list[ObjectInfo]:
+async def _copies_of(store: ObjectStore, target: ObjectName, version: str, newest: ObjectInfo) -> list[ObjectInfo]:
     """The copies that have restored a version. They are newer than it."""
-    copies = {newest.version: newest} if newest is not None and origin_of(newest) == version else {}
+    copies = {newest.version: newest} if origin_of(newest) == version else {}
     history = History(store, target.account, target.container, certain=True)
     async with aclosing(history.of_name(target.name)) as versions:
         async for listed in versions:

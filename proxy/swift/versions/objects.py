@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -27,6 +28,7 @@ from proxy.store.model import (
     NoSuchContainer,
     NoSuchObject,
     ObjectInfo,
+    Unavailable,
 )
 from proxy.store.names import ObjectName
 from proxy.store.settings import ENABLED, STACK
@@ -39,7 +41,7 @@ from proxy.swift.metadata import expired
 from proxy.swift.objects.reading import DEGRADED
 from proxy.swift.objects.writing import conditions_of, delete_object, unmatched
 from proxy.swift.paths import quote_name
-from proxy.swift.version_ids import coarse, current_id, null_position, origin_of, parse_version
+from proxy.swift.version_ids import RESTORED, coarse, current_id, null_position, origin_of, parse_version
 from proxy.swift.versions.current_link import current_link
 from proxy.swift.versions.deleting import delete_version, remove_current, repeated
 from proxy.swift.versions.restoring import keep_covered_null, pass_on_metadata, restore
@@ -141,6 +143,8 @@ async def _read(operation: Operation, service: Service, call: Call, given: str) 
         raise _with_headers(error, _current_headers(call, None if call.location else call.found)) from error
     headers = response.headers
     own = None if call.location else call.found  # else it is a link's target
+    if own is not None:
+        own = await _as_listed(service, _target(call), own)
     if given == NULL and own is not None and current_id(own) != NULL:
         if not isinstance(response.body, (bytes, memoryview)):
             await response.body.aclose()
@@ -249,9 +253,18 @@ async def _authorize_as_s3(service: Service, call: Call, action: Action, version
 
 async def _current(service: Service, target: ObjectName) -> ObjectInfo | None:
     try:
-        return await service.store.head_object(*target, raw_manifest=True)
+        info = await service.store.head_object(*target, raw_manifest=True)
     except (NoSuchObject, NoSuchContainer):
         return None
+    return await _as_listed(service, target, info)
+
+
+async def _as_listed(service: Service, target: ObjectName, info: ObjectInfo) -> ObjectInfo:
+    """A restoring copy whose original is gone stands for itself."""
+    with suppress(Unavailable):
+        if (origin := origin_of(info)) and await stored_version(service.store, target, origin) is None:
+            return replace(info, metadata={name: value for name, value in info.metadata.items() if name != RESTORED})
+    return info
 
 
 def _is_copy(call: Call) -> bool:

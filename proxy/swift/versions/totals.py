@@ -3,8 +3,8 @@
 Problem: the devices keep totals of the current objects, and of the listing of versions. Null versions can be in either or
 in both, so neither the sum nor the larger one is always right. An account's rows know only the first.
 
-Idea: a small container's versions are added up. For a large one the larger total is taken, as quotas do. An account's listing
-asks its containers only if the account is marked as having versions, so that other accounts pay nothing.
+Idea: a small container's versions are added up. For a large one the larger total is taken, as quotas do. An account's
+listing asks its containers only if the account is marked as having versions, so that other accounts pay nothing.
 """
 
 from __future__ import annotations
