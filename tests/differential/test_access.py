@@ -19,11 +19,12 @@ def share(both: Both, acl: dict[str, list[str]]) -> None:
 def try_everything(both: Both, by: str | None) -> None:
     both.put("c/o")
     for method, path in (
-        *(("HEAD", "c"), ("GET", "c"), ("GET", "c/o"), ("HEAD", "c/o"), ("GET", "c/missing"), ("GET", "missing")),
+        *(("HEAD", "c"), ("GET", "c"), ("GET", "c/o"), ("HEAD", "c/o"), ("GET", "c/missing")),
         *(("PUT", "c/new"), ("POST", "c/o"), ("DELETE", "c/o"), ("PUT", "missing/o"), ("POST", "c"), ("PUT", "c")),
         *(("PUT", "d"), ("DELETE", "d"), ("POST", "")),
     ):
         both.ask(method, path, by=by)
+    both.ask("GET", "missing", by=by, differs="Error pages", ignore=["x-container-sharding"])
 
 
 @pytest.mark.parametrize("level", ["admin", "read-write", "read-only"])
@@ -50,6 +51,32 @@ def test_levels_of_an_account_acl(both: Both, level: str, by: str) -> None:
     both.ask("POST", "", x_account_access_control="{}")
     both.ask("GET", "c", by=by, status=403)
     both.ask("HEAD", "", by=by, status=403)
+
+
+@pytest.mark.parametrize("level", ["admin", "read-write", "read-only"])
+def test_an_account_acl_with_other_features(both: Both, level: str) -> None:
+    """Manifests, links, versions, websites and bulk deletes follow the level."""
+    share(both, {level: [both.other_project]})
+    both.put("c/o")
+    manifest, mine = json.dumps([{"path": "c/o"}]), f"/v1/{both.other_account}/c"
+    both.ask("PUT", "c/large?multipart-manifest=put", manifest, by="other")
+    both.ask("GET", "c/large", by="other")
+    both.ask("PUT", mine, by="other")
+    both.put(f"{mine}/link", b"", by="other", x_symlink_target="c/o", x_symlink_target_account=both.account)
+    both.ask("GET", f"{mine}/link", by="other", status=200)
+    both.ask("PUT", "v", by="other", x_versions_enabled="true")
+    both.ask("PUT", "v/o", b"1", by="other")
+    both.ask("GET", "v?versions&format=json", by="other")
+    both.ask("POST", "c", by="other", x_history_location="v2")
+    both.ask("POST", "c", by="other", x_remove_history_location="x", x_container_meta_web_index="o")
+    both.ask(
+        "POST", "c", by="other", x_container_meta_access_control_allow_origin="*", x_container_meta_quota_count="9"
+    )
+    both.ask("DELETE", "c/large?multipart-manifest=delete", by="other")
+    both.ask("HEAD", "c", by="other")
+    both.ask("POST", "?bulk-delete", "c/o\nc", by="other", content_type="text/plain", accept="application/json")
+    share(both, {})
+    both.ask("GET", f"{mine}/link", by="other", status=403)
 
 
 def test_grantees_of_an_account_acl(both: Both) -> None:

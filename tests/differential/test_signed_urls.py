@@ -134,11 +134,30 @@ def test_references_to_other_objects(both: Both) -> None:
     both.put("c/static?multipart-manifest=put", manifest)
     both.put("c/dynamic", b"", x_object_manifest="d/1")
     both.put("c/near", b"", x_object_manifest="c/o")
-    for path in ("c/static", "c/dynamic", "c/near"):
+    both.put("c/link", b"", x_symlink_target="d/1")
+    both.put("c/near-link", b"", x_symlink_target="c/o")
+    for path in ("c/static", "c/dynamic", "c/near", "c/link", "c/near-link"):
         both.ask("GET", url(both, "GET", path), by=None, status=200)
-        both.ask("GET", url(both, "GET", path) + "&multipart-manifest=get&part-number=1", by=None, status=200)
+        both.ask(
+            "GET", url(both, "GET", path) + "&multipart-manifest=get&part-number=1&symlink=get", by=None, status=200
+        )
         both.ask("GET", url(both, "GET", path, key="inner"), by=None)
+    both.ask("POST", "d", x_container_read=".r:*")
+    both.ask("GET", url(both, "GET", "c/link", key="inner"), by=None, differs="Signed URLs and public data")
     both.ask("DELETE", url(both, "DELETE", "c/static") + "&multipart-manifest=delete", by=None, status=204)
     both.put(url(both, "PUT", "c/plain") + "&multipart-manifest=put", manifest, by=None, x_timestamp="1")
     both.ask("GET", "c/plain")
     both.ask("GET", "d/1", status=200)
+
+
+@pytest.mark.parametrize("key", ["key", "inner"])
+@pytest.mark.parametrize("setting", ["x-versions-enabled", "x-versions-location", "x-history-location"])
+def test_containers_with_versions(both: Both, setting: str, key: str) -> None:
+    """A signed URL writes and deletes as its owner would, and reaches no older version."""
+    both.ask("PUT", "old")
+    both.ask("POST", "c", headers={setting: "true" if setting.endswith("enabled") else "old"})
+    for body in (b"one", b"two"):
+        both.ask("PUT", url(both, "PUT", key=key), body, by=None)
+    both.ask("GET", url(both, "GET", key=key) + "&version-id=null", by=None)
+    both.ask("DELETE", url(both, "DELETE", key=key) + "&version-id=null", by=None)
+    both.ask("GET", "c/o")

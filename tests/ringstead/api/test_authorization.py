@@ -201,3 +201,16 @@ async def test_every_route_with_two_projects_and_three_roles(tmp_path, monkeypat
             answer = await clients["blue", "member"].post(path, json=body)
             expect(answer.status_code in (400, 403, 404) and SECRET not in answer.text, "blue", answer)
     assert not wrong, "\n".join(wrong)
+
+
+async def test_a_guest_passes_no_rule_of_a_project(tmp_path):
+    """Their token shows the role and the catalog, and opens only what every user may ask."""
+    async with served_api(tmp_path) as api:
+        guest = await api.user("red", "guest", role=ProjectRole.GUEST)
+        guest.headers["OpenStack-API-Version"] = "compute latest"
+        shown = await guest.get("/identity/v3/auth/tokens", headers={"X-Subject-Token": guest.headers["X-Auth-Token"]})
+        assert [role["name"] for role in shown.json()["token"]["roles"]] == ["guest"]
+        assert "object-store" in {service["type"] for service in shown.json()["token"]["catalog"]}
+        for method, path, rule in ROUTES:
+            if rule not in (Rule.PUBLIC, Rule.USER):
+                assert (await send(guest, method, path, {"scope": "red"})).status_code == 403, (method, path)

@@ -10,9 +10,12 @@ import httpx
 import pytest
 from botocore.config import Config
 
-from ringstead.api.usage.report import parse_period
+from proxy.metering.counters import Counters
+from proxy.metering.ledger import Ledger
+from ringstead.api.usage.report import parse_period, report
 from scheduler.service.servers import DeleteServer
 from tests.ringstead.api.support import served_api
+from tests.support.small_cluster import small_cluster
 
 NOW_S = datetime(2026, 12, 24, 18, tzinfo=UTC).timestamp()
 
@@ -28,6 +31,16 @@ def test_other_periods_are_refused(start):
     """A day that could be read two ways is not guessed."""
     with pytest.raises(ValueError, match=r"write it like|must be before"):
         parse_period(start, "", NOW_S)
+
+
+async def test_a_service_account_counts_for_its_project(tmp_path):
+    """Both accounts make one line."""
+    async with small_cluster(3) as small:
+        counters = Counters(tmp_path, lambda: NOW_S)
+        for account in ("AUTH_art", "SERVICE_art"):
+            counters.count(account, "GET", 10, 100)
+        [line] = await report(Ledger(small.store, counters), {}, parse_period("2026-12", "", NOW_S + 3600))
+    assert (line.project, line.reads, line.sent_bytes) == ("art", 2, 200)
 
 
 @pytest.mark.cluster

@@ -11,15 +11,17 @@ from starlette.responses import Response
 
 from proxy.metering.counters import Counters
 from proxy.metering.ledger import Ledger
-from ringstead.api.console.frame.routes import NOT_IAM, Menu, Routes
+from ringstead.api.console.frame.routes import Menu, Routes, Rule
 from ringstead.api.console.frame.view import Button, Page, Refused, Size, Table
 from ringstead.api.console.frame.visit import Visit
+from ringstead.api.core import rights
 from ringstead.api.usage.report import Period, ProjectUsage, parse_period, report
 from scheduler.service.usage import ShowUsage
 
 routes = Routes()
 
 _DAY_S = 86_400
+_READER = Rule("reader", lambda visit: rights.is_reader(visit.user))
 
 
 def _month(at_s: float, form: str = "%Y-%m") -> str:
@@ -43,7 +45,7 @@ async def _report(visit: Visit, month: Period) -> list[ProjectUsage]:
     return await report(Ledger(backend.store, Counters(backend.proxy.socket_dir)), cloud, period, project)
 
 
-@routes.page("/usage", "Usage", NOT_IAM, menu=Menu("", "chart-bar", 10))
+@routes.page("/usage", "Usage", _READER, menu=Menu("", "chart-bar", 10))
 async def usage(visit: Visit) -> Page:
     month = _period(visit)
     lines, ended = await _report(visit, month), month.end_s < visit.backend.clock()
@@ -85,7 +87,7 @@ async def usage(visit: Visit) -> Page:
     )
 
 
-@routes.page("/usage/export", "Export CSV", NOT_IAM)
+@routes.page("/usage/export", "Export CSV", _READER)
 async def export(visit: Visit) -> Response:
     month, text = _period(visit), io.StringIO()
     writer = csv.writer(text)

@@ -190,3 +190,16 @@ def test_codes_are_those_of_the_rfc():
     accepted = [bool(codes.spend(profile, "081 804", 1111111109 + off_s)) for off_s in (-60, -30, 0, 30, 60)]
     assert accepted == [False, True, True, True, False]
     assert codes.spend(replace(profile, wrong_codes=codes.WRONG_CODES_MAX), "081804", 1111111109) is None
+
+
+async def test_a_guest_sees_nothing_of_the_project(api):
+    """Neither its buckets nor its usage."""
+    guest = await new_visitor(api, role=ProjectRole.GUEST)
+    await api.backend.store.create_container("AUTH_demo", b"hidden-bucket", {})
+    for path in ("/", "/buckets"):
+        page = await guest.get(path)
+        assert (page.status_code, "hidden-bucket" in page.text, "Objects: " in page.text) == (200, False, False)
+    for path in ("/usage", "/usage/export"):
+        assert (await guest.get(path)).status_code == 403
+    for page in ("browse", "settings", "access", "lifecycle", "uploads"):
+        assert (await guest.get(f"/buckets/{page}", bucket="hidden-bucket")).status_code == 403, page
