@@ -24,11 +24,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from urllib.parse import quote_from_bytes
 
+from proxy.http.message import HeaderList
 from proxy.s3.errors import invalid_argument
 from proxy.s3.object_rows import CONTENTS, VERSION, elements
 from proxy.s3.settings import LIST_KEYS_MAX
-from proxy.s3.xml import element, escape, long_document
-from proxy.store.model import ListedObject, ListedPrefix, ListQuery, ObjectListing
+from proxy.s3.xml import CONTENT_TYPE, element, escape, long_document
+from proxy.store.model import ContainerInfo, ListedObject, ListedPrefix, ListQuery, ObjectListing
 from proxy.store.object_page import ObjectPage
 
 _INT_DIGITS_MAX = 10
@@ -225,6 +226,13 @@ def render_list_v2(bucket: bytes, request: ListRequest, listing: ObjectListing, 
         parts.append(f"<StartAfter>{request.name(request.marker)}</StartAfter>")
     objects = _objects(listing, request, CONTENTS, owner if request.fetch_owner else "")
     return long_document("ListBucketResult", "".join(parts), objects, _prefixes(listing, request))
+
+
+def listing_headers(container: ContainerInfo) -> HeaderList:
+    """Of a page of objects or versions. One that a minority gave says so."""
+    return (
+        [CONTENT_TYPE, (b"x-ringstead-consistency", b"degraded")] if container.consistency.degraded else [CONTENT_TYPE]
+    )
 
 
 def render_list_versions(bucket: bytes, request: ListRequest, listing: ObjectListing, owner: str) -> bytes:

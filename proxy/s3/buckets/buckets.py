@@ -27,6 +27,7 @@ from proxy.s3.listing import (
     count_parameter,
     decode_token,
     encode_token,
+    listing_headers,
     owner_element,
     parse_list_v1,
     parse_list_v2,
@@ -212,13 +213,17 @@ class Buckets:
         """ListObjects."""
         request = parse_list_v1(call.parameters)
         listing = await self._page(call, request.query)
-        return Response(200, [CONTENT_TYPE], render_list_v1(call.bucket, request, listing, _owner(call)))
+        return Response(
+            200, listing_headers(listing.container), render_list_v1(call.bucket, request, listing, _owner(call))
+        )
 
     async def list_v2(self, call: Call) -> Response:
         """ListObjectsV2."""
         request = parse_list_v2(call.parameters)
         listing = await self._page(call, request.query)
-        return Response(200, [CONTENT_TYPE], render_list_v2(call.bucket, request, listing, _owner(call)))
+        return Response(
+            200, listing_headers(listing.container), render_list_v2(call.bucket, request, listing, _owner(call))
+        )
 
     async def _page(self, call: Call, query: ListQuery) -> ObjectListing:
         """An import needs to know what is stored here; everybody else also sees what the bucket's source has."""

@@ -17,7 +17,14 @@ from proxy.s3.call import Call, Operation
 from proxy.s3.dates import iso_date
 from proxy.s3.errors import S3Error
 from proxy.s3.grants import owner_of
-from proxy.s3.listing import ListRequest, document_head, owner_element, parse_list_versions, render_list_versions
+from proxy.s3.listing import (
+    ListRequest,
+    document_head,
+    listing_headers,
+    owner_element,
+    parse_list_versions,
+    render_list_versions,
+)
 from proxy.s3.request.imports import IMPORT
 from proxy.s3.settings import XML_BODY_BYTES_MAX
 from proxy.s3.xml import CONTENT_TYPE, child_text, document, element
@@ -86,11 +93,13 @@ class Versioning:
         owner = owner_element(*owner_of(call.user, call.account, call.settings.creator))
         if not call.settings.versioning:
             plain = await self._store.list_objects(call.account, call.bucket, request.query)
-            return Response(200, [CONTENT_TYPE], render_list_versions(call.bucket, request, plain, owner))
+            return Response(
+                200, listing_headers(plain.container), render_list_versions(call.bucket, request, plain, owner)
+            )
         source = self._store.reads.source if call.settings.source and IMPORT not in call.headers else None
         page = partial(list_versions, self._store.containers) if source is None else source.list_versions
         listing = await page(call.account, call.bucket, request.query, request.version_id_marker)
-        return Response(200, [CONTENT_TYPE], render_versions(call.bucket, request, listing, owner))
+        return Response(200, listing_headers(listing.container), render_versions(call.bucket, request, listing, owner))
 
 
 def check_devices(store: ObjectStore, feature: str = "Versions can be kept") -> None:

@@ -85,7 +85,8 @@ async def test_a_minority_does_not_bring_back_public_access():
         site.elapsed_s += LATER_S
         read = await first.s3("GET", "/bucket/key")
         assert (read.body, read.headers["x-ringstead-consistency"]) == (b"old", "degraded")
-        assert (await first.s3("GET", "/bucket")).texts("Contents/Key") == ["key"]
+        listing = await first.s3("GET", "/bucket")
+        assert (listing.texts("Contents/Key"), listing.headers["x-ringstead-consistency"]) == (["key"], "degraded")
         assert await statuses() == {503}
 
 
