@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import json
-import time
 
 from tests.differential.both import Both
+from tests.support.waiting import until
 
 LATER = "4000000000"
 OPEN = {"X-Open-Expired": "true"}
-WAIT_S = 30
 OF_MANIFESTS = ("x-container-bytes-used",)
 
 
@@ -17,11 +16,8 @@ def expire(both: Both, *paths: str) -> None:
     """Let objects expire, and wait until both servers hide the last."""
     for path in paths:
         both.ask("POST", path, x_delete_after="2", x_object_meta_a="1", status=202)
-    known, deadline_s = len(both.problems), time.monotonic() + WAIT_S
-    while {answer.status for answer in both.answers} != {404}:
-        assert time.monotonic() < deadline_s
-        time.sleep(0.2)
-        both.ask("HEAD", paths[-1])
+    known = len(both.problems)
+    until(lambda: both.ask("HEAD", paths[-1]).status == both.answers[1].status == 404, "expiry", poll_s=0.2)
     del both.problems[known:]
 
 

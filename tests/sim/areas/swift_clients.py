@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import nullcontext
 from hashlib import md5
+from math import inf, nextafter
 from random import Random
 from typing import Any
 
@@ -98,7 +99,8 @@ class SwiftClients(WebClients):
         change = history.begin(value, self._world.now_s)
         outcome = await request
         if is_certain(outcome) and succeeded(outcome):
-            change.acknowledged_s = self._world.now_s
+            # On one machine a request can take no virtual time, and would then count as its own successor.
+            change.acknowledged_s = max(self._world.now_s, nextafter(change.began_s, inf))
         elif 400 <= status_of(outcome) < 500 and value is not None:
             history.changes.remove(change)
         return outcome
