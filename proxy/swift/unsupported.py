@@ -1,10 +1,10 @@
 """Features of Swift that are missing here: a request for one is refused, and the answer names it.
 
-Problem: Swift's clients take 2xx for "done". A setting that is stored and has no effect, a symlink that is an empty
-object, or `DELETE o?version-id=…` that deletes the current object is worse than an error.
+Problem: Swift's clients take 2xx for "done". A setting that is stored and has no effect, or a write of a range that
+replaces the whole object, is worse than an error.
 
-Idea: the tables below name each header and query parameter that Swift's middlewares act on and that nothing here reads.
-Whoever builds a feature removes its lines. A value that asks for what is the case anyway (no versioning) is
+Idea: the tables below name each header that Swift's middlewares act on and that nothing here reads.
+Whoever builds a feature removes its lines. A value that asks for what is the case anyway (no sharding) is
 accepted, so that settings can be cleared.
 
 Rejected: refusing every header and parameter that is not known. Proxies and browsers add their own, and Swift ignores them.

@@ -34,12 +34,16 @@ from proxy.swift.versions.history import History, is_unlinking
 
 
 async def restore(store: ObjectStore, target: ObjectName, version: str, conditions: Conditions) -> ObjectInfo:
-    """Make the version with that id of the store current, and return it. Raises SwiftError 404, Overwritten."""
+    """Make the version with that id of the store current, and return it. Raises SwiftError 400 and 404, Overwritten."""
     if version == NULL:
         version = await keep_covered_null(store, target) or NULL
     info = await stored_version(store, target, version)
-    if info is None or info.delete_marker:
+    if info is None:
         raise SwiftError(404, "The specified version does not exist")
+    if info.delete_marker:  # Swift fails on the marker's content type
+        raise SwiftError(
+            400, "Invalid Content-Type, swift_* is not a valid parameter name. The version is a delete marker."
+        )
     newest = await newest_version(store, target)
     if newest is None:
         raise Overwritten("the version was deleted meanwhile")
