@@ -145,7 +145,7 @@ def test_a_version_is_made_current(both):
     both.ask("DELETE", f"v/o?version-id={three}", status=204)
     look(both)
     marker = both.ask("DELETE", "v/copy").headers[ID]
-    both.ask("PUT", f"v/copy?version-id={marker}", status=400)
+    both.ask("PUT", f"v/copy?version-id={marker}", status=400, **REFUSED)
 
 
 def test_an_object_from_before_gets_an_id(both):
