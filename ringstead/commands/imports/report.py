@@ -46,15 +46,16 @@ def print_sizes(noun: str, names: Sequence[str], plans: Sequence[BucketPlan]) ->
     print_table((noun, "objects", "size", "to copy", "size"), rows, left=(noun,))
 
 
-def print_remarks(plans: Sequence[BucketPlan]) -> None:
-    """Settings, what would be lost, and what is left as it is."""
+def print_remarks(plans: Sequence[BucketPlan], accepted: bool = False) -> None:
+    """Settings, what would be lost, and what is left as it is. `accepted`: the options accept all losses."""
     for plan in plans:
         if plan.finished:
             click.echo(f"{plan.pair.target}: its migration was finished; nothing more is imported")
         elif names := [name for name, value in plan.settings.items() if value]:
             click.echo(printable(f"{plan.pair.source}: with {', '.join(names)}"))
     if any(plan.losses for plan in plans):
-        click.echo("\nNothing is copied until the options in brackets accept this:")
+        until = "Nothing is copied until the" if not accepted else "The"
+        click.echo(f"\n{until} options in brackets accept this:")
     for plan in plans:
         for option in sorted({loss.option for loss in plan.losses}):
             texts = ", ".join(loss.text for loss in plan.losses if loss.option == option)
@@ -69,12 +70,16 @@ def print_remarks(plans: Sequence[BucketPlan]) -> None:
             click.echo(f"\n{text} {count_text(count, 'object')}")
 
 
-def check_losses(plans: Sequence[BucketPlan], options: dict[str, Any], skipped: Collection[str]) -> None:
-    """Raises UsageError for what would be lost without an option that accepts it."""
+def missing_options(plans: Sequence[BucketPlan], options: dict[str, Any], skipped: Collection[str]) -> list[str]:
+    """Those that a loss needs, and that are not given."""
     given = {f"--{name.replace('_', '-')}" for name, value in options.items() if value is True}
     given |= {f"--skip-setting {name}" for name in skipped}
-    missing = sorted({loss.option for plan in plans for loss in plan.losses} - given)
-    if missing:
+    return sorted({loss.option for plan in plans for loss in plan.losses} - given)
+
+
+def check_losses(plans: Sequence[BucketPlan], options: dict[str, Any], skipped: Collection[str]) -> None:
+    """Raises UsageError for what would be lost without an option that accepts it."""
+    if missing := missing_options(plans, options, skipped):
         raise UsageError(
             f"nothing was copied: not everything can be taken over; to go on without it, add {' '.join(missing)}"
         )

@@ -106,7 +106,7 @@ def swift(data: Path, as_json: bool, **options: Any) -> int:
     """
     from ringstead.commands.imports.endpoints import Failure
     from ringstead.commands.imports.memory import Memory
-    from ringstead.commands.imports.report import check_losses, describe_result
+    from ringstead.commands.imports.report import check_losses, describe_result, missing_options, print_remarks
     from ringstead.commands.imports.swift.run import SwiftImport
     from ringstead.commands.imports.workers import Limit, Workers, cleaned_up, show
 
@@ -127,7 +127,9 @@ def swift(data: Path, as_json: bool, **options: Any) -> int:
             plans = [plan for account in accounts for plan in (account, *account.containers)]
             described = {"accounts": [_describe(account) for account in accounts]}
             if not as_json:
-                _print_plans(accounts, [] if options["verify"] else plans)
+                _print_sizes(accounts)
+                if not options["verify"]:
+                    print_remarks(plans, accepted=not missing_options(plans, options, choices.skipped))
             if options["dry_run"]:
                 if as_json:
                     click.echo(json.dumps(described))
@@ -262,8 +264,8 @@ def _expanded(values: Sequence[str]) -> Iterator[str]:
         yield from lines
 
 
-def _print_plans(accounts: Sequence[Plan], remarked: Sequence[Plan]) -> None:
-    from ringstead.commands.imports.report import print_remarks, print_sizes
+def _print_sizes(accounts: Sequence[Plan]) -> None:
+    from ringstead.commands.imports.report import print_sizes
     from ringstead.commands.imports.workers import printable
 
     for account in accounts:
@@ -271,7 +273,6 @@ def _print_plans(accounts: Sequence[Plan], remarked: Sequence[Plan]) -> None:
         click.echo(printable(f"{account.pair.source} -> {account.pair.target}: {count}"))
         if account.containers:
             print_sizes("container", [plan.source.container for plan in account.containers], account.containers)
-    print_remarks(remarked)
 
 
 def _print_result(result: Result, took_s: float, failed_file: Path, verified: bool) -> None:

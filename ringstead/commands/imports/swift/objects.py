@@ -22,6 +22,7 @@ from ringstead.commands.imports.swift.connection import Answer, SwiftFailure
 from ringstead.commands.imports.swift.history import Row, parse_time
 from ringstead.commands.imports.swift.server import Fields, Place, Server
 
+BROKEN: Final = "broken"
 DELETE_AT: Final = "x-delete-at"
 DYNAMIC: Final = "x-object-manifest"
 _KEPT: Final = frozenset((*STANDARD, "content-type", DELETE_AT, DYNAMIC))
@@ -70,6 +71,11 @@ class Described:
         """Of the metadata, without the expiry, which a version has only while it is current."""
         items = sorted(item for item in self.metadata.items() if item[0] != DELETE_AT)
         return hashlib.sha256(json.dumps(items).encode()).hexdigest()[:32]
+
+    @property
+    def pins(self) -> bool:
+        """It can be written only while other objects have certain ETags."""
+        return self.segments is not None or (self.link is not None and bool(self.link.etag))
 
     @property
     def refers(self) -> bool:
@@ -136,8 +142,14 @@ def link_headers(target: Server, link: Link) -> dict[str, str]:
     return headers
 
 
-def is_broken(server: Server, account: str, described: Described, depth: int = 0) -> bool:
-    """Whether a segment or a static link's target is gone or has changed on this server. Raises SwiftFailure, Stopped."""
+def check_whole(server: Server, account: str, described: Described) -> None:
+    """Raises SwiftFailure, with the code BROKEN if what a manifest or a static link names is lost on this server."""
+    if described.pins and _is_broken(server, account, described):
+        what = "its target" if described.link else "one of its segments"
+        raise SwiftFailure(server.name, BROKEN, f"{what} is gone or has changed")
+
+
+def _is_broken(server: Server, account: str, described: Described, depth: int = 0) -> bool:
     if (link := described.link) is not None:
         itself = server.head(link.target, {"symlink": "get"}) or {}
         return not link.large and link.etag not in (_etag(itself), itself.get("x-symlink-target-etag"))
@@ -147,7 +159,7 @@ def is_broken(server: Server, account: str, described: Described, depth: int = 0
         if found is None or _etag(found) != etag:
             return True
         inner = describe(server, place, Row(place.name, 0)) if _is_static(found) and depth < _DEPTH_MAX else None
-        if inner is not None and inner.segments and is_broken(server, account, inner, depth + 1):
+        if inner is not None and inner.segments and _is_broken(server, account, inner, depth + 1):
             return True
     return False
 

@@ -30,10 +30,11 @@ from ringstead.commands.imports.survey import SKIP_SETTING, Choices
 from ringstead.commands.imports.swift.connection import SwiftFailure
 from ringstead.commands.imports.swift.history import Step
 from ringstead.commands.imports.swift.names import Names
+from ringstead.commands.imports.swift.objects import BROKEN
 from ringstead.commands.imports.swift.server import Server
 from ringstead.commands.imports.swift.settings import copy_group, create, loosens, settings_in
 from ringstead.commands.imports.swift.survey import Plan, Survey
-from ringstead.commands.imports.swift.transfer import BROKEN, NotYet, Outcome, Transfer
+from ringstead.commands.imports.swift.transfer import NotYet, Outcome, Transfer
 from ringstead.commands.imports.swift.verify import Verifier, different_settings
 from ringstead.commands.imports.workers import Amount, Limit, Progress, Workers, show
 from ringstead.errors import RingsteadError

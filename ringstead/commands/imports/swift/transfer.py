@@ -27,8 +27,8 @@ from ringstead.commands.imports.swift.names import Names
 from ringstead.commands.imports.swift.objects import (
     DELETE_AT,
     Described,
+    check_whole,
     describe,
-    is_broken,
     link_headers,
     open_object,
     relinked,
@@ -39,8 +39,6 @@ from ringstead.commands.imports.swift.survey import Plan
 from ringstead.commands.imports.workers import Limit, Progress
 
 AS_IMPORT: Final = {IMPORT.decode(): "object"}
-BROKEN: Final = "broken"
-"""The code of a failure: what the object refers to is missing at the source too."""
 _EXPIRES_SOON_S: Final = 5
 
 
@@ -226,11 +224,8 @@ class Transfer:
             failure.again = True  # the next attempt sees who was quicker: a client, or an attempt whose answer was lost
         if failure.status == 400 and _expires_soon(there.metadata):
             return Outcome.VANISHED
-        pins = there.segments is not None or (there.link is not None and there.link.etag)
-        if pins and failure.status in (400, 409) and "Not imported" not in str(failure):
-            if is_broken(self._source, plan.source.account, there):
-                what = "its target" if there.link else "one of its segments"
-                raise SwiftFailure(self._source.name, BROKEN, f"{what} is gone or has changed") from failure
+        if there.pins and failure.status in (400, 409) and "Not imported" not in str(failure):
+            check_whole(self._source, plan.source.account, there)
             raise NotYet(str(failure)) from failure
         raise failure
 

@@ -1,4 +1,4 @@
-"""`--verify`: read every object on both servers, and say in what they differ. Nothing is written, and no note is trusted."""
+"""`--verify`: read every object on both servers, and say in what they differ. Nothing is written."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from ringstead.commands.imports.streams import Body
 from ringstead.commands.imports.swift.connection import Answer
 from ringstead.commands.imports.swift.history import Step
 from ringstead.commands.imports.swift.names import Names
-from ringstead.commands.imports.swift.objects import open_object, relinked
+from ringstead.commands.imports.swift.objects import check_whole, open_object, relinked
 from ringstead.commands.imports.swift.server import Server
 from ringstead.commands.imports.swift.settings import differing, settings_in
 from ringstead.commands.imports.swift.survey import Plan
@@ -40,6 +40,7 @@ class Verifier:
             return None
         with closing(opened[1]):
             if step.here is None:
+                check_whole(self._source, plan.source.account, opened[0])
                 return MISSING
             there = relinked(opened[0], self._names.account)
             digest = self._digest(opened[1], counted=True) if there.etag else ""
