@@ -119,7 +119,6 @@ def info_document(settings: SwiftSettings, version: str, policies: PolicyTable |
         },
         "ringstead": {"version": version},
         "tempauth": {"account_acls": True},
-        "keystoneauth": {},
         "container_acl": {},
         "s3api": {
             "max_bucket_listing": s3.LIST_KEYS_MAX,

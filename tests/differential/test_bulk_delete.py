@@ -41,7 +41,7 @@ def test_lists_that_are_refused(both: Both) -> None:
     both.ask("POST", BULK, "\n" * 9_999 + "c/o\n")
     both.ask("POST", BULK, "\n" * 10_000 + "c/o")
     both.ask("POST", BULK, status=200)
-    for content_type in ("text/plain; charset=utf-8", "application/json", "application/x-www-form-urlencoded", ""):
+    for content_type in ("text/plain; charset=utf-8", "application/json", ""):
         both.ask("POST", BULK, "c/none", content_type=content_type)
 
 

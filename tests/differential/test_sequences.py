@@ -1,7 +1,7 @@
 """Seeded random sequences that combine versions, archives, links, large objects, copies, ACLs and signed URLs.
 
-Few names make the features meet. A sequence ends at its first difference, because the servers' states may differ from then on.
-RINGSTEAD_SEQUENCES=FIRST-LAST chooses other seeds.
+Few names make the features meet. A sequence ends at its first difference, because the servers' states may differ from then
+on. Requests that the manual lists as different are left out. RINGSTEAD_SEQUENCES=FIRST-LAST chooses other seeds.
 """
 
 from __future__ import annotations
@@ -37,6 +37,8 @@ class Sequence:
         self.random = random.Random(seed)
         self.containers = self.random.sample(list(KINDS), 2)
         self.version_ids: dict[str, list[str]] = {}
+        self.not_restored: set[str] = set()
+        """Markers and links: see "Symlinks and versions" in the manual."""
         both.ask("POST", "", x_account_meta_temp_url_key=KEY)
         for segment in SEGMENTS:
             both.put(segment, segment * 3)
@@ -70,13 +72,19 @@ class Sequence:
 
     def metadata(self) -> dict[str, str]:
         value = str(self.random.randrange(100))
-        return self.some(x_object_meta_a=value, x_object_meta_b=value, content_type=f"x/{value}", cache_control="no-cache")
+        return self.some(
+            x_object_meta_a=value, x_object_meta_b=value, content_type=f"x/{value}", cache_control="no-cache"
+        )
 
     def ask(self, method: str, path: str, body: str | None = None, **arguments) -> None:
+        if arguments.get("by") == "other":
+            arguments |= {"differs": "Refusals with `version-id`", "ignore": ["x-object-version-id"]}
         answer = self.both.ask(method, path, body, **arguments)
-        if version_id := answer.headers.get("x-object-version-id"):
-            if method in ("PUT", "DELETE") and not path.startswith("/"):
-                self.version_ids.setdefault(path.partition("?")[0], []).append(version_id)
+        version_id = answer.headers.get("x-object-version-id")
+        if version_id and method in ("PUT", "DELETE") and arguments.get("by") != "other":
+            self.version_ids.setdefault(path.partition("?")[0], []).append(version_id)
+            if method == "DELETE" or "x_symlink_target" in arguments or "symlink" in path:
+                self.not_restored.add(version_id)
 
     def put(self) -> None:
         body = self.random.randbytes(self.random.choice((0, 1, 20))).hex()
@@ -88,8 +96,6 @@ class Sequence:
     def read(self) -> None:
         method, path = self.random.choice(("GET", "GET", "HEAD")), self.path()
         query = self.random.choice(("", "", "", "?symlink=get", "?part-number=1", "signed"))
-        if "symlink" in query and path.startswith("versioned"):
-            query = ""  # Swift would show the link that it keeps in the object's place
         if query == "signed":
             message = f"{method}\n{NEVER}\n/v1/{self.both.account}/{path.replace('%C3%BC%20', 'ü ')}"
             signature = hmac.new(KEY.encode(), message.encode(), hashlib.sha256).hexdigest()
@@ -107,8 +113,8 @@ class Sequence:
     def copy(self) -> None:
         source, target = self.path(), self.path()
         query = self.random.choice(("", "", "?symlink=get", "?multipart-manifest=get"))
-        if "symlink" in query and source.startswith("versioned"):
-            query = ""
+        if "symlink" in query and (source.startswith("versioned") or source == target):
+            query = ""  # Swift would copy the link that it keeps in a versioned object's place
         headers = self.metadata() | self.some(x_fresh_metadata="true")
         if self.random.random() < 0.5:
             self.ask("COPY", source + query, destination=target, **headers)
@@ -117,13 +123,15 @@ class Sequence:
 
     def link(self) -> None:
         path, target = self.path(), self.random.choice((self.path(), self.path(), SEGMENTS[0]))
+        if target == path or target.startswith("versioned"):
+            target = SEGMENTS[1]
         headers = self.metadata()
         if self.random.random() < 0.3 and (target in SEGMENTS or not path.startswith(("stack", "history"))):
             # Swift can't archive a static link whose target has changed. A manifest's ETag holds times.
             found = self.both.ask("HEAD", target).headers
             if "x-manifest-etag" not in found:
                 headers["x_symlink_target_etag"] = found.get("etag", "0" * 32).strip('"')
-        self.ask("PUT", path, x_symlink_target=target, **headers)
+        self.ask("PUT", path, x_symlink_target=target, differs="Error pages", ignore=["body"], **headers)
 
     def static_manifest(self) -> None:
         entries = [{"path": f"/{segment}"} for segment in self.random.choices(SEGMENTS, k=self.random.randint(1, 3))]
@@ -142,15 +150,20 @@ class Sequence:
         if container in ("stack", "history") and self.random.random() < 0.5:
             container += "-archive"
         elif container == "versioned" and self.random.random() < 0.7:
-            query += "&versions"
-        self.ask("GET", f"{container}?format=json{query}", differs="Bytes of manifests", ignore=["x-container-bytes-used"])
+            query = query.replace("&reverse=1", "") + "&versions"  # in reverse Swift calls the oldest the latest
+        self.ask(
+            "GET", f"{container}?format=json{query}", differs="Bytes of manifests", ignore=["x-container-bytes-used"]
+        )
 
     def by_version(self) -> None:
         if self.version_ids:
             path = self.random.choice(sorted(self.version_ids))
-            method = self.random.choice(("GET", "GET", "HEAD", "PUT", "DELETE", "COPY"))
-            headers = {"destination": self.path()} if method == "COPY" else {}
-            self.ask(method, f"{path}?version-id={self.random.choice(self.version_ids[path])}", **headers)
+            version_id = self.random.choice(self.version_ids[path])
+            method = self.random.choice(
+                ("GET", "HEAD", "DELETE", "COPY", "GET" if version_id in self.not_restored else "PUT")
+            )
+            more = {"COPY": {"destination": self.path()}, "PUT": {"ignore": ["etag"]}}  # a manifest's ETag holds times
+            self.ask(method, f"{path}?version-id={version_id}", **more.get(method, {}))
 
     def share(self) -> None:
         acl = self.random.choice((f"{self.both.other_project}:owner", ""))

@@ -40,6 +40,8 @@ from proxy.swift.summaries import (
 
 _LINE_BYTES_MAX = 3 * 1300
 """A name's bytes, percent-encoded, and slashes."""
+_LIST_TYPES = (b"text/plain", b"application/x-www-form-urlencoded")
+"""The second is what curl sends unless it is told otherwise."""
 
 
 class Deletion(NamedTuple):
@@ -82,7 +84,7 @@ def check_acceptable(call: Call) -> None:
 
 async def _read_list(call: Call, settings: SwiftSettings) -> bytes:
     """Raises SwiftError 406, 411, 413."""
-    if not (call.headers.get(b"content-type") or b"text/plain").startswith(b"text/plain"):
+    if not (call.headers.get(b"content-type") or b"text/plain").startswith(_LIST_TYPES):
         raise SwiftError(406)
     if call.request.body.length == 0 and b"content-length" not in call.headers:
         raise SwiftError(411)

@@ -11,6 +11,7 @@ container that encrypts: a manifest is plaintext, so that describing and repairi
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple
@@ -78,6 +79,8 @@ async def put_manifest(service: Service, call: Call) -> Response:
     """PUT ?multipart-manifest=put: 201, 202 for a heartbeat; 400 with the segments that are wrong, 411, 413, 422."""
     data = await _read_manifest(call, service.settings.slo_manifest_bytes_max)
     entries = parse_manifest(data, service.settings, (call.container, call.name))
+    if call.headers.get(b"etag", b"").strip(b'"') == hashlib.md5(data, usedforsecurity=False).hexdigest().encode():
+        del call.headers[b"etag"]  # a client that sends every body's MD5 promises nothing about the segments
     if any(entry.data for entry in entries):
         _check_inline(service, call)
     if says_yes(call, "heartbeat"):
