@@ -19,6 +19,7 @@ Invariant: a proxy treats a deleted account as existing for `CACHE_S` at most, e
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from dataclasses import replace
 
@@ -107,7 +108,7 @@ class Accounts:
         if new or metadata:
             put = self._catalogs.put_settings if metadata else self._catalogs.put_catalog
             await put(ACCOUNT, account_key(account), metadata, create=True)
-            self._deleted_cache.pop(account, None)
+            await self._changed(account)
         return new
 
     async def update_account(self, account: str, changes: Mapping[str, str]) -> None:
@@ -115,7 +116,16 @@ class Accounts:
         await self.head_account(account)
         if not await self._catalogs.put_settings(ACCOUNT, account_key(account), changes, create=False):
             raise NoSuchAccount(f"account {account} does not exist")
+        await self._changed(account)
+
+    async def _changed(self, account: str) -> None:
         self._deleted_cache.pop(account, None)
+        await self._catalogs.announce(account, b"")
+
+    def expire(self, account: str) -> None:
+        """Read an account's settings again next time. Degraded reads still know whether it was deleted."""
+        if (seen := self._deleted_cache.get(account)) is not None:
+            self._deleted_cache[account] = (-math.inf, seen[1])
 
     async def ensure_account(self, account: str, *, stale: bool = False) -> None:
         """Raise AccountDeleted if the account was deleted more than a few seconds ago, Unavailable if no majority says.
@@ -178,7 +188,7 @@ class Accounts:
         changes = {DELETED: str(microseconds(timestamp))}
         if not await self._catalogs.put_settings(ACCOUNT, account_key(account), changes, create=False):
             raise NoSuchAccount(f"account {account} does not exist")
-        self._deleted_cache.pop(account, None)
+        await self._changed(account)
 
     async def account_metadata(self, account: str) -> Metadata | None:
         """An account's metadata, also of one that is marked as deleted; None where there is none. Raises Unavailable."""

@@ -23,7 +23,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -87,6 +87,8 @@ class Catalogs:
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
+        self.announce: Callable[[str, bytes], Awaitable[None]] = _tell_nobody
+        """Tells nearby processes that a container's settings have changed; with b"", an account's. Never fails."""
 
     async def find_catalog(self, space: int, key: bytes) -> tuple[Catalog | None, Consistency]:
         found, degraded = await self._replicas_of(space, key)
@@ -349,6 +351,10 @@ class Catalogs:
                 return merged, consistency, agreed_on.items, agreed_on.truncated
             items, truncated = await merged_page(*asked)
         return merged, consistency, items, truncated
+
+
+async def _tell_nobody(account: str, container: bytes) -> None:
+    """For a process without neighbours."""
 
 
 def _is_slow(query: ListQuery) -> bool:

@@ -110,6 +110,8 @@ class Containers:
         if new or metadata:
             put = self.catalogs.put_settings if metadata and not internal(container) else self.catalogs.put_catalog
             await put(CONTAINER, key, metadata, create=True)
+            if not new and not internal(container):
+                await self.catalogs.announce(account, container)
             began_s = self.cluster.monotonic()
             catalog, consistency = await self.catalogs.find_settings(CONTAINER, key)
             if catalog is None or not is_live(catalog):
@@ -141,10 +143,12 @@ class Containers:
         """Merge metadata; an empty value removes its item. Raises NoSuchContainer, Unavailable."""
         if not await self.catalogs.put_settings(CONTAINER, container_key(account, container), changes, create=False):
             raise NoSuchContainer("the container does not exist")
+        if not internal(container):
+            await self.catalogs.announce(account, container)
         try:
             await self.confirmed_container(account, container)  # so that the change is felt here at once
         except StoreError:
-            self._expire(account, container)
+            self.expire(account, container)
 
     async def delete_container(self, account: str, container: bytes, confirm: Confirm | None = None) -> None:
         """Delete a container without objects or versions. Raises NoSuchContainer, ContainerNotEmpty.
@@ -165,6 +169,7 @@ class Containers:
         )
         if not timestamp:
             raise ContainerNotEmpty("an object has just been stored in the container")
+        await self.catalogs.announce(account, container)
         if not internal(container):
             await self._put_account_row(account, container, timestamp, deleted=True, only_if_new=False)
 
@@ -339,7 +344,7 @@ class Containers:
         self._cache.pop((account, container), None)
         self._home_cache.pop((account, container), None)
 
-    def _expire(self, account: str, container: bytes) -> None:
+    def expire(self, account: str, container: bytes) -> None:
         """Look again next time, but keep the settings for the writes that are under way (`last_settings`)."""
         place = (account, container)
         if place in self._cache:
@@ -380,7 +385,7 @@ class Containers:
         if result.applied >= placement.need:
             return result
         if Status.NO_CATALOG in result.statuses:
-            self._expire(account, container)
+            self.expire(account, container)
             return await self._settle_no_catalog(account, container, placement, row)
         raise shortage(result.statuses, result.detail, result.applied, placement.need)
 

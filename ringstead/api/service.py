@@ -26,6 +26,7 @@ from ringstead.api.identity.ldap import ldap_users
 from ringstead.errors import ClusterBusy, ConfigError
 from ringstead.processes.control import control_path, serve_control
 from ringstead.processes.life import Stop
+from ringstead.processes.neighbours import Neighbours
 from ringstead.rings.following import RingFollower
 from ringstead.rings.in_force import addresses
 from ringstead.rings.spread import sources_of
@@ -76,6 +77,7 @@ async def serve_api(
     key = load_cluster_key(config.cluster_key_file)
     store = ObjectStore(cluster, master_keys=MasterKeyFile(proxy).load)
     store.reads.source = ReadThrough(store, key)
+    Neighbours(store, proxy.socket_dir, config.title)  # so that the proxies follow the console's changes
 
     def now_s() -> float:
         return store.now_us() / 1e6

@@ -47,6 +47,7 @@ from ringstead.errors import ClusterBusy, ConfigError
 from ringstead.processes.control import Answer, control_path, serve_control
 from ringstead.processes.file_limit import connections_within, raise_file_limit
 from ringstead.processes.life import Stop
+from ringstead.processes.neighbours import Neighbours
 from ringstead.rings.following import RingFollower
 from ringstead.rings.in_force import addresses
 from ringstead.rings.spread import sources_of
@@ -203,6 +204,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         nursery.start_soon(ledger.run, accounts)
         nursery.start_soon(activity.logs.run, config.bucket_log_interval_s)
         await nursery.start(serve_control, control_path(config.socket_dir, config.title), {"statistics": statistics})
+        await nursery.start(Neighbours(store, config.socket_dir, config.title).run)
         async with trio.open_nursery() as serving:
             await serving.start(partial(server.serve, listeners))
             ready()
