@@ -216,8 +216,9 @@ def test_segments_that_are_wrong(big: Both, query: str) -> None:
         manifest(big, [{"path": path}, *PATHS], query=query)
     manifest(big, [{"path": "s/empty", "range": "0-"}, {"path": "s/empty", "range": "-1"}], query=query)
     manifest(big, [{"path": "s/a", "etag": ""}, {"path": "s/a", "size_bytes": 0}], query=query)
-    for etag in (ETAG, f'"{ETAG}"', "", "other", ETAG.upper(), md5(json.dumps(PATHS))):
+    for etag in (ETAG, f'"{ETAG}"', "", "other", ETAG.upper()):
         manifest(big, query=query, etag=etag)
+    manifest(big, path="c/lenient", query=query, etag=md5(json.dumps(PATHS)), differs=LENIENT)
     pages = {"ignore": ("body",), "differs": "Error pages"} if query else {}
     manifest(big, path="none/big", query=query, **pages)
     manifest(big, query=query, if_none_match="*", **pages)
