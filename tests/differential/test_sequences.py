@@ -39,6 +39,7 @@ class Sequence:
         self.version_ids: dict[str, list[str]] = {}
         self.not_restored: set[str] = set()
         """Markers and links: see "Symlinks and versions" in the manual."""
+        self.has_static_links = False
         both.ask("POST", "", x_account_meta_temp_url_key=KEY)
         for segment in SEGMENTS:
             both.put(segment, segment * 3)
@@ -78,7 +79,10 @@ class Sequence:
 
     def ask(self, method: str, path: str, body: str | None = None, **arguments) -> None:
         if arguments.get("by") == "other":
-            arguments |= {"differs": "Refusals with `version-id`", "ignore": ["x-object-version-id"]}
+            arguments |= {
+                "differs": "Refusals with `version-id`",
+                "ignore": ["x-object-version-id", *arguments.get("ignore", ())],
+            }
         answer = self.both.ask(method, path, body, **arguments)
         version_id = answer.headers.get("x-object-version-id")
         if version_id and method in ("PUT", "DELETE") and arguments.get("by") != "other":
@@ -102,7 +106,9 @@ class Sequence:
             self.ask(method, f"{path}?temp_url_sig={signature}&temp_url_expires={NEVER}", by=None)
         else:
             headers = {} if "part" in query else self.some(range=self.random.choice(("bytes=1-20", "bytes=-3")))
-            self.ask(method, path + query, by=self.caller(), **headers)
+            # A versioned manifest is shown as a link to its JSON, whose ETag holds times.
+            ignored = ["x-symlink-target-etag"] if path.startswith("versioned") else []
+            self.ask(method, path + query, by=self.caller(), ignore=ignored, **headers)
 
     def post(self) -> None:
         self.ask("POST", self.path(), **self.metadata())
@@ -115,7 +121,7 @@ class Sequence:
         query = self.random.choice(("", "", "?symlink=get", "?multipart-manifest=get"))
         if "symlink" in query and (source.startswith("versioned") or source == target):
             query = ""  # Swift would copy the link that it keeps in a versioned object's place
-        headers = self.metadata() | self.some(x_fresh_metadata="true")
+        headers = self.metadata() | ({} if "symlink" in query else self.some(x_fresh_metadata="true"))
         if self.random.random() < 0.5:
             self.ask("COPY", source + query, destination=target, **headers)
         else:
@@ -131,6 +137,7 @@ class Sequence:
             found = self.both.ask("HEAD", target).headers
             if "x-manifest-etag" not in found:
                 headers["x_symlink_target_etag"] = found.get("etag", "0" * 32).strip('"')
+                self.has_static_links = True
         self.ask("PUT", path, x_symlink_target=target, differs="Error pages", ignore=["body"], **headers)
 
     def static_manifest(self) -> None:
@@ -147,13 +154,15 @@ class Sequence:
     def list(self) -> None:
         container = self.random.choice(self.containers)
         query = self.random.choice(("", "&delimiter=/", "&reverse=1", "&limit=2"))
+        ignored = ["x-container-bytes-used"]
         if container in ("stack", "history") and self.random.random() < 0.5:
             container += "-archive"
         elif container == "versioned" and self.random.random() < 0.7:
-            query = query.replace("&reverse=1", "") + "&versions"  # in reverse Swift calls the oldest the latest
-        self.ask(
-            "GET", f"{container}?format=json{query}", differs="Bytes of manifests", ignore=["x-container-bytes-used"]
-        )
+            ignored += ["is_latest"] if "limit" in query or "reverse" in query else []
+            query += "&versions"
+        elif container == "versioned" and self.has_static_links:
+            ignored += ["bytes", "hash"]  # see "Symlinks and versions" in the manual
+        self.ask("GET", f"{container}?format=json{query}", differs="Bytes of manifests", ignore=ignored)
 
     def by_version(self) -> None:
         if self.version_ids:

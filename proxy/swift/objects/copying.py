@@ -41,8 +41,8 @@ _OF_THE_COPY = frozenset(
 """Headers that neither subrequest gets."""
 _OF_THE_SOURCE = frozenset((b"if-match", b"if-unmodified-since", b"if-modified-since", b"range"))
 """Headers that the PUT does not get."""
-_OF_A_LINK = (b"x-symlink-target", b"x-symlink-target-account", b"x-symlink-target-etag")
-"""Headers of the GET's answer that the PUT checks anew, like X-Delete-At."""
+_TAKEN_OVER = (b"x-delete-at", b"x-symlink-target", b"x-symlink-target-account", b"x-symlink-target-etag")
+"""Headers of the GET's answer that the PUT checks anew."""
 
 
 class _Source(NamedTuple):
@@ -147,8 +147,7 @@ def _put_call(service: Service, call: Call, source: _Source, target: ObjectName,
     if length is None or length > service.settings.file_size_bytes_max:
         raise SwiftError(413, "the copy would be larger than one object may be; copy its manifest")
     fresh = truthy(call.headers.get(b"x-fresh-metadata"))
-    taken_over = _OF_A_LINK if fresh else (*_OF_A_LINK, b"x-delete-at")
-    headers = {header: source.headers[header] for header in taken_over if header in source.headers}
+    headers = {} if fresh else {header: source.headers[header] for header in _TAKEN_OVER if header in source.headers}
     headers |= {header: value for header, value in call.headers.items() if header not in _OF_THE_COPY | _OF_THE_SOURCE}
     headers[b"content-length"] = b"%d" % length
     headers[b"content-type"] = call.headers.get(b"content-type") or source.headers[b"content-type"]
