@@ -25,11 +25,13 @@ BEYOND_PROJECT_QUOTA: Final = ContextVar("beyond_project_quota", default=False)
 """Only the bucket's own quota limits a write."""
 
 
-def exempt(exemption: ContextVar[bool], function: Callable[P, Awaitable[T]]) -> Callable[P, Awaitable[T]]:
-    """`function`, run with that exemption."""
+def exempt(
+    exemption: ContextVar[bool], function: Callable[P, Awaitable[T]], *, granted: bool = True
+) -> Callable[P, Awaitable[T]]:
+    """`function`, run with that exemption; or without it, whatever its caller has."""
 
     async def run(*args: P.args, **kwargs: P.kwargs) -> T:
-        token = exemption.set(True)
+        token = exemption.set(granted)
         try:
             return await function(*args, **kwargs)
         finally:

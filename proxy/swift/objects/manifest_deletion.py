@@ -11,7 +11,8 @@ before the answer, each only if it is still what it was when the request came. S
 Rejected: a queue for `async=yes`. It would be a second kind of pending deletion, with a stored form and a daemon, to save a
 wait that `slo_segment_count_max` bounds.
 
-Invariants: nothing is deleted on the word of a degraded read; a manifest stays while a segment's deletion can be retried.
+Invariants: nothing is deleted on the word of a degraded read; a manifest stays while a segment's deletion can be retried;
+nothing is deleted outside the request's account, wherever a symbolic link leads.
 """
 
 from __future__ import annotations
@@ -90,9 +91,11 @@ async def _read_manifest(service: Service, call: Call, manifest: Deletion) -> Ob
     return head.found
 
 
-def _segments(info: ObjectInfo) -> list[Segment]:
-    """The parts of an S3 upload go with their object by themselves."""
-    return [] if info.manifest is None or info.manifest.owned else info.manifest.stored_segments
+def _segments(call: Call, info: ObjectInfo) -> list[Segment]:
+    """Those in the request's account. The parts of an S3 upload go with their object by themselves."""
+    if info.manifest is None or info.manifest.owned:
+        return []
+    return [segment for segment in info.manifest.stored_segments if segment.account == call.account]
 
 
 def _check_deletable(service: Service, call: Call, info: ObjectInfo) -> None:
@@ -132,7 +135,7 @@ async def _collect(service: Service, call: Call, info: ObjectInfo, tally: Tally)
     plain: list[Deletion] = []
     levels: list[list[Deletion]] = []
     read: dict[ObjectName, int] = {}  # how many objects each manifest stands for
-    segments, count = _segments(info), 0
+    segments, count = _segments(call, info), 0
     while segments:
         count += len(segments)
         level: list[Deletion] = []
@@ -160,7 +163,7 @@ async def _nested(service: Service, call: Call, segment: Segment, tally: Tally) 
     """The segments of a manifest within a manifest. None: it is not to be deleted, and `tally` says why."""
     deletion = _deletion(_name(segment))
     try:
-        return _segments(await _read_manifest(service, call, deletion))
+        return _segments(call, await _read_manifest(service, call, deletion))
     except Exception as error:
         if segment.details is None and isinstance(error, SwiftError) and error.message == _NOT_A_MANIFEST:
             return []
@@ -191,7 +194,7 @@ async def _delete_without_summary(service: Service, call: Call) -> Response:
         info = await _read_manifest(service, call, own)
     except (NoSuchObject, NoSuchContainer):
         raise SwiftError(404, "SLO manifest not found") from None
-    segments = _segments(info)
+    segments = _segments(call, info)
     containers = sorted({segment.container for segment in segments})
     if len(containers) > 1:
         listed = ", ".join(f'"{quote_name(container)}"' for container in containers)

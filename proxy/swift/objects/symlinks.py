@@ -21,6 +21,7 @@ from urllib.parse import unquote_to_bytes
 from proxy.access.symlinks import Found, follow_link, read_target
 from proxy.http.message import HeaderList, Response
 from proxy.store.data_format import has_format_3
+from proxy.store.exemptions import OPEN_EXPIRED, exempt
 from proxy.store.model import (
     ACCOUNT_NAME_BYTES_MAX,
     MANIFEST_ETAG,
@@ -33,10 +34,11 @@ from proxy.store.model import (
     PutObjectRequest,
 )
 from proxy.store.names import ObjectName
+from proxy.store.object_reads import ended
 from proxy.store.symlinks import Chain, Symlink, mismatch, slo_etag_of, symlink_of
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import HTML, SwiftError, challenge, translated
-from proxy.swift.metadata import truthy
+from proxy.swift.metadata import expired, truthy
 from proxy.swift.objects.static_large import manifest_md5
 from proxy.swift.paths import check_lengths, quote_name
 
@@ -59,8 +61,18 @@ async def through_link(
 ) -> tuple[ObjectName, Found]:
     """`follow_link` for a request, whose `location` is then the last target. Raises SwiftError 409, 412."""
     chain = Chain()
+
+    async def follow() -> tuple[ObjectName, Found]:
+        name, found = await follow_link(service.store, call.who, link, look_up, chain)
+        info = found if isinstance(found, ObjectInfo) else found.info
+        if expired(info.metadata, service.clock()):
+            raise ended(info)
+        return name, found
+
+    # A read by version id opens that version although it has expired, and no other object.
+    asked = service.settings.allow_open_expired and truthy(call.headers.get(b"x-open-expired"))
     try:
-        return await follow_link(service.store, call.who, link, look_up, chain)
+        return await (follow if call.version is None else exempt(OPEN_EXPIRED, follow, granted=asked))()
     except BrokenLink as error:
         if not error.path:
             chain.last = None

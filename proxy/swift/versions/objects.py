@@ -106,6 +106,8 @@ async def with_versions(operation: Operation, service: Service, call: Call) -> R
         return await _read(operation, service, call, given)
     if call.imported is not None:  # it writes the store's versions as they are
         if method == "DELETE" and given:
+            if call.version is None:
+                await _authorize_as_s3(service, call, Action.DELETE_OBJECT_VERSION, NULL)
             await service.store.delete_object(*_target(call), call.imported, call.version or NULL)
             return Response(204, [HTML])
     elif method == "DELETE" and (settings.versioning or (settings.archive and settings.archive.mode == STACK)):
@@ -269,7 +271,7 @@ async def _as_listed(service: Service, target: ObjectName, info: ObjectInfo) -> 
 
 def _is_copy(call: Call) -> bool:
     """Whether the version, if one is named, is that of a copy's source, which a subrequest reads."""
-    return call.request.method == "COPY" or (call.request.method == "PUT" and b"x-copy-from" in call.headers)
+    return call.request.method == "COPY" or (call.request.method == "PUT" and bool(call.headers.get(b"x-copy-from")))
 
 
 def _target(call: Call) -> ObjectName:

@@ -91,7 +91,7 @@ async def _container(service: Service, call: Call) -> Response:
     web = await _current(service, call)
     visit = _Visit(service, call, web)
     # Programs could list a bucket here before it was a website here, too. They send parameters, and browsers don't.
-    is_listed = web.from_s3 and bool(call.parameters) and not web_mode and call.signed is None
+    is_listed = web.from_s3 and bool(call.parameters) and not web_mode
     if visit.is_site and not is_listed:
         return await visit.root()
     if web_mode:
@@ -114,7 +114,8 @@ class _Visit:
         self._call = call
         self._web = web
         self._path = unquote_to_bytes(call.request.path)
-        self.is_site = bool(web.index or web.listings)
+        # A signed URL opens no further pages unless the owner has asked for Swift's static web.
+        self.is_site = bool(web.index or web.listings) and not (web.from_s3 and call.signed is not None)
 
     async def root(self) -> Response:
         """The container's own address."""
