@@ -178,9 +178,6 @@ class SwiftApp:
             else:
                 response = await perform(service, call)
         except SwiftError as error:
-            if signed:
-                error.headers = list(error.headers)
-                tempurl.hide_metadata(error.headers)
             if error.headers and etags.wants_quotes(service, service.store.cached_settings(*target[:2])):
                 error.headers = etags.quoted(list(error.headers))
             if signed:

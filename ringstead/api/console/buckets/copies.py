@@ -52,6 +52,8 @@ async def copy_object(
     head = (await bucket.ask("HEAD", key, of_version(version))).headers
     if LINK in head:  # the copy would have the target's bytes
         raise S3Error("InvalidRequest", "This is a symbolic link. Change it with a Swift client.")
+    if "x-amz-missing-meta" in head:  # the copy would lack these items
+        raise S3Error("InvalidRequest", "Some of its metadata has names beyond ASCII. Change it with a Swift client.")
     acl = await _shared_acl(bucket, key, version) if keep_acl else b""
     if metadata is None:
         metadata = {name: value for name, value in head.items() if name.startswith((META, *STANDARD))}

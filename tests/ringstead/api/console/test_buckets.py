@@ -8,9 +8,11 @@ import io
 import json
 import random
 import re
+import socket
 import zipfile
 import zlib
 from functools import partial
+from urllib.parse import urlsplit
 
 import boto3
 import httpx
@@ -89,6 +91,21 @@ def test_a_symbolic_link_is_downloaded_and_stays_a_link(console_cluster, owner, 
     assert archive.read("l") == b"data"
     assert "symbolic link" in owner.post("/buckets/object/rename", query, to="other").json()["error"]
     assert [one["Size"] for one in s3.list_objects_v2(Bucket=bucket)["Contents"]] == [0, 4]
+
+
+def test_metadata_that_only_swift_can_name_is_not_lost(console_cluster, owner, bucket):
+    """The page shows the rest, even bytes that are no text, and a rename is refused."""
+    account, token = console_cluster.log_in()
+    headers = {b"X-Auth-Token": token.encode(), "X-Object-Meta-Größe".encode(): b"1", b"X-Object-Meta-Raw": b"<\xff"}
+    address = urlsplit(account)
+    lines = b"".join(b"%b: %b\r\n" % header for header in headers.items())
+    with socket.create_connection((address.hostname, address.port), timeout=10) as connection:  # httpx refuses the name
+        start = f"PUT {address.path}/{bucket}/o HTTP/1.1\r\nHost: store\r\nContent-Length: 0\r\n"
+        connection.sendall(start.encode() + lines + b"\r\n")
+        assert connection.recv(4096).startswith(b"HTTP/1.1 201")
+    query = {"bucket": bucket, "key": "o"}
+    assert "&lt;\ufffd" in owner.page("/buckets/object", query)
+    assert "Swift client" in owner.post("/buckets/object/rename", query, to="other").json()["error"]
 
 
 def test_a_large_folder_is_paged_and_emptied_in_rounds(owner, s3, bucket):
