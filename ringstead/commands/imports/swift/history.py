@@ -139,14 +139,19 @@ def is_usual(rows: Sequence[Row]) -> bool:
     return rows[0].latest and not any(row.latest for row in rows[1:])
 
 
+def marker_above(newest: Row) -> Row:
+    """The delete marker that says that no version is current."""
+    above_us = newest.written_us + TICK_US
+    return Row(newest.key, above_us, "", above_us, marker=True, latest=True)
+
+
 def with_current(rows: Sequence[Row], version_id: str | None, since_us: int) -> list[Row]:
     """The versions with that one on top which has been current since that time; None: none is."""
     newest, older = rows[0], [replace(row, latest=False) for row in rows]
-    above_us = newest.written_us + TICK_US
     if version_id is None and not newest.marker:
-        return [Row(newest.key, above_us, "", above_us, marker=True, latest=True), *older]
+        return [marker_above(newest), *older]
     if current := next((row for row in rows[1:] if row.version_id == version_id), None):
-        return [replace(current, written_us=max(above_us, since_us), latest=True), *older]
+        return [replace(current, written_us=max(newest.written_us + TICK_US, since_us), latest=True), *older]
     return [replace(newest, latest=True), *older[1:]]
 
 

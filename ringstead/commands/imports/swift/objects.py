@@ -59,6 +59,8 @@ class Described:
     link: Link | None = None
     state: str = ""
     """Ringstead's condition for replacing exactly this."""
+    expired: bool = False
+    """A version that is listed as the current one, but whose link has expired."""
 
     @property
     def content(self) -> tuple[object, ...]:
@@ -213,7 +215,9 @@ def _segments(server: Server, answer: Answer) -> list[Segment]:
 
 def _with_expiry(server: Server, place: Place, row: Row, described: Described) -> Described:
     """Swift keeps the expiry not with a version, but with the link to the current one."""
-    current = server.head(place, {"symlink": "get"}) or {}
+    current = server.head(place, {"symlink": "get"})
+    if current is None:
+        return replace(described, expired=True)
     if DELETE_AT not in current or current.get("x-object-version-id") != row.version_id:
         return described
     return replace(described, metadata={**described.metadata, DELETE_AT: current[DELETE_AT]})

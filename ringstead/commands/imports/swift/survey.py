@@ -21,6 +21,7 @@ from ringstead.commands.imports.swift.history import (
     Row,
     Step,
     is_usual,
+    marker_above,
     newest_first,
     object_step,
     parse_time,
@@ -107,7 +108,7 @@ class Survey:
                 yield [object_step(source[0] if source else None, found[0] if found else None, note, overwrite)]
                 continue
             if plan.source_versioned and source:
-                source = self._history(plan, source, split=len(pages) > 1)
+                source = self._history(plan, source, found, split=len(pages) > 1)
             notes = self._memory.versions(bucket, key) if plan.known else ()
             first, *rest = version_steps(source, found, notes, note, overwrite)
             if not self._choices.latest_only:
@@ -115,10 +116,15 @@ class Survey:
             elif found or not first.row.marker:
                 yield [first, *(step for step in rest if step.here is not None)]
 
-    def _history(self, plan: Plan, rows: Sequence[Row], *, split: bool) -> list[Row]:
-        """A name's versions with the current one on top. Swift's `is_latest` is wrong on a name's second page."""
+    def _history(self, plan: Plan, rows: Sequence[Row], here: Sequence[Row], *, split: bool) -> list[Row]:
+        """A name's versions with the current one on top.
+
+        Swift's `is_latest` is wrong on a name's second page, and from an expiry until its expirer comes. The copy finds
+        that out, and leaves a marker.
+        """
         rows = newest_first(rows)
-        if is_usual(rows) and not split:
+        covered = any(row.marker and row.written_us == marker_above(rows[0]).written_us for row in here)
+        if is_usual(rows) and not split and not covered:
             return rows
         found = self._source.head(plan.source.at(rows[0].key), {"symlink": "get"})
         if found is None:

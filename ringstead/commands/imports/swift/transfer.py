@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import json
 import time
+from dataclasses import replace
 from enum import Enum, auto
 from typing import Final
 
@@ -22,7 +23,15 @@ from ringstead.commands.imports.compare import Copied
 from ringstead.commands.imports.memory import Memory
 from ringstead.commands.imports.streams import WHOLE_BYTES_MAX, Body
 from ringstead.commands.imports.swift.connection import Answer, SwiftFailure
-from ringstead.commands.imports.swift.history import Row, Step, listed, time_text, timestamp_text, version_note
+from ringstead.commands.imports.swift.history import (
+    Row,
+    Step,
+    listed,
+    marker_above,
+    time_text,
+    timestamp_text,
+    version_note,
+)
 from ringstead.commands.imports.swift.names import Names
 from ringstead.commands.imports.swift.objects import (
     DELETE_AT,
@@ -152,6 +161,9 @@ class Transfer:
                 raise SwiftFailure(self._source.name, "", "it gives an older object than it lists", again=True)
             if there.refers and not references:
                 raise NotYet
+            if there.expired:  # the marker first, so that the version is never current
+                self._put_marker(plan, marker_above(row))
+                step = replace(step, source=replace(row, latest=False))
             wanted = relinked(there, self._names.account)
             if here is not None and not _differences(step, wanted, here):
                 self.note(plan, step, wanted.modified_us, wanted.digest)

@@ -218,6 +218,17 @@ def test_lost_notes_replace_nothing(move: Move) -> None:
     assert (result["copied"], result["same"]) == (0, 14)
 
 
+def test_an_expired_version_does_not_become_current(move: Move, line: Line) -> None:
+    """Until its expirer comes, Swift lists it as the latest, and only the object's own address is 404."""
+    move.old.put("v", x_versions_enabled="true")
+    ids = [move.old.version("v/o", body) for body in (b"older", b"expired")]
+    line.harm = lambda method, path, body: 404 if path.endswith("/v/o?symlink=get") else body
+    for options in ((), ("--delete",)):
+        assert move.result(*options)["failed"] == []
+        assert move.new.ask("GET", "v/o").status == 404
+    assert move.new.do("GET", "v/o", query=f"version-id={ids[1]}").body == b"expired"
+
+
 def test_a_failing_source_is_asked_again(move: Move, line: Line) -> None:
     """Rate limits, outages, an expired token, a cut connection and a damaged body, for listings and objects."""
     move.old.put("c")
