@@ -39,7 +39,7 @@ class Sequence:
         self.version_ids: dict[str, list[str]] = {}
         self.not_restored: set[str] = set()
         """Markers and links: see "Symlinks and versions" in the manual."""
-        self.has_static_links = False
+        self.has_static_links = self.was_suspended = False
         both.ask("POST", "", x_account_meta_temp_url_key=KEY)
         for segment in SEGMENTS:
             both.put(segment, segment * 3)
@@ -85,7 +85,7 @@ class Sequence:
             }
         answer = self.both.ask(method, path, body, **arguments)
         version_id = answer.headers.get("x-object-version-id")
-        if version_id and method in ("PUT", "DELETE") and arguments.get("by") != "other":
+        if answer.status < 300 and version_id and method in ("PUT", "DELETE") and path.startswith("versioned"):
             self.version_ids.setdefault(path.partition("?")[0], []).append(version_id)
             if method == "DELETE" or "x_symlink_target" in arguments or "symlink" in path:
                 self.not_restored.add(version_id)
@@ -106,8 +106,8 @@ class Sequence:
             self.ask(method, f"{path}?temp_url_sig={signature}&temp_url_expires={NEVER}", by=None)
         else:
             headers = {} if "part" in query else self.some(range=self.random.choice(("bytes=1-20", "bytes=-3")))
-            # A versioned manifest is shown as a link to its JSON, whose ETag holds times.
-            ignored = ["x-symlink-target-etag"] if path.startswith("versioned") else []
+            # A versioned manifest is shown as a link to its JSON, which holds times.
+            ignored = ["x-symlink-target-etag", "x-symlink-target-bytes"] if path.startswith("versioned") else []
             self.ask(method, path + query, by=self.caller(), ignore=ignored, **headers)
 
     def post(self) -> None:
@@ -154,7 +154,7 @@ class Sequence:
     def list(self) -> None:
         container = self.random.choice(self.containers)
         query = self.random.choice(("", "&delimiter=/", "&reverse=1", "&limit=2"))
-        ignored = ["x-container-bytes-used"]
+        ignored = ["x-container-bytes-used", *(["slo_etag"] if self.has_static_links else [])]
         if container in ("stack", "history") and self.random.random() < 0.5:
             container += "-archive"
         elif container == "versioned" and self.random.random() < 0.7:
@@ -168,9 +168,8 @@ class Sequence:
         if self.version_ids:
             path = self.random.choice(sorted(self.version_ids))
             version_id = self.random.choice(self.version_ids[path])
-            method = self.random.choice(
-                ("GET", "HEAD", "DELETE", "COPY", "GET" if version_id in self.not_restored else "PUT")
-            )
+            restorable = version_id not in self.not_restored and not self.was_suspended
+            method = self.random.choice(("GET", "HEAD", "DELETE", "COPY", "PUT" if restorable else "GET"))
             more = {"COPY": {"destination": self.path()}, "PUT": {"ignore": ["etag"]}}  # a manifest's ETag holds times
             self.ask(method, f"{path}?version-id={version_id}", **more.get(method, {}))
 
@@ -181,6 +180,7 @@ class Sequence:
 
     def suspend(self) -> None:
         if "versioned" in self.containers:
+            self.was_suspended = True
             self.ask("POST", "versioned", x_versions_enabled=self.random.choice(("true", "false")))
 
 
