@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
+from functools import partial
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
@@ -61,14 +62,7 @@ async def through_link(
 ) -> tuple[ObjectName, Found]:
     """`follow_link` for a request, whose `location` is then the last target. Raises SwiftError 409, 412."""
     chain = Chain()
-
-    async def follow() -> tuple[ObjectName, Found]:
-        name, found = await follow_link(service.store, call.who, link, look_up, chain)
-        info = found if isinstance(found, ObjectInfo) else found.info
-        if expired(info.metadata, service.clock()):
-            raise ended(info)
-        return name, found
-
+    follow = partial(_follow, service, call, link, look_up, chain)
     # A read by version id opens that version although it has expired, and no other object.
     asked = service.settings.allow_open_expired and truthy(call.headers.get(b"x-open-expired"))
     try:
@@ -82,6 +76,17 @@ async def through_link(
     finally:
         if chain.last is not None:
             call.location = chain.last.path.encode()
+
+
+async def _follow(
+    service: Service, call: Call, link: ObjectInfo, look_up: Callable[[ObjectName], Awaitable[Found]], chain: Chain
+) -> tuple[ObjectName, Found]:
+    """`follow_link` to a target that has not expired."""
+    name, found = await follow_link(service.store, call.who, link, look_up, chain)
+    info = found if isinstance(found, ObjectInfo) else found.info
+    if expired(info.metadata, service.clock()):
+        raise ended(info)
+    return name, found
 
 
 def located(call: Call, response: Response) -> Response:
