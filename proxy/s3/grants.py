@@ -58,9 +58,10 @@ def _grantee(item: str) -> tuple[str, str]:
         return "", ""
     if item.startswith(".r:"):
         return f"{GROUPS}AllUsers", ""
-    if item == "*:*":
+    if unquote(item) == "*:*":
         return f"{GROUPS}AuthenticatedUsers", ""
-    project, _, user = unquote(item).partition(":")
+    decoded = unquote(item)
+    project, _, user = (decoded if decoded.isprintable() else item).partition(":")  # XML has no control characters
     if ":" in user:  # Keystone's PROJECT_ID:USER_ID
         project, _, user = user.partition(":")
     if user in ("", "*"):

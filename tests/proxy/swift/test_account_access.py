@@ -86,6 +86,12 @@ def test_s3_shows_keystones_ids_as_the_user() -> None:
     assert [grant.grantee for grant in grants({READ_ACL: "lab:art:bob,*:art:bob"})] == [BOB.id]
 
 
+def test_s3_shows_percent_encoded_grants() -> None:
+    """An audit by GetBucketAcl looks for the group of all users, and needs a document that it can parse."""
+    assert [grant.grantee for grant in grants({READ_ACL: "a%00"})] == ["a%00"]
+    assert grants({READ_ACL: "*%3A*"}) == grants({READ_ACL: "*:*"})
+
+
 def test_a_guest_gets_nothing_for_belonging_to_the_project() -> None:
     """Not by S3's grants, policies or the cloud's rights; a Deny for the project holds all the same."""
     assert not reads(GUEST, policy=policy("Allow", "science"))
