@@ -2,8 +2,8 @@
 
     python -m bench.features [--against CHECKOUT] [--seconds 3] [--rounds 5]
 
-Signed requests for 4 KiB at 32 connections. All cases take turns in each round, after one that is not counted. A ratio is
-the median of the rounds' ratios.
+Signed requests for 4 KiB at 32 connections; with --against also Swift's plain requests, and its pages of 1,000 names. All
+cases take turns in each round, after one that is not counted. A ratio is the median of the rounds' ratios.
 """
 
 from __future__ import annotations
@@ -47,27 +47,30 @@ class Case:
     setting: tuple[str, str] | None = None
     names: tuple[str, ...] = tuple(map(str, range(1000)))
     """Written before; what GET reads."""
+    dialect: str = "s3"
     runs: list[tuple[float, float]] = field(default_factory=list)
     """Requests a second, and microseconds of processor time for each."""
 
     def prepare(self) -> None:
         """Make the bucket."""
-        head, port = dialect_of(self.system, "s3").head, self.system.port
+        head, port = dialect_of(self.system, self.dialect).head, self.system.port
         requests = [head("PUT", self.bucket)]
         if self.setting:
             query, text = self.setting
             requests.append(head("PUT", self.bucket, query=query, body_bytes=len(text)) + text.encode())
         send_each(port, requests, connections=1)
-        if self.method == "GET":
+        if self.method != "PUT":
             puts = (head("PUT", self.bucket, name, body_bytes=SIZE_BYTES) + bytes(SIZE_BYTES) for name in self.names)
             send_each(port, puts, connections=CONNECTIONS)
 
     def run(self, seconds: int) -> None:
         """Measure once."""
-        head, writes = dialect_of(self.system, "s3").head, self.method == "PUT"
+        head, writes = dialect_of(self.system, self.dialect).head, self.method == "PUT"
         if writes:
             names = (f"{len(self.runs)}-{number}" for number in range(PUTS_PER_S_MAX * seconds))
             heads = [head("PUT", self.bucket, name, body_bytes=SIZE_BYTES) for name in names]
+        elif self.method == "LIST":
+            heads = [head("GET", self.bucket, query="format=json")]
         else:
             heads = [head("GET", self.bucket, name) for name in self.names]
         plan, before_s = Plan(heads, [writes] * len(heads), SIZE_BYTES, once=writes), self.system.cpu_s()
@@ -100,7 +103,12 @@ def cases_of(ours: Ringstead, other: Ringstead | None) -> list[Case]:
         *(single, Case(ours, "GET", "1000-versions", single, VERSIONING, ("key",) * 1000)),
         *(put.base, put, Case(ours, "PUT", "versioned", put, VERSIONING), Case(ours, "PUT", "encrypted", put)),
     )
-    return [case for case in cases if case is not None]
+    found = [case for case in cases if case is not None]
+    for method in ("GET", "PUT", "LIST") if other else ():
+        assert other is not None
+        base = Case(other, method, f"swift-other-{method.lower()}", dialect="swift")
+        found += [base, Case(ours, method, f"swift-{method.lower()}", base, dialect="swift")]
+    return found
 
 
 def main() -> None:
