@@ -1,4 +1,4 @@
-"""The intentional differences from Swift: the rows of the table in docs/swift.md."""
+"""The intentional differences from Swift: the rows of that section of docs/swift.md."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ MANUAL = Path(__file__).parents[2] / "docs/swift.md"
 
 @cache
 def subjects() -> list[str]:
-    """The table's first column."""
+    """The first column of its tables."""
     section = MANUAL.read_text().partition("\n## Differences from Swift\n")[2].partition("\n## ")[0]
-    return [line.split("|")[1].strip() for line in section.splitlines() if line.startswith("| ")][2:]
+    return [line.split("|")[1].strip() for line in section.splitlines() if line.startswith("| ")]
 
 
 def is_documented(subject: str) -> bool:

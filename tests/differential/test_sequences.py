@@ -39,7 +39,7 @@ class Sequence:
         self.version_ids: dict[str, list[str]] = {}
         self.not_restored: set[str] = set()
         """Markers and links: see "Symlinks and versions" in the manual."""
-        self.has_static_links = self.was_suspended = False
+        self.has_static_links = self.has_restored = self.was_suspended = False
         both.ask("POST", "", x_account_meta_temp_url_key=KEY)
         for segment in SEGMENTS:
             both.put(segment, segment * 3)
@@ -78,14 +78,16 @@ class Sequence:
         )
 
     def ask(self, method: str, path: str, body: str | None = None, **arguments) -> None:
-        if arguments.get("by") == "other":
+        if arguments.get("by") == "owner":
+            del arguments["by"]
+        elif arguments.get("by") == "other":
             arguments |= {
                 "differs": "Refusals with `version-id`",
                 "ignore": ["x-object-version-id", *arguments.get("ignore", ())],
             }
         answer = self.both.ask(method, path, body, **arguments)
         version_id = answer.headers.get("x-object-version-id")
-        if answer.status < 300 and version_id and method in ("PUT", "DELETE") and path.startswith("versioned"):
+        if version_id and method in ("PUT", "DELETE") and path.startswith("versioned") and "by" not in arguments:
             self.version_ids.setdefault(path.partition("?")[0], []).append(version_id)
             if method == "DELETE" or "x_symlink_target" in arguments or "symlink" in path:
                 self.not_restored.add(version_id)
@@ -100,6 +102,8 @@ class Sequence:
     def read(self) -> None:
         method, path = self.random.choice(("GET", "GET", "HEAD")), self.path()
         query = self.random.choice(("", "", "", "?symlink=get", "?part-number=1", "signed"))
+        if "symlink" in query and path.startswith("versioned") and self.has_restored:
+            query = ""
         if query == "signed":
             message = f"{method}\n{NEVER}\n/v1/{self.both.account}/{path.replace('%C3%BC%20', 'ü ')}"
             signature = hmac.new(KEY.encode(), message.encode(), hashlib.sha256).hexdigest()
@@ -119,7 +123,7 @@ class Sequence:
     def copy(self) -> None:
         source, target = self.path(), self.path()
         query = self.random.choice(("", "", "?symlink=get", "?multipart-manifest=get"))
-        if "symlink" in query and (source.startswith("versioned") or source == target):
+        if "symlink" in query and (source.startswith("versioned") or source == target or self.has_static_links):
             query = ""  # Swift would copy the link that it keeps in a versioned object's place
         headers = self.metadata() | ({} if "symlink" in query else self.some(x_fresh_metadata="true"))
         if self.random.random() < 0.5:
@@ -158,10 +162,10 @@ class Sequence:
         if container in ("stack", "history") and self.random.random() < 0.5:
             container += "-archive"
         elif container == "versioned" and self.random.random() < 0.7:
-            ignored += ["is_latest"] if "limit" in query or "reverse" in query else []
+            ignored += ["is_latest"] if "limit" in query or "reverse" in query or self.has_restored else []
             query += "&versions"
-        elif container == "versioned" and self.has_static_links:
-            ignored += ["bytes", "hash"]  # see "Symlinks and versions" in the manual
+        elif container == "versioned" and (self.has_static_links or self.has_restored):
+            ignored += ["bytes", "hash", "slo_etag"]  # "Symlinks and versions" and "Restoring" in the manual
         self.ask("GET", f"{container}?format=json{query}", differs="Bytes of manifests", ignore=ignored)
 
     def by_version(self) -> None:
@@ -170,6 +174,7 @@ class Sequence:
             version_id = self.random.choice(self.version_ids[path])
             restorable = version_id not in self.not_restored and not self.was_suspended
             method = self.random.choice(("GET", "HEAD", "DELETE", "COPY", "PUT" if restorable else "GET"))
+            self.has_restored |= method == "PUT"
             more = {"COPY": {"destination": self.path()}, "PUT": {"ignore": ["etag"]}}  # a manifest's ETag holds times
             self.ask(method, f"{path}?version-id={version_id}", **more.get(method, {}))
 
