@@ -8,6 +8,7 @@ which compares a running cluster with the manifest, comes from the sample of for
 
 from __future__ import annotations
 
+import base64
 import hashlib
 import json
 import shutil
@@ -28,6 +29,7 @@ ACCENTS = "čeština"
 BUCKET = "made-by-s3"
 MIB = 1024**2
 LOCKED_UNTIL = datetime(2099, 1, 1, tzinfo=UTC)
+ACCOUNT_ACL = '{"read-only":["other"]}'
 
 
 def pattern(size_bytes: int) -> bytes:
@@ -92,6 +94,34 @@ class Sample:
             self.manifest["gone"].append(["small", f"deleted-{index}"])
         swift.delete_container("gone")
         self.manifest["gone"].append(["gone", ""])
+
+    def fill_swift_features(self) -> None:
+        """What needs format 3 in Swift: links, inline data, an archive, versions that are not current, an account's ACL."""
+        swift = self.swift
+        swift.put_container("links")
+        inline = [{"data": base64.b64encode(b"inline").decode()}, {"path": "/segments/part/0", "range": "10-19"}]
+        swift.put_object("links", "inline", json.dumps(inline), query_string="multipart-manifest=put")
+        content = b"inline" + pattern(200_000)[10:20]
+        self.note("links", "inline", content)
+        pinned = {"X-Symlink-Target-Etag": swift.head_object("links", "inline")["x-manifest-etag"]}
+        for name, headers in (("dynamic", {}), ("static", pinned)):
+            swift.put_object("links", name, b"", headers={"X-Symlink-Target": "links/inline", **headers})
+            self.note("links", name, content)
+        swift.put_container("archive")
+        swift.put_container("archived", {"X-Versions-Location": "archive"})
+        swift.put_object("archived", "twice", b"first")
+        self.put("archived", "twice", b"second")
+        self.note("archive", swift.get_container("archive")[1][0]["name"], b"first")
+        swift.put_container("versioned", {"X-Versions-Enabled": "true"})
+        swift.put_object("versioned", "restored", b"first")
+        first = swift.head_object("versioned", "restored")["x-object-version-id"]
+        swift.put_object("versioned", "restored", b"second")
+        swift.put_object("versioned", "restored", b"", query_string=f"version-id={first}")
+        self.note("versioned", "restored", b"first")
+        swift.put_object("versioned", "unlinked", b"kept")
+        swift.delete_object("versioned", "unlinked", query_string="version-id=null")
+        self.manifest["gone"].append(["versioned", "unlinked"])
+        swift.post_account({"X-Account-Access-Control": ACCOUNT_ACL})
 
     def fill_s3(self) -> None:
         """A multipart object, a tagged one, an unfinished upload."""
@@ -165,6 +195,7 @@ def make_sample(target: Path) -> None:
         try:
             sample = Sample(cluster, int(target.name))
             sample.fill_swift()
+            sample.fill_swift_features()
             sample.fill_s3()
             sample.fill_cloud(Path(scratch))
             sample.fill_policies()

@@ -1,4 +1,4 @@
-"""The sample of format 3: its parity, its policies and its locks mean today what they meant when it was made."""
+"""The sample of format 3: its parity, policies, locks and Swift's features mean today what they meant when it was made."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ringstead.cli import cli
 from ringstead.services.storage.service import open_device
 from ringstead.settings.config import StorageConfig
 from storage_node.wire.operations import LIST_ROWS_MAX, ListEntries, Space
-from tests.compat.make_sample import LOCKED_UNTIL
+from tests.compat.make_sample import ACCOUNT_ACL, LOCKED_UNTIL
 from tests.compat.test_format import sample
 from tests.support.cluster import TestCluster
 from tests.support.command_line import call
@@ -31,6 +31,18 @@ def break_device(path: Path) -> int:
     path.mkdir()
     (path / "something-else").touch()
     return sum(hash_[2] == 4 and hash_[-1] < 4 for hash_ in hashes)
+
+
+def check_swift_features(swift: swiftclient.Connection) -> None:
+    """Rows, settings and versions, which the objects' bytes don't show."""
+    dynamic, inline, static = swift.get_container("links")[1]
+    assert dynamic["symlink_path"].endswith("/links/inline")
+    assert (static["symlink_etag"], static["symlink_bytes"]) == (inline["hash"], inline["bytes"])
+    assert swift.head_container("archived")["x-versions-location"] == "archive"
+    versions = swift.get_container("versioned", query_string="versions")[1]
+    latest = [(row["name"], row["is_latest"]) for row in versions]
+    assert latest == [("restored", False), ("restored", True), ("unlinked", False)]
+    assert swift.head_account()["x-account-access-control"] == ACCOUNT_ACL
 
 
 @pytest.mark.cluster
@@ -50,6 +62,7 @@ def test_the_sample_is_whole_without_two_devices(tmp_path: Path) -> None:
                 body = swift.get_object(stored["container"], stored["name"])[1]
                 assert hashlib.sha256(body).hexdigest() == stored["sha256"], stored["name"]
             assert swift.head_container("coded")["x-storage-policy"] == "wide"
+            check_swift_features(swift)
         assert s3.head_object(Bucket="coded", Key="encrypted")["ServerSideEncryption"] == "AES256"
         classes = {row["Key"]: row["StorageClass"] for row in s3.list_objects_v2(Bucket="coded")["Contents"]}
         assert (classes["narrow"], classes["padded"]) == ("STANDARD_IA", "STANDARD")
