@@ -90,7 +90,7 @@ def test_paths_that_name_nothing(both):
         both.ask("GET", path, differs="Other paths")
     for path in ("/v1/nobody", "/v1/nobody/c", "/v1/AUTH_", f"/v1/{account.lower()}", "/v1/.expiring_objects"):
         for by in ("owner", "root", None):
-            both.ask("GET", path, by=by, differs="Other accounts" if by == "root" else "")
+            both.ask("GET", path, by=by, differs="Other accounts" if by == "root" and "." not in path else "")
 
 
 @pytest.mark.parametrize("path", ["", "c", "c/o", "none", "none/o"])

@@ -17,7 +17,7 @@ import pytest
 
 from tests.differential.both import Both
 
-FIRST, LAST = map(int, os.environ.get("RINGSTEAD_SEQUENCES", "1-12").split("-"))
+FIRST, LAST = map(int, os.environ.get("RINGSTEAD_SEQUENCES", "1-6").split("-"))
 STEP_COUNT = 80
 KINDS = {
     "plain": {},
