@@ -34,6 +34,7 @@ from proxy.store.conditions import check_write
 from proxy.store.containers import Containers
 from proxy.store.events.publisher import Publisher
 from proxy.store.exact_copies import copy_exactly, state_of
+from proxy.store.exemptions import OPEN_EXPIRED, exempt
 from proxy.store.expiry_queue import delete_at_of
 from proxy.store.grants import ACL
 from proxy.store.late_rows import list_again
@@ -57,8 +58,10 @@ from proxy.store.names import ObjectName
 from proxy.store.object_lock import without_locks
 from proxy.store.object_reads import Reads
 from proxy.store.object_writes import Writes
+from proxy.store.replicas.cluster import Cluster
 from proxy.store.replicas.newest import find_version
 from proxy.store.streams import EMPTY_BODY
+from proxy.store.version_names import NULL, stored_name
 from storage_node.timestamp import from_microseconds, microseconds
 
 T = TypeVar("T")
@@ -90,6 +93,12 @@ def archive_prefix(name: bytes) -> bytes:
 def archived_name(name: bytes, timestamp: int) -> bytes:
     """The name in the archive of the version that was written at `timestamp`."""
     return archive_prefix(name) + b"%010d.%05d" % divmod(microseconds(timestamp) // 10, 100_000)
+
+
+async def is_on_a_majority(cluster: Cluster, stored: ObjectName) -> bool:
+    """Whether a copy is as safe as an acknowledged write. A read also finds what a failed write has left on one device."""
+    found = await find_version(cluster, stored.key, data=False, newest=True)
+    return found.live and len(found.sources) >= found.placement.need
 
 
 class Archives:
@@ -189,7 +198,10 @@ class Archives:
 
     async def _archive(self, target: ObjectName, archive: bytes, info: ObjectInfo) -> None:
         """Make sure that the archive has this state of the object. Raises NotArchived, Overwritten, Unavailable."""
-        if self._has_expired(info):
+        if (
+            self._has_expired(info)
+            and (delete_at_of(info.metadata) or 0) * 1_000_000 <= self._cluster.time.reached_us()
+        ):
             return
         metadata = {**_carried(info.metadata), _COPY_OF: str(info.timestamp)}
 
@@ -200,10 +212,13 @@ class Archives:
                 there = await self._archived(name)
                 if there is None or there.metadata.get(_COPY_OF) != metadata[_COPY_OF]:
                     raise
-                if not there.version:  # its writer may have died before its row
+                stored = stored_name(name, there.version or NULL) or name
+                if not await is_on_a_majority(self._cluster, stored):  # a failed attempt has left it
+                    await copy_exactly(self._reads, self._writes, target, info, name, metadata, _exactly(there))
+                elif not there.version:  # its writer may have died before its row
                     await list_again(self._containers, name.key)
 
-        await self._add(target, archive, info.modified_timestamp, put)
+        await self._add(target, archive, info.modified_timestamp, exempt(OPEN_EXPIRED, put))
 
     async def _put_marker(self, target: ObjectName, archive: bytes, timestamp: int) -> None:
         async def put(name: ObjectName) -> None:

@@ -42,9 +42,11 @@ from proxy.store.leftover_segments import (
 from proxy.store.model import (
     DEGRADED,
     IMPORTED,
+    MANIFEST_ETAG,
     MARKER_TYPE,
     MODIFIED,
     NO_CONDITIONS,
+    SYMLINK,
     UNLINKED,
     BadDigest,
     BodySource,
@@ -199,7 +201,8 @@ class Writes:
 
         def changed(info: ObjectInfo) -> Metadata:
             if not only:
-                return with_locks_of(metadata, info.metadata) if kept else metadata
+                given = _with_content_of(metadata, info.metadata)
+                return with_locks_of(given, info.metadata) if kept else given
             others = {item: value for item, value in info.metadata.items() if item != only}
             return {**others, only: metadata[only]} if only in metadata else others
 
@@ -533,6 +536,13 @@ def _dated(metadata: Metadata, imported: int | None) -> Metadata:
     """Metadata that says when an imported version was written. A copy of such a version does not inherit that."""
     own = {name: value for name, value in metadata.items() if name not in (IMPORTED, MODIFIED)}
     return {**own, IMPORTED: str(imported)} if imported else own
+
+
+def _with_content_of(metadata: Metadata, stored: Metadata) -> Metadata:
+    """New metadata with the items that say what the stored object is. Its writer may have looked at an earlier object."""
+    items = (SYMLINK, MANIFEST_ETAG)
+    others = {name: value for name, value in metadata.items() if name not in items}
+    return others | {name: stored[name] for name in items if name in stored}
 
 
 def _redated(stored: ObjectName, metadata: Metadata, old: ObjectInfo, *, touch: bool) -> Metadata:

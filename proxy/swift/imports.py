@@ -34,9 +34,9 @@ from proxy.store.names import ObjectName
 from proxy.store.version_names import NULL, id_of, parse_id, version_name
 from proxy.swift.call import Call, Service, authorized
 from proxy.swift.errors import HTML, SwiftError, page
-from proxy.swift.metadata import kept_metadata, object_metadata
+from proxy.swift.metadata import kept_metadata
 from proxy.swift.objects.preconditions import write_conditions
-from proxy.swift.objects.writing import given_content_type
+from proxy.swift.objects.writing import given_content_type, storable_metadata
 from storage_node.timestamp import microseconds
 
 IMPORT: Final = b"x-ringstead-import"
@@ -132,7 +132,7 @@ async def _post(service: Service, call: Call) -> Response:
     """Replace the metadata of an object, of a symlink itself, or of any version: 202; 404, 412."""
     conditions, target = call.imported, _target(call)
     assert conditions is not None
-    metadata = object_metadata(call.headers, service.settings, service.clock())
+    metadata = storable_metadata(service, call)
 
     def change(info: ObjectInfo, _: int) -> Metadata:
         check_write(conditions, info)

@@ -19,7 +19,8 @@ from os.path import splitext
 from proxy.http.dates import http_date
 from proxy.http.message import HeaderList, Response
 from proxy.store.conditions import OTHER_EXPIRY
-from proxy.store.dynamic_large import DLO
+from proxy.store.data_format import has_format_3
+from proxy.store.dynamic_large import DLO, DLO_INCLUSIVE
 from proxy.store.model import Conditions, NoSuchObject, ObjectInfo, PreconditionFailed, PutObjectRequest
 from proxy.store.names import ObjectName
 from proxy.store.symlinks import symlink_of
@@ -70,10 +71,9 @@ async def put_object(service: Service, call: Call) -> Response:
 async def post_object(service: Service, call: Call) -> Response:
     """POST: new metadata for an object. 202; 307 for a symbolic link; 400, 404."""
     symlinks.refuse_target(call)
-    headers = call.headers
     name = ObjectName(call.account, call.container, call.name)
     try:
-        metadata = object_metadata(headers, service.settings, service.clock())
+        metadata = storable_metadata(service, call)
     except SwiftError:
         await service.store.ensure_container(call.account, call.container)  # Swift says this first
         raise
@@ -133,13 +133,21 @@ async def conditions_of(service: Service, call: Call) -> Conditions:
     return conditions
 
 
+def storable_metadata(service: Service, call: Call) -> dict[str, str]:
+    """`object_metadata`, without what would make release 0.2 serve other bytes. Raises SwiftError 400."""
+    metadata = object_metadata(call.headers, service.settings, service.clock())
+    if DLO_INCLUSIVE in metadata and not has_format_3(service.store.cluster):
+        del metadata[DLO_INCLUSIVE]
+    return metadata
+
+
 def put_request(service: Service, call: Call, conditions: Conditions) -> PutObjectRequest:
     """All that a PUT's headers say of the object. Raises SwiftError 400, 422."""
     headers = call.headers
     etag = headers.get(b"etag")
     if headers.get(b"x-object-manifest") == b"":  # on a POST it is none
         raise SwiftError(400, BAD_OBJECT_MANIFEST)
-    metadata = object_metadata(headers, service.settings, service.clock())
+    metadata = storable_metadata(service, call)
     return PutObjectRequest(
         content_type_of(call),
         {**call.inherited, **metadata} if call.inherited else metadata,

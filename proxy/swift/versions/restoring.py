@@ -16,6 +16,7 @@ from __future__ import annotations
 from contextlib import aclosing, suppress
 from dataclasses import replace
 
+from proxy.store.archives import is_on_a_majority
 from proxy.store.conditions import check_write
 from proxy.store.exact_copies import copy_exactly, state_of
 from proxy.store.exemptions import OPEN_EXPIRED, exempt
@@ -26,7 +27,7 @@ from proxy.store.object_lock import without_locks
 from proxy.store.store import ObjectStore
 from proxy.store.unlinking import newest_version, position_above, stored_version
 from proxy.store.version_listing import ListedVersion
-from proxy.store.version_names import NULL, id_of, parse_id
+from proxy.store.version_names import NULL, id_of, parse_id, version_name
 from proxy.swift.errors import SwiftError
 from proxy.swift.version_ids import RESTORED, null_position, origin_of
 from proxy.swift.versions.deleting import remove_markers
@@ -103,6 +104,8 @@ async def keep_covered_null(store: ObjectStore, target: ObjectName) -> str:
     except PreconditionFailed as error:
         if await stored_version(store, target, id_of(position)) is None:
             raise Overwritten(str(error)) from error
+        if not await is_on_a_majority(store.cluster, version_name(target, position)):
+            raise Overwritten("the copy of the null version is on too few devices yet") from error
     try:
         await store.writes.delete_object(*target, Conditions(if_state=state_of(null)), NULL)
     except (PreconditionFailed, NoSuchObject) as error:
