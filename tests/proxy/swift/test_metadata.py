@@ -155,7 +155,11 @@ def test_acls_of_a_container() -> None:
     }
     assert of_container({b"x-container-read": b""}) == {"sys:read-acl": ""}
     assert of_container({b"x-remove-container-write": b"x"}) == {"sys:write-acl": ""}
-    for headers in ({b"x-container-read": b".bogus:x"}, {b"x-container-write": b".r:*"}, {b"x-container-read": b"\xff"}):
+    for headers in (
+        {b"x-container-read": b".bogus:x"},
+        {b"x-container-write": b".r:*"},
+        {b"x-container-read": b"\xff"},
+    ):
         with pytest.raises(SwiftError) as caught:
             of_container(headers)
         assert caught.value.status == 400
