@@ -379,8 +379,8 @@ AT_THE_LIMIT = {
     "CORS preflight": Case(preflight, text("x-#,"), 100),
     "Accept": Case(
         lambda data: chosen_format(SimpleNamespace(parameters={}, headers={b"accept": data})),
-        text("a;q=1,", "@*/*"),
-        680,
+        text("a/b;q=1,", "@*/*"),
+        510,
     ),
     "Swift metadata": Case(
         lambda given: swift_metadata.object_metadata(given, SWIFT, 0),
@@ -495,7 +495,7 @@ def test_the_segments_of_nested_manifests_are_collected_in_linear_work(monkeypat
 
     monkeypatch.setattr(manifest_deletion, "_read_manifest", read_manifest)
     case = Case(
-        lambda given: finished(manifest_deletion._collect(None, None, given, None)),
+        lambda given: finished(manifest_deletion._collect(None, SimpleNamespace(account="a"), given, None)),
         lambda count: large(*(b"%d" % n for n in range(count))),
         SWIFT.slo_segment_count_max,
     )

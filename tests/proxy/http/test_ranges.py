@@ -34,7 +34,8 @@ from proxy.store.streams import BytesStream
         (b"lines=1-2", None),
         (b"bytes", None),
         (b"bytes=0x1-2", None),
-        (b"bytes=" + b"9" * 30 + b"-", None),
+        (b"bytes=" + b"9" * 40 + b"-", []),
+        (b"bytes=" + b"9" * 41 + b"-", None),
     ],
 )
 def test_ranges_of_ten_bytes(value: bytes, ranges: list[tuple[int, int]] | None) -> None:

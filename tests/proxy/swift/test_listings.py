@@ -92,7 +92,7 @@ def test_a_page_of_json() -> None:
             "name": "a&<ü>",
             "hash": "d41d8",
             "bytes": 7,
-            "content_type": "text/plain; charset=utf-8",
+            "content_type": "text/plain;charset=utf-8",
             "last_modified": "2019-06-13T14:21:55.123456",
         },
         {"subdir": 'p"/'},

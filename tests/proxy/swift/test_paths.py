@@ -56,7 +56,7 @@ def test_paths_that_name_nothing() -> None:
     assert status_of(b"/v1/AUTH_a/c/\xed\xa0\x80") == 412
     assert status_of(b"/v1/AUTH_a/" + b"c" * 257) == 400
     assert status_of(b"/v1/AUTH_a/c/" + b"o" * 1025) == 400
-    assert status_of(b"/v1/AUTH_" + b"a" * 257) == 404
+    assert status_of(b"/v1/AUTH_" + b"a" * 257) == 400
 
 
 def test_names_of_the_greatest_length() -> None:

@@ -173,7 +173,7 @@ async def test_without_keys_rows_are_repaired_and_nothing_is_written(small: Smal
         info = await dying.put_object(ACCOUNT, b"c", name, BytesBody(b"secret"), request)
         assert len((await keyless.list_objects(ACCOUNT, b"c", ListQuery())).items) == len(expected)
         assert await keyless.list_again(ObjectName(ACCOUNT, b"c", name).key)
-        expected.append((name, info.timestamp, 6, info.etag, info.content_type, "CRC32", ""))
+        expected.append((name, info.timestamp, 6, info.etag, info.content_type, "CRC32", "", {}))
     assert list((await keyless.list_objects(ACCOUNT, b"c", ListQuery())).items) == expected
 
 
