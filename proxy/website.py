@@ -148,8 +148,7 @@ async def _moved(page: Response) -> Response | None:
     location = dict(page.headers).get(b"x-amz-website-redirect-location")
     if location is None:
         return None
-    if not isinstance(page.body, (bytes, memoryview)):
-        await page.body.aclose()
+    await page.discard()
     return Response(301, [(b"location", location)])
 
 

@@ -414,13 +414,13 @@ async def authorize(
     """
     now_s = store.now_us() / 1_000_000
     known = store.live_settings(account, container) if container else None
-    is_guest = who.user is not None and not owns(who.user, account)
+    is_outsider = who.user is not None and not owns(who.user, account)
     account_acl: str | None = None
     if known is not None:
         resource = await _resource(store, who, known, action, key, prefix, version)
         if may(who, action, resource, now_s).allowed:
             return known
-        if is_guest and store.had_account_acl(account):
+        if is_outsider and store.had_account_acl(account):
             account_acl = await store.account_acl(account)
             if may(who, action, resource._replace(account_acl=account_acl), now_s).allowed:
                 return known
@@ -439,7 +439,7 @@ async def authorize(
                 missing = error
     resource = await _resource(store, who, settings, action, key, prefix, version)
     decision = may(who, action, resource, now_s)
-    if not decision.allowed and is_guest:
+    if not decision.allowed and is_outsider:
         resource = resource._replace(
             account_acl=await store.account_acl(account) if account_acl is None else account_acl
         )

@@ -152,6 +152,11 @@ class Response:
         self.close = close
         """Close the connection after this response."""
 
+    async def discard(self) -> None:
+        """Let go of a body that will not be sent."""
+        if not isinstance(self.body, (bytes, memoryview)):
+            await self.body.aclose()
+
 
 class Refusal(Response):
     """A response that turns a request down: its `reason` is for the log, and for the body if that is not given."""

@@ -39,9 +39,8 @@ class Parts:
     def __init__(self, body: Pieces, boundary: bytes) -> None:
         self._body = body
         self._delimiter = b"\r\n--" + boundary
-        self._buffer = bytearray(
-            _LINE_END
-        )  # so that the first boundary, which no line end precedes, looks like the others
+        # With a line end before it, the first boundary looks like the others.
+        self._buffer = bytearray(_LINE_END)
         self._part_ended = False
 
     async def head(self, bytes_max: int) -> bytes | None:

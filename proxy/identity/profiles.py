@@ -20,7 +20,7 @@ REVOKED_MAX: Final = 500
 
 
 class ProjectRole(StrEnum):
-    """What a user may do in a project. Each role includes reader and member, as far as they come before it."""
+    """What a user may do in a project. Member includes reader, and every role after it includes both."""
 
     GUEST = "guest"
     """Its holder logs in to the project, and may do there only what ACLs and bucket policies give them."""
@@ -36,7 +36,8 @@ class ProjectRole(StrEnum):
     @property
     def implied(self) -> tuple[ProjectRole, ...]:
         """This role and those that it includes, the weakest first."""
-        return (*_ORDER[1 : min(_ORDER.index(self), 3)], self)
+        weaker = _ORDER[: _ORDER.index(self)]
+        return (*(role for role in weaker if role in (ProjectRole.READER, ProjectRole.MEMBER)), self)
 
     @property
     def needs_format_3(self) -> bool:

@@ -28,7 +28,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from proxy.store.conditions import check_write
 from proxy.store.containers import Containers
@@ -60,11 +60,9 @@ from proxy.store.object_reads import Reads
 from proxy.store.object_writes import Writes
 from proxy.store.replicas.cluster import Cluster
 from proxy.store.replicas.newest import find_version
-from proxy.store.streams import EMPTY_BODY
+from proxy.store.streams import EMPTY_BODY, repeated
 from proxy.store.version_names import NULL, stored_name
 from storage_node.timestamp import from_microseconds, microseconds
-
-T = TypeVar("T")
 
 SWIFT_MARKER_TYPE: Final = "application/x-deleted;swift_versions_deleted=1"
 """The content type by which Swift's clients know a delete marker."""
@@ -128,7 +126,7 @@ class Archives:
             check_write(request.conditions, current)
             return _exactly(current)
 
-        return replace(request, conditions=replace(request.conditions, keep=partial(_repeated, attempt)))
+        return replace(request, conditions=replace(request.conditions, keep=partial(repeated, attempt, _ATTEMPTS)))
 
     async def delete(self, target: ObjectName, archive: bytes, conditions: Conditions) -> ObjectInfo:
         """Archive an object, delete it, and note that with a marker, which a missing object gets too.
@@ -137,11 +135,11 @@ class Archives:
         """
         if conditions.imported is not None:
             return await self._writes.delete_object(*target, replace(conditions, archived=True))
-        return await _repeated(partial(self._delete, target, archive, conditions))
+        return await repeated(partial(self._delete, target, archive, conditions), _ATTEMPTS)
 
     async def pop(self, target: ObjectName, archive: bytes, conditions: Conditions) -> None:
         """Replace an object by its newest archived version; without one delete it. Raises as `delete`."""
-        await _repeated(partial(self._pop, target, archive, conditions))
+        await repeated(partial(self._pop, target, archive, conditions), _ATTEMPTS)
 
     async def _delete(self, target: ObjectName, archive: bytes, conditions: Conditions) -> ObjectInfo:
         current = await self._current(target)
@@ -307,11 +305,3 @@ def _exactly(info: ObjectInfo | None) -> Conditions:
 def _carried(metadata: Metadata) -> Metadata:
     """What goes into the archive and back. An S3 ACL would open the other container's object to its grantees."""
     return {name: value for name, value in without_locks(metadata).items() if name not in (ACL, _COPY_OF)}
-
-
-async def _repeated(attempt: Callable[[], Awaitable[T]]) -> T:
-    """`attempt`, again and again while another writer changes the object under it."""
-    for _ in range(_ATTEMPTS):
-        with suppress(Overwritten):
-            return await attempt()
-    raise Unavailable("the object is being written by others all the time; retry")

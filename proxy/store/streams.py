@@ -18,6 +18,7 @@ raises, and the connection is cut rather than ended as if complete.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import TypeVar
 
 import trio
@@ -46,6 +47,14 @@ async def looked_up_again(attempt: Callable[[], Awaitable[Result]]) -> Result:
         except Overwritten:
             continue
     return await attempt()
+
+
+async def repeated(attempt: Callable[[], Awaitable[Result]], attempt_count: int = 16) -> Result:
+    """`attempt`, a write, again while another writer changes the object under it. Raises Unavailable in the end."""
+    for _ in range(attempt_count):
+        with suppress(Overwritten):
+            return await attempt()
+    raise Unavailable("the object is being written by others all the time; retry")
 
 
 async def read_all(stream: ObjectStream) -> bytes:

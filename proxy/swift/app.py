@@ -210,7 +210,6 @@ async def perform(service: Service, call: Call) -> Response:
     operation = operation_of(call)
     refuse_unsupported(call)
     action = _action_of(operation, call, user)
-    call.version = None
     names_version = "version-id" in call.parameters and bool(name)
     if names_version:
         action = await choose_version(service, call, action)
@@ -224,7 +223,7 @@ async def perform(service: Service, call: Call) -> Response:
             raise
         call.settings = ContainerSettings(account, container)
         return await operation(service, call)
-    if not (call.owner or name) and user is not None:
+    if not (name or call.owner) and user is not None:
         await callers.settle_privileges(service, call)
     call.request.account = account
     if names_version or (name and (call.settings.versioning or call.settings.archive is not None)):

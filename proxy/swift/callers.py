@@ -87,10 +87,8 @@ async def settle_privileges(service: Service, call: Call) -> None:
     privileged = _PRIVILEGED.intersection(call.headers)
     if not (changes and privileged and level_of(acl, call.user, call.account) is Level.READ_WRITE):
         return
-    try:
-        await authorized(
-            service, call, Action.PUT_BUCKET_ACL, call.account, call.container
-        )  # an IAM policy may allow it
+    try:  # an IAM policy may allow it
+        await authorized(service, call, Action.PUT_BUCKET_ACL, call.account, call.container)
     except Refused:
         catalog_changes(call.headers, b"container", service.settings)  # Swift checks them first
         call.headers = {name: value for name, value in call.headers.items() if name not in privileged}

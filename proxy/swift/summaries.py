@@ -28,7 +28,7 @@ log = structlog.get_logger("proxy.swift")
 FORMATS: Final = (TEXT, JSON, XML, TEXT_XML)
 SEPARATOR: Final = b"\r\n\r\n"
 """Between the white space and the document."""
-_DECLARATION: Final = b'<?xml version="1.0" encoding="UTF-8"?>\n'
+XML_DECLARATION: Final = b'<?xml version="1.0" encoding="UTF-8"?>\n'
 
 Errors = Sequence[tuple[str, str]]
 """Quoted names, and what stood in the way of each."""
@@ -92,7 +92,7 @@ async def with_white_space(
         work,
         summary_headers(media_type),
         failure,
-        beginning=_DECLARATION if media_type in (XML, TEXT_XML) else b"",
+        beginning=XML_DECLARATION if media_type in (XML, TEXT_XML) else b"",
         quiet_s=service.settings.quiet_s_max,
         space=b" ",
         separator=SEPARATOR,

@@ -132,18 +132,7 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
         lambda: activity.logs.dropped,
     )
     s3 = S3App(store, identity, s3_settings, now_us=store.now_us).handle
-    swift = SwiftApp(
-        store,
-        identity,
-        SwiftSettings(
-            public_url=config.public_url.rstrip("/"),
-            allow_open_expired=config.allow_open_expired,
-            quoted_etags=config.swift_quoted_etags,
-            domain_remap=bool(config.swift_domains),
-            crossdomain=bool(config.cross_domain_policy),
-        ),
-        clock=now_s,
-    )
+    swift = SwiftApp(store, identity, _swift_settings(config), clock=now_s)
     websites = Websites(store, s3, config.website_domains)
     issuers = Issuers(config.oidc_issuers, partial(fetch_document, ca_file=config.oidc_ca_file))
     swift_handler = activity.of_swift(swift.handle)
@@ -218,6 +207,16 @@ async def run_proxy(config: ProxyConfig, stop: Stop, ready: Callable[[], None]) 
             if tracing is not None:
                 await trio.to_thread.run_sync(tracing.close, abandon_on_cancel=True)
         nursery.cancel_scope.cancel()
+
+
+def _swift_settings(config: ProxyConfig) -> SwiftSettings:
+    return SwiftSettings(
+        public_url=config.public_url.rstrip("/"),
+        allow_open_expired=config.allow_open_expired,
+        quoted_etags=config.swift_quoted_etags,
+        domain_remap=bool(config.swift_domains),
+        crossdomain=bool(config.cross_domain_policy),
+    )
 
 
 def load_tracing(config: ProxyConfig, store: ObjectStore) -> Tracing | None:

@@ -32,7 +32,15 @@ from proxy.swift.objects.decompression import BadArchive, Expanded
 from proxy.swift.objects.tar_stream import TarFile, TarStream
 from proxy.swift.paths import Target, check_utf8, quote_name
 from proxy.swift.subrequests import derived_call
-from proxy.swift.summaries import SEPARATOR, late_error, status_line, summary_document, summary_format, summary_headers
+from proxy.swift.summaries import (
+    SEPARATOR,
+    XML_DECLARATION,
+    late_error,
+    status_line,
+    summary_document,
+    summary_format,
+    summary_headers,
+)
 
 SKIPPED_BYTES_MAX: Final = 16 * 1024**3
 """Of headers, and of entries that are not stored. They cost time to expand, and count towards no quota."""
@@ -40,7 +48,6 @@ FIRST_SKIPPED_BYTES_MAX: Final = 64 * 1024**2
 """The same while the sender has shown no right in the account."""
 
 _COMPRESSIONS: Final = {"tar": "", "tar.gz": "gzip", "tar.bz2": "bzip2"}
-_DECLARATION: Final = b'<?xml version="1.0" encoding="UTF-8"?>\n'
 _META: Final = b"x-object-meta-"
 _EXPIRY: Final = (b"x-delete-at", b"x-delete-after")
 _XATTR: Final = re.compile(rb"(?:SCHILY|LIBARCHIVE)\.xattr\.user\.(?:mime_type|meta\.(.*))", re.DOTALL)
@@ -97,7 +104,7 @@ class _Extraction:
             ORIGIN.reset(token)
         begun, self._begun = self._begun, True
         if outcome is None:
-            return _DECLARATION if not begun and self.media_type in (XML, TEXT_XML) else b" "
+            return XML_DECLARATION if not begun and self.media_type in (XML, TEXT_XML) else b" "
         self._ended = True
         fields = {
             "Response Status": status_line(outcome[0]),

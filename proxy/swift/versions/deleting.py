@@ -11,9 +11,8 @@ Invariants: only the version that the client names is deleted, with the copies t
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from contextlib import aclosing, suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from proxy.store.conditions import check_write
 from proxy.store.exact_copies import state_of
@@ -27,7 +26,6 @@ from proxy.store.model import (
     ObjectInfo,
     Overwritten,
     PreconditionFailed,
-    Unavailable,
 )
 from proxy.store.names import ObjectName
 from proxy.store.object_lock import check_deletion
@@ -37,21 +35,10 @@ from proxy.store.version_listing import ListedVersion
 from proxy.store.version_names import NULL
 from proxy.swift.errors import SwiftError
 from proxy.swift.version_ids import origin_of
-from proxy.swift.versions.history import History, is_unlinking
+from proxy.swift.versions.history import History, is_unlinking, versions_of
 
-T = TypeVar("T")
-
-_ATTEMPTS: Final = 16
 _MARKERS_MAX: Final = 1_000
 """Unlinking markers that one request removes."""
-
-
-async def repeated(attempt: Callable[[], Awaitable[T]]) -> T:
-    """`attempt`, again while it raises Overwritten. Raises Unavailable in the end."""
-    for _ in range(_ATTEMPTS):
-        with suppress(Overwritten):
-            return await attempt()
-    raise Unavailable("the object is being written by others all the time; retry")
 
 
 async def remove_current(store: ObjectStore, target: ObjectName, conditions: Conditions) -> ObjectInfo:
@@ -121,9 +108,7 @@ async def _delete(store: ObjectStore, target: ObjectName, newest: ObjectInfo, do
 
 async def _would_uncover(store: ObjectStore, target: ObjectName, ids: set[str]) -> bool:
     """Whether a version that Swift shows would be the newest without these. A marker counts: it may be deleted too."""
-    async with aclosing(
-        History(store, target.account, target.container, certain=True).of_name(target.name)
-    ) as versions:
+    async with versions_of(store, target) as versions:
         async for listed in versions:
             if listed.version not in ids:
                 return not is_unlinking(listed)
@@ -140,9 +125,7 @@ async def _unlink(store: ObjectStore, target: ObjectName, newest: ObjectInfo) ->
 async def _tidy(store: ObjectStore, target: ObjectName) -> None:
     """Remove an object's unlinking markers if there is nothing else."""
     markers: list[ListedVersion] = []
-    async with aclosing(
-        History(store, target.account, target.container, certain=True).of_name(target.name)
-    ) as versions:
+    async with versions_of(store, target) as versions:
         async for listed in versions:
             if not is_unlinking(listed):
                 return

@@ -114,3 +114,8 @@ class History:
             return origin_of(await self._store.head_object(*self._place, name, raw_manifest=True))
         except NoSuchObject:
             return ""
+
+
+def versions_of(store: ObjectStore, target: ObjectName) -> aclosing[AsyncGenerator[ListedVersion, None]]:
+    """`History.of_name` for those who delete by it: a degraded listing raises Unavailable."""
+    return aclosing(History(store, target.account, target.container, certain=True).of_name(target.name))

@@ -20,6 +20,7 @@ from proxy.store.archives import SWIFT_MARKER_TYPE
 from proxy.store.model import DEGRADED, ContainerInfo, ListedObject, ListedPrefix, ListQuery, NoSuchContainer
 from proxy.store.settings import SOURCE
 from proxy.store.store import ObjectStore
+from proxy.store.symlinks import EMPTY_ETAG
 from proxy.store.version_listing import PAGE, ListedVersion
 from proxy.store.version_names import NULL, id_of, parse_id, versions_container
 from proxy.swift.call import Call, Service
@@ -30,7 +31,6 @@ from proxy.swift.paths import quote_name
 from proxy.swift.version_ids import parse_version, shown_id
 from proxy.swift.versions.history import History, Line
 
-_EMPTY_MD5: Final = "d41d8cd98f00b204e9800998ecf8427e"
 _ID_CHARACTERS: Final = frozenset(b"0123456789.\x00")
 """Swift refuses these in a delimiter, because they occur in the names of its versions."""
 
@@ -147,7 +147,7 @@ def _row(line: Line | ListedPrefix) -> dict[str, Any]:
         return {"subdir": line.prefix.decode("utf-8", "replace")}
     listed = line.stored.row._replace(name=line.stored.name)
     if line.stored.delete_marker:
-        listed = listed._replace(etag=_EMPTY_MD5, content_type=SWIFT_MARKER_TYPE)
+        listed = listed._replace(etag=EMPTY_ETAG, content_type=SWIFT_MARKER_TYPE)
     version_id = shown_id(line.position) if line.position else NULL
     return {**json_objects([listed])[0], "version_id": version_id, "is_latest": line.latest}
 

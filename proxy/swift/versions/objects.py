@@ -32,6 +32,7 @@ from proxy.store.model import (
 )
 from proxy.store.names import ObjectName
 from proxy.store.settings import ENABLED, STACK
+from proxy.store.streams import repeated
 from proxy.store.unlinking import newest_version, stored_version
 from proxy.store.version_names import NULL, id_of, parse_id
 from proxy.swift.call import Call, Service
@@ -43,7 +44,7 @@ from proxy.swift.objects.writing import conditions_of, delete_object, unmatched
 from proxy.swift.paths import quote_name
 from proxy.swift.version_ids import RESTORED, coarse, current_id, null_position, origin_of, parse_version
 from proxy.swift.versions.current_link import current_link
-from proxy.swift.versions.deleting import delete_version, remove_current, repeated
+from proxy.swift.versions.deleting import delete_version, remove_current
 from proxy.swift.versions.restoring import keep_covered_null, pass_on_metadata, restore
 
 Operation = Callable[[Service, Call], Awaitable[Response]]
@@ -148,8 +149,7 @@ async def _read(operation: Operation, service: Service, call: Call, given: str) 
     if own is not None:
         own = await _as_listed(service, _target(call), own)
     if given == NULL and own is not None and current_id(own) != NULL:
-        if not isinstance(response.body, (bytes, memoryview)):
-            await response.body.aclose()
+        await response.discard()
         raise SwiftError(404)
     if own is not None and parse_id(own.version):
         _as_a_version(headers, own, call)

@@ -13,7 +13,7 @@ Invariant: a null version is deleted only after its copy is stored, and only in 
 
 from __future__ import annotations
 
-from contextlib import aclosing, suppress
+from contextlib import suppress
 from dataclasses import replace
 
 from proxy.store.archives import is_on_a_majority
@@ -31,7 +31,7 @@ from proxy.store.version_names import NULL, id_of, parse_id, version_name
 from proxy.swift.errors import SwiftError
 from proxy.swift.version_ids import RESTORED, null_position, origin_of
 from proxy.swift.versions.deleting import remove_markers
-from proxy.swift.versions.history import History, is_unlinking
+from proxy.swift.versions.history import is_unlinking, versions_of
 
 
 async def restore(store: ObjectStore, target: ObjectName, version: str, conditions: Conditions) -> ObjectInfo:
@@ -68,9 +68,7 @@ async def restore(store: ObjectStore, target: ObjectName, version: str, conditio
 async def _unlinking_above(store: ObjectStore, target: ObjectName, version: str) -> list[ListedVersion]:
     """What lies above a version, if that is only unlinking markers; else nothing."""
     markers: list[ListedVersion] = []
-    async with aclosing(
-        History(store, target.account, target.container, certain=True).of_name(target.name)
-    ) as versions:
+    async with versions_of(store, target) as versions:
         async for listed in versions:
             if not is_unlinking(listed):
                 return markers if listed.version == version else []

@@ -65,11 +65,11 @@ async def serve(service: Service, call: Call) -> Response:
     try:
         visit = _Visit(service, call, await _current(service, call))
     except BaseException:
-        await _drop(plain)
+        await plain.discard()
         raise
     if not visit.is_site:
         return plain
-    await _drop(plain)
+    await plain.discard()
     return await visit.directory()
 
 
@@ -128,7 +128,7 @@ class _Visit:
         elif response.status >= 400:
             return await self.failure(response)
         elif self._call.signed is not None and response.status < 300:
-            await _drop(response)
+            await response.discard()
             raise tempurl.invalid()  # as in Swift: only a listing stands in for the container
         if response.status == 200 and "format" not in self._call.parameters:
             response.headers.append((b"Vary", b"Accept"))
@@ -141,7 +141,7 @@ class _Visit:
             return await self._index(name) or await self._listing()
         index = await self._index(name + b"/")
         if index is not None:
-            await _drop(index)
+            await index.discard()
             return index if index.status in (401, 403, 503) else self._with_slash()
         below = await self._rows(name + b"/", limit="1")
         return self._with_slash() if below.status == 200 and below.body != b"[]" else await self._missing()
@@ -152,7 +152,7 @@ class _Visit:
             return response
         own = await self._fetch(self._call.request.method, b"%d%b" % (response.status, self._web.error.encode()))
         if own.status != 200:
-            await _drop(own)
+            await own.discard()
             return response
         own.status = response.status
         return own
@@ -222,11 +222,6 @@ async def _attempt(service: Service, call: Call) -> Response:
         return await service.perform(service, call)
     except Exception as error:
         return response_to(error, call.request.path)
-
-
-async def _drop(response: Response) -> None:
-    if not isinstance(response.body, (bytes, memoryview)):
-        await response.body.aclose()
 
 
 def _is_directory_marker(web: StaticWeb, response: Response) -> bool:

@@ -17,13 +17,13 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
+from proxy.store.archives import SWIFT_MARKER_TYPE
 from proxy.store.version_names import NULL, id_of
 from ringstead.commands.imports.compare import Copied, CopiedVersion, Listed, Verdict, decide
 from storage_node.timestamp import from_microseconds
 
 TICK_US: Final = 10
 """The precision of Swift's times."""
-_MARKER_TYPE: Final = "application/x-deleted;swift_versions_deleted=1"
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,7 +96,7 @@ def row_of(item: Mapping[str, Any]) -> Row:
         modified_us if version_id in ("", NULL) else parse_time(version_id),
         str(item["hash"]),
         0 if refers else int(item["bytes"]),
-        marker=bool(version_id) and item["content_type"] == _MARKER_TYPE,
+        marker=bool(version_id) and item["content_type"] == SWIFT_MARKER_TYPE,
         latest=bool(item.get("is_latest", True)),
         refers=refers,
     )

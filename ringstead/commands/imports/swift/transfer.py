@@ -243,10 +243,9 @@ class Transfer:
 
     def _read_back(self, plan: Plan, step: Step, wanted: Described) -> Outcome:
         copy = self._here(plan.target.at(step.row.key), step)
-        written = copy is not None and (
-            step.versioned or copy.modified_us == wanted.modified_us
-        )  # not by a quick client
-        if written and copy is not None and (wrong := _differences(step, wanted, copy)):
+        # A copy with another time is a client's, written since.
+        ours = copy is not None and (step.versioned or copy.modified_us == wanted.modified_us)
+        if ours and copy is not None and (wrong := _differences(step, wanted, copy)):
             raise SwiftFailure(self._target.name, "", f"the copy reads back with another {', '.join(wrong)}")
         self.note(plan, step, wanted.modified_us, wanted.digest)
         return Outcome.COPIED
