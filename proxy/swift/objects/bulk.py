@@ -52,6 +52,7 @@ class Deletion(NamedTuple):
     target: ObjectName
     """Without a name it is a container."""
     parameters: Mapping[str, str] = NO_PARAMETERS
+    headers: Mapping[bytes, bytes] | None = None
 
 
 @dataclass(slots=True)
@@ -151,7 +152,9 @@ async def _delete_one(service: Service, call: Call, deletion: Deletion) -> int:
         return 404
     try:
         check_utf8(deletion.path)
-        return (await subrequest(service, call, "DELETE", deletion.target, parameters=deletion.parameters)).status
+        return (
+            await subrequest(service, call, "DELETE", deletion.target, deletion.headers, deletion.parameters)
+        ).status
     except Exception as error:
         known = translated(error)
         if known is None:

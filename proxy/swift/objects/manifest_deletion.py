@@ -36,6 +36,7 @@ from proxy.store.model import (
 )
 from proxy.store.names import ObjectName
 from proxy.store.object_lock import check_deletion
+from proxy.store.symlinks import symlink_of
 from proxy.swift.call import Call, Service, authorized
 from proxy.swift.errors import SwiftError, translated
 from proxy.swift.objects.bulk import Deletion, Tally, check_acceptable, delete_each, outcome, summarized, summary
@@ -47,6 +48,7 @@ from proxy.swift.summaries import says_yes, status_line
 
 _NAMES_MAX = 20_000
 """Objects that one request deletes."""
+_CONDITIONS = (b"if-match", b"if-unmodified-since")
 _NOT_A_MANIFEST = "Not an SLO manifest"
 _UNREADABLE = "Unable to load SLO manifest or segment."
 
@@ -65,6 +67,18 @@ async def delete_manifest(service: Service, call: Call) -> Response:
 def _own(call: Call) -> Deletion:
     version = {"version-id": call.parameters["version-id"]} if "version-id" in call.parameters else {}
     return _deletion(ObjectName(call.account, call.container, call.name))._replace(parameters=version)
+
+
+async def _with_conditions(service: Service, call: Call, own: Deletion) -> Deletion:
+    """The manifest's deletion under the request's conditions, which protect what is written while the segments go.
+
+    They were checked against the large object. A link to it has another etag, and a version does not change.
+    """
+    headers = {name: call.headers[name] for name in _CONDITIONS if name in call.headers}
+    if not headers or own.parameters:
+        return own
+    stored = await service.store.head_object(*own.target, raw_manifest=True)
+    return own if symlink_of(stored.metadata) else own._replace(headers=headers)
 
 
 def _deletion(name: ObjectName) -> Deletion:
@@ -116,6 +130,7 @@ async def _delete_and_count(service: Service, call: Call) -> Response:
         _count_unread(tally, own, error)
         return outcome(service, call, tally)
     _check_deletable(service, call, info)
+    own = await _with_conditions(service, call, own)
     try:
         rounds = await _collect(service, call, info, tally)
     except SwiftError as error:
@@ -207,8 +222,9 @@ async def _delete_without_summary(service: Service, call: Call) -> Response:
     for name in names:
         await authorized(service, call, Action.DELETE_OBJECT, *name)
     _check_deletable(service, call, info)
+    own = await _with_conditions(service, call, own)
     await _delete_unchanged(service, names, asked)
-    return await subrequest(service, call, "DELETE", own.target, parameters=own.parameters)
+    return await subrequest(service, call, "DELETE", own.target, own.headers, own.parameters)
 
 
 async def _delete_unchanged(service: Service, names: Sequence[ObjectName], asked: int) -> None:

@@ -15,6 +15,7 @@ from proxy.store.replicas.newest import find_version
 from storage_node.wire.operations import PutObject
 from tests.proxy.swift.conftest import Cloud
 from tests.proxy.swift.test_expiry import LATER
+from tests.proxy.swift.test_large_objects import put_manifest, segments
 from tests.proxy.swift.versions.test_archives import ACCOUNT, HISTORY, archive_to_old, kept
 
 
@@ -103,3 +104,21 @@ async def test_before_the_upgrade_a_dynamic_object_reads_as_in_release_0_2(cloud
             await cloud.ask(method, "c/o", b"own" if method == "PUT" else None, x_object_manifest="c/o")
             assert (await cloud.store.head_object(ACCOUNT, b"c", b"o")).metadata == {DLO: "c/o"}
             assert (await cloud.ask("GET", "c/o")).body == b"segment"
+
+
+@pytest.mark.parametrize("query", ["", "&async=yes"])
+@pytest.mark.parametrize("raced", [False, True])
+async def test_a_large_objects_deletion_keeps_its_condition(cloud: Cloud, query: str, raced: bool) -> None:
+    """Deleting the segments takes time. If-Match protects what is written under the manifest's name meanwhile."""
+    etag = (await put_manifest(cloud, await segments(cloud))).headers["etag"]
+    delete_object = cloud.store.delete_object
+
+    async def overtaken(account: str, container: bytes, name: bytes, *more: Any, **named: Any) -> Any:
+        if raced and name == b"big/0":
+            await cloud.put("c/big", b"new")
+        return await delete_object(account, container, name, *more, **named)
+
+    with patch.object(cloud.store, "delete_object", overtaken):
+        await cloud.ask("DELETE", f"c/big?multipart-manifest=delete{query}", if_match=etag)
+    answer = await cloud.ask("GET", "c/big")
+    assert answer.body == b"new" if raced else answer.status == 404
