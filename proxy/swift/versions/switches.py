@@ -7,6 +7,7 @@ Invariants:
 - A change is acknowledged only when every proxy obeys it. Until then another proxy could overwrite without keeping.
 - Whoever names an archive may read, write and delete there, because the container's writers will do so in their name.
   They may also read the container, whose objects an overwrite then brings into the archive.
+  A policy can deny single names, so where either container has one, they must be allowed to change it.
 """
 
 from __future__ import annotations
@@ -143,9 +144,12 @@ async def _check_archive(service: Service, call: Call, metadata: Metadata, locat
         raise SwiftError(400, f"X-Versions-Location and X-History-Location can be set {_UPGRADE}")
     archive = archive_of({ARCHIVE: location})
     assert archive is not None
-    await authorized(service, call, Action.GET_OBJECT, call.account, call.container)
+    own = await authorized(service, call, Action.GET_OBJECT, call.account, call.container)
     for action in (Action.GET_OBJECT, Action.PUT_OBJECT, Action.DELETE_OBJECT):
-        await authorized(service, call, action, call.account, archive.container)
+        there = await authorized(service, call, action, call.account, archive.container)
+    for container, settings in ((call.container, own), (archive.container, there)):
+        if settings.policy:
+            await authorized(service, call, Action.PUT_BUCKET_POLICY, call.account, container)
 
 
 async def _was_just_deleted(store: ObjectStore, call: Call) -> bool:

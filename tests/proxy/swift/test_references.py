@@ -41,6 +41,22 @@ async def test_an_archive_is_no_way_to_read_a_container(cloud: Cloud, header: st
     assert (await cloud.ask("POST", "c", **{header: "old"})).status == 403
 
 
+@pytest.mark.parametrize("guarded", ["c", "old"])
+async def test_an_archive_is_no_way_around_a_policy_for_a_prefix(cloud: Cloud, guarded: str) -> None:
+    """Only who could remove the policy may send objects past it."""
+    await cloud.ask("PUT", "old")
+    denial = {"Effect": "Deny", "Principal": "*", "Action": "s3:*", "Resource": f"arn:aws:s3:::{guarded}/*secret*"}
+    grant = {"Effect": "Allow", "Principal": "*", "Action": "s3:*"}
+    for name in ("c", "old"):
+        statements = [{**grant, "Resource": [f"arn:aws:s3:::{name}", f"arn:aws:s3:::{name}/*"]}]
+        policy = json.dumps({"Statement": statements + [denial] * (name == guarded)})
+        await cloud.store.update_container(ACCOUNT, name.encode(), {POLICY: policy})
+    await cloud.ask("POST", "", x_account_access_control=json.dumps({"read-write": ["art:bob"]}))
+    assert (await cloud.ask("POST", f"/v1/{ACCOUNT}/c", by="bob", x_container_meta_a="1")).status == 204
+    assert (await cloud.ask("POST", f"/v1/{ACCOUNT}/c", by="bob", x_history_location="old")).status == 403
+    assert (await cloud.ask("POST", "c", x_history_location="old")).status == 204
+
+
 async def test_a_links_version_opens_no_expired_target(cloud: Cloud) -> None:
     """Reading by id passes the expiry of that version only. X-Open-Expired still opens the target."""
     cloud.app = SwiftApp(cloud.store, cloud.identity, replace(SETTINGS, allow_open_expired=True), cloud.time)
