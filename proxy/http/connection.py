@@ -150,8 +150,9 @@ class Connection:
             wire.requests += 1
             wire.budget -= REQUEST_BUDGET_BYTES
             body = self._body(head) if head.content_length or head.chunked else NO_BODY
-            transaction_id = stamps.transaction_id()
-            request = Request(head.method, head.target, head.headers, body, wire.client, transaction_id, scheme)
+            request = Request(
+                head.method, head.target, head.headers, body, wire.client, stamps.transaction_id(), scheme
+            )
             status = CLIENT_GONE
             try:
                 response = await handler(request)
@@ -187,7 +188,13 @@ class Connection:
             finally:
                 if has_log:
                     self._log_access(
-                        head.method, request.target, status, sent_before, started_s, transaction_id, request.account
+                        head.method,
+                        request.target,
+                        status,
+                        sent_before,
+                        started_s,
+                        request.transaction_id,
+                        request.account,
                     )
 
     def _log_access(

@@ -432,6 +432,20 @@ async def test_large_bodies_both_ways() -> None:
             assert (await client.answer()).body == expected
 
 
+async def test_the_access_log_has_the_id_that_the_client_gets() -> None:
+    """Swift's X-Trans-Id-Extra lengthens it."""
+    ids: list[str] = []
+
+    async def lengthen(request: Request) -> Response:
+        request.transaction_id += "-mine"
+        return Response(204)
+
+    async with serving(lengthen, access_log=lambda *line: ids.append(line[-1])) as served:
+        await served.ask(GET)
+        await served.is_idle()
+    assert [each[-5:] for each in ids] == ["-mine"]
+
+
 async def test_the_access_log_hears_of_everything() -> None:
     """Every answer is logged with what it cost, refused requests and vanished clients included."""
     lines: list[tuple[str, bytes, int, int, int, bool, str]] = []
