@@ -2,8 +2,10 @@
 
 Problem: Swift moves its link to the version. Here only the newest version can be current.
 
-Idea: if only unlinking markers lie above the version, they are removed. Otherwise the version is copied to the top, as an
-S3 client would do. The copy says which version it stands for, and Swift's clients see that one as current (history).
+Idea: the version is copied to the top, as an S3 client would do. The copy says which version it stands for, and Swift's
+clients see that one as current (history). If the object has no other version, its unlinking markers are removed instead.
+
+Rejected: removing the markers where there are older versions. A racing deletion of this one would make one of them current.
 
 A covered null version has an id for Swift's clients, who expect it to outlast a suspension. But the next write without
 versioning replaces it. So before such a write it is moved to a version of that id.
@@ -51,7 +53,7 @@ async def restore(store: ObjectStore, target: ObjectName, version: str, conditio
     check_write(conditions, None if newest.delete_marker else newest)
     if version in (newest.version, origin_of(newest)) and DELETE_AT not in newest.metadata:
         return info
-    if DELETE_AT not in info.metadata and (markers := await _unlinking_above(store, target, version)):
+    if DELETE_AT not in info.metadata and (markers := await _markers_above_only(store, target, version)):
         await remove_markers(store, target, markers)
         return info
     store.cluster.observe(target.key, max(parse_id(newest.version), *state_of(newest)))
@@ -65,15 +67,19 @@ async def restore(store: ObjectStore, target: ObjectName, version: str, conditio
     return info
 
 
-async def _unlinking_above(store: ObjectStore, target: ObjectName, version: str) -> list[ListedVersion]:
-    """What lies above a version, if that is only unlinking markers; else nothing."""
+async def _markers_above_only(store: ObjectStore, target: ObjectName, version: str) -> list[ListedVersion]:
+    """The unlinking markers above an object's only version; none if it has another."""
     markers: list[ListedVersion] = []
+    found = False
     async with versions_of(store, target) as versions:
         async for listed in versions:
-            if not is_unlinking(listed):
-                return markers if listed.version == version else []
-            markers.append(listed)
-    return []
+            if listed.version == version:
+                found = True
+            elif not is_unlinking(listed):
+                return []
+            elif not found:
+                markers.append(listed)
+    return markers if found else []
 
 
 async def pass_on_metadata(store: ObjectStore, target: ObjectName) -> None:

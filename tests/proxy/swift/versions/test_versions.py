@@ -14,6 +14,7 @@ from proxy.removal.expiry import Expiry
 from proxy.store.model import ListQuery, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.object_lock import LEGAL_HOLD, OBJECT_LOCK, ON
+from proxy.store.replicas.locking import Hold
 from proxy.store.settings import ENABLED, POLICY, SUSPENDED, VERSIONING
 from proxy.store.version_listing import ListedVersion, list_versions
 from proxy.store.version_names import id_of
@@ -94,6 +95,39 @@ async def test_between_the_steps_of_a_deletion(cloud: Cloud, step: int, crash: b
     assert (await ids(cloud))[0 if crash else 1 :] == [old]
 
 
+@pytest.mark.parametrize("restoring_first", [False, True])
+async def test_restoring_and_deleting_a_version_at_once_uncovers_none(cloud: Cloud, restoring_first: bool) -> None:
+    """One request runs between the other's reads and its first write."""
+    _, version = await put(cloud, b"old", b"wanted")
+    await cloud.ask("DELETE", "c/o?version-id=null")
+    outer, inner = ("PUT", "DELETE") if restoring_first else ("DELETE", "PUT")
+    waiting = [inner]
+
+    def overtaken(write):
+        async def after_the_other(*arguments, **named):
+            if waiting:
+                assert (await cloud.ask(waiting.pop(), f"c/o?version-id={version}", b"")).status < 300
+            return await write(*arguments, **named)
+
+        return after_the_other
+
+    with (
+        patch.object(cloud.store, "delete_object", overtaken(cloud.store.delete_object)),
+        patch.object(cloud.store, "put_object", overtaken(cloud.store.put_object)),
+    ):
+        await cloud.ask(outer, f"c/o?version-id={version}", b"")
+    assert not waiting
+    assert (await cloud.ask("GET", "c/o")).body != b"old"
+
+
+async def test_an_only_version_is_restored_without_a_copy(cloud: Cloud) -> None:
+    """Nothing lies below it that could be uncovered."""
+    (version,) = await put(cloud, b"only")
+    await cloud.ask("DELETE", "c/o?version-id=null")
+    assert (await cloud.ask("PUT", f"c/o?version-id={version}", b"")).status == 201
+    assert [line.version for line in await in_s3(cloud)] == [id_of(parse_version(version))]
+
+
 async def test_what_only_s3_lists_goes_with_the_versions(cloud: Cloud) -> None:
     """A restoring copy and an unlinking marker. One that is left over does not keep the container."""
     one, two, three = await put(cloud, b"1", b"22", b"333")
@@ -156,6 +190,34 @@ async def test_an_expired_version_stays_and_uncovers_none(cloud: Cloud) -> None:
         assert (await cloud.ask("GET", f"c/o?version-id={version}")).body == b"expiring"
     assert (await cloud.names("c"), await queued(cloud.store)) == ([], [])
     assert (await cloud.ask("PUT", f"c/o?version-id={version}", b"")).status == 201
+    assert (await cloud.ask("GET", "c/o")).body == b"expiring"
+
+
+async def test_a_rescue_that_the_expirer_overtakes_is_not_acknowledged(cloud: Cloud) -> None:
+    """The POST comes between the expirer's check and its marker. The object's lock covers its versions too."""
+    cloud.app = SwiftApp(cloud.store, cloud.identity, replace(SETTINGS, allow_open_expired=True), cloud.time)
+    (version,) = await put(cloud, b"expiring", x_delete_after="10")
+    cloud.time.now_s += 10
+    (row,) = await queued(cloud.store)
+    commit, waiting = Hold.commit, ["POST"]
+
+    async def late(*arguments):
+        if waiting:
+            assert (await cloud.ask(waiting.pop(), "c/o", x_open_expired="true")).status == 503
+        return await commit(*arguments)
+
+    with patch.object(Hold, "commit", late):
+        await Expiry(cloud.store, lambda: int(cloud.time.now_s) * 10**6).settle(row, take)
+    assert (waiting, (await cloud.ask("POST", "c/o", x_open_expired="true")).status) == ([], 404)
+    assert (await cloud.ask("GET", f"c/o?version-id={version}")).body == b"expiring"
+
+
+async def test_an_expired_version_can_be_rescued(cloud: Cloud) -> None:
+    """Until the expirer comes."""
+    cloud.app = SwiftApp(cloud.store, cloud.identity, replace(SETTINGS, allow_open_expired=True), cloud.time)
+    await put(cloud, b"expiring", x_delete_after="10")
+    cloud.time.now_s += 10
+    assert (await cloud.ask("POST", "c/o", x_open_expired="true")).status == 202
     assert (await cloud.ask("GET", "c/o")).body == b"expiring"
 
 
