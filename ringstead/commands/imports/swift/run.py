@@ -179,15 +179,22 @@ class SwiftImport:
                         waiting += [_failed(plan, one, _WOULD_SHOW) for one in older]
             except SwiftFailure as failure:
                 self._fail(plan, step, failure)
-                for one in older:
-                    self._settle(plan, one, _failed(plan, one, _WOULD_SHOW))
-                progress.add(objects=1 + len(older))
+                self._leave_out(plan, older, progress)
+                progress.add(objects=1)
             else:
                 self._ended(plan, step, outcome)
                 progress.add(objects=1)
-                continue
+                if outcome is not Outcome.VANISHED:
+                    continue
+                self._leave_out(plan, older, progress)
             if covers:
                 return
+
+    def _leave_out(self, plan: Plan, older: Sequence[Step], progress: Progress) -> None:
+        """Report the versions below a newest one that was not copied."""
+        for step in older:
+            self._settle(plan, step, _failed(plan, step, _WOULD_SHOW))
+        progress.add(objects=len(older))
 
     def _make_room(self, plan: Plan, steps: Sequence[Step], step: Step, references: bool) -> None:
         """Remove the import's own copy from before the source had versions: no version can be put beside it."""

@@ -229,6 +229,18 @@ def test_an_expired_version_does_not_become_current(move: Move, line: Line) -> N
     assert move.new.do("GET", "v/o", query=f"version-id={ids[1]}").body == b"expired"
 
 
+def test_a_newest_version_that_is_only_listed_uncovers_none(move: Move, line: Line) -> None:
+    """The older ones wait for a run in which the source serves it."""
+    move.old.put("v", x_versions_enabled="true")
+    ids = [move.old.version("v/o", body) for body in (b"older", b"newest")]
+    line.harm = lambda method, path, body: 404 if f"version-id={ids[1]}" in path else body
+    assert "would take its place" in move.failures()["o"]
+    assert move.new.ask("GET", "v/o").status == 404
+    line.harm = lambda method, path, body: body
+    assert move.result()["copied"] == 2
+    move.assert_same("v")
+
+
 def test_a_failing_source_is_asked_again(move: Move, line: Line) -> None:
     """Rate limits, outages, an expired token, a cut connection and a damaged body, for listings and objects."""
     move.old.put("c")
