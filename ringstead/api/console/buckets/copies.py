@@ -26,6 +26,8 @@ STANDARD: Final = ("content-type", "cache-control", "content-disposition", "cont
 _CLASS: Final = "x-amz-storage-class"
 _KEPT: Final = ("x-amz-server-side-encryption", "x-amz-website-redirect-location", "expires", _CLASS)
 _ABORT_S_MAX: Final = 10.0
+_UNDECODED: Final = "\ufffd"
+"""Stands for bytes of a header that are not UTF-8."""
 
 
 def of_version(version: str) -> dict[str, str]:
@@ -58,6 +60,10 @@ async def copy_object(
     if metadata is None:
         metadata = {name: value for name, value in head.items() if name.startswith((META, *STANDARD))}
     headers = {**metadata, **{name: value for name, value in head.items() if name.startswith(_KEPT)}}
+    for name, value in headers.items():
+        if _UNDECODED in value and value == head.get(name):  # the copy would have other bytes
+            message = f"The value of {name.removeprefix(META)} is not UTF-8. Replace it under Edit metadata."
+            raise S3Error("InvalidRequest", message)
     source = {
         "x-amz-copy-source": path_of(bucket.name, key) + (f"?versionId={quote(version)}" if version else ""),
         "x-amz-copy-source-if-match": head["etag"],

@@ -108,6 +108,19 @@ def test_metadata_that_only_swift_can_name_is_not_lost(console_cluster, owner, b
     assert "Swift client" in owner.post("/buckets/object/rename", query, to="other").json()["error"]
 
 
+def test_a_value_that_is_no_text_is_not_changed_unasked(console_cluster, owner, bucket):
+    """A rename and an edit that keeps it are refused. It can be replaced."""
+    account, token = console_cluster.log_in()
+    address, login = f"{account}/{bucket}/o", {"X-Auth-Token": token}
+    assert httpx.put(address, headers={**login, "X-Object-Meta-Raw": b"caf\xe9"}).status_code == 201
+    query = {"bucket": bucket, "key": "o"}
+    assert "not UTF-8" in owner.post("/buckets/object/rename", query, to="other").json()["error"]
+    assert "not UTF-8" in owner.post("/buckets/object/metadata", query, metadata="raw=caf\ufffd\nb=1").json()["error"]
+    assert (b"X-Object-Meta-Raw", b"caf\xe9") in httpx.head(address, headers=login).headers.raw
+    assert owner.post("/buckets/object/metadata", query, metadata="raw=cafe").status_code == 200
+    assert httpx.head(address, headers=login).headers["x-object-meta-raw"] == "cafe"
+
+
 def test_a_large_folder_is_paged_and_emptied_in_rounds(owner, s3, bucket):
     """Following Next shows each name once, and a bucket can be deleted after the last round."""
     keys, query = [f"k{number:04}" for number in range(ROUND_KEYS + 3)], {"bucket": bucket}
