@@ -305,6 +305,9 @@ RENAMED = {
         "parse_leaving": "proxy.store.leftover_segments.parse_leftover",
     },
     "proxy.store.shared_text": {"Spelled": "proxy.store.shared_text.InternedText"},
+    "proxy.swift.unsupported": {
+        name: f"old_imports.members.swift.{name}" for name in ("VERSIONING", "SYMLINKS", "QUOTAS", "WEB", "ETAG_QUOTES")
+    },
     "replicator.daemons.reaper": {"Graves": "replicator.daemons.reaper.DeletedAccounts"},
     "ringstead.api.compute.creation": {"usual_cards": "old_imports.members.compute_api.usual_cards"},
     "ringstead.commands.cloud.first_boot": {"with_first_boot": "old_imports.members.commands.with_first_boot"},

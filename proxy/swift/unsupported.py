@@ -14,9 +14,12 @@ The names are from Swift's middlewares (swift/common/middleware/) and its API re
 
 from __future__ import annotations
 
+from old_imports import renamed_in
 from proxy.swift.call import Call
 from proxy.swift.errors import SwiftError
 from proxy.swift.metadata import truthy
+
+__getattr__ = renamed_in(__name__)
 
 SYNC = "container synchronisation"
 
