@@ -33,6 +33,7 @@ from bench.systems.usage import Usage, cpu_of, tree_of, usage_of
 
 READY_TIMEOUT_S = 120.0
 STOP_TIMEOUT_S = 60.0
+_LOG_TAIL_CHARACTERS = 2000
 POLL_S = 0.1
 
 
@@ -82,6 +83,7 @@ class System(ABC):
         self.s3: S3Access | None = None
         self._processes: list[subprocess.Popen[bytes]] = []
         self._logs: list[IO[bytes]] = []
+        self._log_of: dict[subprocess.Popen[bytes], Path] = {}
 
     @property
     def base_url(self) -> str:
@@ -172,6 +174,7 @@ class System(ABC):
             cwd=self.folder,
         )
         self._processes.append(process)
+        self._log_of[process] = Path(log.name)
         return process
 
     def kill_one(self, process: subprocess.Popen[bytes]) -> None:
@@ -188,9 +191,8 @@ class System(ABC):
         while time.monotonic() < deadline_s:
             for process in self._processes:
                 if process.poll() is not None:
-                    raise SystemFailed(
-                        f"{self.name}: {process.args!r} ended with {process.returncode}: see {self.folder}"
-                    )
+                    said = self._log_of[process].read_text(errors="replace")[-_LOG_TAIL_CHARACTERS:]
+                    raise SystemFailed(f"{self.name}: {process.args!r} ended with {process.returncode}:\n{said}")
             if _status(f"http://127.0.0.1:{port or self.port}{path}", headers or {}) in accepted:
                 return
             wait_s(POLL_S)
@@ -228,12 +230,18 @@ def await_lines(log: Path, pattern: str, count: int) -> list[str]:
     return found[:count]
 
 
+_given_ports: set[int] = set()
+
+
 def free_port() -> int:
-    """A port of the loopback that nobody listens on now."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
+    """A port of the loopback that nobody listens on now. None is given twice: its server may be yet to start."""
+    while True:
+        with socket.socket() as probe:
+            probe.bind(("127.0.0.1", 0))
+            port: int = probe.getsockname()[1]
+        if port not in _given_ports:
+            _given_ports.add(port)
+            return port
 
 
 def _kill_trees(roots: Iterable[int]) -> None:
