@@ -223,7 +223,7 @@ async def _delete_without_summary(service: Service, call: Call) -> Response:
         await authorized(service, call, Action.DELETE_OBJECT, *name)
     _check_deletable(service, call, info)
     own = await _with_conditions(service, call, own)
-    await _delete_unchanged(service, names, asked)
+    await _delete_unchanged(service, names, max(asked, info.timestamp))  # this clock may be behind the upload's
     return await subrequest(service, call, "DELETE", own.target, own.headers, own.parameters)
 
 
@@ -244,8 +244,12 @@ async def _delete_unchanged(service: Service, names: Sequence[ObjectName], asked
                 states[name] = info.timestamp, info.meta_timestamp
 
     async def delete(name: ObjectName) -> None:
-        with suppress(NoSuchObject, NoSuchContainer, PreconditionFailed):
-            await store.delete_object(*name, Conditions(if_state=states[name]))
+        with suppress(NoSuchObject, NoSuchContainer):
+            try:
+                await store.delete_object(*name, Conditions(if_state=states[name]))
+            except PreconditionFailed:
+                if (await store.head_object(*name, raw_manifest=True)).timestamp == states[name][0]:
+                    raise Unavailable("a segment is being written by others; retry") from None
 
     await for_each(names, look_up, service.settings.slo_concurrency)
     await for_each(states, delete, service.settings.bulk_delete_concurrency)
