@@ -129,9 +129,7 @@ def _versioning_changes(store: ObjectStore, metadata: Metadata, *, enable: bool)
     clients = [replica.client for replica in store.cluster.replicas.values() if replica.client.connected]
     if enable and any(client.version < ROUTES[GetNewest].since for client in clients):
         raise SwiftError(400, f"X-Versions-Enabled: versions can be kept {_UPGRADE}")
-    if enable and has_format_3(store.cluster):  # the expirer of release 0.2 would delete an expired version
-        return {VERSIONING: state, SWIFT_VERSIONING: ENABLED}
-    return {VERSIONING: state}
+    return {VERSIONING: state, SWIFT_VERSIONING: ENABLED} if enable else {VERSIONING: state}
 
 
 async def _check_archive(service: Service, call: Call, metadata: Metadata, location: str) -> None:

@@ -193,6 +193,17 @@ async def test_an_expired_version_stays_and_uncovers_none(cloud: Cloud) -> None:
     assert (await cloud.ask("GET", "c/o")).body == b"expiring"
 
 
+async def test_a_container_from_before_the_upgrade_keeps_expired_versions(cloud: Cloud) -> None:
+    """Nobody has to send the header again after `ringstead upgrade finish`."""
+    with patch("proxy.swift.versions.switches.has_format_3", return_value=False):
+        assert (await cloud.ask("PUT", "early", x_versions_enabled="true")).status == 201
+    version = (await cloud.put("early/o", b"expiring", x_delete_after="10")).headers[ID]
+    cloud.time.now_s += 10
+    (row,) = await queued(cloud.store)
+    await Expiry(cloud.store, lambda: int(cloud.time.now_s) * 10**6).settle(row, take)
+    assert (await cloud.ask("GET", f"early/o?version-id={version}")).body == b"expiring"
+
+
 async def test_a_rescue_that_the_expirer_overtakes_is_not_acknowledged(cloud: Cloud) -> None:
     """The POST comes between the expirer's check and its marker. The object's lock covers its versions too."""
     cloud.app = SwiftApp(cloud.store, cloud.identity, replace(SETTINGS, allow_open_expired=True), cloud.time)
