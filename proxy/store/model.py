@@ -294,6 +294,8 @@ class Conditions:
     """For an import without versions: the timestamp to show as Last-Modified, until a client changes the object."""
     position: int = 0
     """The timestamp that is to name the new version, also while versioning is suspended. No version may have it yet."""
+    if_null_state: tuple[int, int] | None = None
+    """With `position`: only while the null version has these timestamps, though another version covers it."""
     keep: Callable[[], Awaitable[Conditions]] | None = None
     """Archives what the write would replace, and returns the conditions that pin that state (see archives)."""
     archived: bool = False

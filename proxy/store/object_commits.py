@@ -352,7 +352,12 @@ class Commits:
 
     async def _hold_versions(self, stored: ObjectName, conditions: Conditions) -> Hold:
         target = own_name(stored)
-        hold = await hold_object(self._cluster, target.key, lambda _: None)
+
+        def check_null(entry: Entry | None) -> None:
+            if conditions.if_null_state is not None:
+                check_write(Conditions(if_state=conditions.if_null_state), _info_or_none(entry))
+
+        hold = await hold_object(self._cluster, target.key, check_null)
         try:
             newest = await find_newest(self._cluster, target, data=False)
             if newest.degraded:

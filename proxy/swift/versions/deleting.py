@@ -6,7 +6,9 @@ and its clients rely on that: deleting an object's last version or its marker mu
 Idea: the object is unlinked first (proxy.store.unlinking), and the version is deleted then. A crash in between leaves the
 version in the listing, and the client's retry deletes it. The unlinking markers go when nothing else is left of the object.
 
-Invariants: only the version that the client names is deleted, with the copies that restored it; no degraded read decides.
+Invariants:
+- Only the version that the client names is deleted, with the copies that restored it. No degraded read decides.
+- What covers the older versions afterwards is on a majority. A write that failed, and is on one device, does not count.
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ from __future__ import annotations
 from contextlib import aclosing, suppress
 from typing import Final
 
+from proxy.store.archives import is_on_a_majority
 from proxy.store.conditions import check_write
 from proxy.store.exact_copies import state_of
 from proxy.store.model import (
@@ -32,10 +35,10 @@ from proxy.store.object_lock import check_deletion
 from proxy.store.store import ObjectStore
 from proxy.store.unlinking import newest_version, stored_version, unlink
 from proxy.store.version_listing import ListedVersion
-from proxy.store.version_names import NULL
+from proxy.store.version_names import NULL, id_of, parse_id, stored_name, version_name
 from proxy.swift.errors import SwiftError
 from proxy.swift.version_ids import origin_of
-from proxy.swift.versions.history import History, is_unlinking, versions_of
+from proxy.swift.versions.history import History, covered_null, is_unlinking, versions_of
 
 _MARKERS_MAX: Final = 1_000
 """Unlinking markers that one request removes."""
@@ -58,16 +61,26 @@ async def remove_current(store: ObjectStore, target: ObjectName, conditions: Con
     return live
 
 
-async def delete_version(store: ObjectStore, target: ObjectName, version: str, conditions: Conditions) -> None:
-    """Delete the version with that id of the store for good. Raises NoSuchVersion, and as `remove_current`."""
+async def delete_version(store: ObjectStore, target: ObjectName, named: int, conditions: Conditions) -> None:
+    """Delete the version that Swift's id names for good. Raises NoSuchVersion, and as `remove_current`."""
+    version = id_of(named)
+    if (null := await covered_null(store, target, named)) is not None:
+        check_write(conditions, null)
+        if (newest := await newest_version(store, target)) is not None:
+            await _cover(store, target, newest, {NULL})
+        await _delete_stored(store, target, null)  # first: from now on nobody can move it to its id
     info = await stored_version(store, target, version)
     newest = await newest_version(store, target)
-    if info is None or newest is None:
-        if info is None and version != NULL:
+    if info is not None and newest is not None:
+        check_write(conditions, info)
+        await _delete(store, target, newest, [*await _copies_of(store, target, version, newest), info])
+    elif null is not None:
+        await _put_tombstone(store, version_name(target, named))  # a move that failed may have left it on one device
+        await _tidy(store, target)
+    else:
+        if info is None:
             await store.delete_object(*target, version=version)  # it repairs what an earlier attempt has left
         raise NoSuchVersion("the object has no such version")
-    check_write(conditions, info)
-    await _delete(store, target, newest, [*await _copies_of(store, target, version, newest), info])
 
 
 async def _copies_of(store: ObjectStore, target: ObjectName, version: str, newest: ObjectInfo) -> list[ObjectInfo]:
@@ -76,7 +89,7 @@ async def _copies_of(store: ObjectStore, target: ObjectName, version: str, newes
     history = History(store, target.account, target.container, certain=True)
     async with aclosing(history.of_name(target.name)) as versions:
         async for listed in versions:
-            if NULL != listed.version <= version or version == NULL:
+            if NULL != listed.version <= version:
                 break
             if await history.origin(listed) == version and (
                 copy := await stored_version(store, target, listed.version)
@@ -90,20 +103,54 @@ async def _delete(store: ObjectStore, target: ObjectName, newest: ObjectInfo, do
     for info in doomed:
         check_deletion(info.metadata, store.now_us(), bypass=False)
     ids = {info.version for info in doomed}
-    if newest.version in ids and await _would_uncover(store, target, ids):
-        await _unlink(store, target, newest)
+    await _cover(store, target, newest, ids)
     for info in doomed:
-        # A null version is overwritten in place: what a racing PUT has stored stays.
-        exactly = Conditions(if_state=state_of(info)) if info.version == NULL else NO_CONDITIONS
-        try:
-            await store.delete_object(*target, exactly, info.version)
-        except PreconditionFailed as error:
-            now = await stored_version(store, target, info.version)
-            if now is not None and now.timestamp == info.timestamp:
-                raise Overwritten(str(error)) from error
-        except NoSuchObject:
-            continue
+        await _delete_stored(store, target, info)
     await _tidy(store, target)
+
+
+async def _delete_stored(store: ObjectStore, target: ObjectName, info: ObjectInfo) -> None:
+    """Delete one version, unless it is gone. A null version is overwritten in place: what a racing PUT has stored stays."""
+    exactly = Conditions(if_state=state_of(info)) if info.version == NULL else NO_CONDITIONS
+    try:
+        await store.delete_object(*target, exactly, info.version)
+    except PreconditionFailed as error:
+        now = await stored_version(store, target, info.version)
+        if now is not None and now.timestamp == info.timestamp:
+            raise Overwritten(str(error)) from error
+    except NoSuchObject:  # by a racing deletion, which may have failed after one device
+        if info.version == NULL:
+            await store.commits.take_back(target, info.timestamp)
+        else:
+            await _put_tombstone(store, version_name(target, parse_id(info.version)))
+
+
+async def _put_tombstone(store: ObjectStore, version: ObjectName) -> None:
+    await store.commits.put_tombstone(version, store.cluster.place(version.key))
+
+
+async def _cover(store: ObjectStore, target: ObjectName, newest: ObjectInfo, ids: set[str]) -> None:
+    """Make sure that no older version becomes current when these go. Raises Overwritten."""
+    if newest.version in ids:
+        if await _would_uncover(store, target, ids):
+            await _unlink(store, target, newest)
+    elif await _are_next(store, target, newest, ids):
+        stored = stored_name(target, newest.version) or target
+        if await is_on_a_majority(store.cluster, stored):
+            await store.late_rows.list_again(stored.key)  # its writer may have died before its row
+        elif newest.delete_marker:
+            await _unlink(store, target, newest)
+        else:
+            raise Overwritten("the current version is on too few devices yet")
+
+
+async def _are_next(store: ObjectStore, target: ObjectName, newest: ObjectInfo, ids: set[str]) -> bool:
+    """Whether one of these versions comes directly below the newest."""
+    async with versions_of(store, target) as versions:
+        async for listed in versions:
+            if listed.version != newest.version:
+                return listed.version in ids
+    return False
 
 
 async def _would_uncover(store: ObjectStore, target: ObjectName, ids: set[str]) -> bool:

@@ -5,6 +5,7 @@ Three things differ from what S3 shows:
 - A marker that only says "no version is current" (proxy.store.unlinking) is left out.
 - A copy that made an older version current again (restoring) is left out, and that version is the latest.
 - A null version has an id once another version covers it. Swift would have copied it among the versions by then.
+  While it is being moved to that id (restoring), and after a crash in that move, it is stored twice and shown once.
 
 Invariant: memory is bounded by a page, however many versions a name has.
 """
@@ -17,13 +18,13 @@ from dataclasses import replace
 from functools import partial
 from typing import NamedTuple
 
-from proxy.store.model import UNLINKED, ListedPrefix, ListQuery, NoSuchObject, Unavailable
+from proxy.store.model import UNLINKED, ListedPrefix, ListQuery, NoSuchObject, ObjectInfo, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.store import ObjectStore
-from proxy.store.unlinking import may_be_placed, stored_version
+from proxy.store.unlinking import may_be_placed, newest_version, stored_version
 from proxy.store.version_listing import PAGE, ListedVersion, list_versions
 from proxy.store.version_names import NULL, parse_id
-from proxy.swift.version_ids import coarse, origin_of
+from proxy.swift.version_ids import coarse, null_position, origin_of
 
 _PAGE_OF_ONE_NAME = 16
 
@@ -82,6 +83,7 @@ class History:
     async def lines(self, query: ListQuery, version_marker: str = "") -> AsyncGenerator[Line | ListedPrefix, None]:
         """All that Swift lists behind the markers, by name, and of each name the newest first."""
         name, current, unlinked = b"", "", False
+        shown = b"", 0
         async with aclosing(self.stored(query, version_marker)) as items:
             async for item in items:
                 if isinstance(item, ListedPrefix):
@@ -97,7 +99,10 @@ class History:
                 latest = item.version == current or (unlinked and item.delete_marker)
                 unlinked &= not item.delete_marker
                 covered = item.version == NULL and not item.latest
-                yield Line(item, coarse(item.row.timestamp) if covered else parse_id(item.version), latest)
+                position = coarse(item.row.timestamp) if covered else parse_id(item.version)
+                if shown != (name, position):
+                    shown = name, position
+                    yield Line(item, position, latest)
 
     async def origin(self, version: ListedVersion) -> str:
         """The store's id of the version that this one has restored, if that one is still there; else ""."""
@@ -119,3 +124,12 @@ class History:
 def versions_of(store: ObjectStore, target: ObjectName) -> aclosing[AsyncGenerator[ListedVersion, None]]:
     """`History.of_name` for those who delete by it: a degraded listing raises Unavailable."""
     return aclosing(History(store, target.account, target.container, certain=True).of_name(target.name))
+
+
+async def covered_null(store: ObjectStore, target: ObjectName, position: int) -> ObjectInfo | None:
+    """The null version, if another covers it and Swift's id for it is this. Raises Unavailable."""
+    null = await stored_version(store, target, NULL) if position == coarse(position) else None
+    if null is None or null_position(null) != position:
+        return None
+    newest = await newest_version(store, target)
+    return None if newest is None or newest.version == NULL else null

@@ -10,7 +10,7 @@ Invariant: a request that names a version never acts on another one.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -28,12 +28,13 @@ from proxy.store.model import (
     NoSuchContainer,
     NoSuchObject,
     ObjectInfo,
+    StoreError,
     Unavailable,
 )
 from proxy.store.names import ObjectName
 from proxy.store.settings import ENABLED, STACK
 from proxy.store.streams import repeated
-from proxy.store.unlinking import newest_version, stored_version
+from proxy.store.unlinking import stored_version
 from proxy.store.version_names import NULL, id_of, parse_id
 from proxy.swift.call import Call, Service
 from proxy.swift.errors import HTML, SwiftError, translated
@@ -42,9 +43,10 @@ from proxy.swift.metadata import expired
 from proxy.swift.objects.reading import DEGRADED
 from proxy.swift.objects.writing import conditions_of, delete_object, unmatched
 from proxy.swift.paths import quote_name
-from proxy.swift.version_ids import RESTORED, coarse, current_id, null_position, origin_of, parse_version
+from proxy.swift.version_ids import RESTORED, current_id, origin_of, parse_version
 from proxy.swift.versions.current_link import current_link
 from proxy.swift.versions.deleting import delete_version, remove_current
+from proxy.swift.versions.history import covered_null
 from proxy.swift.versions.restoring import keep_covered_null, pass_on_metadata, restore
 
 Operation = Callable[[Service, Call], Awaitable[Response]]
@@ -82,13 +84,7 @@ async def choose_version(service: Service, call: Call, action: Action) -> Action
 
 async def _stored_id(service: Service, target: ObjectName, position: int) -> str:
     """The store's id for what Swift's id names."""
-    if position == coarse(position) and await stored_version(service.store, target, id_of(position)) is None:
-        null = await stored_version(service.store, target, NULL)
-        if null is not None and null_position(null) == position:
-            newest = await newest_version(service.store, target)
-            if newest is not None and newest.version != NULL:
-                return NULL
-    return id_of(position)
+    return id_of(position) if await covered_null(service.store, target, position) is None else NULL
 
 
 async def with_versions(operation: Operation, service: Service, call: Call) -> Response:
@@ -104,7 +100,7 @@ async def with_versions(operation: Operation, service: Service, call: Call) -> R
     if given and call.version is None and (given != NULL or method == "PUT"):
         raise SwiftError(400, "Invalid version parameter")
     if method in ("GET", "HEAD"):
-        return await _read(operation, service, call, given)
+        return await (_read_covered_null if given and call.version == NULL else _read)(operation, service, call, given)
     if call.imported is not None:  # it writes the store's versions as they are
         if method == "DELETE" and given:
             if call.version is None:
@@ -160,6 +156,24 @@ async def _read(operation: Operation, service: Service, call: Call, given: str) 
     return response
 
 
+async def _read_covered_null(operation: Operation, service: Service, call: Call, given: str) -> Response:
+    """A write may move it to its id and take its place meanwhile. So the answer counts only if it is still there."""
+    still_there = partial(covered_null, service.store, _target(call), _named(call))
+    try:
+        response = await _read(operation, service, call, given)
+    except (StoreError, SwiftError):
+        if await still_there() is not None:
+            raise
+    else:
+        async with AsyncExitStack() as unused:
+            unused.push_async_callback(response.discard)
+            if await still_there() is not None:
+                unused.pop_all()
+                return response
+    call.version, call.found, call.location = id_of(_named(call)), None, b""
+    return await _read(operation, service, call, given)
+
+
 def _current_headers(call: Call, info: ObjectInfo | None) -> HeaderList:
     """Which version a read without `?version-id=` has found."""
     version = NULL if info is None else current_id(info)
@@ -193,7 +207,7 @@ async def _restore(service: Service, call: Call, version: str) -> Response:
         await _authorize_as_s3(service, call, Action.GET_OBJECT_VERSION, version)
     conditions = await conditions_of(service, call)
     try:
-        info = await repeated(partial(restore, service.store, _target(call), version, conditions))
+        info = await repeated(partial(restore, service.store, _target(call), _named(call), conditions))
     except NoSuchObject as error:
         raise unmatched(conditions) from error
     modified = (b"Last-Modified", http_date(service.store.now_us()))
@@ -218,7 +232,7 @@ async def _delete(service: Service, call: Call, given: str) -> Response:
             if settings.source:  # the old server may be the only one that has it
                 await store.delete_object(*target, conditions, call.version)
             else:
-                await repeated(partial(delete_version, store, target, call.version, conditions))
+                await repeated(partial(delete_version, store, target, _named(call), conditions))
         elif given or (settings.versioning != ENABLED and not settings.source):
             await _remove_current(service, call, conditions, by_id=bool(given))
         else:
@@ -276,6 +290,11 @@ def _is_copy(call: Call) -> bool:
 
 def _target(call: Call) -> ObjectName:
     return ObjectName(call.account, call.container, call.name)
+
+
+def _named(call: Call) -> int:
+    """The timestamp that a valid `?version-id=` stands for. Unlike `call.version` it holds when a null version moves."""
+    return parse_version(call.parameters["version-id"])
 
 
 def _echoed(given: str) -> tuple[bytes, bytes]:

@@ -10,7 +10,9 @@ Rejected: removing the markers where there are older versions. A racing deletion
 A covered null version has an id for Swift's clients, who expect it to outlast a suspension. But the next write without
 versioning replaces it. So before such a write it is moved to a version of that id.
 
-Invariant: a null version is deleted only after its copy is stored, and only in the state that was copied.
+Invariants:
+- A null version is deleted only after its copy is stored, and only in the state that was copied.
+- The copy is stored only while the null version is there, so it can't bring back what a client has deleted.
 """
 
 from __future__ import annotations
@@ -33,14 +35,17 @@ from proxy.store.version_names import NULL, id_of, parse_id, version_name
 from proxy.swift.errors import SwiftError
 from proxy.swift.version_ids import RESTORED, null_position, origin_of
 from proxy.swift.versions.deleting import remove_markers
-from proxy.swift.versions.history import is_unlinking, versions_of
+from proxy.swift.versions.history import covered_null, is_unlinking, versions_of
 
 
-async def restore(store: ObjectStore, target: ObjectName, version: str, conditions: Conditions) -> ObjectInfo:
-    """Make the version with that id of the store current, and return it. Raises SwiftError 400 and 404, Overwritten."""
-    if version == NULL:
-        version = await keep_covered_null(store, target) or NULL
-    info = await stored_version(store, target, version)
+async def restore(store: ObjectStore, target: ObjectName, named: int, conditions: Conditions) -> ObjectInfo:
+    """Make the version that Swift's id names current, and return it. Raises SwiftError 400 and 404, Overwritten."""
+    version = id_of(named)
+    info = await covered_null(store, target, named)
+    if info is None or not info.delete_marker:
+        if info is not None:
+            await keep_covered_null(store, target)
+        info = await stored_version(store, target, version)
     if info is None:
         raise SwiftError(404, "The specified version does not exist")
     if info.delete_marker:  # Swift fails on the marker's content type
@@ -90,31 +95,28 @@ async def pass_on_metadata(store: ObjectStore, target: ObjectName) -> None:
             await store.update_object(*target, _lasting(info.metadata), info.content_type, origin)
 
 
-async def keep_covered_null(store: ObjectStore, target: ObjectName) -> str:
-    """Move a covered null version to the id that Swift shows for it; the store's id of that, or "" if there is none.
-
-    Raises Overwritten, and as `copy_exactly`.
-    """
+async def keep_covered_null(store: ObjectStore, target: ObjectName) -> None:
+    """Move a covered null version to the id that Swift shows for it. Raises Overwritten, and as `copy_exactly`."""
     null = await stored_version(store, target, NULL)
     if null is None or null.delete_marker:
-        return ""
+        return
     newest = await newest_version(store, target)
     if newest is None or newest.version == NULL:
-        return ""
+        return
     position = null_position(null)
-    placed = Conditions(imported=position, position=position)
+    placed = Conditions(imported=position, position=position, if_null_state=state_of(null))
     try:
         await exempt(OPEN_EXPIRED, copy_exactly)(store.reads, store.writes, target, null, target, null.metadata, placed)
     except PreconditionFailed as error:
         if await stored_version(store, target, id_of(position)) is None:
             raise Overwritten(str(error)) from error
-        if not await is_on_a_majority(store.cluster, version_name(target, position)):
+        if not await is_on_a_majority(store.cluster, copy := version_name(target, position)):
             raise Overwritten("the copy of the null version is on too few devices yet") from error
+        await store.late_rows.list_again(copy.key)  # its writer may have died before its row
     try:
         await store.writes.delete_object(*target, Conditions(if_state=state_of(null)), NULL)
     except (PreconditionFailed, NoSuchObject) as error:
         raise Overwritten(str(error)) from error
-    return id_of(position)
 
 
 def _lasting(metadata: Metadata) -> Metadata:

@@ -138,10 +138,14 @@ class Cloud:
         return answer.lines
 
 
+remote = pytest.mark.parametrize("cloud", ["remote"], indirect=True)
+"""For tests in which a stopped device must not be read: a local one's files still are."""
+
+
 @pytest.fixture
-async def cloud() -> AsyncIterator[Cloud]:
+async def cloud(request: pytest.FixtureRequest) -> AsyncIterator[Cloud]:
     """Three devices; ada of science, bob of art and an administrator; a container c of ada's."""
-    async with small_cluster(devices=3) as cluster:
+    async with small_cluster(devices=3, local=getattr(request, "param", "local") == "local") as cluster:
         cloud = Cloud(cluster, Time())
         await cloud.add_user(User("science", "ada", stamp=b"12345678"))
         await cloud.add_user(User("art", "bob", stamp=b"12345678"))

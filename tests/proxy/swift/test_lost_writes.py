@@ -9,30 +9,34 @@ import pytest
 import trio
 
 from proxy.store.dynamic_large import DLO
-from proxy.store.model import Unavailable
-from proxy.store.replicas.locking import Hold
+from proxy.store.model import NoSuchVersion, Unavailable
+from proxy.store.names import ObjectName
+from proxy.store.replicas.everyone import UNLOCKED, ask_all
+from proxy.store.replicas.locking import Hold, hold_object
 from proxy.store.replicas.newest import find_version
-from storage_node.wire.operations import PutObject
-from tests.proxy.swift.conftest import Cloud
+from proxy.store.version_names import version_name
+from proxy.swift.version_ids import parse_version
+from storage_node.wire.operations import DeleteReleased, PutObject
+from tests.proxy.swift.conftest import Cloud, remote
 from tests.proxy.swift.test_expiry import LATER
 from tests.proxy.swift.test_large_objects import put_manifest, segments
 from tests.proxy.swift.versions.test_archives import ACCOUNT, HISTORY, archive_to_old, kept
 
 
-async def fail_after_one_replica(cloud: Cloud, path: str, body: bytes) -> bytes:
-    """A PUT whose first conditional write reaches one device only; the key of that write."""
+async def fail_after_one_replica(cloud: Cloud, path: str, body: bytes, method: str = "PUT") -> bytes:
+    """A request whose first conditional write reaches one device only; the key of that write."""
     keys = []
 
     async def commit(hold: Hold, operation: PutObject, *_: Any) -> None:
         keys.append(operation.key)
         answered = trio.Event()
-        hold._holders[0].client.submit(operation, lambda _: answered.set(), 5.0)
+        hold.placement.primaries[0].client.submit(operation, lambda _: answered.set(), 5.0)
         await answered.wait()
         await hold.release()
         raise Unavailable("cut off")
 
     with patch.object(Hold, "commit", commit):
-        assert (await cloud.ask("PUT", path, body)).status == 503
+        assert (await cloud.ask(method, path, body)).status == 503
     return keys[0]
 
 
@@ -83,6 +87,18 @@ async def test_a_failed_copy_on_one_device_frees_no_null_version(cloud: Cloud) -
     )
 
 
+@remote
+async def test_a_failed_marker_on_one_device_covers_nothing(cloud: Cloud) -> None:
+    """The retry of a version's deletion finds it there. Readers of the other two devices would get the older version."""
+    await cloud.ask("POST", "c", x_versions_enabled="true")
+    await cloud.put("c/o", b"older")
+    path = f"c/o?version-id={(await cloud.put('c/o', b'newest')).headers['x-object-version-id']}"
+    key = await fail_after_one_replica(cloud, path, b"", "DELETE")
+    assert (await cloud.ask("DELETE", path)).status == 204
+    await cloud.cluster.stop(cloud.cluster.primaries(key)[0])
+    assert (await cloud.ask("GET", "c/o")).status == 404
+
+
 async def test_one_clock_does_not_keep_an_object_out_of_the_archive(cloud: Cloud) -> None:
     """It has expired only for the proxy that overwrites it."""
     await archive_to_old(cloud, HISTORY)
@@ -122,3 +138,43 @@ async def test_a_large_objects_deletion_keeps_its_condition(cloud: Cloud, query:
         await cloud.ask("DELETE", f"c/big?multipart-manifest=delete{query}", if_match=etag)
     answer = await cloud.ask("GET", "c/big")
     assert answer.body == b"new" if raced else answer.status == 404
+
+
+async def test_a_manifest_stays_while_a_segment_is_locked(cloud: Cloud) -> None:
+    """A proxy that died has left the lock. Without the manifest nobody would delete that segment."""
+    await put_manifest(cloud, await segments(cloud))
+    hold = await hold_object(cloud.store.cluster, ObjectName(ACCOUNT, b"s", b"big/0").key, lambda _: None)
+    with patch("proxy.store.replicas.locking.HOLD_ATTEMPTS", 1):
+        assert (await cloud.ask("DELETE", "c/big?multipart-manifest=delete&async=yes")).status == 503
+    await hold.release()
+    assert (await cloud.ask("DELETE", "c/big?multipart-manifest=delete&async=yes")).status == 204
+    assert await cloud.names("s") == []
+
+
+async def test_a_clock_that_is_behind_leaves_no_segments(cloud: Cloud) -> None:
+    """By that clock they were written after the request."""
+    clock = cloud.store.cluster.clock
+    behind, stamp = [clock.stamp()], type(clock).stamp
+    await put_manifest(cloud, await segments(cloud))
+    with patch.object(type(clock), "stamp", lambda *given: behind.pop() if behind else stamp(*given)):
+        assert (await cloud.ask("DELETE", "c/big?multipart-manifest=delete&async=yes")).status == 204
+    assert await cloud.names("s") == []
+
+
+@remote
+async def test_a_versions_deletion_does_not_rest_on_a_failed_one(cloud: Cloud) -> None:
+    """That one reaches one device, after this request has found the version."""
+    await cloud.ask("POST", "c", x_versions_enabled="true")
+    version = (await cloud.put("c/o", b"doomed")).headers["x-object-version-id"]
+    await cloud.put("c/o", b"current")
+    key, cluster = version_name(ObjectName(ACCOUNT, b"c", b"o"), parse_version(version)).key, cloud.store.cluster
+    placement = cluster.place(key)
+
+    async def overtaken(*_: Any) -> None:
+        await ask_all(placement.primaries[:1], DeleteReleased(placement.hash, key, cluster.stamp(key)), UNLOCKED)
+        raise NoSuchVersion("the object has no such version")
+
+    with patch.object(cloud.store, "delete_object", overtaken):
+        assert (await cloud.ask("DELETE", f"c/o?version-id={version}")).status == 204
+    await cloud.cluster.stop(cloud.cluster.primaries(key)[0])
+    assert (await cloud.ask("GET", f"c/o?version-id={version}")).status == 404

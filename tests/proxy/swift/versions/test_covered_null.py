@@ -1,0 +1,88 @@
+"""A null version that Swift shows with an id, while a write without versioning moves it there and takes its place."""
+
+from __future__ import annotations
+
+from unittest.mock import patch
+
+import pytest
+
+from proxy.store.model import Unavailable
+from proxy.store.replicas.newest import find_version
+from proxy.swift import app
+from proxy.swift.versions import restoring
+from tests.proxy.swift.conftest import Cloud, remote
+from tests.proxy.swift.test_lost_writes import fail_after_one_replica
+from tests.proxy.swift.versions.test_versions import ids
+
+
+@pytest.fixture
+async def covered(cloud: Cloud) -> str:
+    """The id of c/o's null version, which another covers. Versioning is suspended."""
+    await cloud.put("c/o", b"null")
+    await cloud.ask("POST", "c", x_versions_enabled="true")
+    await cloud.put("c/o", b"version")
+    await cloud.ask("POST", "c", x_versions_enabled="false")
+    return (await ids(cloud))[1]
+
+
+@pytest.mark.parametrize(("method", "current"), [("GET", b"new"), ("PUT", b"null"), ("DELETE", b"new")])
+async def test_its_id_never_means_the_next_null_version(
+    cloud: Cloud, covered: str, method: str, current: bytes
+) -> None:
+    """The write comes after the request has found out where the version is stored."""
+    choose_version = app.choose_version
+
+    async def overtaken(*arguments):
+        action = await choose_version(*arguments)
+        await cloud.put("c/o", b"new")
+        return action
+
+    with patch.object(app, "choose_version", overtaken):
+        answer = await cloud.ask(method, f"c/o?version-id={covered}", b"")
+    assert answer.status < 300
+    assert method != "GET" or answer.body == b"null"
+    assert (await cloud.ask("GET", "c/o")).body == current
+    assert (covered in await ids(cloud)) == (method != "DELETE")
+
+
+async def test_a_move_does_not_bring_back_what_was_deleted(cloud: Cloud, covered: str) -> None:
+    """The deletion comes after the move has read the bytes."""
+    put_object, waiting = cloud.store.writes.put_object, ["DELETE"]
+
+    async def overtaken(*arguments):
+        if waiting:
+            assert (await cloud.ask(waiting.pop(), f"c/o?version-id={covered}")).status == 204
+        return await put_object(*arguments)
+
+    with patch.object(cloud.store.writes, "put_object", overtaken):
+        await cloud.put("c/o", b"new")
+    assert not waiting
+    assert (await cloud.ask("GET", f"c/o?version-id={covered}")).status == 404
+
+
+async def test_after_a_crash_in_the_move_it_is_one_version(cloud: Cloud, covered: str) -> None:
+    """It is stored twice, listed once and deleted whole."""
+    before, copy_exactly = await ids(cloud), restoring.copy_exactly
+
+    async def then_crash(*arguments):
+        await copy_exactly(*arguments)
+        raise Unavailable("crash")
+
+    with patch.object(restoring, "copy_exactly", then_crash):
+        assert (await cloud.ask("PUT", "c/o", b"new")).status == 503
+    assert await ids(cloud) == before
+    assert (await cloud.ask("DELETE", f"c/o?version-id={covered}")).status == 204
+    assert await ids(cloud) == before[:1]
+
+
+@remote
+async def test_its_deletion_takes_a_failed_copy_along(cloud: Cloud, covered: str) -> None:
+    """The copy's one device is down meanwhile. Replication would spread it from there."""
+    key = await fail_after_one_replica(cloud, "c/o", b"new")
+    holder = cloud.cluster.primaries(key)[0]
+    await cloud.cluster.stop(holder)
+    assert (await cloud.ask("DELETE", f"c/o?version-id={covered}")).status == 204
+    await cloud.cluster.start(holder)
+    found = await find_version(cloud.store.cluster, key, data=False, newest=True)
+    assert found.entry is not None
+    assert found.entry.deleted
