@@ -17,11 +17,19 @@ from tests.sim.areas.swift_clients import SwiftClients
 from tests.sim.areas.swift_expiry import Expiries
 from tests.sim.areas.swift_links import Links
 from tests.sim.areas.swift_manifests import Manifests
+from tests.sim.areas.swift_suspension import Suspension
 from tests.sim.areas.swift_versions import Versions
 from tests.sim.cluster import SimCluster
 from tests.sim.shape import Shape
 
-SUBJECTS = {"versions": Versions, "archives": Archives, "links": Links, "manifests": Manifests, "expiry": Expiries}
+SUBJECTS = {
+    "versions": Versions,
+    "suspension": Suspension,
+    "archives": Archives,
+    "links": Links,
+    "manifests": Manifests,
+    "expiry": Expiries,
+}
 
 
 def _workload(cluster: SimCluster, random: Random) -> SwiftClients:
@@ -57,6 +65,13 @@ AREA = Area(
             replaced=partial(patch, "proxy.swift.versions.deleting._would_uncover", AsyncMock(return_value=False)),
             kinds=MILD,
             focus={"subject": "versions", "split": False, "share interrupted": 0.0},
+        ),
+        Canary(
+            "a write without versioning replaces a covered null version",
+            (1,),
+            replaced=partial(patch, "proxy.swift.versions.objects.keep_covered_null", AsyncMock()),
+            kinds=MILD,
+            focus={"subject": "suspension", "split": False},
         ),
         Canary(
             "a link's target is not authorized",

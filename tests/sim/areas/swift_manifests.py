@@ -1,4 +1,4 @@
-"""Static large objects of segments, ranges and inline data, and their deletion with and without `async`.
+"""Static large objects of segments, ranges, inline data and other manifests; their deletion, also `async` or in bulk.
 
 Invariants:
 - A manifest reads as exactly the bytes that it was made of. It fails only after somebody has touched it or a segment.
@@ -28,6 +28,8 @@ class Large:
     content: bytes = b""
     segments: dict[str, bytes | None] = field(default_factory=dict)
     """What each must hold unless a deletion was tried; None: that is not known."""
+    nested: bool = False
+    """One of its segments is a manifest of the others."""
     stored: bool = False
     changed: bool = False
     """Somebody tried to overwrite a segment."""
@@ -70,6 +72,12 @@ class Manifests(SwiftClients):
             document += [{"data": b64encode(inline).decode()}, entry] if inline else [entry]
             large.content += inline + value
         body = json.dumps(document).encode()
+        if random.random() < 0.3:
+            inner = f"/segments{large.path}/inner"
+            outcome = await self.swift(proxy, "PUT", inner, body, query="multipart-manifest=put")
+            if not (succeeded(outcome) and is_certain(outcome)):
+                return
+            large.segments[inner], large.nested, body = large.content, True, json.dumps([{"path": inner}]).encode()
         outcome = await self.write(random, self.swift, proxy, "PUT", large.path, body, query="multipart-manifest=put")
         large.stored = succeeded(outcome) and is_certain(outcome)
         self._objects.append(large)
@@ -78,14 +86,19 @@ class Manifests(SwiftClients):
         there = [large for large in self._objects if not large.deleted]
         if not there:
             return
-        large, later = random.choice(there[-3:]), random.random() < 0.5
+        large, headers = random.choice(there[-3:]), {"accept": "application/json"}
+        way = random.choice(("at once", "in bulk", "at once" if large.nested else "later"))
         large.deletions += 1
-        query, headers = "multipart-manifest=delete" + "&async=true" * later, {"accept": "application/json"}
-        outcome = await self.write(random, self.swift, proxy, "DELETE", large.path, b"", headers, query=query)
+        if way == "in bulk":
+            names = "\n".join((*large.segments, large.path)).encode()
+            outcome = await self.write(random, self.swift, proxy, "POST", "", names, headers, query="bulk-delete")
+        else:
+            query = "multipart-manifest=delete" + "&async=true" * (way == "later")
+            outcome = await self.write(random, self.swift, proxy, "DELETE", large.path, b"", headers, query=query)
         if not (large.stored and _reports_deletion(outcome)):
             return
         large.deleted = True
-        self._world.counts[f"a large object is deleted {'later' if later else 'at once'}"] += 1
+        self._world.counts[f"a large object is deleted {way}"] += 1
         if large.deletions == 1 and not large.changed and random.random() < 0.5:
             path, value = random.choice(sorted(large.segments)), self.value(random)
             large.segments[path], large.changed = None, True
@@ -96,7 +109,8 @@ class Manifests(SwiftClients):
     async def _change_segment(self, random: Random, proxy: Proxy) -> None:
         if self._objects and not (large := random.choice(self._objects[-3:])).deleted:
             path = random.choice(sorted(large.segments))
-            large.segments[path], large.changed = None, True
+            large.segments |= dict.fromkeys(large.segments if large.nested else [path])
+            large.changed = True
             await self.swift(proxy, "PUT", path, self.value(random))
 
     async def _race(self, random: Random, _: Proxy) -> None:

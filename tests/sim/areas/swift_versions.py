@@ -14,7 +14,7 @@ from functools import partial
 from math import inf
 from random import Random
 
-from proxy.store.version_names import id_of
+from proxy.store.version_names import NULL, id_of
 from proxy.swift.version_ids import parse_version, shown_id
 from tests.sim.areas.setting_history import Change, History
 from tests.sim.areas.swift_clients import SwiftClients, etag_of, is_certain, status_of
@@ -22,8 +22,6 @@ from tests.sim.clients import Action
 from tests.sim.cluster import Proxy, SimCluster
 from tests.sim.web_clients import must, succeeded
 from tests.sim.world import Violation
-
-PATHS = ("/kept/a", "/kept/b")
 
 
 @dataclass
@@ -45,10 +43,14 @@ class Version:
 class Versions(SwiftClients):
     """The clients of the subject `versions`."""
 
+    paths: tuple[str, ...] = ("/kept/a", "/kept/b")
+    s3_lists = True
+    """Whether S3 lists the versions under the same ids."""
+
     def __init__(self, cluster: SimCluster, random: Random) -> None:
         super().__init__(cluster, random)
-        self._current = {path: History[bytes | None](None) for path in PATHS}
-        self._by_id: dict[str, list[Change[bytes | None]]] = {path: [] for path in PATHS}
+        self._current = {path: History[bytes | None](None) for path in self.paths}
+        self._by_id: dict[str, list[Change[bytes | None]]] = {path: [] for path in self.paths}
         """Deletions by id. Each may have left its object without a current version, but need not have."""
         self._versions: list[Version] = []
         self.split_objects(random, "kept")
@@ -56,6 +58,9 @@ class Versions(SwiftClients):
     async def prepare(self) -> None:
         """Make the container."""
         await super().prepare()
+        await self._create()
+
+    async def _create(self) -> None:
         await self.create("/kept", {"x-versions-enabled": "true"})
 
     def _actions(self) -> list[tuple[int, Action]]:
@@ -67,7 +72,7 @@ class Versions(SwiftClients):
         return random.choice(versions[-random.choice((1, 4)) :]) if versions else None
 
     async def _put(self, random: Random, proxy: Proxy, path: str = "") -> None:
-        path, value = path or random.choice(PATHS), self.value(random)
+        path, value = path or random.choice(self.paths), self.value(random)
         request = self.write(random, self.either(random), self.anywhere(random, proxy), "PUT", path, value)
         outcome = await self.change(self._current[path], value, request)
         if succeeded(outcome):
@@ -77,7 +82,7 @@ class Versions(SwiftClients):
             self._versions.append(Version(path, value, timestamp, self._world.now_s if is_certain(outcome) else inf))
 
     async def _delete(self, random: Random, proxy: Proxy, path: str = "") -> None:
-        path = path or random.choice(PATHS)
+        path = path or random.choice(self.paths)
         await self.change(
             self._current[path],
             None,
@@ -85,7 +90,7 @@ class Versions(SwiftClients):
         )
 
     async def _delete_version(self, random: Random, proxy: Proxy, path: str = "") -> None:
-        if version := self._recent(random, path or random.choice(PATHS)):
+        if version := self._recent(random, path or random.choice(self.paths)):
             version.deletions += 1
             self._by_id[version.path].append(change := Change(None, self._world.now_s))
             outcome = await self.write(
@@ -97,7 +102,7 @@ class Versions(SwiftClients):
                     version.deleted_s = min(version.deleted_s, self._world.now_s)
 
     async def _restore(self, random: Random, proxy: Proxy, path: str = "") -> None:
-        if version := self._recent(random, path or random.choice(PATHS)):
+        if version := self._recent(random, path or random.choice(self.paths)):
             began_s = self._world.now_s
             request = self.write(
                 random, self.swift, self.anywhere(random, proxy), "PUT", version.path, query=_query(version)
@@ -106,12 +111,12 @@ class Versions(SwiftClients):
                 self._check_version(version, began_s, there=False)
 
     async def _race(self, random: Random, _: Proxy) -> None:
-        path = random.choice(PATHS)
+        path = random.choice(self.paths)
         racers = random.choices((self._put, self._delete, self._delete_version, self._restore), (3, 1, 3, 2), k=2)
         await self.race(random, *(partial(racer, path=path) for racer in (*racers, self._read)))
 
     async def _read(self, random: Random, proxy: Proxy, path: str = "") -> None:
-        path, began_s = path or random.choice(PATHS), self._world.now_s
+        path, began_s = path or random.choice(self.paths), self._world.now_s
         outcome, history = await self.either(random)(self.anywhere(random, proxy), "GET", path), self._current[path]
         if status_of(outcome) in (200, 404):
             value = outcome.body if outcome.status == 200 else None
@@ -131,7 +136,7 @@ class Versions(SwiftClients):
             self._check_version(version, began_s, there=succeeded(outcome))
 
     async def _list(self, random: Random, proxy: Proxy, *, s3: bool | None = None) -> None:
-        s3, began_s = random.random() < 0.3 if s3 is None else s3, self._world.now_s
+        s3, began_s = random.random() < 0.3 and self.s3_lists if s3 is None else s3, self._world.now_s
         outcome = await (self.s3 if s3 else self.swift)(proxy, "GET", "/kept", query="versions")
         if not (succeeded(outcome) and is_certain(outcome)):
             return
@@ -141,7 +146,12 @@ class Versions(SwiftClients):
             )
         else:
             rows = [(row["name"], row["version_id"], row["hash"]) for row in json.loads(outcome.body)]
-        etags = {(f"/kept/{name}", parse_version(id_)): etag.strip('"') for name, id_, etag in rows}
+        # A covered null version is listed as `null` while what covers it, a write that failed, still lacks its row.
+        by_etag = {etag_of(version.value): version.timestamp for version in self._versions}
+        etags = {
+            (f"/kept/{name}", by_etag.get(etag, 0) if id_ == NULL else parse_version(id_)): etag.strip('"')
+            for name, id_, etag in rows
+        }
         if len(etags) < len(rows):
             raise Violation(f"a version is listed twice: {rows}")
         for version in self._versions:
@@ -163,9 +173,9 @@ class Versions(SwiftClients):
         for version in self._versions:
             version.stored_s = 0.0
             await self._read_version(random, proxy, version)
-        for path in PATHS:
+        for path in self.paths:
             await self._read(random, proxy, path)
-        for s3 in (False, True):
+        for s3 in sorted({False, self.s3_lists}):
             await self._list(random, proxy, s3=s3)
 
 
