@@ -39,6 +39,7 @@ from storage_node.wire.frames import ProtocolError
 from storage_node.wire.handshake import (
     HANDSHAKE_TIMEOUT_S,
     NONCE_BYTES,
+    VERSION_MAX,
     HandshakeError,
     Purpose,
     ServerHandshake,
@@ -136,7 +137,8 @@ class StorageServer:
         self._engine: trio.Nursery | None = None
         self._front: trio.Nursery | None = None
         self._doors: list[Listener] = []
-        self._control: dict[ControlSession, None] = {}
+        self._control: dict[ControlSession, int] = {}
+        """With the newest version of the protocol that each client's release speaks."""
         self._bulk: dict[BulkSession, None] = {}
         """Both in the order of their arrival, so that a simulated run can be repeated."""
         self._strangers = 0
@@ -192,6 +194,10 @@ class StorageServer:
     def stop(self) -> None:
         """Begin the orderly close; serve() returns when it is done."""
         self._stop.set()
+
+    def has_earlier_clients(self) -> bool:
+        """Whether a process of an earlier release is connected."""
+        return any(version < VERSION_MAX for version in self._control.values())
 
     def statistics(self) -> ServerStatistics:
         """The server's figures."""
@@ -395,7 +401,7 @@ class StorageServer:
             self._answer_rings,
             opened.agreed.version,
         )
-        self._control[session] = None
+        self._control[session] = opened.agreed.peer_version_max
         session.start()
 
     def _answer_rings(self, question: GetRings) -> FoundRings:

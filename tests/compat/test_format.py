@@ -8,6 +8,7 @@ import subprocess
 import sys
 from contextlib import closing
 from pathlib import Path
+from subprocess import PIPE
 
 import boto3
 import pytest
@@ -142,5 +143,29 @@ def test_finish_enables_the_new_format_in_a_running_cluster(tmp_path: Path) -> N
         assert call(cli, ["upgrade", "finish", "--data", str(cluster.data)]).out.count("has format 3") >= 3
         s3.put_bucket_versioning(Bucket="later", VersioningConfiguration={"Status": "Enabled"})
         assert call(cli, create).code == 0
+    finally:
+        cluster.stop()
+
+
+@pytest.mark.cluster
+def test_finish_waits_for_the_services_of_the_last_release(tmp_path: Path) -> None:
+    """A process that was not restarted is connected to the devices. It would misread the new format."""
+    old, data = source_of(LAST_RELEASE, tmp_path / "old"), sample(2, tmp_path)
+    (data / "cluster.copy").touch()
+    script = """if True:
+        import pathlib, sys, trio
+        from ringstead.commands.access import cluster_settings, open_cluster
+        async def stay():
+            async with open_cluster(cluster_settings(pathlib.Path(sys.argv[1]), None)):
+                print("connected", flush=True)
+                await trio.to_thread.run_sync(sys.stdin.read)
+        trio.run(stay)"""
+    cluster, finish = TestCluster(data, "--workers", "1").start(), ["upgrade", "finish", "--data", str(data)]
+    try:
+        with subprocess.Popen([sys.executable, "-c", script, data], cwd=old, stdin=PIPE, stdout=PIPE) as service:
+            assert service.stdout.readline() == b"connected\n"
+            assert "earlier release" in call(cli, finish).error
+            assert {format_of(path) for path in (data / "devices").iterdir()} == {2}
+        assert "The upgrade is finished" in call(cli, finish).out
     finally:
         cluster.stop()

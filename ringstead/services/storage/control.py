@@ -74,7 +74,9 @@ class DeviceControl:
         server: DeviceServer,
         open_device: Callable[[str], Device],
         failed: Mapping[str, RingsteadError] = {},
+        has_earlier_clients: Callable[[], bool] = lambda: False,
     ) -> None:
+        self._has_earlier_clients = has_earlier_clients
         self._devices = devices
         self._server = server
         self._open_device = open_device
@@ -175,6 +177,11 @@ class DeviceControl:
         async def enable_format(request: Mapping[str, Any]) -> Answer:
             # The command of release 0.2 names no format, and has not checked that all nodes know format 3.
             enable = enable_format_3 if request.get("format") == 3 else enable_format_2
+            if enable is enable_format_3 and self._has_earlier_clients():  # they would misread what is stored then
+                raise Refused(
+                    f"{request['name']} keeps its format: a service of an earlier release still uses this machine's "
+                    "devices; restart all proxies, daemons and controllers with this release first"
+                )
             return await self._change_format(str(request["name"]), enable)
 
         return {"status": status, "fence": fence, "release": release, "enable_format": enable_format}

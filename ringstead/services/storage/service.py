@@ -90,7 +90,7 @@ async def run_storage(config: StorageConfig, stop: Stop, ready: Callable[[], Non
         )
         async with trio.open_nursery() as nursery:
             await nursery.start(server.serve, listeners.open(addresses.values()))
-            control = DeviceControl(devices, server, partial(open_device, config), failed)
+            control = DeviceControl(devices, server, partial(open_device, config), failed, server.has_earlier_clients)
             if following is not None:
                 nursery.start_soon(following.run, server, devices, listeners, control.turn)
             nursery.start_soon(control.run)
