@@ -127,6 +127,7 @@ def _plan(backup: Backup, proxy_file: Path, parts: Collection[str], overwrite: b
     from ringstead.commands.access import open_store, run_command
     from ringstead.control_data import restore as plans
     from ringstead.control_data.backup import normal
+    from ringstead.control_data.bucket_records import BUCKET_KINDS
     from ringstead.control_data.store_records import read_records
     from ringstead.settings.master_keys import MasterKeyFile
 
@@ -146,7 +147,7 @@ def _plan(backup: Backup, proxy_file: Path, parts: Collection[str], overwrite: b
                 f"the files are those of {backup.node}, and this is {proxy.node}; leave them out with --only"
             )
         steps += plans.file_steps(backup, overwrite=overwrite)
-    saved = [one for one in backup.records if ("buckets" if one.kind == "buckets" else "users") in parts]
+    saved = [one for one in backup.records if ("buckets" if one.kind in BUCKET_KINDS else "users") in parts]
     if not saved:
         return steps, ""
     if not all(normal(path).exists() for path in (proxy_file, proxy.cluster_key_file, proxy.ring_file)):

@@ -19,33 +19,40 @@ from proxy.s3.buckets.inventory import INVENTORY, SCHEDULE
 from proxy.store.bucket_names import BucketNames
 from proxy.store.catalogs import is_live, items_of
 from proxy.store.model import ListedContainer, ListQuery, Metadata, NoSuchAccount, Unavailable
-from proxy.store.names import CONTAINER, ObjectName, container_key
+from proxy.store.names import CONTAINER, ObjectName, accounts_of, container_key
 from proxy.store.object_lock import OBJECT_LOCK
 from proxy.store.row_table import RowTable
-from proxy.store.settings import MIGRATED, SOURCE, VERSIONING
+from proxy.store.settings import ENABLED, MIGRATED, SOURCE, SWIFT_VERSIONING, VERSIONING
 from proxy.store.store import ObjectStore
+from proxy.swift.versions.totals import mark_account
 from ringstead.control_data.archive import SavedRecord
 
 BUCKETS: Final = "buckets"
 """The kind of record. Its name is PROJECT/BUCKET."""
+BUCKET_KINDS: Final = (BUCKETS, "service-containers")
+"""For a project's own account and for its service account, in the order of `accounts_of`."""
 
 
 async def read_buckets(store: ObjectStore, project: str) -> list[SavedRecord]:
     """Those of a project. Raises StoreError."""
-    account, claims, records = f"AUTH_{project}", BucketNames(store, store.now_us), []
-    for bucket in await _names(store, account):
-        settings = await _settings(store, account, bucket)
-        if settings is not None:
-            saved = {"settings": settings, "claimed": await claims.owner(bucket) == account}
-            records.append(SavedRecord(BUCKETS, f"{project}/{bucket.decode()}", "", json.dumps(saved).encode()))
+    claims, records = BucketNames(store, store.now_us), []
+    for kind, account in zip(BUCKET_KINDS, accounts_of(project), strict=True):
+        for bucket in await _names(store, account):
+            settings = await _settings(store, account, bucket)
+            if settings is not None:
+                saved = {"settings": settings, "claimed": await claims.owner(bucket) == account}
+                records.append(SavedRecord(kind, f"{project}/{bucket.decode()}", "", json.dumps(saved).encode()))
     return records
 
 
 async def write_bucket(store: ObjectStore, record: SavedRecord) -> None:
     """Create a bucket, or reset its settings. A project that has taken the S3 name since keeps it. Raises StoreError."""
     project, _, name = record.name.partition("/")
-    account, bucket, saved = f"AUTH_{project}", name.encode(), json.loads(record.data)
+    account = accounts_of(project)[BUCKET_KINDS.index(record.kind)]
+    bucket, saved = name.encode(), json.loads(record.data)
     await store.create_account(account, {})
+    if saved["settings"].get(SWIFT_VERSIONING) == ENABLED:
+        await mark_account(store, account)
     if saved["claimed"]:
         await BucketNames(store, store.now_us).claim(bucket, account)
     present = await _settings(store, account, bucket)
@@ -63,7 +70,7 @@ def would_change(present: bytes, saved: bytes) -> bool:
 
 
 def _changes(present: Metadata, saved: Metadata) -> dict[str, str]:
-    items = {*present, *saved} - {VERSIONING, OBJECT_LOCK}
+    items = {*present, *saved} - {VERSIONING, SWIFT_VERSIONING, OBJECT_LOCK}
     return {item: saved.get(item, "") for item in items if present.get(item) != saved.get(item)}
 
 

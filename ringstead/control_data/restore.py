@@ -8,7 +8,7 @@ cluster; the store's records do. The command does what is possible now and can b
 Invariants:
 - Nothing is deleted, and a backup of another cluster changes nothing.
 - Destructive tasks that were open at the time of the backup are held for the operator.
-- Keys, rings and the list of nodes are never replaced: objects written since depend on the present ones.
+- Keys, rings, storage policies and the list of nodes are never replaced: objects written since depend on the present ones.
 """
 
 from __future__ import annotations
@@ -26,11 +26,19 @@ from proxy.store.encryption.keyring import unseal
 from ring.text import plain_utf8, text_of
 from ringstead.control_data.archive import Backup, Places, SavedFile, SavedRecord
 from ringstead.control_data.backup import normal
-from ringstead.control_data.bucket_records import BUCKETS, would_change
+from ringstead.control_data.bucket_records import BUCKET_KINDS, would_change
 from ringstead.control_data.held_tasks import RESTORED, with_tasks_held
 from ringstead.control_data.replication import marker_path
 from ringstead.control_data.sqlite_file import SqliteFile, sqlite_path, write_whole
-from ringstead.control_data.store_records import KEYRING, NODES, OBJECTS, QUOTAS, TABLES
+from ringstead.control_data.store_records import (
+    KEYRING,
+    NODES,
+    OBJECTS,
+    POLICIES,
+    QUOTA_KINDS,
+    TABLES,
+    with_saved_policies,
+)
 from ringstead.errors import ClusterDown, UsageError
 from ringstead.processes.control import ask, control_path
 from ringstead.settings.cluster_key import load_cluster_key
@@ -112,13 +120,16 @@ def record_steps(
     stored = {(one.kind, one.name): one.data for one in present}
     steps = []
     for one in saved:
-        if one.kind not in (*OBJECTS, *TABLES, QUOTAS, BUCKETS):
+        if one.kind not in (*OBJECTS, *TABLES, *QUOTA_KINDS, *BUCKET_KINDS):
             raise UsageError(f"the backup has records ({one.kind!r}) of a later version; restore it with that one")
         data, subject = stored.get((one.kind, one.name)), f"{one.kind}/{one.name}"
         if data is None:
             steps.append(Step(ADD, subject, one))
-        elif data == one.data or one.kind == NODES or (one.kind == BUCKETS and not would_change(data, one.data)):
+        elif data == one.data or one.kind == NODES or (one.kind in BUCKET_KINDS and not would_change(data, one.data)):
             continue
+        elif one.kind == POLICIES:
+            if with_saved_policies(data, one.data) != data:
+                steps.append(Step(ADD, f"missing policies to {subject}", one))
         elif one.kind != KEYRING:
             steps.append(Step(REPLACE if overwrite else KEEP, subject, one))
         elif unseal(one.data, master_keys())[0].secrets.keys() - unseal(data, master_keys())[0].secrets.keys():

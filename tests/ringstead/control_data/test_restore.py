@@ -19,6 +19,7 @@ from sqlalchemy import text
 
 from proxy.s3.buckets.inventory import SCHEDULE
 from proxy.store.row_table import RowTable
+from proxy.store.settings import SWIFT_VERSIONING
 from ringstead.cli import cli
 from ringstead.commands.access import Target, open_store
 from ringstead.control_data import archive, postgresql
@@ -78,13 +79,21 @@ def file(source: TestCluster) -> Path:
 
 
 def fill_and_back_up(source: TestCluster) -> Path:
-    """A backup with a user, a quota, a master key, a named key, an event target, two buckets and a server."""
+    """A backup with a user, quotas, keys, an event target, a storage policy, buckets, a service account and a server."""
     data = source.data
     run(data, "user", "add", "alice", "--project", "photos")
     run(data, "bucket", "quota", "--project", "photos", "--objects", "777")
     run(data, "key", "master", "add")
     run(data, "key", "create", "payroll")
     run(data, "notify", "add", "hook", f"{source.endpoint}/hook")
+    run(data, "storage-policy", "create", "single", "--replicas", "1", "--force")
+    account, token = source.log_in()
+    for address, headers in (
+        (f"{account}/kept", {"X-Versions-Enabled": "true"}),
+        (account.replace("AUTH_", "SERVICE_"), {"X-Account-Quota-Bytes": "5"}),
+        (account.replace("AUTH_", "SERVICE_") + "/images", {}),
+    ):
+        requests.put(address, headers={"X-Auth-Token": token, **headers}).raise_for_status()
     s3 = s3_of(source)
     s3.create_bucket(Bucket="plain")
     s3.put_bucket_tagging(Bucket="plain", Tagging=TAGS)
@@ -104,6 +113,8 @@ def test_a_running_cluster_gets_only_what_it_lacks(source: TestCluster, file: Pa
     run(data, "user", "remove", "photos:alice")
     run(data, "user", "add", "bob", "--project", "photos")
     run(data, "key", "create", "newer")
+    run(data, "storage-policy", "delete", "single")
+    run(data, "storage-policy", "create", "later", "--replicas", "1", "--force")
     run(data, "key", "master", "add")
     master_keys, before = (data / "master.keys").read_text(), settings.read_text()
     settings.write_text(f"{before}access_log = true\n")
@@ -119,6 +130,7 @@ def test_a_running_cluster_gets_only_what_it_lacks(source: TestCluster, file: Pa
     assert (settings.read_text(), (data / "master.keys").read_text()) == (before, master_keys)
     assert all(name in run(data, "user", "list") for name in ("alice", "bob"))
     assert "newer" in run(data, "key", "list")
+    assert all(name in run(data, "storage-policy", "list") for name in ("single", "later"))
 
 
 def test_bucket_settings_are_reset_but_locks_stay(source: TestCluster, file: Path) -> None:
@@ -156,6 +168,9 @@ def test_a_lost_machine_is_rebuilt(make_cluster: ClusterFactory) -> None:
     assert requests.put(f"{account}/vault/a", b"back", headers={"X-Auth-Token": token}).status_code == 201
     assert requests.get(f"{source.endpoint}/vault/a").content == b"back"
     assert s3_of(source).head_object(Bucket="vault", Key="a")["ObjectLockMode"] == "GOVERNANCE"
+    service = requests.get(account.replace("AUTH_", "SERVICE_"), headers={"X-Auth-Token": token})
+    assert (service.text, service.headers["X-Account-Quota-Bytes"]) == ("images\n", "5")
+    assert "single" in run(data, "storage-policy", "list")
     assert "payroll" in run(data, "key", "list")
     assert "777" in run(data, "bucket", "quota", "--project", "photos")
     assert "hook" in run(data, "notify", "list")
@@ -164,6 +179,7 @@ def test_a_lost_machine_is_rebuilt(make_cluster: ClusterFactory) -> None:
 
     async def names() -> set[str]:
         async with open_store(Target(data).settings()) as store:
+            assert SWIFT_VERSIONING in await store.account_metadata(account.rpartition("/")[2])
             assert await RowTable(store.containers, SCHEDULE).count() == 1
             return {one.name for one in await read_records(store)}
 
