@@ -24,6 +24,8 @@ Invariants: no write replaces a version; a version is deleted by its name alone.
 
 from __future__ import annotations
 
+from typing import Final
+
 from proxy.store.containers import Containers
 from proxy.store.current_rows import (
     ensure_version_listing,
@@ -41,7 +43,11 @@ from proxy.store.replicas.newest import Version
 from proxy.store.replicas.newest_version import find_newest
 from proxy.store.settings import ENABLED
 from proxy.store.version_names import is_version, null_row, own_name, position, stored_name, version_name
+from storage_node.timestamp import from_microseconds
 from storage_node.wire.operations import Entry
+
+_NULL_GAP: Final = from_microseconds(10)
+"""How far a null version lies above the version before it. Swift's id for it has five decimals, and must be its own."""
 
 
 class Versions:
@@ -66,6 +72,8 @@ class Versions:
             self._cluster.observe(target.key, max(entry.timestamp, entry.meta_timestamp))
         await ensure_version_listing(self._containers, target)
         if mode != ENABLED and not imported:
+            if entry is not None:
+                self._cluster.observe(target.key, max(entry.timestamp, entry.meta_timestamp) + _NULL_GAP)
             return target
         if entry is not None and newest.live and newest.key == target.key:
             await self._put_row(null_row(target), target, object_info(entry))

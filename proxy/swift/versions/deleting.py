@@ -66,7 +66,8 @@ async def delete_version(store: ObjectStore, target: ObjectName, named: int, con
     version = id_of(named)
     if (null := await covered_null(store, target, named)) is not None:
         check_write(conditions, null)
-        if (newest := await newest_version(store, target)) is not None:
+        newest = await newest_version(store, target)
+        if newest is not None and (newest.version != NULL or newest.timestamp == null.timestamp):  # not its successor
             await _cover(store, target, newest, {NULL})
         await _delete_stored(store, target, null)  # first: from now on nobody can move it to its id
     info = await stored_version(store, target, version)

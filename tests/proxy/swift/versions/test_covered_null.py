@@ -7,9 +7,12 @@ from unittest.mock import patch
 import pytest
 
 from proxy.store.model import Unavailable
+from proxy.store.names import ObjectName
 from proxy.store.replicas.newest import find_version
 from proxy.swift import app
-from proxy.swift.versions import restoring
+from proxy.swift.version_ids import coarse
+from proxy.swift.versions import deleting, restoring
+from storage_node.timestamp import from_microseconds
 from tests.proxy.swift.conftest import Cloud, remote
 from tests.proxy.swift.test_lost_writes import fail_after_one_replica
 from tests.proxy.swift.versions.test_versions import ids
@@ -86,3 +89,31 @@ async def test_its_deletion_takes_a_failed_copy_along(cloud: Cloud, covered: str
     found = await find_version(cloud.store.cluster, key, data=False, newest=True)
     assert found.entry is not None
     assert found.entry.deleted
+
+
+async def test_its_deletion_leaves_the_next_null_version_current(cloud: Cloud, covered: str) -> None:
+    """The write comes after the deletion has looked at the version."""
+    covered_null, waiting = deleting.covered_null, [b"new"]
+
+    async def overtaken(*arguments):
+        null = await covered_null(*arguments)
+        if waiting:
+            await cloud.put("c/o", waiting.pop())
+        return null
+
+    with patch.object(deleting, "covered_null", overtaken):
+        assert (await cloud.ask("DELETE", f"c/o?version-id={covered}")).status == 204
+    assert (await cloud.ask("GET", "c/o")).body == b"new"
+    assert covered not in await ids(cloud)
+
+
+async def test_each_has_its_own_id_after_a_fast_clock(cloud: Cloud) -> None:
+    """Each write is then only a microsecond later than the one before, and these ids have five decimals."""
+    cluster, key = cloud.store.cluster, ObjectName("AUTH_science", b"c", b"o").key
+    cluster.observe(key, coarse(cluster.stamp(key) + from_microseconds(120_000_000)))
+    bodies = [b"null 1", b"version 1", b"null 2", b"version 2", b"null 3", b"version 3"]
+    for body in bodies:
+        if body != bodies[0]:
+            await cloud.ask("POST", "c", x_versions_enabled=str(body.startswith(b"version")))
+        await cloud.put("c/o", body)
+    assert [(await cloud.ask("GET", f"c/o?version-id={one}")).body for one in await ids(cloud)] == bodies[::-1]
