@@ -32,6 +32,7 @@ from proxy.store.model import (
     ObjectInfo,
     PreconditionFailed,
     Segment,
+    StoreError,
     Unavailable,
 )
 from proxy.store.names import ObjectName
@@ -234,6 +235,7 @@ async def _delete_unchanged(service: Service, names: Sequence[ObjectName], asked
     """
     store = service.store
     states: dict[ObjectName, tuple[int, int]] = {}
+    failures: list[StoreError] = []
 
     async def look_up(name: ObjectName) -> None:
         with suppress(NoSuchObject, NoSuchContainer):
@@ -251,5 +253,15 @@ async def _delete_unchanged(service: Service, names: Sequence[ObjectName], asked
                 if (await store.head_object(*name, raw_manifest=True)).timestamp == states[name][0]:
                     raise Unavailable("a segment is being written by others; retry") from None
 
+    async def delete_unless_failed(name: ObjectName) -> None:
+        """An error waits for the other deletions. One that is cancelled before its row would stay listed."""
+        try:
+            if not failures:
+                await delete(name)
+        except StoreError as error:
+            failures.append(error)
+
     await for_each(names, look_up, service.settings.slo_concurrency)
-    await for_each(states, delete, service.settings.bulk_delete_concurrency)
+    await for_each(states, delete_unless_failed, service.settings.bulk_delete_concurrency)
+    if failures:
+        raise failures[0]

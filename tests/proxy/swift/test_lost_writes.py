@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from proxy.store.dynamic_large import DLO
+from proxy.store.late_rows import LateRows
 from proxy.store.model import NoSuchVersion, Unavailable
 from proxy.store.names import ObjectName
 from proxy.store.replicas.everyone import UNLOCKED, ask_all
@@ -147,6 +148,34 @@ async def test_a_manifest_stays_while_a_segment_is_locked(cloud: Cloud) -> None:
     with patch("proxy.store.replicas.locking.HOLD_ATTEMPTS", 1):
         assert (await cloud.ask("DELETE", "c/big?multipart-manifest=delete&async=yes")).status == 503
     await hold.release()
+    assert (await cloud.ask("DELETE", "c/big?multipart-manifest=delete&async=yes")).status == 204
+    assert await cloud.names("s") == []
+
+
+async def test_a_segments_failure_leaves_no_other_half_deleted(cloud: Cloud) -> None:
+    """It comes between another's tombstone and its row. A retry would not find that one, and it would stay listed."""
+    await put_manifest(cloud, await segments(cloud))
+    delete_object, unlist = cloud.store.delete_object, LateRows.write
+    halfway, failed = trio.Event(), trio.Event()
+
+    async def first_fails(account, container, name, conditions):
+        if name != b"big/0":
+            return await delete_object(account, container, name, conditions)
+        await halfway.wait()
+        failed.set()
+        raise Unavailable("down")
+
+    async def after_the_failure(*arguments, **options):
+        halfway.set()
+        await failed.wait()
+        await trio.lowlevel.checkpoint()  # a cancellation arrives here
+        return await unlist(*arguments, **options)
+
+    with (
+        patch.object(cloud.store, "delete_object", first_fails),
+        patch.object(LateRows, "write", after_the_failure),
+    ):
+        assert (await cloud.ask("DELETE", "c/big?multipart-manifest=delete&async=yes")).status == 503
     assert (await cloud.ask("DELETE", "c/big?multipart-manifest=delete&async=yes")).status == 204
     assert await cloud.names("s") == []
 
