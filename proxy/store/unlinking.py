@@ -39,8 +39,15 @@ def may_be_placed(timestamp: int) -> bool:
 
 
 async def newest_version(store: ObjectStore, target: ObjectName) -> ObjectInfo | None:
-    """The newest version according to a majority, even a marker or an expired one. Raises Unavailable."""
-    return await _described(store, await store.versions.newest(target))
+    """The newest version according to a majority, even a marker or an expired one. Raises Unavailable.
+
+    A current null version may be replaced, so that answer is checked. Devices that answer before and after a deletion
+    can lack both the deleted version and its marker, but a later look finds the marker.
+    """
+    found = await store.versions.newest(target)
+    if found.live and found.key == target.key:
+        found = await store.versions.newest(target)
+    return await _described(store, found)
 
 
 async def stored_version(store: ObjectStore, target: ObjectName, version: str) -> ObjectInfo | None:

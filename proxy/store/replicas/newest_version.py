@@ -6,7 +6,8 @@ before.
 
 Idea: each device is asked for the newest that it has. Where a majority says the same, that is the answer: a version that was
 written or deleted since would be known to one of them. Where they differ, each candidate is looked up by its own key, newest
-first: its tombstone, on one device of any majority, tells that it is gone.
+first: its tombstone, on one device of any majority, tells that it is gone. A search that has skipped a candidate is repeated
+once, because a newer version may have been written just before that one was deleted.
 
 Invariants: what is given is at least as new as any version that was acknowledged undegraded, and was not deleted so.
 """
@@ -41,20 +42,30 @@ async def find_newest(
             agreed = await _agreed(cluster, placement, key, versions, data, to_cover)
         if agreed is not None:
             return agreed
+    found, skipped = await _search(cluster, placement, key, versions, data, newest)
+    if skipped:
+        found, _ = await _search(cluster, placement, key, versions, data, newest)
+    return found
+
+
+async def _search(
+    cluster: Cluster, placement: Placement, key: bytes, versions: bytes, data: bool, newest: bool
+) -> tuple[Version, bool]:
+    """The first candidate that is there; also whether a deleted one came before it."""
     own = await find_version(cluster, key, data=data, newest=newest)
     behind = placement.hash[:SHARED_BYTES] + bytes(SHARED_BYTES)
-    degraded = False
+    degraded = skipped = False
     while True:
         candidate, uncertain = await _first_version(cluster, GetNewest(placement.hash, key, versions, False, behind))
         degraded |= uncertain
         if candidate is None:
-            return replace(own, degraded=own.degraded or degraded)
+            return replace(own, degraded=own.degraded or degraded), skipped
         found = await find_version(cluster, candidate, data=data, newest=newest)
         if found.entry is not None and found.live:
             if own.live and own.entry is not None and own.entry.timestamp > found.entry.timestamp:
                 found = own
-            return replace(found, degraded=found.degraded or degraded)
-        behind = found.placement.hash
+            return replace(found, degraded=found.degraded or degraded), skipped
+        behind, skipped = found.placement.hash, True
 
 
 def _agreed_locally(

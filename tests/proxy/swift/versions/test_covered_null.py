@@ -8,7 +8,9 @@ import pytest
 
 from proxy.store.model import Unavailable
 from proxy.store.names import ObjectName
+from proxy.store.replicas import newest_version
 from proxy.store.replicas.newest import find_version
+from proxy.store.versions import Versions
 from proxy.swift import app
 from proxy.swift.version_ids import coarse
 from proxy.swift.versions import deleting, restoring
@@ -117,3 +119,35 @@ async def test_each_has_its_own_id_after_a_fast_clock(cloud: Cloud) -> None:
             await cloud.ask("POST", "c", x_versions_enabled=str(body.startswith(b"version")))
         await cloud.put("c/o", body)
     assert [(await cloud.ask("GET", f"c/o?version-id={one}")).body for one in await ids(cloud)] == bodies[::-1]
+
+
+@pytest.mark.parametrize("method", ["DELETE", "PUT"])
+async def test_one_look_does_not_make_it_current(cloud: Cloud, covered: str, method: str) -> None:
+    """Devices that answer before and after the deletion of what covers it can lack both that and its marker."""
+    await cloud.ask("DELETE", f"c/o?version-id={(await ids(cloud))[0]}")
+    target, newest = ObjectName("AUTH_science", b"c", b"o"), Versions.newest
+    torn = [await find_version(cloud.store.cluster, target.key, data=False)]
+
+    async def torn_once(*arguments, **options):
+        return torn.pop() if torn else await newest(*arguments, **options)
+
+    with patch.object(Versions, "newest", torn_once):
+        await cloud.ask(method, "c/o", b"")
+    assert not torn
+    assert (await cloud.ask("GET", f"c/o?version-id={covered}")).body == b"null"
+
+
+async def test_a_search_does_not_pass_the_marker_of_a_racing_deletion(cloud: Cloud, covered: str) -> None:
+    """The deletion comes after a device has named the newest version, and before that one is looked up."""
+    first_version, waiting = newest_version._first_version, [(await ids(cloud))[0]]
+
+    async def overtaken(*arguments):
+        candidate = await first_version(*arguments)
+        if waiting:
+            assert (await cloud.ask("DELETE", f"c/o?version-id={waiting.pop()}")).status == 204
+        return candidate
+
+    with patch.object(newest_version, "_first_version", overtaken):
+        answer = await cloud.ask("GET", "c/o", x_newest="true")
+    assert not waiting
+    assert answer.status == 404
