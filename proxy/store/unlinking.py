@@ -41,8 +41,8 @@ def may_be_placed(timestamp: int) -> bool:
 async def newest_version(store: ObjectStore, target: ObjectName) -> ObjectInfo | None:
     """The newest version according to a majority, even a marker or an expired one. Raises Unavailable.
 
-    A current null version may be replaced, so that answer is checked. Devices that answer before and after a deletion
-    can lack both the deleted version and its marker, but a later look finds the marker.
+    If it is the null version, we ask again, because callers may then delete or overwrite it. The first read can be wrong
+    while a newer version is being deleted: one device answers before it has the marker, another after the version is gone.
     """
     found = await store.versions.newest(target)
     if found.live and found.key == target.key:

@@ -47,7 +47,8 @@ from storage_node.timestamp import from_microseconds
 from storage_node.wire.operations import Entry
 
 _NULL_GAP: Final = from_microseconds(10)
-"""How far a null version lies above the version before it. Swift's id for it has five decimals, and must be its own."""
+"""The least time between a null version and the version before it. Swift's id for a null version is its time, rounded down
+to 10 microseconds, so two that are closer could share an id."""
 
 
 class Versions:
@@ -68,12 +69,12 @@ class Versions:
             return target
         newest = await find_newest(self._cluster, target, data=False, to_cover=mode == ENABLED)
         entry = newest.entry
+        as_null = mode != ENABLED and not imported
         if entry is not None:
-            self._cluster.observe(target.key, max(entry.timestamp, entry.meta_timestamp))
+            gap = _NULL_GAP if as_null else 0
+            self._cluster.observe(target.key, max(entry.timestamp, entry.meta_timestamp) + gap)
         await ensure_version_listing(self._containers, target)
-        if mode != ENABLED and not imported:
-            if entry is not None:
-                self._cluster.observe(target.key, max(entry.timestamp, entry.meta_timestamp) + _NULL_GAP)
+        if as_null:
             return target
         if entry is not None and newest.live and newest.key == target.key:
             await self._put_row(null_row(target), target, object_info(entry))

@@ -51,7 +51,7 @@ async def find_newest(
 async def _search(
     cluster: Cluster, placement: Placement, key: bytes, versions: bytes, data: bool, newest: bool
 ) -> tuple[Version, bool]:
-    """The first candidate that is there; also whether a deleted one came before it."""
+    """The newest candidate that is not deleted, and whether a deleted one was skipped."""
     own = await find_version(cluster, key, data=data, newest=newest)
     behind = placement.hash[:SHARED_BYTES] + bytes(SHARED_BYTES)
     degraded = skipped = False

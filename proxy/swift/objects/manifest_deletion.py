@@ -254,7 +254,7 @@ async def _delete_unchanged(service: Service, names: Sequence[ObjectName], asked
                     raise Unavailable("a segment is being written by others; retry") from None
 
     async def delete_unless_failed(name: ObjectName) -> None:
-        """An error waits for the other deletions. One that is cancelled before its row would stay listed."""
+        """Keep an error for later. Raising it would cancel the other deletions halfway, and leave those listed."""
         try:
             if not failures:
                 await delete(name)

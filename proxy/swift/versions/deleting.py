@@ -67,7 +67,8 @@ async def delete_version(store: ObjectStore, target: ObjectName, named: int, con
     if (null := await covered_null(store, target, named)) is not None:
         check_write(conditions, null)
         newest = await newest_version(store, target)
-        if newest is not None and (newest.version != NULL or newest.timestamp == null.timestamp):  # not its successor
+        # A racing PUT may have written a new null version. That one must stay current.
+        if newest is not None and (newest.version != NULL or newest.timestamp == null.timestamp):
             await _cover(store, target, newest, {NULL})
         await _delete_stored(store, target, null)  # first: from now on nobody can move it to its id
     info = await stored_version(store, target, version)
