@@ -1,6 +1,6 @@
 """What S3's bucket features cost, and a plain bucket beside that of another checkout.
 
-    python -m bench.features [--against CHECKOUT] [--seconds 3] [--rounds 5]
+    python -m bench.features [--against CHECKOUT [--swift]] [--seconds 3] [--rounds 5]
 
 Signed requests for 4 KiB at 32 connections; with --against also Swift's plain requests, and its pages of 1,000 names. All
 cases take turns in each round, after one that is not counted. A ratio is the median of the rounds' ratios.
@@ -117,9 +117,12 @@ def main() -> None:
         prog="python -m bench.features", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--against", type=Path, metavar="CHECKOUT", help="another version's source")
+    parser.add_argument("--swift", action="store_true", help="only Swift's GET and PUT")
     parser.add_argument("--seconds", type=int, default=3, help="of each run")
     parser.add_argument("--rounds", type=int, default=5)
     arguments = parser.parse_args()
+    if arguments.swift and not arguments.against:
+        parser.error("--swift needs --against")
     unwind_on_signals()
     with ExitStack() as stack:
 
@@ -130,6 +133,8 @@ def main() -> None:
             return system
 
         cases = cases_of(started(Ringstead.checkout), arguments.against and started(arguments.against))
+        if arguments.swift:
+            cases = [case for case in cases if case.dialect == "swift" and case.method != "LIST"]
         for case in cases:
             case.prepare()
         for number in range(arguments.rounds + 1):
