@@ -1,0 +1,57 @@
+"""The tests that are generated from the tables of this package."""
+
+from __future__ import annotations
+
+import pkgutil
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+
+from tests.ringstead.api.answers.shapes import by_version, changes, differences, for_admins, optional, since, until
+from tests.ringstead.api.answers.tour import Tour
+
+_NAMES = [each.name for each in pkgutil.iter_modules([str(Path(__file__).parent)]) if not each.name.startswith("test")]
+_MODULES = [import_module(f"{__package__}.{name}") for name in _NAMES]
+REFERENCES = {each.REFERENCE.api.name: each.REFERENCE for each in _MODULES if hasattr(each, "REFERENCE")}
+SHAPE = {
+    "id": int,
+    "tags": since(26, [str]),
+    "old": until(9, optional(str | None)),
+    "host": for_admins(str),
+    "flavor": by_version({0: {"id": str}, 47: {str: float}}),
+}
+
+
+@pytest.mark.parametrize("name", REFERENCES)
+def test_the_table_has_every_route(name):
+    """A new route can't be added without saying what it answers."""
+    reference = REFERENCES[name]
+    routes = {f"{route.method} {reference.same_as(route.path) or '/'}" for route in reference.api.routes}
+    assert {" ".join(entry.split()[:2]) for entry in reference.answers} == routes
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("name", "minor"), [(name, minor) for name in REFERENCES for minor in REFERENCES[name].minors])
+async def test_answers_are_those_of_the_reference(name, minor, tmp_path):
+    """Every route has the status, headers and fields of its microversion, and no other fields."""
+    reference = REFERENCES[name]
+    async with reference.serve(tmp_path) as api:
+        tour = Tour(reference, api, await api.user(), await api.user(name="root", admin=True), minor)
+        await reference.tour(tour)
+    assert not tour.problems, "\n".join(dict.fromkeys(tour.problems))
+    assert not [route for route in reference.answers if tour.has(route) and route not in tour.called]
+
+
+def test_each_kind_of_difference_is_found():
+    """Missing, early, late, secret and mistyped fields are reported, and Ringstead's own are not."""
+    value = {"id": True, "tags": [], "old": None, "host": "h", "flavor": {}, "ringstead:more": 1}
+    assert list(differences(value, SHAPE, 10, admin=False)) == [
+        "body.id is True, not 'int'",
+        "body.flavor.id is missing",
+        "body.host is not in the reference",
+        "body.old is not in the reference",
+        "body.tags is not in the reference",
+    ]
+    assert not list(differences({"id": 1, "tags": ["a"], "host": "h", "flavor": {"ram": 1}}, SHAPE, 47, admin=True))
+    assert {10, 26, 47} <= changes(SHAPE)
