@@ -31,6 +31,7 @@ READ_ONLY: Final = {
     **dict.fromkeys(("size", "virtual_size"), "integer"),
     "locations": "array",
 }
+_OPERATIONS: Final = ("add", "replace", "remove")
 _STATUS: Final = {
     ImageState.QUEUED: "queued",
     ImageState.SAVING: "saving",
@@ -113,8 +114,16 @@ def patched(before: ImageSettings, steps: Sequence[Fields]) -> ImageSettings:
     return replace(after, firmware=before.firmware) if same else after
 
 
+def modern_step(step: Fields) -> Fields:
+    """A step of the v2.0 media type, `{"add": PATH}`, as RFC 6902 writes it. Raises ApiError."""
+    named = [each for each in _OPERATIONS if each in step]
+    if len(named) != 1:
+        raise ApiError(400, f"each step of this patch needs exactly one of {', '.join(_OPERATIONS)}")
+    return Fields({**step.values, "op": named[0], "path": step.values[named[0]]}, "patch")
+
+
 def _apply(values: Json, step: Fields) -> None:
-    operation, path = step.choice("op", ("add", "replace", "remove")), step.text("path", chars_max=1024)
+    operation, path = step.choice("op", _OPERATIONS), step.text("path", chars_max=1024)
     if not path.startswith("/") or "/" in path[1:]:
         raise step.wrong("path", "must name one attribute, like /name")
     key = path[1:].replace("~1", "/").replace("~0", "~")

@@ -13,7 +13,7 @@ from ringstead.api.core.fields import Fields
 from ringstead.api.core.image_transfer import FILE_TYPE, Download, uploaded_pieces
 from ringstead.api.core.lists import ordered, page
 from ringstead.api.core.routes import Routes, Rule
-from ringstead.api.image.document import document_of, patched, settings_of
+from ringstead.api.image.document import document_of, modern_step, patched, settings_of
 from ringstead.api.image.filters import matching
 from scheduler.records.types import ImageRecord
 from scheduler.service.errors import ErrorKind, ServiceError
@@ -21,6 +21,7 @@ from scheduler.service.images import DeleteImage, ListImages, ShowImage
 from scheduler.service.project_images import DownloadImage, ImageSettings, QueueImage, UpdateImage, UploadImage
 
 PATCH_TYPE: Final = "application/openstack-images-v2.1-json-patch"
+OLD_PATCH_TYPE: Final = "application/openstack-images-v2.0-json-patch"
 
 routes = Routes("/v2")
 
@@ -42,9 +43,12 @@ async def _image(call: Call) -> ImageRecord:
     raise ApiError(404, f"there is no image with the ID {wanted!r}")
 
 
-def _require_type(call: Call, media_type: str) -> None:
-    if call.request.headers.get("content-type", "").partition(";")[0].strip().lower() != media_type:
-        raise ApiError(415, f"this request needs Content-Type: {media_type}")
+def _media_type(call: Call, *accepted: str) -> str:
+    given = call.request.headers.get("content-type", "").partition(";")[0].strip().lower()
+    if given not in accepted:
+        headers = {"accept-patch": ", ".join(accepted)} if call.request.method == "PATCH" else {}
+        raise ApiError(415, f"this request needs Content-Type: {accepted[0]}", headers=headers)
+    return given
 
 
 @routes.get("/images", Rule.READER)
@@ -78,8 +82,8 @@ async def show_image(call: Call) -> Json:
 async def update_image(call: Call) -> Json:
     """All steps of the patch take effect, or none."""
     image = await _image(call)
-    _require_type(call, PATCH_TYPE)
-    steps = Fields({"patch": await call.json()}).parts("patch")
+    is_old = _media_type(call, PATCH_TYPE, OLD_PATCH_TYPE) == OLD_PATCH_TYPE
+    steps = [modern_step(each) if is_old else each for each in Fields({"patch": await call.json()}).parts("patch")]
     return document_of(await call.ask(UpdateImage(image.id, _scope(call), lambda before: patched(before, steps))))
 
 
@@ -113,7 +117,7 @@ async def remove_tag(call: Call) -> None:
 async def upload_file(call: Call) -> None:
     """Answered when the image is active."""
     image, headers = await _image(call), Fields(call.request.headers)
-    _require_type(call, FILE_TYPE)
+    _media_type(call, FILE_TYPE)
     length = headers.integer("content-length", 0, maximum=2**63 - 1)
     size_bytes = headers.integer("x-openstack-image-size", length, maximum=2**63 - 1)
     await call.ask(UploadImage(image.id, _scope(call), uploaded_pieces(call.request, size_bytes), size_bytes))

@@ -12,7 +12,7 @@ import httpx
 import pytest
 import trio
 
-from ringstead.api.image.images import FILE_TYPE, PATCH_TYPE
+from ringstead.api.image.images import FILE_TYPE, OLD_PATCH_TYPE, PATCH_TYPE
 from scheduler.lifecycle.operations import NewServer
 from scheduler.lifecycle.self_service import SelfService
 from scheduler.records.types import Firmware
@@ -135,7 +135,8 @@ async def test_settings_take_effect(api: ServedApi) -> None:
     assert (await alice.delete(image)).status_code == 403
     with pytest.raises(ServiceError, match="at least 512 MiB"):
         await api.cloud.create("web", image="mine")
-    await patch(alice, image, ("replace", "/min_ram", 0))
+    for step, status in (({"op": "add", "path": "/a", "value": ""}, 400), ({"replace": "/min_ram", "value": 0}, 200)):
+        assert (await alice.patch(image, json=[step], headers={"content-type": OLD_PATCH_TYPE})).status_code == status
     await api.cloud.create("web", image="mine")
     assert (await api.cloud.server("web")).record.firmware is Firmware.UEFI
 
