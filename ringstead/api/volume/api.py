@@ -20,6 +20,7 @@ from ringstead.api.volume import qos, quotas, snapshots, storage, volumes
 
 VERSION: Final = (3, 0)
 HIGHEST: Final = (3, 42)
+UPDATED: Final = "2026-12-29T00:00:00Z"
 
 routes = Routes()
 
@@ -30,7 +31,9 @@ routes = Routes()
 async def _list_versions(call: Call) -> Json:
     links = [{"rel": "self", "href": f"{call.url}/volume/v3/"}]
     offered = {"version": dotted(HIGHEST), "min_version": dotted(VERSION)}
-    return {"versions": [{"id": "v3.0", "status": "CURRENT", "links": links, **offered}]}
+    media = [{"base": "application/json", "type": "application/vnd.openstack.volume+json;version=3"}]
+    version = {"id": "v3.0", "status": "CURRENT", "updated": UPDATED, "links": links, "media-types": media}
+    return {"versions": [version | offered]}
 
 
 def _with_project(route: Route) -> Route:

@@ -75,7 +75,14 @@ def _view(snapshot: _Snapshot) -> Json:
         "metadata": record.metadata,
         "created_at": time_us(record.created_s),
         "updated_at": None,
+    }
+
+
+def _read_view(snapshot: _Snapshot) -> Json:
+    """With the fields that Cinder's extensions add only when a snapshot is shown or listed in detail."""
+    return _view(snapshot) | {
         "os-extended-snapshot-attributes:project_id": snapshot.project,
+        "os-extended-snapshot-attributes:progress": "0%" if snapshot.status == "creating" else "100%",
     }
 
 
@@ -90,13 +97,14 @@ async def _find(call: Call, snapshot_id: str = "") -> _Snapshot:
 @routes.get("", Rule.READER)
 @routes.get("/detail", Rule.READER)
 async def _list(call: Call) -> Json:
-    views = [_view(each) for each in _snapshots(await call.ask(ListVolumes(listed_project(call))))]
+    view = _read_view if call.request.url.path.endswith("/detail") else _view
+    views = [view(each) for each in _snapshots(await call.ask(ListVolumes(listed_project(call))))]
     return listed(call, "snapshots", views, "id", "name", "status", "volume_id")
 
 
 @routes.get("/{snapshot}", Rule.READER)
 async def _show(call: Call) -> Json:
-    return {"snapshot": _view(await _find(call))}
+    return {"snapshot": _read_view(await _find(call))}
 
 
 @routes.post("", Rule.MEMBER, 202)

@@ -117,6 +117,7 @@ async def _list_extensions(call: Call) -> Json:
     """Horizon offers zones only if they are named here."""
     return {
         "extensions": [
-            {"alias": alias, "name": name, "description": "", "links": []} for alias, name in _EXTENSIONS.items()
+            {"alias": alias, "name": name, "description": "", "links": [], "updated": "2026-12-29T00:00:00+00:00"}
+            for alias, name in _EXTENSIONS.items()
         ]
     }

@@ -59,6 +59,7 @@ def device_path(volume: VolumeRecord) -> str | None:
 
 
 def _view(call: Call, volume: VolumeDetails) -> Json:
+    """As the answer to a creation or a change has it."""
     record, task = volume.record, volume.task
     work = "" if task is None else task.kind
     if task is not None and work == "volume-move" and VolumeMoveData.of(task.data).to_attach:
@@ -86,16 +87,27 @@ def _view(call: Call, volume: VolumeDetails) -> Json:
         "created_at": time_us(record.created_s),
         "updated_at": None,
         "user_id": record.creator,
-        "os-vol-tenant-attr:tenant_id": record.project,
         "encrypted": False,
         "multiattach": False,
         "consistencygroup_id": None,
         "replication_status": None,
         "links": [{"rel": "self", "href": f"{call.url}/volume/v3/volumes/{record.id}"}],
-        **({"volume_image_metadata": {"image_id": record.image_id}} if record.image_id else {}),
         **({"group_id": None} if call.version >= (3, 13) else {}),
-        **({"os-vol-host-attr:host": volume.pool or None} if call.admin else {}),
+        **({"migration_status": None} if call.admin else {}),
+        **({"provider_id": None} if call.admin and call.version >= (3, 21) else {}),
     }
+
+
+def _read_view(call: Call, volume: VolumeDetails) -> Json:
+    """With the fields that Cinder's extensions add only when a volume is shown or listed."""
+    record = volume.record
+    view = _view(call, volume) | {"os-vol-tenant-attr:tenant_id": record.project}
+    if record.image_id:
+        view["volume_image_metadata"] = {"image_id": record.image_id}
+    if call.admin:
+        view["os-vol-host-attr:host"] = volume.pool or None
+        view |= dict.fromkeys(("os-vol-mig-status-attr:migstat", "os-vol-mig-status-attr:name_id"))
+    return view
 
 
 async def _find(call: Call) -> VolumeDetails:
@@ -110,7 +122,7 @@ async def _find(call: Call) -> VolumeDetails:
 
 @routes.get("/detail", Rule.READER)
 async def _list_details(call: Call) -> Json:
-    views = [_view(call, volume) for volume in await call.ask(ListVolumes(listed_project(call)))]
+    views = [_read_view(call, volume) for volume in await call.ask(ListVolumes(listed_project(call)))]
     return listed(call, "volumes", views, "id", "name", "status", "size", "availability_zone", "user_id", "bootable")
 
 
@@ -122,7 +134,7 @@ async def _list(call: Call) -> Json:
 
 @routes.get("/{volume}", Rule.READER)
 async def _show(call: Call) -> Json:
-    return {"volume": _view(call, await _find(call))}
+    return {"volume": _read_view(call, await _find(call))}
 
 
 @routes.post("", Rule.MEMBER, 202)
