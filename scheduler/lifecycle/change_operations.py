@@ -26,6 +26,7 @@ from scheduler.lifecycle.operations import (
     idle_server,
     ready_image,
 )
+from scheduler.lifecycle.server_notes import ServerNotes
 from scheduler.lifecycle.task_data import ImageData, PowerData, RebuildData, ResizeData, ServerSize, StartData
 from scheduler.networks import router_config
 from scheduler.records import store
@@ -151,6 +152,13 @@ def label_server(
     changes = {"tags": server.tags, "metadata": server.metadata, "description": server.description}
     store.change(desk.connection, ServerRecord, server.id, **changes, updated_s=desk.now_s)
     return server
+
+
+def note_server(desk: TransactionContext, server: ServerRecord, notes: ServerNotes) -> ServerRecord:
+    """Change its notes, which needs no task. RequestError."""
+    if changes := notes.changes():
+        store.change(desk.connection, ServerRecord, server.id, **changes, updated_s=desk.now_s)
+    return replace(server, **changes)
 
 
 def rebuild_server(

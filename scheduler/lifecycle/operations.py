@@ -33,6 +33,7 @@ from scheduler.lifecycle.labels import Labels, check_description, labelled
 from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.pools import UUID
 from scheduler.lifecycle.requests import parse_zone
+from scheduler.lifecycle.server_notes import ServerNotes
 from scheduler.lifecycle.task_data import (
     AdoptData,
     BuildData,
@@ -247,6 +248,7 @@ class NewServer:
     """Its new cards are not even in the project's default group."""
     config_drive: bool = False
     """It gets a config drive, with a host name after `name`, also if there is nothing else to tell it."""
+    notes: ServerNotes = field(default_factory=ServerNotes)
 
     @property
     def all_volumes(self) -> Sequence[str]:
@@ -310,6 +312,7 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
         iso=image.name if image and image.is_iso else "",
         description=check_description(wanted.description),
         creator=desk.user,
+        **wanted.notes.changes(),
     )
     return labelled(server, wanted.labels)
 

@@ -52,6 +52,7 @@ class ServerSummary:
     flavor_id   empty if its flavor was deleted, or it never had one
     volumes     by id: whether it is deleted with the server
     work        the kind of its open task, or the name of that task's `PowerAction`
+    hostname    what its guest was told; empty if it was told none
     traits      of its host; while it has none, of the first host of the cloud
     """
 
@@ -67,6 +68,7 @@ class ServerSummary:
     work: str
     progress: float
     traits: Traits = field(default_factory=Traits)
+    hostname: str = ""
 
 
 class Summaries:
@@ -159,7 +161,7 @@ def _queries(*filters: str) -> tuple[Select[Any], ...]:
     own = (SERVERS.c.id, SERVERS.c.host_id, SERVERS.c.created_s, SERVERS.c.revision)
     servers = (
         select(*own, REPORTED_ZONES.c.zones, POOLS.c.region, POOLS.c.zone, HOSTS.c.name, FLAVORS.c.id)
-        .add_columns(cast(FIRST_BOOTS.c.key_pairs, Text))
+        .add_columns(cast(FIRST_BOOTS.c.key_pairs, Text), FIRST_BOOTS.c.hostname)
         .outerjoin_from(SERVERS, POOLS, POOLS.c.id == SERVERS.c.pool_id)
         .outerjoin(HOSTS, HOSTS.c.id == SERVERS.c.host_id)
         .outerjoin(REPORTED_ZONES, REPORTED_ZONES.c.id == SERVERS.c.host_id)
@@ -187,7 +189,7 @@ def _queries(*filters: str) -> tuple[Select[Any], ...]:
 
 def _summary(record: ServerRecord, rows: Row) -> ServerSummary:
     row, cards, groups, reported, volumes, tasks, (traits, hypervisor) = rows
-    *_, own_zone, region, zone, host, flavor_id, key_pairs = row
+    *_, own_zone, region, zone, host, flavor_id, key_pairs, hostname = row
     _, _, kind, action, progress = max(tasks, default=("", 0, "", "", 0.0))
     allocated = _allocated(cards)
     macs, names = {each.mac for each in allocated}, {mac: network for _, _, network, mac, *_ in cards}
@@ -205,6 +207,7 @@ def _summary(record: ServerRecord, rows: Row) -> ServerSummary:
         work=action or kind,
         progress=progress,
         traits=traits.on(hypervisor),
+        hostname=hostname or "",
     )
 
 

@@ -290,6 +290,13 @@ class ServerRecord:
     """0 until its first change."""
     revision: int = field(default=0, compare=False)
     """Every UPDATE raises it, so that lists read only the servers that changed."""
+    access_ipv4: str = ""
+    """This field and the next four are notes; see `scheduler.lifecycle.server_notes`."""
+    access_ipv6: str = ""
+    auto_disk_config: bool = False
+    reservation_id: str = ""
+    """Shared by the servers that one request created."""
+    launch_index: int = 0
 
     def __post_init__(self) -> None:
         # The database passes JSON, and so do callers of released versions.

@@ -9,6 +9,7 @@ from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle import change_operations as changes
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.operations import TransactionContext
+from scheduler.lifecycle.server_notes import ServerNotes
 from scheduler.records.types import Firmware
 from scheduler.service.servers import ServerWork, begin_work
 from scheduler.service.service import Context, InProject
@@ -100,12 +101,14 @@ class RebuildServer(InProject[ServerWork]):
     firmware: Firmware = Firmware.DEFAULT
     labels: Labels = field(default_factory=Labels)
     description: str | None = None
+    notes: ServerNotes = field(default_factory=ServerNotes)
 
     async def perform(self, context: Context) -> ServerWork:
         def work(desk: TransactionContext) -> changes.Work:
             server, task = changes.rebuild_server(
                 desk, self.name, self.project, self.image, self.first_boot, self.firmware
             )
+            server = changes.note_server(desk, server, self.notes)
             return changes.label_server(desk, server, self.labels, self.description), task
 
         return await begin_work(context, work)

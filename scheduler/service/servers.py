@@ -18,13 +18,14 @@ from scheduler.drivers.networking import GuestFacts
 from scheduler.errors import RequestError
 from scheduler.first_boot.servers import running_instance_id
 from scheduler.lifecycle import operations
-from scheduler.lifecycle.change_operations import label_server
+from scheduler.lifecycle.change_operations import label_server, note_server
 from scheduler.lifecycle.labels import Labels, check_description
 from scheduler.lifecycle.networking import hosts as network_hosts
 from scheduler.lifecycle.networking.status import guests_of, status_of
 from scheduler.lifecycle.operations import NewServer, TransactionContext, known_zone
 from scheduler.lifecycle.recovery import recovery_of
 from scheduler.lifecycle.requests import request_of
+from scheduler.lifecycle.server_notes import ServerNotes
 from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.networks.layout import Layout, read_layout, read_own_layout
 from scheduler.placement import reasons
@@ -335,11 +336,13 @@ class SetServer(InProject[ServerDetails]):
     start_order: int | None = None
     labels: Labels = field(default_factory=Labels)
     description: str | None = None
+    notes: ServerNotes = field(default_factory=ServerNotes)
 
     async def perform(self, context: Context) -> ServerDetails:
         def work(transaction: TransactionContext) -> ServerDetails:
             server = operations.set_server(transaction, self.name, self.project, self.restart, self.start_order)
             server = label_server(transaction, server, self.labels, self.description)
+            server = note_server(transaction, server, self.notes)
             return server_details(transaction.connection, server)
 
         return await context.request(work)

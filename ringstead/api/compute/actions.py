@@ -9,10 +9,10 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
-from ringstead.api.compute.creation import DISK_CONFIG, UNUSED, first_boot, flavor_reference
+from ringstead.api.compute.creation import DISK_CONFIG, NOTES, UNUSED, first_boot, flavor_reference, server_notes
 from ringstead.api.compute.servers import find_server
-from ringstead.api.compute.versions import PREFIX, at_least, offered
-from ringstead.api.compute.views import server_answer
+from ringstead.api.compute.versions import PREFIX, at_least, offered, since
+from ringstead.api.compute.views import changed_server_view
 from ringstead.api.core.call import Call, Json, json_response
 from ringstead.api.core.cloud import (
     references,
@@ -90,7 +90,7 @@ async def _resize(call: Call, server: ServerRecord, body: Fields) -> None:
 
 async def _rebuild(call: Call, server: ServerRecord, body: Fields) -> Response:
     later = offered(call, body, description=19, key_name=54, user_data=57)
-    body.only("imageRef", "metadata", DISK_CONFIG, *later, **UNUSED, name=displayed(server), preserve_ephemeral=False)
+    body.only("imageRef", "metadata", *NOTES, *later, **UNUSED, name=displayed(server), preserve_ephemeral=False)
     for name in ("key_name", "user_data"):
         if name in body and not body.values[name]:
             raise body.wrong(name, "can be replaced in a rebuild, but not removed")
@@ -98,10 +98,19 @@ async def _rebuild(call: Call, server: ServerRecord, body: Fields) -> Response:
     description = body.text("description", "") if "description" in body else None
     await call.ask(
         changes.RebuildServer(
-            server.id, server.project, body.text("imageRef"), first_boot(body), labels=labels, description=description
+            server.id,
+            server.project,
+            body.text("imageRef"),
+            first_boot(body),
+            labels=labels,
+            description=description,
+            notes=server_notes(body),
         )
     )
-    return json_response(server_answer(call, await find_server(call)), 202)
+    rebuilt = await find_server(call)
+    view = changed_server_view(call, rebuilt) | since(call, 54, key_name=next(iter(rebuilt.key_pairs), None))
+    view.pop("OS-EXT-SRV-ATTR:user_data", None)
+    return json_response({"server": view}, 202, {"location": view["links"][0]["href"]})
 
 
 async def _rescue(call: Call, server: ServerRecord, body: Fields) -> Response:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
@@ -25,6 +26,7 @@ from scheduler.drivers.traits import Traits
 from scheduler.first_boot.servers import FirstBoot
 from scheduler.lifecycle.labels import Labels
 from scheduler.lifecycle.operations import BlockDevice, DefaultNetwork, NewServer
+from scheduler.lifecycle.server_notes import ServerNotes
 from scheduler.networks.ports import DEFAULT_GROUP, NewCard
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.hosts import ListZones
@@ -37,7 +39,8 @@ COUNT_MAX: Final = 100
 USER_DATA_CHARS_MAX: Final = 65535
 DISK_CONFIG: Final = "OS-DCF:diskConfig"
 """Horizon always sends it. As with Nova's libvirt driver, the guest grows its own partitions either way."""
-UNUSED: Final[Json] = {"adminPass": "", "accessIPv4": "", "accessIPv6": "", "personality": []}
+NOTES: Final = ("accessIPv4", "accessIPv6", DISK_CONFIG)
+UNUSED: Final[Json] = {"adminPass": "", "personality": []}
 _FIELDS: Final = (
     "name",
     "imageRef",
@@ -52,7 +55,8 @@ _FIELDS: Final = (
     "block_device_mapping_v2",
     "min_count",
     "max_count",
-    DISK_CONFIG,
+    "return_reservation_id",
+    *NOTES,
 )
 
 routes = Routes(PREFIX)
@@ -64,18 +68,33 @@ async def _create(call: Call) -> Response:
     whole = (await call.body()).only("server", "os:scheduler_hints", "OS-SCH-HNT:scheduler_hints")
     body = whole.part("server")
     later = offered(call, body, description=19, tags=52, host=74, hypervisor_hostname=74)
-    body.only(*_FIELDS, *later, **UNUSED, return_reservation_id=False, block_device_mapping=[])
+    body.only(*_FIELDS, *later, **UNUSED, block_device_mapping=[])
     least = body.integer("min_count", 1, minimum=1, maximum=COUNT_MAX)
     most = body.integer("max_count", least, minimum=least, maximum=COUNT_MAX)
     wanted = _with_hints(whole, _new_server(call, body))
     await _check_buses(call, body, wanted.zone)
     names = [wanted.name] if most == 1 else [f"{wanted.name}-{number + 1}" for number in range(most)]
+    notes = replace(server_notes(body), reservation_id=f"r-{secrets.token_hex(4)}")
+    servers = [replace(wanted, name=name, notes=replace(notes, launch_index=index)) for index, name in enumerate(names)]
+    only_reservation = body.flag("return_reservation_id", False)
     with references():
-        first = await create_all(call, [replace(wanted, name=name) for name in names], least)
-    own = links(call, f"servers/{first}")
-    return json_response(
-        {"server": {"id": first, "links": own, DISK_CONFIG: "MANUAL"}}, 202, {"location": own[0]["href"]}
-    )
+        first = await create_all(call, servers, least)
+    if only_reservation:
+        return json_response({"reservation_id": notes.reservation_id}, 202)
+    view: Json = {
+        "id": first,
+        "links": links(call, f"servers/{first}"),
+        DISK_CONFIG: "AUTO" if notes.auto_disk_config else "MANUAL",
+        "security_groups": [{"name": name} for name in wanted.security_groups or [DEFAULT_GROUP]],
+    }
+    return json_response({"server": view}, 202, {"location": view["links"][0]["href"]})
+
+
+def server_notes(body: Fields) -> ServerNotes:
+    """The fields of `NOTES`. An empty or null address removes it."""
+    ipv4, ipv6 = (body.text(name, "") if name in body else None for name in ("accessIPv4", "accessIPv6"))
+    disk_config = body.choice(DISK_CONFIG, ("AUTO", "MANUAL", "auto", "manual"), "").upper()
+    return ServerNotes(ipv4, ipv6, disk_config == "AUTO" if disk_config else None)
 
 
 async def create_all(call: Call, servers: Sequence[NewServer], least: int) -> str:

@@ -43,10 +43,14 @@ SORT_KEYS: Final = _EQUAL | {
     "updated_at": "updated",
     "project_id": "tenant_id",
     "image_ref": "image",
+    "access_ip_v4": "accessIPv4",
+    "access_ip_v6": "accessIPv6",
 }
 _TEXTS: Final[Mapping[str, Callable[[ServerSummary], Iterable[str]]]] = {
     "name": lambda server: [displayed(server.record)],
     "description": lambda server: [server.record.description],
+    "access_ip_v4": lambda server: [server.record.access_ipv4],
+    "access_ip_v6": lambda server: [server.record.access_ipv6],
     "ip": lambda server: [each.address for each in server.addresses if ":" not in each.address],
     "ip6": lambda server: [each.address for each in server.addresses if ":" in each.address],
 }
@@ -82,7 +86,11 @@ def _test(query: Fields, name: str) -> Test:
         case _ if name in _TEXTS:
             pattern = _pattern(text)
             return lambda server: any(each == text or pattern.match(each) for each in _TEXTS[name](server))
-        case "image":
+        case "reservation_id":
+            return lambda server: server.record.reservation_id == text
+        case "launch_index":
+            return lambda server: str(server.record.launch_index) == text
+        case "image" | "image_ref":
             return lambda server: server.record.image_id == text
         case "flavor":
             return lambda server: server.flavor_id == text

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from ringstead.api.compute.creation import NOTES, server_notes
 from ringstead.api.compute.filters import SORT_KEYS, matching, matching_views
 from ringstead.api.compute.versions import PREFIX, offered
-from ringstead.api.compute.views import addresses_view, server_answer, server_views
+from ringstead.api.compute.views import changed_server_view, plain_addresses_view, server_answer, server_views
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.cloud import (
     finish,
@@ -56,22 +57,33 @@ async def _show(call: Call) -> Json:
 
 @routes.get("/servers/{server}/ips", Rule.READER)
 async def _list_addresses(call: Call) -> Json:
-    return {"addresses": addresses_view(await find_server(call))}
+    return {"addresses": plain_addresses_view(await find_server(call))}
+
+
+@routes.get("/servers/{server}/ips/{label}", Rule.READER)
+async def _show_addresses(call: Call) -> Json:
+    found, network = plain_addresses_view(await find_server(call)), call.path("label")
+    if network not in found:
+        raise ApiError(404, f"the server has no address on network {network!r}")
+    return {network: found[network]}
 
 
 @routes.put("/servers/{server}", Rule.MEMBER)
 async def _update(call: Call) -> Json:
     server, body = (await find_server(call)).record, await call.body("server")
-    body.only("name", *offered(call, body, description=19), accessIPv4="", accessIPv6="")
+    body.only("name", *offered(call, body, description=19), *NOTES)
+    notes = server_notes(body)
+    has_notes = bool(notes.changes())  # checked before the name changes
     name, description = body.text("name", displayed(server)), check_description(body.text("description", ""))
     if not name.strip():
         raise body.wrong("name", "must not be empty")
     if name != displayed(server):
         work = await call.ask(RenameServer(server.id, server.project, name, any_name=True))
         await finish(call, work.task_id, server.project)
-    if "description" in body:
-        await call.ask(SetServer(server.id, server.project, description=description))
-    return server_answer(call, await find_server(call))
+    if "description" in body or has_notes:
+        given = description if "description" in body else None
+        await call.ask(SetServer(server.id, server.project, description=given, notes=notes))
+    return {"server": changed_server_view(call, await find_server(call))}
 
 
 @routes.delete("/servers/{server}", Rule.MEMBER, 204)

@@ -17,6 +17,8 @@ from ringstead.api.core.routes import Routes, Rule, dotted
 PREFIX: Final = "/v2.1"
 LOWEST: Final = (2, 1)
 HIGHEST: Final = (2, 79)
+UPDATED: Final = "2013-07-23T11:33:21Z"
+"""The date that every Nova gives for v2.1."""
 
 routes = Routes()
 
@@ -40,8 +42,14 @@ def offered(call: Call, fields: Fields, **minors: int) -> list[str]:
 
 
 def links(call: Call, path: str) -> list[Json]:
-    """Of a server or flavor."""
-    return [{"rel": "self", "href": f"{call.url}/compute{PREFIX}/{path}"}]
+    """Of a server, flavor or image. Nova's bookmarks have no version and lead to a 300; these can be followed."""
+    href = f"{call.url}/compute{PREFIX}/{path}"
+    return [{"rel": "self", "href": href}, {"rel": "bookmark", "href": href}]
+
+
+def reference(call: Call, collection: str, key: str) -> Json:
+    """How an answer names a server, flavor or image that it refers to."""
+    return {"id": key, "links": [{"rel": "bookmark", "href": f"{call.url}/compute{PREFIX}/{collection}/{key}"}]}
 
 
 def _document(call: Call) -> Json:
@@ -50,7 +58,8 @@ def _document(call: Call) -> Json:
         "status": "CURRENT",
         "version": dotted(HIGHEST),
         "min_version": dotted(LOWEST),
-        "links": links(call, ""),
+        "updated": UPDATED,
+        "links": links(call, "")[:1],
     }
 
 
@@ -62,4 +71,7 @@ async def _list_versions(call: Call) -> Json:
 @routes.get(PREFIX, Rule.PUBLIC)
 @routes.get(f"{PREFIX}/", Rule.PUBLIC)
 async def _show_version(call: Call) -> Json:
-    return {"version": _document(call)}
+    document = _document(call)
+    manual = {"rel": "describedby", "type": "text/html", "href": "https://docs.openstack.org/api-ref/compute/"}
+    media = {"base": "application/json", "type": "application/vnd.openstack.compute+json;version=2.1"}
+    return {"version": document | {"links": [*document["links"], manual], "media-types": [media]}}

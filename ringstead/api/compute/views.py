@@ -14,13 +14,14 @@ from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 from ringstead.api.compute.flavors import extra_specs
-from ringstead.api.compute.versions import at_least, links, since
+from ringstead.api.compute.versions import at_least, links, reference, since
 from ringstead.api.core.call import Call, Json, time_us, time_z
 from ringstead.api.core.cloud import (
     gibibytes,
     zone_label,
 )
 from scheduler.drivers.hypervisor import PowerAction
+from scheduler.first_boot.guest import hostname_for
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.records.types import (
@@ -30,6 +31,9 @@ from scheduler.records.types import (
 
 FORMS_MAX: Final = 3
 """Kept for one server; they differ by microversion, role and URL."""
+_WITH_PROGRESS: Final = frozenset(("ACTIVE", "BUILD", "REBUILD", "RESIZE", "VERIFY_RESIZE", "MIGRATING"))
+_EXTENDED: Final = ("OS-EXT-", "OS-SRV-USG:", "os-extended-volumes:", "config_drive", "key_name", "security_groups")
+"""How the names of the fields begin that answers to an update or a rebuild have only from 2.75 on."""
 _STATES: Final = {
     ServerState.BUILDING: ("BUILD", "building", 0),
     ServerState.ACTIVE: ("ACTIVE", "active", 1),
@@ -95,6 +99,15 @@ def server_answer(call: Call, server: ServerSummary) -> Json:
     return {"server": server_views(call, [server])[0] | since(call, 71, server_groups=groups)}
 
 
+def changed_server_view(call: Call, server: ServerSummary) -> Json:
+    """As in the answer to an update or a rebuild."""
+    view: Json = server_answer(call, server)["server"]
+    if at_least(call, 75):
+        return view
+    basic = {name: value for name, value in view.items() if not name.startswith(_EXTENDED)}
+    return basic | {"addresses": plain_addresses_view(server)}
+
+
 def _view(call: Call, server: ServerSummary) -> Json:
     record = server.record
     return {
@@ -104,18 +117,20 @@ def _view(call: Call, server: ServerSummary) -> Json:
         "user_id": record.creator,
         "metadata": record.metadata,
         "hostId": record.host_id and hashlib.sha224((record.project + record.host_id).encode()).hexdigest(),
-        "image": {"id": record.image_id} if record.image_id else "",
-        "flavor": _flavor(record) if at_least(call, 47) else {"id": server.flavor_id or record.flavor},
+        "image": reference(call, "images", record.image_id) if record.image_id else "",
+        "flavor": _flavor(record)
+        if at_least(call, 47)
+        else reference(call, "flavors", server.flavor_id or record.flavor),
         "created": time_z(record.created_s),
         "updated": time_z(record.updated_s or record.created_s),
         "addresses": addresses_view(server),
-        "accessIPv4": "",
-        "accessIPv6": "",
+        "accessIPv4": record.access_ipv4,
+        "accessIPv6": record.access_ipv6,
         "links": links(call, f"servers/{record.id}"),
         "key_name": server.key_pairs[0] if server.key_pairs else None,
         "config_drive": "True" if server.config_drive else "",
         "security_groups": [{"name": name} for name in server.security_groups],
-        "OS-DCF:diskConfig": "MANUAL",
+        "OS-DCF:diskConfig": "AUTO" if record.auto_disk_config else "MANUAL",
         "OS-EXT-AZ:availability_zone": zone_label(server.zone),
         "OS-SRV-USG:launched_at": time_us(record.created_s) if record.vm_uuid else None,
         "OS-SRV-USG:terminated_at": None,
@@ -142,20 +157,30 @@ def _state(server: ServerSummary) -> Json:
             status, vm_state = "VERIFY_RESIZE", "resized"
     found: Json = {
         "status": work.status or status,
-        "progress": int(server.progress * 100),
         "OS-EXT-STS:vm_state": vm_state,
         "OS-EXT-STS:task_state": work.task_state,
         "OS-EXT-STS:power_state": power_state,
     }
+    if found["status"] in _WITH_PROGRESS:
+        found["progress"] = int(server.progress * 100)
     if record.fault:
         found["fault"] = {"code": 500, "message": record.fault, "created": time_z(record.updated_s or record.created_s)}
     return found
 
 
 def _for_admins(call: Call, server: ServerSummary) -> Json:
-    host = server.host or None
-    found = {"host": host, "hypervisor_hostname": host, "instance_name": server.record.name}
-    found |= since(call, 3, root_device_name=server.traits.root_device, kernel_id="", ramdisk_id="")
+    record, host = server.record, server.host or None
+    found: Json = {"host": host, "hypervisor_hostname": host, "instance_name": record.name}
+    if at_least(call, 3):
+        found |= {
+            "hostname": server.hostname or hostname_for(record.name),
+            "root_device_name": server.traits.root_device,
+            "kernel_id": "",
+            "ramdisk_id": "",
+            "launch_index": record.launch_index,
+            "reservation_id": record.reservation_id or None,
+            "user_data": None,  # it often holds secrets, so only the answer for one server has it
+        }
     return {f"OS-EXT-SRV-ATTR:{name}": value for name, value in found.items()}
 
 
@@ -185,3 +210,11 @@ def addresses_view(server: ServerSummary) -> Json:
             }
         )
     return found
+
+
+def plain_addresses_view(server: ServerSummary) -> Json:
+    """The same without type and MAC."""
+    return {
+        network: [{"addr": each["addr"], "version": each["version"]} for each in addresses]
+        for network, addresses in addresses_view(server).items()
+    }

@@ -44,7 +44,7 @@ async def test_lists_and_microversions(demo: Demo) -> None:
     [last] = (await demo.call("GET", page["servers_links"][0]["href"]))["servers"]
     assert (last["metadata"], last["security_groups"], last["flavor"]["original_name"]) == ({"k": "v"}, [], "small")
     old = (await demo.call("GET", f"{SERVERS}/detail", version="2.1"))["servers"][-1]
-    assert (list(old["flavor"]), "tags" in old) == (["id"], False)
+    assert (list(old["flavor"]), "tags" in old) == (["id", "links"], False)
     assert "OS-EXT-SRV-ATTR:host" in (await demo.root.get(first)).text
     assert "OS-EXT-SRV-ATTR:host" not in (await demo.alice.get(first)).text
     await demo.call("GET", first, version="2.80", status=406)
