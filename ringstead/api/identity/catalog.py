@@ -63,7 +63,8 @@ def catalog(call: Call, project: str) -> list[Json]:
 async def version(call: Call) -> Json:
     links = [{"rel": "self", "href": f"{call.url}/identity/v3/"}]
     media_types = [{"base": "application/json", "type": "application/vnd.openstack.identity-v3+json"}]
-    return {"version": {"id": "v3.14", "status": "stable", "links": links, "media-types": media_types}}
+    release = {"id": "v3.14", "status": "stable", "updated": "2020-04-07T00:00:00Z"}
+    return {"version": release | {"links": links, "media-types": media_types}}
 
 
 @routes.get("", Rule.PUBLIC, 300)

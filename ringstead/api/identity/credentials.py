@@ -113,7 +113,7 @@ def _expiry_s(fields: Fields) -> float:
         return 0
     try:
         moment = datetime.fromisoformat(text)
-        return max(1, moment.replace(tzinfo=moment.tzinfo or UTC, microsecond=0).astimezone(UTC).timestamp())
+        return max(1, moment.replace(tzinfo=moment.tzinfo or UTC).astimezone(UTC).timestamp())
     except (ValueError, OverflowError):
         raise fields.wrong("expires_at", "must be a time like 2030-01-31T00:00:00") from None
 

@@ -9,7 +9,7 @@ from starlette.responses import Response
 
 from proxy.identity.identity import TOKEN_LIFE_S
 from proxy.identity.scopes import Login
-from proxy.identity.users import BadCredentials, NotFound
+from proxy.identity.users import BadCredentials, NoAccess, NotFound
 from ringstead.api.core.call import Call, Json, json_response, time_us
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
@@ -33,7 +33,12 @@ async def issue_token(call: Call) -> Response:
                 _id_or_name(user), password, client=_client(call), domain=_domain(user), project=project
             )
         case ("token",):
-            login = await logins.by_token(proof.part("token").text("id", chars_max=_TOKEN_CHARS_MAX), project)
+            try:
+                login = await logins.by_token(proof.part("token").text("id", chars_max=_TOKEN_CHARS_MAX), project)
+            except NoAccess:
+                raise
+            except BadCredentials as error:  # as in Keystone
+                raise ApiError(404, str(error)) from None
         case ("application_credential",):
             named = proof.part("application_credential")
             key = named.text("id", "", chars_max=LONG_TEXT_CHARS_MAX) or await _credential_id(call, named)
