@@ -6,7 +6,7 @@ file that RINGSTEAD_DEMO_IMAGE names, or else build/demo.qcow2, or else that fil
 The demo guest (see `scheduler.images.demo.build`) needs 128 MiB, or 256 MiB on UEFI, and virtio or Xen disks. It prints
 `GUEST READY HOSTNAME ADDRESS/PREFIX…` on the serial console once SSH is up and user data that starts with `#!` has run.
 Root logs in with the config drive's keys. Without static addresses and a DHCP server, each NIC delays it by 3 s.
-It has BusyBox (with `nslookup`, `httpd`, `wget` and `nc`), `mkfs.ext4`, `e2fsck` and `resize2fs`.
+It has BusyBox (with `nslookup`, `httpd`, `wget` and `nc`), `mkfs.ext4`, `e2fsck`, `resize2fs` and `lsblk`.
 Give its CPU RDRAND, or give it a virtio-rng device.
 """
 

@@ -35,9 +35,16 @@ MIB: Final = 1 << 20
 SECTOR_BYTES: Final = 512
 EFI_AT, ROOT_AT, DISK_BYTES = 1 * MIB, 4 * MIB, 96 * MIB
 
-GUEST_PACKAGES: Final = ("linux-image-cloud-amd64", "busybox-static", "dropbear-bin", "qemu-guest-agent", "e2fsprogs")
+GUEST_PACKAGES: Final = (
+    "linux-image-cloud-amd64",
+    "busybox-static",
+    "dropbear-bin",
+    "qemu-guest-agent",
+    "e2fsprogs",
+    "util-linux",
+)
 TOOL_PACKAGES: Final = ("grub-common", "grub-pc-bin", "grub-efi-amd64-bin", "kmod", "lz4", "mtools", "zstd")
-GUEST_PROGRAMS: Final = ("dropbear", "dropbearkey", "qemu-ga", "mkfs.ext4", "e2fsck", "resize2fs")
+GUEST_PROGRAMS: Final = ("dropbear", "dropbearkey", "qemu-ga", "mkfs.ext4", "e2fsck", "resize2fs", "lsblk")
 DISK_MODULES: Final = ("virtio_pci", "virtio_blk", "xen-blkfront")
 OTHER_MODULES: Final = (
     "virtio_net",

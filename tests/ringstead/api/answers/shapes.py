@@ -2,7 +2,7 @@
 
 | shape | matches |
 | --- | --- |
-| `str`, `int`, `float`, `bool`, `None`, `dict`, `list`, `object`, `str | None` | values of that type; a `float` may be whole |
+| `str`, `int`, `float`, `bool`, `None`, `dict`, `list`, `object`, `str | None` | that type; a `float` may be whole |
 | `"ACTIVE"`, `0`, `True` | that value |
 | a compiled pattern | a text that matches it whole |
 | `(a, b)` | either shape |
@@ -11,7 +11,7 @@
 | `{str: a}` | an object with any further fields of shape `a` |
 | `by_version({0: a, 47: b})` | `a`, and from microversion x.47 on `b` |
 
-A field's shape can be wrapped in `since`, `until`, `optional` and `for_admins`. Microversions are written as their minor number.
+A field's shape can be wrapped in `since`, `until`, `optional` and `for_admins`. A microversion is its minor number.
 """
 
 from __future__ import annotations
