@@ -72,10 +72,13 @@ class Call:
         return Fields(self.request.path_params).text(name)
 
     async def json(self) -> Any:
-        """The body, whatever JSON it is."""
+        """The body, whatever JSON it is. Its media type may be wrong, as it is after `curl -d`."""
         try:
             return orjson.loads(await read_body(self.request))
         except orjson.JSONDecodeError as error:
+            kind = self.request.headers.get("content-type", "").partition(";")[0].strip().lower()
+            if kind not in ("", "text/plain") and "json" not in kind:
+                raise ApiError(415, f"the body must be JSON, not {kind[:100]}") from None
             raise ApiError(400, f"the body is not JSON: {error}") from None
 
     async def body(self, envelope: str = "") -> Fields:

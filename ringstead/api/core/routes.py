@@ -39,6 +39,7 @@ Handler = Callable[[Call], Awaitable[Json | Response | None]]
 """Returns a JSON body, None for no body, or the whole response."""
 H = TypeVar("H", bound=Handler)
 _METHODS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE")
+_REQUEST_ID: Final = re.compile(r"req-[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _VERSION: Final = re.compile(r"([1-9][0-9]{0,3})\.(0|[1-9][0-9]{0,3})")
 
 
@@ -144,15 +145,22 @@ class Api:
         changes = method not in ("GET", "HEAD", "OPTIONS") or (method in routes and routes[method].changes)
         if call.authenticated is not None and changes:
             await call.backend.audit.record(audit_entry(call, f"{self.name} API", response.status_code))
+        response.headers.update(self._headers(call, response.status_code))
+        return response
+
+    def _headers(self, call: Call, status: int) -> dict[str, str]:
+        """Nova and Cinder also send the headers that they had before OpenStack agreed on common ones."""
         headers = {"x-openstack-request-id": call.request_id}
-        if response.status_code == 401:
+        if self.name in ("compute", "volume"):
+            headers["x-compute-request-id"] = call.request_id
+        if status == 401:
             headers["www-authenticate"] = f'Keystone uri="{call.url}/identity"'
         if call.version != (0, 0):
             headers |= {"openstack-api-version": f"{self.name} {dotted(call.version)}", "vary": "OpenStack-API-Version"}
             if self.name == "compute":
                 headers["x-openstack-nova-api-version"] = dotted(call.version)
-        response.headers.update(headers)
-        return response
+                headers["vary"] += ", X-OpenStack-Nova-API-Version"
+        return headers
 
     async def _handle(self, call: Call, routes: Mapping[str, Route]) -> Response:
         request = call.request
@@ -208,6 +216,8 @@ def refusal_for(call: Call, error: Exception, quota_status: int = 403) -> ApiErr
     if isinstance(error, ClientDisconnect):
         return ApiError(400, "the connection was closed before the body ended")
     where = {"request_id": call.request_id, "method": call.request.method, "path": call.request.scope["path"]}
+    if _REQUEST_ID.fullmatch(sent := call.request.headers.get("x-openstack-request-id", "")):
+        where["global_request_id"] = sent
     refusal = api_error(error, quota_status)
     if refusal is None:
         log.error("a request failed", exc_info=error, **where)

@@ -115,6 +115,17 @@ async def test_bad_bodies_and_defects_get_one_line(tmp_path):
         assert (await client.delete("/things")).headers["Allow"] == "GET, POST"
 
 
+async def test_the_media_type_counts_only_if_the_body_is_not_json(tmp_path):
+    """XML gets a 415, and JSON passes with the type that curl gives it."""
+    async with client_of(tmp_path) as client:
+        form = {"Content-Type": "application/x-www-form-urlencoded"}
+        assert (await client.post("/things", content=b'{"thing": {"size": 1}}', headers=form)).status_code == 201
+        answer = await client.post("/things", content=b"<thing/>", headers={"Content-Type": "application/xml"})
+        assert answer.json() == {"badMediaType": {"code": 415, "message": "the body must be JSON, not application/xml"}}
+        assert answer.headers["X-Compute-Request-ID"] == answer.headers["X-OpenStack-Request-ID"]
+        assert answer.headers["Vary"] == "OpenStack-API-Version, X-OpenStack-Nova-API-Version"
+
+
 @pytest.mark.parametrize("trusted", [True, False])
 async def test_only_trusted_proxies_name_the_client(tmp_path, trusted):
     """Links and rate limits go by what they say."""

@@ -120,6 +120,8 @@ class Tour:
 
     def _differences(self, response: httpx.Response, wanted: Answer, admin: bool) -> list[str]:
         headers = {"x-openstack-request-id": re.compile(f"req-{UUID.pattern}"), **wanted.headers}
+        if self.reference.api.name in ("compute", "volume"):
+            headers["x-compute-request-id"] = response.headers.get("x-openstack-request-id")
         if wanted.body is not None:
             headers["content-type"] = re.compile(re.escape(wanted.media_type) + "(; charset=utf-8)?", re.IGNORECASE)
         if "openstack-api-version" in response.headers:
