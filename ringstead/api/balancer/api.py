@@ -14,6 +14,8 @@ from scheduler.service.network_quotas import NetworkQuota, SetNetworkQuota, Show
 
 MINOR_VERSION: Final = 13
 """Clients choose features by it. 2.14 brought availability zones, and 2.15 the choice of ciphers."""
+_UPDATED: Final = "2019-09-13T00:00:00Z"
+"""The date of Octavia's version 2.13."""
 NOT_OFFERED: Final = {
     "l7policies": ("l7policies", "L7 policies"),
     "flavors": ("flavors", "flavors"),
@@ -41,10 +43,10 @@ def octavia_body(error: ApiError) -> Json:
 @root.get("/", Rule.PUBLIC)
 async def versions(call: Call) -> Json:
     """cloud-provider-openstack takes the last one for the current one."""
-    links = [{"rel": "self", "href": f"{call.url}/balancer/v2"}]
+    common = {"updated": _UPDATED, "links": [{"rel": "self", "href": f"{call.url}/balancer/v2"}]}
     return {
         "versions": [
-            {"id": f"v2.{minor}", "status": "CURRENT" if minor == MINOR_VERSION else "SUPPORTED", "links": links}
+            {"id": f"v2.{minor}", "status": "CURRENT" if minor == MINOR_VERSION else "SUPPORTED", **common}
             for minor in range(MINOR_VERSION + 1)
         ]
     }
@@ -64,10 +66,10 @@ async def list_providers(call: Call) -> Json:
     return {"providers": filtered(call, providers, "name")}
 
 
-def _add_empty_list(path: str, name: str) -> None:
+def _add_empty_list(path: str, *names: str) -> None:
     @routes.get(path, Rule.READER)
     async def list_none(call: Call) -> Json:
-        return {name: [], f"{name}_links": []}
+        return {name: [] for name in names}
 
 
 def _add_refusal(path: str, title: str) -> None:
@@ -77,7 +79,7 @@ def _add_refusal(path: str, title: str) -> None:
 
 
 for _path, (_name, _title) in NOT_OFFERED.items():
-    _add_empty_list(f"/{_path}", _name)
+    _add_empty_list(f"/{_path}", _name, f"{_name}_links")
     _add_refusal(f"/{_path}", _title)
 for _name in ("flavor_capabilities", "availability_zone_capabilities"):
     _add_empty_list(f"/providers/{{provider}}/{_name}", _name)

@@ -9,8 +9,10 @@ from __future__ import annotations
 from http import HTTPStatus
 from typing import Final
 
+from starlette.responses import Response
+
 from ringstead.api.balancer.views import time_text
-from ringstead.api.core.call import BODY_BYTES_MAX, Call, Json
+from ringstead.api.core.call import BODY_BYTES_MAX, Call, Json, json_response
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered, ordered, page
 from ringstead.api.core.routes import Api, Routes, Rule
@@ -34,9 +36,9 @@ def barbican_body(error: ApiError) -> Json:
 @routes.get("/v1/", Rule.PUBLIC)
 async def version(call: Call) -> Json:
     """Without microversions."""
-    return {
-        "version": {"id": "v1", "status": "stable", "links": [{"rel": "self", "href": f"{call.url}/keymanager/v1/"}]}
-    }
+    links = [{"rel": "self", "href": f"{call.url}/keymanager/v1/"}]
+    media = [{"base": "application/json", "type": "application/vnd.openstack.key-manager-v1+json"}]
+    return {"version": {"id": "v1", "status": "stable", "links": links, "media-types": media}}
 
 
 @routes.get("/", Rule.PUBLIC, 300)
@@ -78,7 +80,7 @@ async def list_secrets(call: Call) -> Json:
 
 @routes.post("/v1/secrets", Rule.MEMBER, 201)
 @routes.post("/v1/secrets/", Rule.MEMBER, 201)  # as python-barbicanclient asks
-async def create_secret(call: Call) -> Json:
+async def create_secret(call: Call) -> Response:
     """The payload is PEM, or PKCS#12 without a passphrase in Base64."""
     body = (await call.body()).only("name", "payload", "payload_content_encoding", *_LABELS)
     if not body.values.get("payload"):
@@ -90,7 +92,8 @@ async def create_secret(call: Call) -> Json:
     else:
         content = body.text("payload", chars_max=BODY_BYTES_MAX).encode()
     record = await call.ask(CreateCertificate(body.text("name", ""), call.project, content, any_name=True))
-    return {"secret_ref": _secret(call, record)["secret_ref"]}
+    url = _secret(call, record)["secret_ref"]
+    return json_response({"secret_ref": url}, 201, {"Location": url})
 
 
 @routes.get("/v1/secrets/{secret}", Rule.READER)

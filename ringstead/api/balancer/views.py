@@ -37,6 +37,8 @@ def _status(details: BalancerDetails, record: Common) -> Json:
 
 def _common(details: BalancerDetails, record: Common, table: bodies.Table) -> Json:
     values = {name: getattr(record, field) for name, (field, _) in table.items()}
+    if isinstance(record, MemberRecord | MonitorRecord):  # Octavia's have no description
+        values["ringstead:description"] = values.pop("description")
     return {
         **_status(details, record),
         **{name: list(value) if isinstance(value, tuple) else value for name, value in values.items()},
@@ -138,22 +140,28 @@ def monitor(details: BalancerDetails, record: MonitorRecord) -> Json:
 
 
 def status_tree(details: BalancerDetails) -> Json:
-    """From the load balancer through its listeners to their members."""
+    """From the load balancer through its listeners to their members.
+
+    The API reference and gophercloud call a pool's monitor `healthmonitor`, and Octavia itself `health_monitor`.
+    """
     configuration = details.configuration
 
     def of_pool(record: MemberPoolRecord) -> Json:
         check, members = configuration.monitor_of(record.id), configuration.members_of(record.id)
+        shown = {**_status(details, check), "type": check.kind} if check else {}
         return {
             **_status(details, record),
-            **({"health_monitor": {**_status(details, check), "type": check.kind}} if check else {}),
+            "healthmonitor": shown,
+            **({"health_monitor": shown} if check else {}),
             "members": [{**_status(details, m), "address": m.address, "protocol_port": m.port} for m in members],
         }
 
+    pools = {each.id: of_pool(each) for each in configuration.pools}
     listeners = [
-        {**_status(details, each), "pools": [of_pool(used)] if (used := configuration.pool_of(each)) else []}
+        {**_status(details, each), "l7policies": [], "pools": [pools[each.pool_id]] if each.pool_id in pools else []}
         for each in configuration.listeners
     ]
-    return {**_status(details, details.record), "listeners": listeners}
+    return {**_status(details, details.record), "listeners": listeners, "pools": list(pools.values())}
 
 
 def statistics(details: BalancerDetails, listeners: Iterable[ListenerRecord]) -> Json:
