@@ -21,7 +21,7 @@ SCRIPTS = $(shell grep -rlIE '^\#!.*\b(ba)?sh$$' .ci packaging scheduler/images 
 # Container images often set this. Tests start hundreds of processes, and each would compile the whole project.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup dev libvirt clients swift run test test-all as-user boot packages long sim check check-shell check-javascript docs lock clean bench
+.PHONY: help setup dev libvirt clients swift run test test-all as-user boot packages interop long sim check check-shell check-javascript docs lock clean bench
 
 help:
 	@echo "make run [ARGS=…]    a cluster on this machine (ARGS go to \`ringstead up\`)"
@@ -30,6 +30,7 @@ help:
 	@echo "make as-user         the tests as an ordinary user, in a new clone; for root"
 	@echo "make boot            a Debian image, built by debootstrap and booted in QEMU; for root"
 	@echo "make packages        the wheel, the sdist, the Debian package and the container, installed and used; for root"
+	@echo "make interop         Tempest's OpenStack Powered lists, on simulated pools and on libvirt hosts; for root"
 	@echo "make long            client and fault tests and crash points at full size"
 	@echo "make sim SEED=… [COUNT=…] [AREA=…]  a whole cluster on a virtual clock, with faults, from a seed"
 	@echo "make check           ruff, mypy, shellcheck and Biome (needs npm)"
@@ -120,6 +121,7 @@ build/horizon/installed: WANTED = horizon==27.0.0
 build/ansible/installed: WANTED = ansible==12.3.0 openstacksdk==4.7.1
 build/bmc/installed: WANTED = sushy-tools==2.2.0 virtualbmc==3.3.0
 build/swift/installed: WANTED = swift==2.38.3
+build/tempest/installed: WANTED = tempest==47.0.0
 build/%/installed:
 	$(PYTHON) -m venv $(@D)
 	$(@D)/bin/pip install --quiet $(WANTED)
@@ -128,8 +130,15 @@ build/%/installed:
 swift: build/swift/installed
 	@command -v memcached >/dev/null || apt-get install -y --no-install-recommends memcached
 
-# Only `make long` tests with Ceph, IPMI and iperf3, so `.ci/install` leaves them out.
-.PHONY: ceph ipmitool iperf3
+interop: $(DEV_STAMP) libvirt ping build/demo.qcow2 build/tempest/installed
+	$(BIN)/python -m tests.interop simulator $(ARGS)
+	$(BIN)/python -m tests.interop libvirt $(ARGS)
+
+# Only `make long` tests with Ceph, IPMI, iperf3 and Tempest, so `.ci/install` leaves them out.
+.PHONY: ceph ipmitool iperf3 ping
+ping:
+	@command -v ping >/dev/null || apt-get install -y --no-install-recommends iputils-ping
+
 iperf3:
 	@command -v iperf3 >/dev/null || DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends iperf3
 
@@ -150,6 +159,7 @@ long: $(DEV_STAMP) libvirt swift ceph ipmitool iperf3 build/demo.qcow2 build/xen
 		RINGSTEAD_LIBVIRT_TESTS=all RINGSTEAD_ALERTS=1 RINGSTEAD_CONSOLE_ACTIONS=1 RINGSTEAD_BENCH_RUN=1 RINGSTEAD_NEW_EXAMPLES=1 \
 		RINGSTEAD_SEQUENCES=1-200 $(BIN)/python -m pytest $(ARGS)
 	[ "$$(id -u)" != 0 ] || LIBVIRT=yes RINGSTEAD_LIBVIRT_TESTS=all .ci/as-user tests/guests/test_first_server.py
+	$(MAKE) interop ARGS=
 	$(MAKE) sim SEED=1 COUNT=1000 PROCESSES=$(JOBS)
 	$(MAKE) sim SEED=1001 COUNT=100 PROCESSES=$(JOBS) ARGS="--seconds 200"
 	RINGSTEAD_OPERATOR_STEPS=10000 $(BIN)/python -m pytest --timeout=0 tests/scheduler/xen/test_operators.py $(ARGS)
