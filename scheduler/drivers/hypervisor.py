@@ -213,6 +213,8 @@ class AttachedDisk:
     """Its name in the guest: xvda; empty while the VM is halted and the pool has not chosen one."""
     plugged: bool
     disk_id: str = ""
+    next_device: str = field(default="", compare=False)
+    """While `device` is empty: the name that it gets at the next start, if the pool says."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -256,6 +258,8 @@ class VmFacts:
     """Uuid of the host that keeps it, also while it is halted. Empty where the pool itself keeps its VMs."""
     firmware: Firmware | None = field(default=None, compare=False)
     """None where only `BackupVerbs.boot_settings` says."""
+    pci_addresses: tuple[tuple[str, str], ...] = field(default=(), compare=False)
+    """MAC or disk id, and address in the guest, of each device whose PCI address is fixed."""
 
 
 @dataclass(frozen=True, slots=True)

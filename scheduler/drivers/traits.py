@@ -55,6 +55,13 @@ class Traits:
         return replace(self, hypervisor=hypervisor) if hypervisor else self
 
 
+def place_by_name(device: str) -> list[str]:
+    """Bus, address and path of a disk whose name fixes them, as on Xen, where disks have no serial number. Else empty."""
+    if len(device) != 4 or not device.startswith("xvd"):
+        return ["", "", ""]
+    return ["xen", f"00{ord(device[3]) - ord('a'):02d}00", f"/dev/{device}"]
+
+
 @dataclass(frozen=True, slots=True)
 class DiskLimits:
     """How fast a guest may use a disk, reads and writes together. 0 is no limit."""

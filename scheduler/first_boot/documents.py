@@ -14,7 +14,7 @@ from dataclasses import replace
 from ipaddress import ip_network
 from typing import Any, Final
 
-from scheduler.first_boot.guest import Guest, GuestAddress, GuestInterface
+from scheduler.first_boot.guest import Guest, GuestAddress, GuestDevice, GuestInterface
 
 OPENSTACK_VERSIONS: Final = ("2018-08-27", "latest")
 """cloud-init prefers a version that it knows; other agents read `latest`."""
@@ -30,6 +30,7 @@ def nocloud_files(guest: Guest) -> dict[str, bytes]:
         "public-keys": list(guest.public_keys),
         "meta": dict(guest.metadata),
     }
+    meta |= {"availability-zone": guest.zone} if guest.zone else {}
     files = {"meta-data": yaml.safe_dump(meta).encode(), "user-data": guest.user_data}
     if guest.interfaces:
         cards = [_nocloud_card(index, card) for index, card in enumerate(_distinct_routes(guest.interfaces))]
@@ -41,9 +42,12 @@ def openstack_files(guest: Guest) -> dict[str, bytes]:
     """By path, for a file system labelled `config-2`."""
     meta = {
         "uuid": guest.instance_id,
-        "name": guest.hostname,
+        "name": guest.name or guest.hostname,
         "hostname": guest.hostname,
         "launch_index": 0,
+        "availability_zone": guest.zone,
+        "project_id": guest.project,
+        "devices": [_device(each) for each in guest.devices],
         "public_keys": {f"key-{index}": key for index, key in enumerate(guest.public_keys)},
         "meta": dict(guest.metadata),
     }
@@ -53,6 +57,14 @@ def openstack_files(guest: Guest) -> dict[str, bytes]:
     if guest.interfaces:
         files["network_data.json"] = json.dumps(_network_data(_distinct_routes(guest.interfaces))).encode()
     return {f"openstack/{version}/{name}": data for version in OPENSTACK_VERSIONS for name, data in files.items()}
+
+
+def _device(device: GuestDevice) -> dict[str, Any]:
+    """Nova writes `none` for a bus or address that it does not know."""
+    own: dict[str, Any] = {"type": "disk", "serial": device.key, **({"path": device.path} if device.path else {})}
+    if device.is_nic:
+        own = {"type": "nic", "mac": device.key, "vf_trusted": False}
+    return own | {"bus": device.bus or "none", "address": device.address or "none", "tags": [device.tag]}
 
 
 def _distinct_routes(cards: Sequence[GuestInterface]) -> list[GuestInterface]:

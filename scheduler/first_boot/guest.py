@@ -42,12 +42,26 @@ class GuestInterface:
 
 
 @dataclass(frozen=True, slots=True)
+class GuestDevice:
+    """A tagged NIC or disk. `key` is its MAC or its id. `bus`, `address` and `path` are empty where they are not known."""
+
+    is_nic: bool
+    key: str
+    tag: str
+    bus: str = ""
+    address: str = ""
+    path: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class Guest:
     """Everything on a config drive.
 
     instance_id   cloud-init does its first-boot work again when this changes
     public_keys   lines for `authorized_keys`
     interfaces    become eth0, eth1 and so on; with none the guest chooses, usually DHCP on its first card
+    name          the server's; empty for the host name
+    zone          the availability zone of its host, as clients spell it
     """
 
     instance_id: str
@@ -56,6 +70,10 @@ class Guest:
     user_data: bytes = field(default=b"", repr=False)
     interfaces: tuple[GuestInterface, ...] = ()
     metadata: Mapping[str, str] = field(default_factory=dict)
+    name: str = field(default="", kw_only=True)
+    project: str = field(default="", kw_only=True)
+    zone: str = field(default="", kw_only=True)
+    devices: tuple[GuestDevice, ...] = field(default=(), kw_only=True)
 
 
 def check_hostname(text: str) -> str:

@@ -6,7 +6,7 @@ Hosts add the other versions and the listings of folders, and serve OpenStack's 
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 from scheduler.first_boot.documents import openstack_files
@@ -32,10 +32,8 @@ class Instance:
 
 def metadata_documents(guest: Guest, instance: Instance) -> dict[str, bytes]:
     """By path."""
+    guest = replace(guest, name=instance.name, project=instance.project, zone=zone_label(instance.zone))
     documents = {path: data for path, data in openstack_files(guest).items() if path.startswith(_OPENSTACK)}
-    more = {"name": instance.name, "project_id": instance.project, "availability_zone": zone_label(instance.zone)}
-    meta = json.loads(documents[f"{_OPENSTACK}meta_data.json"]) | more
-    documents[f"{_OPENSTACK}meta_data.json"] = json.dumps(meta).encode()
     documents[f"{_OPENSTACK}vendor_data.json"] = documents[f"{_OPENSTACK}vendor_data2.json"] = b"{}"
     return documents | {f"latest/{path}": text.encode() for path, text in _ec2_texts(guest, instance).items() if text}
 

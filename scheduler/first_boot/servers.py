@@ -19,9 +19,12 @@ from scheduler.errors import RequestError
 from scheduler.first_boot.drive import DRIVE_BYTES, config_drive
 from scheduler.first_boot.guest import Guest, GuestInterface, check_hostname, hostname_for
 from scheduler.first_boot.keys import KEYS_MAX, TEXT_BYTES_MAX, public_keys
+from scheduler.placement.resources import zone_name
+from scheduler.public_names import zone_label
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord, KeyPairRecord
-from scheduler.records.types import ServerRecord
+from scheduler.records.types import PoolRecord, ServerRecord
+from scheduler.records.zones import ReportedZonesRecord
 
 PENDING_SUFFIX: Final = "-pending"
 
@@ -124,9 +127,19 @@ def guest_of(
     if record is None and len(interfaces) < 2 and not any(card.addresses for card in interfaces):
         return None
     record = record or first_boot_of(connection, server)
-    return Guest(
+    guest = Guest(
         record.instance_id, record.hostname, record.public_keys, record.user_data, tuple(interfaces), server.metadata
     )
+    name, zone = server.display_name or server.name, zone_label(_zone_of(connection, server))
+    return replace(guest, name=name, project=server.project, zone=zone)
+
+
+def _zone_of(connection: Connection, server: ServerRecord) -> str:
+    """Of its host, or else of its pool."""
+    if reported := store.find(connection, ReportedZonesRecord, server.host_id):
+        return reported.zones
+    pool = store.find(connection, PoolRecord, server.pool_id)
+    return zone_name((pool.region, pool.zone)) if pool else server.zone
 
 
 def drive_spec(server: ServerRecord, guest: Guest, sr_id: str) -> DiskSpec:

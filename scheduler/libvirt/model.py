@@ -21,6 +21,7 @@ SLOTS_MAX: Final = 16
 DISKS_MAX: Final = SLOTS_MAX - 2
 """A server's own disks and volumes. A config drive and a rescue disk take one slot each."""
 NICS_MAX: Final = 8
+FIRST_PCI_SLOT: Final = 0x03
 OVERHEAD_MIB: Final = {"kvm": 64, "xen": 16, "emulation": 128}
 """What a VM takes beyond its own memory. Under emulation, QEMU took 104 MiB for a guest of 128 MiB."""
 USER_NETWORK: Final = "user-mode-network"
@@ -145,6 +146,8 @@ class Vm:
     """The hardware that it had before its adoption: see `scheduler.libvirt.agent.adopted_xml`."""
     reverts: int = 0
     """How many have begun: see `RevertVm`."""
+    system_uuid: str = ""
+    """What the guest reads as its product UUID and serial number (SMBIOS). Empty: `uuid`, and no serial number."""
 
     @property
     def media(self) -> tuple[Slot, ...]:
@@ -225,6 +228,18 @@ class Report:
 def device_name(position: int, prefix: str = "vd") -> str:
     """What a guest calls the disk in that position."""
     return prefix + chr(ord("a") + position)
+
+
+def pci_place(vm: Vm, place: int) -> tuple[int, int]:
+    """Bus and slot of a pluggable device in QEMU: NICs have the first places, then disks. On `q35` each has a root port."""
+    return (place + 1, 0) if vm.firmware is Firmware.SECURE_BOOT else (0, FIRST_PCI_SLOT + place)
+
+
+def pci_addresses(vm: Vm) -> tuple[tuple[str, str], ...]:
+    """As `VmFacts.pci_addresses`, in QEMU. libvirt chooses those of an adopted VM."""
+    places = [(nic.mac, nic.position) for nic in vm.nics]
+    places += [(slot.disk_id, NICS_MAX + slot.position) for slot in vm.slots]
+    return tuple((key, "0000:{:02x}:{:02x}.0".format(*pci_place(vm, place))) for key, place in places if not vm.adopted)
 
 
 def disk_prefix(hypervisor: str) -> str:

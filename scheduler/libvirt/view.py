@@ -38,6 +38,7 @@ from scheduler.libvirt.model import (
     VmReport,
     device_name,
     disk_prefix,
+    pci_addresses,
 )
 
 _NAMESPACE = uuid.UUID("6f1f3c52-7a55-4f0e-9d43-52696e677374")
@@ -224,6 +225,7 @@ class View:
             memory_overhead_bytes=report.overhead_bytes,
             home=placed.host,
             firmware=vm.firmware,
+            pci_addresses=pci_addresses(vm) if prefix == "vd" else (),
         )
 
     def _attached(self, slot: Slot, device: str, plugged: bool, is_ours: bool) -> AttachedDisk:

@@ -25,6 +25,7 @@ from scheduler.drivers.hypervisor import PowerAction
 from scheduler.drivers.limits import DISK_BYTES_MAX as DISK_BYTES_MAX
 from scheduler.drivers.limits import check_disk_bytes as check_disk_bytes
 from scheduler.errors import RequestError, SchedulerError
+from scheduler.first_boot.devices import tag_devices
 from scheduler.first_boot.servers import FirstBoot, forget_first_boot, record_first_boot
 from scheduler.lifecycle import holds, tasks
 from scheduler.lifecycle.display_names import names_for
@@ -191,6 +192,8 @@ class BlockDevice:
     type: str = ""
     boot: bool = False
     delete_with_server: bool = False
+    tag: str = field(default="", kw_only=True)
+    """See `scheduler.first_boot.devices`."""
 
 
 class DefaultNetwork(StrEnum):
@@ -248,6 +251,8 @@ class NewServer:
     """Its new cards are not even in the project's default group."""
     config_drive: bool = False
     """It gets a config drive, with a host name after `name`, also if there is nothing else to tell it."""
+    root_tag: str = field(default="", kw_only=True)
+    """The device tag of its own root disk."""
     notes: ServerNotes = field(default_factory=ServerNotes)
 
     @property
@@ -357,7 +362,9 @@ def create_server(desk: TransactionContext, wanted: NewServer) -> tuple[ServerRe
             desk.connection, VolumeRecord, key, server_id=server.id, delete_with_server=device.delete_with_server
         )
     cards = ports.wanted_cards(desk.connection, wanted.project, wanted.network, wanted.cards)
-    ports.add_cards(desk.connection, desk.new_id, server, cards, wanted.security_groups)
+    added = ports.add_cards(desk.connection, desk.new_id, server, cards, wanted.security_groups)
+    tags = {server.disk_id: wanted.root_tag} | {key: device.tag for key, device in devices.items()}
+    tag_devices(desk.connection, server, tags | {port.mac: card.tag for port, card in zip(added, cards, strict=True)})
     data = BuildData(
         stopped=wanted.stopped,
         volume_order=tuple(devices),

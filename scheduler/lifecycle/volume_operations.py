@@ -12,6 +12,7 @@ from scheduler import references
 from scheduler.drivers.limits import check_disk_bytes
 from scheduler.drivers.traits import Traits
 from scheduler.errors import RequestError
+from scheduler.first_boot.devices import tag_devices
 from scheduler.lifecycle import tasks
 from scheduler.lifecycle.display_names import names_for
 from scheduler.lifecycle.image_catalog import check_minimums
@@ -193,6 +194,7 @@ def attach_volume(
     read_only: bool = False,
     delete_with_server: bool = False,
     srs: Sequence[Sr] = (),
+    tag: str = "",
 ) -> tuple[VolumeRecord, TaskRecord]:
     """Into a server that runs or is stopped. From one of `srs` that the host does not reach, it moves first."""
     server = idle_server(desk, server_name, project, [ServerState.ACTIVE, ServerState.STOPPED])
@@ -204,6 +206,7 @@ def attach_volume(
             )
         _, move = move_volume(desk, volume.id, project, zone="", pool="", sr="", near=server.id, volume_type=None)
         store.change(desk.connection, TaskRecord, move.id, data=replace(VolumeMoveData.of(move.data), to_attach=True))
+    tag_devices(desk.connection, server, {volume.id: tag})
     data = AttachData(server=server.id, read_only=read_only, delete_with_server=delete_with_server)
     return volume, desk.submit("attach", volume.id, volume.project, **data)
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from ipaddress import ip_network
 from typing import Final
 
@@ -73,6 +73,8 @@ class NewCard:
     addresses: tuple[str, ...] = ()
     port: str = ""
     default_group: bool = False
+    tag: str = field(default="", kw_only=True)
+    """See `scheduler.first_boot.devices`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -167,6 +167,8 @@ SERVERS = Table(
     Column("reservation_id", _ID, nullable=False, server_default=""),
     Column("launch_index", Integer, nullable=False, server_default="0"),
     Column("shelved", Boolean, nullable=False, server_default=false()),
+    Column("device_tags", JSON, nullable=False, server_default="{}"),
+    Column("device_places", JSON, nullable=False, server_default="{}"),
     Column("resized_from", JSON, nullable=False, server_default="{}"),
     Column("updated_s", Float, nullable=False, server_default="0"),
     Column("revision", BigInteger, nullable=False, server_default="0", onupdate=text("revision + 1")),

@@ -12,7 +12,7 @@ Units: times are seconds since 1970 (UTC), sizes bytes, except memory of flavors
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum, StrEnum
 from typing import Any
@@ -290,6 +290,10 @@ class ServerRecord:
     """0 until its first change."""
     revision: int = field(default=0, compare=False)
     """Every UPDATE raises it, so that lists read only the servers that changed."""
+    device_tags: Mapping[str, str] = field(default_factory=dict, kw_only=True)
+    """By a NIC's MAC or a disk's id. See `scheduler.first_boot.devices`."""
+    device_places: Mapping[str, Sequence[str]] = field(default_factory=dict, kw_only=True, compare=False)
+    """Bus, address and path of the tagged devices, as the pool last showed them."""
     access_ipv4: str = ""
     """This field and the next four are notes; see `scheduler.lifecycle.server_notes`."""
     access_ipv6: str = ""

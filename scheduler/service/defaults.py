@@ -25,7 +25,8 @@ from scheduler.service.errors import ErrorKind, ServiceError
 
 def with_defaults(connection: Connection, wanted: NewServer, *, operator: bool) -> NewServer:
     """The request with its cards, their security groups and the host name filled in. NoSuchRecord, ServiceError."""
-    if wanted.config_drive and not wanted.first_boot.hostname:
+    tags = (wanted.root_tag, *(each.tag for each in wanted.cards), *(each.tag for each in wanted.block_devices))
+    if (wanted.config_drive or any(tags)) and not wanted.first_boot.hostname:
         wanted = replace(wanted, first_boot=replace(wanted.first_boot, hostname=hostname_for(wanted.name)))
     cards = tuple(wanted.cards)
     if wanted.network:

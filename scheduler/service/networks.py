@@ -12,6 +12,7 @@ from sqlalchemy import Connection
 from scheduler import references
 from scheduler.drivers.hypervisor import Unreachable
 from scheduler.errors import RequestError
+from scheduler.first_boot.devices import tag_devices
 from scheduler.lifecycle.display_names import names_for
 from scheduler.lifecycle.networking import hosts, keeper, overlays, qos, subnets
 from scheduler.lifecycle.networking.fabric import fabric_status, is_libvirt_only
@@ -525,6 +526,7 @@ class AddCard(InProject[CardWork]):
             [port] = ports.add_cards(
                 transaction.connection, transaction.new_id, server, [self.card], self.security_groups
             )
+            tag_devices(transaction.connection, server, {port.mac: self.card.tag})
             return card_task(transaction, "nic-add", server, port.mac)
 
         return await context.request(add)

@@ -246,6 +246,8 @@ class AttachVolume(InProject[VolumeWork]):
     delete_with_server: bool = False
     bring: bool = False
     """Move it first if the server's host does not reach it."""
+    tag: str = field(default="", kw_only=True)
+    """See `scheduler.first_boot.devices`."""
 
     async def perform(self, context: Context) -> VolumeWork:
         context.require("server", self.server, self.project)
@@ -260,6 +262,7 @@ class AttachVolume(InProject[VolumeWork]):
                 read_only=self.read_only,
                 delete_with_server=self.delete_with_server,
                 srs=srs,
+                tag=self.tag,
             ),
         )
 

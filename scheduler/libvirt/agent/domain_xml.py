@@ -20,7 +20,18 @@ from scheduler.drivers.traits import DiskLimits
 from scheduler.libvirt.agent.machine import DOMAIN_TYPES
 from scheduler.libvirt.agent.vms import VmFiles
 from scheduler.libvirt.calls.networks import SWITCHED, tap_name
-from scheduler.libvirt.model import NICS_MAX, SLOTS_MAX, USER_NETWORK, Nic, Slot, Vm, device_name, disk_prefix
+from scheduler.libvirt.model import (
+    FIRST_PCI_SLOT,
+    NICS_MAX,
+    SLOTS_MAX,
+    USER_NETWORK,
+    Nic,
+    Slot,
+    Vm,
+    device_name,
+    disk_prefix,
+    pci_place,
+)
 from scheduler.records.types import Firmware
 
 NAME_PREFIX: Final = "ringstead-"
@@ -31,7 +42,6 @@ CD_DEVICES: Final = ("hdc", "sdc", "hdd")
 """On `pc`, on `q35` and on Xen."""
 _QEMU: Final = "{http://libvirt.org/schemas/domain/qemu/1.0}"
 _SOCKET_PATH_BYTES_MAX: Final = 107
-_FIRST_SLOT: Final = 0x03
 _VIDEO, _SERIAL, _RANDOM, _USB, _BALLOON = 0x02, 0x1B, 0x1C, 0x1D, 0x1E
 _NOT_IN_XML: Final = re.compile("[^\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 
@@ -102,6 +112,8 @@ def domain_xml(vm: Vm, platform: Platform, media: Mapping[str, Medium]) -> str:
         devices.append(cd_element(vm, media[vm.cd.disk_id]))
     devices.extend(nic_element(vm, nic) for nic in vm.nics if nic.bridge != USER_NETWORK)
     _add_user_mode_nics(domain, vm, platform.outbound)
+    if vm.system_uuid:  # libvirt's <sysinfo> takes no UUID but the domain's, which differs with each build
+        _add_arguments(domain, "-smbios", f"type=1,uuid={vm.system_uuid},serial={vm.system_uuid}")
     _add_fixed_devices(devices, vm, platform)
     if platform.qemu_ids is not None:
         label = add(domain, "seclabel", type="static", model="dac", relabel="no")
@@ -156,7 +168,7 @@ def _add_fixed_devices(devices: Element, vm: Vm, platform: Platform) -> None:
         add(devices, "controller", type="pci", index=0, model="pcie-root")
         for place in range(NICS_MAX + SLOTS_MAX):
             port = add(devices, "controller", type="pci", index=place + 1, model="pcie-root-port")
-            address = _pci(port, _FIRST_SLOT + place // 8, function=place % 8)
+            address = _pci(port, FIRST_PCI_SLOT + place // 8, function=place % 8)
             if place % 8 == 0:
                 address.set("multifunction", "on")
     has_socket = platform.qemu_ids is not None and len(bytes(files.serial_socket)) <= _SOCKET_PATH_BYTES_MAX
@@ -187,10 +199,8 @@ def _pci(device: Element, slot: int, *, bus: int = 0, function: int = 0) -> Elem
 def _pluggable(device: Element, vm: Vm, place: int) -> None:
     if vm.adopted:
         return  # its own devices may be at these addresses, so libvirt chooses
-    if machine_type(vm.firmware) == "q35":
-        _pci(device, 0, bus=place + 1)
-    else:
-        _pci(device, _FIRST_SLOT + place)
+    bus, slot = pci_place(vm, place)
+    _pci(device, slot, bus=bus)
 
 
 def disk_element(vm: Vm, slot: Slot, medium: Medium) -> Element:
@@ -244,21 +254,26 @@ def nic_element(vm: Vm, nic: Nic) -> Element:
 
 def _add_user_mode_nics(domain: Element, vm: Vm, outbound: bool) -> None:
     """See `scheduler.libvirt.agent.user_network`."""
-    if not (nics := [nic for nic in vm.nics if nic.bridge == USER_NETWORK]):
-        return
-    line = add(domain, f"{_QEMU}commandline")
-    for nic in nics:
+    for nic in (each for each in vm.nics if each.bridge == USER_NETWORK):
         name, is_q35 = f"user{nic.position}", machine_type(vm.firmware) == "q35"
         network = f"user,id={name},restrict={'off' if outbound else 'on'},hostfwd=tcp:127.0.0.1:0-:22"
         place = (
             {"bus": f"pci.{nic.position + 1}"}
             if is_q35
-            else {"bus": "pci.0", "addr": f"{_FIRST_SLOT + nic.position:#x}"}
+            else {"bus": "pci.0", "addr": f"{FIRST_PCI_SLOT + nic.position:#x}"}
         )
         # As JSON, like libvirt's own devices: QEMU makes those last, and a root port must be there first.
         device = json.dumps({"driver": "virtio-net-pci", "netdev": name, "mac": nic.mac, "romfile": "", **place})
-        for word in ("-netdev", network, "-device", device):
-            add(line, f"{_QEMU}arg", value=word)
+        _add_arguments(domain, "-netdev", network, "-device", device)
+
+
+def _add_arguments(domain: Element, *words: str) -> None:
+    """To QEMU's command line."""
+    line = domain.find(f"{_QEMU}commandline")
+    if line is None:
+        line = add(domain, f"{_QEMU}commandline")
+    for word in words:
+        add(line, f"{_QEMU}arg", value=word)
 
 
 def find_disk(domain: Element, device: str) -> Element | None:

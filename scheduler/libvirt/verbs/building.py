@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import uuid
 from contextlib import suppress
 from typing import Final
@@ -27,6 +28,7 @@ from scheduler.libvirt.view import View
 from scheduler.records.types import Firmware
 
 UNDO_S_MAX: Final = 30.0
+_UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
 def bridge_of(view: View, network: str) -> str:
@@ -55,6 +57,7 @@ def new_vm(view: View, spec: ServerSpec, root_sr: str) -> Vm:
         slots=(Slot(0, spec.root.disk_id, root_sr), *others),
         cd=None if spec.cd is None else Slot(0, spec.cd.disk_id, spec.cd.sr, read_only=True),
         nics=tuple(Nic(position, bridge_of(view, nic.network), nic.mac) for position, nic in enumerate(spec.nics)),
+        system_uuid=spec.server_id if _UUID.fullmatch(spec.server_id) else "",
     )
 
 

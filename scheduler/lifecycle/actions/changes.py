@@ -22,15 +22,14 @@ from scheduler.disk_ids import Companion
 from scheduler.drivers.changes import ChangeVerbs, change_verbs
 from scheduler.drivers.hypervisor import Gone, Hypervisor, HypervisorError, PowerAction, VmFacts
 from scheduler.first_boot import servers as first_boot
-from scheduler.first_boot.guest import Guest, GuestInterface
+from scheduler.first_boot.guest import Guest
 from scheduler.lifecycle import from_image
+from scheduler.lifecycle.actions.drive import present_guest
 from scheduler.lifecycle.actions.servers import read_server, start_again
 from scheduler.lifecycle.backups.description import saved_first_boot, vm_of
 from scheduler.lifecycle.backups.restores import read_manifest
 from scheduler.lifecycle.task_data import ImageData, RebuildData, RestoreData, StartData
 from scheduler.lifecycle.tools import Change, Job, Outcome
-from scheduler.networks.guest_services import read_services
-from scheduler.networks.layout import read_layout
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord
 from scheduler.records.types import ServerRecord, ServerState
@@ -78,15 +77,8 @@ class _Subject:
         return any(each.disk_id == self.disk(Companion.CONFIG_DRIVE) for each in (await self.vm()).disks)
 
     async def guest(self, *, pending: bool = False) -> Guest | None:
-        """With the network cards that it has now. As in a build, those without a port come first and use DHCP."""
-        transact = self.job.tools.database.transact
-        services = await transact(read_services)
-        managed = [
-            port.guest_interface(services) for port in (await transact(read_layout)).ports.get(self.server.id, ())
-        ]
-        macs = {card.mac for card in managed}
-        cards = [GuestInterface(mac) for mac, _ in (await self.vm()).cards if mac not in macs] + managed
-        return await transact(lambda c: first_boot.guest_of(c, self.server, cards, pending=pending))
+        """With the devices that it has now."""
+        return await present_guest(self.job, self.server, await self.vm(), pending=pending)
 
     async def write_drive(self, guest: Guest | None) -> None:
         if guest is None:

@@ -35,6 +35,7 @@ from scheduler.errors import NoValidHost, RequestError
 from scheduler.first_boot.guest import GuestInterface
 from scheduler.first_boot.servers import drive_spec, forget_first_boot, guest_of
 from scheduler.lifecycle import from_image, server_volumes, tasks
+from scheduler.lifecycle.actions.drive import refresh_drive
 from scheduler.lifecycle.actions.networks import match_cards, put_cards, read_ports_to_build, unfit_for
 from scheduler.lifecycle.backups.restores import restored_image
 from scheduler.lifecycle.machine import Event
@@ -224,6 +225,8 @@ async def start_server(job: Job) -> Outcome:
     held, _ = await job.holds(server.id)
     if held is None or held.host is None:
         return Outcome(Event.NEXT, f"server {server.id} has no claim")
+    if server.device_tags:  # only now does each device have its address
+        await refresh_drive(job, server)
     if job.data(BuildData).stopped:
         return Outcome(changes=[_state(server.id, ServerState.STOPPED)])
     hypervisor = job.tools.pools.hypervisor(job.task.data.pool)

@@ -16,6 +16,7 @@ from typing import Any, Final, TypeAlias
 import structlog
 from sqlalchemy import Connection
 
+from scheduler.drivers.device_places import places_in
 from scheduler.drivers.hypervisor import Adoption, HypervisorError, PoolInventory
 from scheduler.errors import SchedulerError
 from scheduler.lifecycle import tasks
@@ -69,6 +70,7 @@ class Watcher:
             await self._adopt(pool_id, adoption)
         self._complain(unclear)
         changes = list(new_uuids(records, known.pools.values()))
+        changes += _new_device_places(records, known.pools)
         came = snapshots_that_came_along(records.snapshots, records.servers, known.pools)
         changes += [(SnapshotRecord, snapshot, {"pool_id": pool_id}) for snapshot, pool_id in came.items()]
         if changes:
@@ -169,6 +171,18 @@ class Watcher:
 def _write(connection: Connection, changes: Iterable[Change]) -> None:
     for kind, record_id, values in changes:
         store.change(connection, kind, record_id, **values)
+
+
+def _new_device_places(records: Records, pools: Mapping[str, PoolInventory]) -> Iterable[Change]:
+    """For the servers whose tagged devices are not where their records say."""
+    tagged = {server.id: server for server in records.servers if server.device_tags}
+    for pool_id, inventory in pools.items() if tagged else ():
+        for vm in inventory.vms:
+            server = tagged.get(vm.server_id)
+            if server is None or server.pool_id != pool_id or vm.snapshot_id:
+                continue
+            if (places := places_in(vm, server.device_tags)) != server.device_places:
+                yield ServerRecord, server.id, {"device_places": places}
 
 
 def new_uuids(records: Records, pools: Iterable[PoolInventory]) -> Iterable[Change]:

@@ -14,7 +14,8 @@ from weakref import WeakKeyDictionary
 
 from sqlalchemy import Connection, Engine, case, func, select
 
-from scheduler.first_boot.guest import hostname_for
+from scheduler.first_boot.devices import guest_devices
+from scheduler.first_boot.guest import GuestDevice, hostname_for
 from scheduler.first_boot.metadata import Instance
 from scheduler.first_boot.servers import PENDING_SUFFIX
 from scheduler.networks.guest_services import GuestServices
@@ -40,6 +41,7 @@ class ServedServer:
     metadata: tuple[tuple[str, str], ...]
     instance: Instance
     user_data: bytes = field(default=b"", repr=False)
+    devices: tuple[GuestDevice, ...] = ()
 
 
 def read_servers(connection: Connection, services: GuestServices) -> Mapping[str, ServedServer]:
@@ -55,6 +57,8 @@ def read_servers(connection: Connection, services: GuestServices) -> Mapping[str
         select(
             *(servers[name] for name in ("id", "name", "display_name", "project", "flavor", "image_id", "created_s")),
             servers["metadata"],
+            servers.device_tags,
+            servers.device_places,
             func.coalesce(REPORTED_ZONES.c.zones, servers.zone).label("zone"),
             boots.id.label("boot_id"),
             boots.instance_id,
@@ -83,6 +87,7 @@ def read_servers(connection: Connection, services: GuestServices) -> Mapping[str
             tuple(row.metadata.items()),
             Instance(row.display_name or row.name, row.project, row.zone, row.flavor, row.image_id),
             kept.get(key, b""),
+            guest_devices(row.device_tags, row.device_places),
         )
     _USER_DATA[connection.engine] = kept
     return found

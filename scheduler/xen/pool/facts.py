@@ -222,6 +222,9 @@ def disk_facts(picture: Picture, vdi: Record, cluster: str, ref: str = "") -> Di
     )
 
 
+_DEVICE_NAMES = {str(position): f"xvd{chr(ord('a') + position)}" for position in range(26)}
+
+
 def attached_disk(picture: Picture, vbd: Record, cluster: str) -> AttachedDisk:
     """One disk VBD with a VDI."""
     vdi = picture.record("VDI", text(vbd, "VDI"))
@@ -230,6 +233,7 @@ def attached_disk(picture: Picture, vbd: Record, cluster: str) -> AttachedDisk:
         device=text(vbd, "device"),
         plugged=vbd.get("currently_attached") is True,
         disk_id=tags.disk_of(vdi, cluster) if vdi is not None else "",
+        next_device=_DEVICE_NAMES.get(text(vbd, "userdevice"), ""),
     )
 
 

@@ -45,6 +45,7 @@ PLAIN = """
     flavor host pool sr type zone
     StorageSpec.name StorageSpec.hosts path target initiator ceph_pool StorageSpec.user StorageChange.user secret
     routes ChangeRoutes.added ChangeRoutes.removed
+    tag root_tag
     disk disks TraceConnection.target
     Notes.name ImageSettings.name NewServer.name SnapshotServer.snapshot SnapshotVolume.snapshot RestoreNewServer.server
     RestoreNewVolume.volume QueueImage.name CaptureImage.name

@@ -1,0 +1,42 @@
+"""The config drive of a server whose VM exists: what it would say now, and writing that to it."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from scheduler.disk_ids import Companion
+from scheduler.drivers.changes import can_change, change_verbs
+from scheduler.drivers.device_places import places_in
+from scheduler.drivers.hypervisor import PowerState, VmFacts
+from scheduler.first_boot.devices import guest_devices
+from scheduler.first_boot.guest import Guest, GuestInterface
+from scheduler.first_boot.servers import drive_spec, guest_of
+from scheduler.lifecycle.tools import Job
+from scheduler.networks.guest_services import read_services
+from scheduler.networks.layout import read_ports
+from scheduler.records.types import ServerRecord
+
+
+async def present_guest(job: Job, server: ServerRecord, vm: VmFacts, *, pending: bool = False) -> Guest | None:
+    """With the devices that the VM has. As in a build, NICs without a port come first and use DHCP."""
+    transact = job.tools.database.transact
+    services = await transact(read_services)
+    managed = [port.guest_interface(services) for port in await transact(lambda c: read_ports(c, server.id))]
+    macs = {card.mac for card in managed}
+    cards = [GuestInterface(mac) for mac, _ in vm.cards if mac not in macs] + managed
+    guest = await transact(lambda c: guest_of(c, server, cards, pending=pending))
+    return guest and replace(guest, devices=guest_devices(server.device_tags, places_in(vm, server.device_tags)))
+
+
+async def refresh_drive(job: Job, server: ServerRecord) -> None:
+    """Write the drive anew, if the server has one and is halted."""
+    hypervisor, drive_id = job.tools.pools.hypervisor(server.pool_id), Companion.CONFIG_DRIVE.of(server.disk_id)
+    inventory = await job.tools.pools.look(server.pool_id, fresh=True)
+    vm = next((vm for vm in inventory.vms if vm.server_id == server.id and not vm.snapshot_id), None)
+    # A write that was cut off may have left no drive, or a half one. It lies beside the root disk.
+    lies = {disk.disk_id: disk.sr for disk in inventory.disks}
+    if vm is None or vm.power is not PowerState.HALTED or not can_change(hypervisor):
+        return
+    if (server.device_tags or drive_id in lies) and (guest := await present_guest(job, server, vm)):
+        sr = lies.get(drive_id) or lies[server.disk_id]
+        await change_verbs(hypervisor).write_disk(server.id, drive_spec(server, guest, sr))
