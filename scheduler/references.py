@@ -34,7 +34,7 @@ from scheduler.records.networks import NetworkRecord, SubnetRecord
 from scheduler.records.pool_templates import PoolTemplateRecord
 from scheduler.records.qos import QosPolicyRecord
 from scheduler.records.tables import SERVERS, TASKS
-from scheduler.records.types import ImageRecord, SnapshotRecord, TaskState, Visibility, VolumeRecord
+from scheduler.records.types import FlavorRecord, ImageRecord, SnapshotRecord, TaskState, Visibility, VolumeRecord
 
 R = TypeVar("R")
 
@@ -46,6 +46,18 @@ def owned(connection: Connection, kind: type[R], name: str, project: str, *, loc
     """The project's record of that name or id; with an empty project, anybody's. NoSuchRecord, AmbiguousName."""
     assert "project" in store.TABLES[kind].c, f"a {store.NOUNS[kind]} has no project"
     return store.named(connection, kind, name, project, lock=lock)
+
+
+def find_flavor(connection: Connection, name: str, project: str | None) -> FlavorRecord:
+    """The flavor of that name or id that is offered to a project; with None, any. NoSuchRecord, AmbiguousName."""
+    found = store.matching(connection, FlavorRecord, name)
+    found = [each for each in found if project is None or each.is_offered_to(project)]
+    found = [each for each in found if each.id == name] or [each for each in found if each.name == name] or found
+    if not found:
+        raise store.NoSuchRecord(f"there is no flavor {name[:60]!r}")
+    if len(found) > 1:
+        raise store.AmbiguousName(f"the ids of several flavors begin with {name!r}; give the whole id")
+    return found[0]
 
 
 def volume_snapshot(connection: Connection, snapshot_id: str, project: str) -> tuple[SnapshotRecord, VolumeRecord]:

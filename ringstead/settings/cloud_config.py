@@ -205,6 +205,11 @@ class ApiConfig(ServiceConfig):
         check=check_public_url,
     )
     region: str = setting("one", "The region in OpenStack's catalog.")
+    enable_instance_password: bool = setting(
+        False,
+        "As in Nova: Compute makes up a password for a server that is created, rebuilt or rescued without adminPass, "
+        "and its answers have the password.",
+    )
     proxy_file: Path = setting(
         Path("proxy-1.toml"),
         "Settings of a proxy of this machine. They say where S3 is, and its master keys, trusted_proxies and "

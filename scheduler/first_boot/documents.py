@@ -32,6 +32,8 @@ def nocloud_files(guest: Guest) -> dict[str, bytes]:
     }
     meta |= {"availability-zone": guest.zone} if guest.zone else {}
     files = {"meta-data": yaml.safe_dump(meta).encode(), "user-data": guest.user_data}
+    if guest.password:
+        files["vendor-data"] = _password_config(guest.password).encode()
     if guest.interfaces:
         cards = [_nocloud_card(index, card) for index, card in enumerate(_distinct_routes(guest.interfaces))]
         files["network-config"] = yaml.safe_dump({"version": 1, "config": cards}).encode()
@@ -51,7 +53,13 @@ def openstack_files(guest: Guest) -> dict[str, bytes]:
         "public_keys": {f"key-{index}": key for index, key in enumerate(guest.public_keys)},
         "meta": dict(guest.metadata),
     }
+    if guest.certificates:
+        meta["keys"] = [{"name": f"x509-{n}", "type": "x509", "data": pem} for n, pem in enumerate(guest.certificates)]
+    if guest.password:
+        meta["admin_pass"] = guest.password
     files = {"meta_data.json": json.dumps(meta, ensure_ascii=False).encode()}
+    if guest.password:
+        files["vendor_data.json"] = json.dumps({"cloud-init": _password_config(guest.password)}).encode()
     if guest.user_data:
         files["user_data"] = guest.user_data
     if guest.interfaces:
@@ -65,6 +73,11 @@ def _device(device: GuestDevice) -> dict[str, Any]:
     if device.is_nic:
         own = {"type": "nic", "mac": device.key, "vf_trusted": False}
     return own | {"bus": device.bus or "none", "address": device.address or "none", "tags": [device.tag]}
+
+
+def _password_config(password: str) -> str:
+    """cloud-init does not read `admin_pass`, so it gets the password as vendor data, which user data can override."""
+    return "#cloud-config\n" + json.dumps({"password": password, "chpasswd": {"expire": False}}, ensure_ascii=False)
 
 
 def _distinct_routes(cards: Sequence[GuestInterface]) -> list[GuestInterface]:

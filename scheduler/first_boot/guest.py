@@ -74,6 +74,8 @@ class Guest:
     project: str = field(default="", kw_only=True)
     zone: str = field(default="", kw_only=True)
     devices: tuple[GuestDevice, ...] = field(default=(), kw_only=True)
+    certificates: tuple[str, ...] = ()
+    password: str = field(default="", repr=False)
 
 
 def check_hostname(text: str) -> str:

@@ -23,10 +23,13 @@ from scheduler.placement.resources import zone_name
 from scheduler.public_names import zone_label
 from scheduler.records import store
 from scheduler.records.first_boot import FirstBootRecord, KeyPairRecord
+from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import PoolRecord, ServerRecord
 from scheduler.records.zones import ReportedZonesRecord
 
 PENDING_SUFFIX: Final = "-pending"
+PASSWORD_CHARACTERS_MAX: Final = 127
+"""The most that Windows takes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,12 +39,17 @@ class FirstBoot:
     hostname      empty: derived from the server's name
     key_pairs     names of the project's key pairs
     public_keys   further keys, as text
+    password      of the guest's usual account
+    no_keys, no_user_data   in a rebuild: remove what the server had
     """
 
     hostname: str = ""
     key_pairs: tuple[str, ...] = ()
     public_keys: tuple[str, ...] = ()
     user_data: bytes = field(default=b"", repr=False)
+    password: str = field(default="", repr=False)
+    no_keys: bool = False
+    no_user_data: bool = False
 
 
 def first_boot_of(connection: Connection, server: ServerRecord) -> FirstBootRecord:
@@ -50,17 +58,30 @@ def first_boot_of(connection: Connection, server: ServerRecord) -> FirstBootReco
     return known or FirstBootRecord(server.id, server.id, hostname_for(server.name))
 
 
-def record_first_boot(connection: Connection, server: ServerRecord, wanted: FirstBoot) -> None:
+def record_first_boot(
+    connection: Connection, server: ServerRecord, wanted: FirstBoot, secrets: PoolSecrets | None = None
+) -> None:
     """Check and store it for a new server. RequestError, NoSuchRecord."""
     if wanted != FirstBoot():
-        store.add(connection, first_boot_with(connection, server, wanted))
+        store.add(connection, first_boot_with(connection, server, wanted, secrets))
 
 
-def first_boot_with(connection: Connection, server: ServerRecord, wanted: FirstBoot) -> FirstBootRecord:
+def first_boot_with(
+    connection: Connection, server: ServerRecord, wanted: FirstBoot, secrets: PoolSecrets | None = None
+) -> FirstBootRecord:
     """The server's record, changed where `wanted` says something. RequestError, NoSuchRecord."""
     from scheduler.first_boot.user_data import check_user_data
 
     record = first_boot_of(connection, server)
+    if wanted.no_keys:
+        record = replace(record, key_pairs=(), public_keys=(), certificates=())
+    if wanted.no_user_data:
+        record = replace(record, user_data=b"")
+    if wanted.password:
+        if len(wanted.password) > PASSWORD_CHARACTERS_MAX or not wanted.password.isprintable():
+            raise RequestError(f"a password has at most {PASSWORD_CHARACTERS_MAX} characters, all printable")
+        assert secrets is not None, "requests with a password come through the cloud service"
+        record = replace(record, sealed_password=secrets.seal_guest_password(wanted.password))
     if wanted.hostname:
         record = replace(record, hostname=check_hostname(wanted.hostname))
     if wanted.user_data:
@@ -70,6 +91,7 @@ def first_boot_with(connection: Connection, server: ServerRecord, wanted: FirstB
         pairs.sort(key=lambda pair: pair.name)
         lines = _distinct_keys([*(pair.public_key for pair in pairs), *wanted.public_keys])
         record = replace(record, key_pairs=tuple(pair.name for pair in pairs), public_keys=lines)
+        record = replace(record, certificates=tuple(pair.certificate for pair in pairs if pair.certificate))
     return record
 
 
@@ -113,6 +135,12 @@ def _pending_id(server_id: str) -> str:
     return server_id + PENDING_SUFFIX
 
 
+def newest_first_boot(connection: Connection, server: ServerRecord) -> FirstBootRecord:
+    """As `first_boot_of`, but during a rebuild what the new system is told."""
+    pending = None if server.rescue_image else store.find(connection, FirstBootRecord, _pending_id(server.id))
+    return pending or first_boot_of(connection, server)
+
+
 def running_instance_id(connection: Connection, server: ServerRecord) -> str:
     """The instance id of the system that the server boots: each rebuild and rescue has a new one."""
     rescue = store.find(connection, FirstBootRecord, _pending_id(server.id)) if server.rescue_image else None
@@ -120,7 +148,12 @@ def running_instance_id(connection: Connection, server: ServerRecord) -> str:
 
 
 def guest_of(
-    connection: Connection, server: ServerRecord, interfaces: Sequence[GuestInterface], *, pending: bool = False
+    connection: Connection,
+    server: ServerRecord,
+    interfaces: Sequence[GuestInterface],
+    *,
+    pending: bool = False,
+    secrets: PoolSecrets | None = None,
 ) -> Guest | None:
     """What the server's guest is told; None if it needs no config drive."""
     record = store.find(connection, FirstBootRecord, _pending_id(server.id) if pending else server.id)
@@ -131,7 +164,8 @@ def guest_of(
         record.instance_id, record.hostname, record.public_keys, record.user_data, tuple(interfaces), server.metadata
     )
     name, zone = server.display_name or server.name, zone_label(_zone_of(connection, server))
-    return replace(guest, name=name, project=server.project, zone=zone)
+    password = secrets.open_guest_password(record.sealed_password) if secrets else ""
+    return replace(guest, name=name, project=server.project, zone=zone, certificates=record.certificates, password=password)
 
 
 def _zone_of(connection: Connection, server: ServerRecord) -> str:

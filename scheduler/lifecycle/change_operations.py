@@ -10,6 +10,7 @@ from typing import Final
 
 from sqlalchemy.exc import IntegrityError
 
+from scheduler import references
 from scheduler.drivers.hypervisor import PowerAction
 from scheduler.drivers.limits import check_disk_bytes
 from scheduler.errors import RequestError
@@ -101,7 +102,7 @@ def shelve_server(desk: TransactionContext, name: str, project: str) -> Work:
 
 def _of_flavor(desk: TransactionContext, server: ServerRecord, name: str) -> ServerSize:
     """The fields of a server that a flavor sets. Traits that did not come from its old flavor stay."""
-    flavor = store.named(desk.connection, FlavorRecord, name)
+    flavor = references.find_flavor(desk.connection, name, None if desk.by_admin else server.project)
     old = next(iter(store.all_of(desk.connection, FlavorRecord, name=server.flavor)), None)
     old = old or FlavorRecord("", "", 0, 0, 0)
     own = server.options
@@ -181,7 +182,7 @@ def rebuild_server(
         raise RequestError(f"template {image.name} has several disks, and a rebuild replaces one; create a new server")
     if store.count_of(desk.connection, SnapshotRecord, server_id=server.id):
         raise InUse(f"server {server.name} has snapshots of the disk that a rebuild deletes; delete them first")
-    record = first_boot_with(desk.connection, server, first_boot)
+    record = first_boot_with(desk.connection, server, first_boot, desk.secrets)
     record_pending(desk.connection, replace(record, instance_id=desk.new_id()))
     # Secure boot is never switched off because an image merely needs UEFI.
     suits = image.id == server.image_id or (server.firmware, image.firmware) == (Firmware.SECURE_BOOT, Firmware.UEFI)
@@ -194,7 +195,7 @@ def rescue_server(desk: TransactionContext, name: str, project: str, image_name:
     """Boot it from an image, with its own disks attached. Its own user data does not run there: it might format them."""
     server = idle_server(desk, name, project, _ON_OR_OFF)
     image = _image_for(desk, server, image_name)
-    record = first_boot_with(desk.connection, server, first_boot)
+    record = first_boot_with(desk.connection, server, first_boot, desk.secrets)
     user_data = record.user_data if first_boot.user_data else b""
     record_pending(desk.connection, replace(record, instance_id=desk.new_id(), user_data=user_data))
     return _submit(desk, "rescue", server, ImageData(start=_runs(server), image=image.id))

@@ -53,10 +53,10 @@ from scheduler.networks import ports
 from scheduler.placement.request import DISKS_MAX, LOCAL, SHARED, Policy
 from scheduler.placement.resources import Zone, zone_name
 from scheduler.records import store, tables
+from scheduler.records.secrets import PoolSecrets
 from scheduler.records.templates import data_images
 from scheduler.records.types import (
     Firmware,
-    FlavorRecord,
     GroupRecord,
     HostRecord,
     ImageRecord,
@@ -118,6 +118,8 @@ class TransactionContext:
     """Who asks, if it is somebody; tasks remember it."""
     request_id: str = ""
     obeys_locks: bool = False
+    by_admin: bool = False
+    secrets: PoolSecrets | None = None
 
     def submit(self, kind: str, subject: str, project: str, **data: Any) -> TaskRecord:
         """A new task. Pass `**` a value of its class in `scheduler.lifecycle.task_data`."""
@@ -266,7 +268,7 @@ def new_server(desk: TransactionContext, wanted: NewServer) -> ServerRecord:
     connection = desk.connection
     check_name("server", wanted.name)
     check_name("project", wanted.project)
-    flavor = store.named(connection, FlavorRecord, wanted.flavor)
+    flavor = references.find_flavor(connection, wanted.flavor, None if desk.by_admin else wanted.project)
     image = ready_image(connection, wanted.image, wanted.project) if wanted.image else None
     boot = _boot_volume(connection, wanted)
     if boot is None and (image is None) == (not wanted.template):
@@ -349,7 +351,7 @@ def create_server(desk: TransactionContext, wanted: NewServer) -> tuple[ServerRe
     existing = [*wanted.all_volumes, *(key for key, device in devices.items() if device.volume)]
     volumes = [references.owned(desk.connection, VolumeRecord, name, wanted.project, lock=True) for name in existing]
     store.add(desk.connection, server)
-    record_first_boot(desk.connection, server, wanted.first_boot)
+    record_first_boot(desk.connection, server, wanted.first_boot, desk.secrets)
     for volume in volumes:
         desk.not_busy("volume", volume.name, volume.id)
         if volume.state is not VolumeState.AVAILABLE:

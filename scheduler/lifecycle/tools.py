@@ -38,6 +38,7 @@ from scheduler.placement.placement import Explanation
 from scheduler.placement.request import ServerRequest, VolumeRequest
 from scheduler.placement.resources import Sr
 from scheduler.records.json_fields import JsonFields
+from scheduler.records.secrets import PoolSecrets
 from scheduler.records.types import TaskData, TaskRecord
 
 if TYPE_CHECKING:  # commands import this module, and must not load numpy
@@ -110,6 +111,8 @@ class Tools:
     backups: BackupStore | None = None
     is_time_agreed: Callable[[], bool] = field(default=lambda: True)
     """Whether the clocks of a majority of the machines agree with `now_s`."""
+    secrets: PoolSecrets | None = None
+    """Opens guests' passwords for their config drives."""
 
 
 @dataclass(frozen=True)

@@ -320,6 +320,7 @@ def create_flavor(
     *,
     id_: str = "",
     description: str = "",
+    private: bool = False,
 ) -> FlavorRecord:
     """A size that servers come in; with `disk_bytes` 0 their disk is as large as their image. RequestError, NameTaken."""
     if not re.fullmatch(r"([A-Za-z0-9][A-Za-z0-9_.-]{0,63})?", id_):
@@ -344,6 +345,7 @@ def create_flavor(
         required_traits,
         forbidden_traits,
         description=check_description(description),
+        private=private,
     )
     store.add(desk.connection, flavor)
     return flavor

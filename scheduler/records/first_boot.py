@@ -22,6 +22,9 @@ class KeyPairRecord:
     public_key: str
     fingerprint: str
     created_s: float
+    certificate: str = ""
+    """In PEM form, for a key pair of the type x509; `public_key` is its key."""
+    creator: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +37,8 @@ class FirstBootRecord:
     key_pairs: tuple[str, ...] = ()
     public_keys: tuple[str, ...] = ()
     user_data: bytes = field(default=b"", repr=False)
+    certificates: tuple[str, ...] = ()
+    sealed_password: str = field(default="", repr=False)
 
 
 KEY_PAIRS = Table(
@@ -45,6 +50,8 @@ KEY_PAIRS = Table(
     Column("public_key", Text, nullable=False),
     Column("fingerprint", String(64), nullable=False),
     Column("created_s", Float, nullable=False),
+    Column("certificate", Text, nullable=False, server_default=""),
+    Column("creator", String(255), nullable=False, server_default=""),
     UniqueConstraint("project", "name"),
 )
 FIRST_BOOTS = Table(
@@ -56,4 +63,6 @@ FIRST_BOOTS = Table(
     Column("key_pairs", JSON, nullable=False),
     Column("public_keys", JSON, nullable=False),
     Column("user_data", LargeBinary, nullable=False),
+    Column("certificates", JSON, nullable=False, server_default="[]"),
+    Column("sealed_password", Text, nullable=False, server_default=""),
 )

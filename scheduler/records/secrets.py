@@ -6,13 +6,15 @@ database is backed up, copied and looked into.
 Idea: AES-256-GCM under a key derived (HKDF) from the cluster key, which every node has in a file of its own that only its
 owner can read. The pool's id is authenticated along, so a sealed password cannot be moved to another pool's row.
 The hosts that a pool has reported are sealed the same way, in a row of their own: they decide who gets the password.
-So are the passwords of hosts' BMCs, and load balancers' certificates with their private keys.
+So are the passwords of hosts' BMCs, and load balancers' certificates with their private keys. Guests' passwords are sealed
+into their first-boot records, and so end with them.
 
 Invariant: no password is in any record type, log line or answer; `open` is the only way to one.
 """
 
 from __future__ import annotations
 
+import base64
 import os
 from typing import Final
 
@@ -28,6 +30,8 @@ _BMC: Final = "/bmc"
 """After a host's id, the key of the row with its BMC's password."""
 _TLS: Final = "/tls"
 """After a certificate's id, the key of the row with its PEM text."""
+_GUEST: Final = b"/guest"
+"""Authenticated with a guest's password, so that no other secret can be passed off as one."""
 
 
 class SecretUnreadable(SchedulerError):
@@ -113,6 +117,21 @@ class PoolSecrets:
     def forget_certificate(self, connection: Connection, certificate_id: str) -> None:
         """Remove it."""
         connection.execute(delete(POOL_SECRETS).where(POOL_SECRETS.c.pool_id == certificate_id + _TLS))
+
+    def seal_guest_password(self, password: str) -> str:
+        """As text for a record."""
+        nonce = os.urandom(_NONCE_BYTES)
+        return base64.b64encode(nonce + self._cipher.encrypt(nonce, password.encode(), _GUEST)).decode()
+
+    def open_guest_password(self, text: str) -> str:
+        """What `seal_guest_password` sealed; empty where there is nothing that this key opens."""
+        from cryptography.exceptions import InvalidTag
+
+        sealed = base64.b64decode(text)
+        try:
+            return self._cipher.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], _GUEST).decode() if text else ""
+        except InvalidTag:
+            return ""
 
     def forget(self, connection: Connection, pool_id: str) -> None:
         """Remove all that is kept for a pool."""

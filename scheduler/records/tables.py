@@ -40,6 +40,8 @@ FLAVORS = Table(
     Column("required_traits", JSON, nullable=False),
     Column("forbidden_traits", JSON, nullable=False),
     Column("required_tags", JSON, nullable=False),
+    Column("private", Boolean, nullable=False, server_default=false()),
+    Column("projects", JSON, nullable=False, server_default="[]"),
     Column("description", _NAME, nullable=False, server_default=""),
 )
 IMAGES = Table(

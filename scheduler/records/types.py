@@ -102,6 +102,13 @@ class FlavorRecord:
     forbidden_traits: tuple[str, ...] = ()
     required_tags: tuple[str, ...] = ()
     description: str = ""
+    private: bool = False
+    projects: tuple[str, ...] = ()
+    """Those that may use a private flavor."""
+
+    def is_offered_to(self, project: str) -> bool:
+        """Whether the project can see it, and create or resize servers with it."""
+        return not self.private or project in self.projects
 
 
 @dataclass(frozen=True, slots=True)

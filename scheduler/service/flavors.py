@@ -4,14 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import ClassVar
+from typing import ClassVar, Final
+
+from sqlalchemy import Connection
 
 from scheduler.errors import RequestError
 from scheduler.lifecycle.labels import KEYS_MAX, check_description
 from scheduler.lifecycle.operations import TransactionContext, check_name
 from scheduler.records import store
 from scheduler.records.types import FlavorRecord
+from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.service import Context, Request
+
+PROJECTS_MAX: Final = 1000
 
 
 @dataclass(frozen=True)
@@ -49,3 +54,40 @@ class SetFlavor(Request[FlavorRecord]):
             return store.named(desk.connection, FlavorRecord, flavor.id)
 
         return await context.controller.request(change)
+
+
+@dataclass(frozen=True)
+class SetFlavorAccess(Request[FlavorRecord]):
+    """Offer a private flavor to a project, or no longer. Servers that have the flavor keep it."""
+
+    action: ClassVar[str] = "flavor.access"
+    name: str
+    for_project: str
+    offered: bool = True
+
+    async def perform(self, context: Context) -> FlavorRecord:
+        project = check_name("project", self.for_project)
+
+        def change(desk: TransactionContext) -> FlavorRecord:
+            flavor = store.named(desk.connection, FlavorRecord, self.name, lock=True)
+            if not flavor.private:
+                raise ServiceError(ErrorKind.CONFLICT, f"flavor {flavor.name} is public: every project can use it")
+            if self.offered and project in flavor.projects:
+                raise store.NameTaken(f"project {project} has access to flavor {flavor.name} already")
+            if not self.offered and project not in flavor.projects:
+                raise store.NoSuchRecord(f"project {project} has no access to flavor {flavor.name}")
+            projects = sorted({*flavor.projects} ^ {project})
+            if len(projects) > PROJECTS_MAX:
+                raise RequestError(f"a private flavor is offered to at most {PROJECTS_MAX} projects")
+            store.change(desk.connection, FlavorRecord, flavor.id, projects=projects)
+            return store.get(desk.connection, FlavorRecord, flavor.id)
+
+        return await context.controller.request(change)
+
+
+def withdraw_flavors(connection: Connection, project: str) -> None:
+    """For a project that ends: a later one of its name gets no private flavor."""
+    for listed in store.all_of(connection, FlavorRecord, private=True):
+        flavor = store.find(connection, FlavorRecord, listed.id, lock=True)
+        if flavor is not None and project in flavor.projects:
+            store.change(connection, FlavorRecord, flavor.id, projects=sorted({*flavor.projects} - {project}))

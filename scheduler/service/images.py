@@ -34,6 +34,8 @@ class CreateFlavor(Request[FlavorRecord]):
     forbidden_traits: tuple[str, ...] = ()
     id: str = ""
     description: str = ""
+    private: bool = False
+    """Only for the projects that `SetFlavorAccess` names."""
 
     async def perform(self, context: Context) -> FlavorRecord:
         return await context.controller.request(
@@ -47,18 +49,23 @@ class CreateFlavor(Request[FlavorRecord]):
                 self.forbidden_traits,
                 id_=self.id,
                 description=self.description,
+                private=self.private,
             )
         )
 
 
 @dataclass(frozen=True)
 class ListFlavors(Request[tuple[FlavorRecord, ...]]):
-    """All."""
+    """Those that are offered to the caller's project; for the operator, all."""
 
     action: ClassVar[str] = "flavor.list"
 
     async def perform(self, context: Context) -> tuple[FlavorRecord, ...]:
-        return context.visible("flavor", await context.controller.read(lambda c: store.all_of(c, FlavorRecord)))
+        found = context.visible("flavor", await context.controller.read(lambda c: store.all_of(c, FlavorRecord)))
+        if context.is_operator:
+            return found
+        own = context.caller.project
+        return tuple(replace(each, projects=(own,) * each.private) for each in found if each.is_offered_to(own))
 
 
 @dataclass(frozen=True)

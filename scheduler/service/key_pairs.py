@@ -7,7 +7,7 @@ from typing import ClassVar
 
 from scheduler import references
 from scheduler.errors import RequestError
-from scheduler.first_boot import keys
+from scheduler.first_boot import certificates, keys
 from scheduler.lifecycle.operations import TransactionContext, check_name
 from scheduler.records import store
 from scheduler.records.first_boot import KeyPairRecord
@@ -22,18 +22,27 @@ class CreateKeyPair(InProject[KeyPairRecord]):
     public_key: str = field(repr=False)
     verbatim: bool = False
     """Keep the white space of an OpenSSH line, for clients that compare it with what they sent."""
+    x509: bool = False
+    """`public_key` is a certificate; see `scheduler.first_boot.certificates`."""
 
     async def perform(self, context: Context) -> KeyPairRecord:
         check_name("key pair", self.name)
         check_name("project", self.project)
-        key, *more = keys.public_keys(self.public_key)
+        key, *more = keys.public_keys(certificates.ssh_key_of(self.public_key) if self.x509 else self.public_key)
         if more:
             raise RequestError(f"a key pair has one public key, and these are {len(more) + 1}; create one for each")
 
         def work(transaction: TransactionContext) -> KeyPairRecord:
             text = self.public_key if self.verbatim and self.public_key.split() == key.line.split() else key.line
             pair = KeyPairRecord(
-                transaction.new_id(), self.name, self.project, text, key.fingerprint, transaction.now_s
+                transaction.new_id(),
+                self.name,
+                self.project,
+                text,
+                key.fingerprint,
+                transaction.now_s,
+                certificate=self.public_key if self.x509 else "",
+                creator=context.caller.user,
             )
             store.add(transaction.connection, pair)
             return pair

@@ -12,6 +12,7 @@ from scheduler.records import store
 from scheduler.records.networks import SecurityGroupRecord
 from scheduler.records.types import TaskRecord
 from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.service.flavors import withdraw_flavors
 from scheduler.service.service import Context, Request, Resource
 from scheduler.service.templates import forget_project
 
@@ -38,5 +39,6 @@ class ClearProject(Request[None]):
         if left := ", ".join(f"{store.NOUNS[kind]}s ({count})" for kind, count in counts.items() if count):
             raise ServiceError(ErrorKind.CONFLICT, f"project {self.project} still has {left}; delete them first")
         forget_project(connection, self.project)
+        withdraw_flavors(connection, self.project)
         if defaults:
             delete_group(connection, "default", self.project)

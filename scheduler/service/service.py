@@ -102,7 +102,16 @@ class Context:
         """One transaction in the caller's name: tasks record who asked, and locks of servers hold."""
         who = self.caller
         return await self.controller.request(
-            lambda desk: work(replace(desk, user=who.user, request_id=who.request_id, obeys_locks=not who.admin))
+            lambda desk: work(
+                replace(
+                    desk,
+                    user=who.user,
+                    request_id=who.request_id,
+                    obeys_locks=not who.admin,
+                    by_admin=who.admin,
+                    secrets=self.secrets,
+                )
+            )
         )
 
     def require(self, kind: str, name: str, project: str = "") -> None:

@@ -117,7 +117,16 @@ async def served_cloud(folder: Path, may=lambda *question: True) -> AsyncIterato
         chooser = RingChooser(claims, time.monotonic, settings=PlacementSettings(choice_count=1))
         ids = (str(uuid.uuid5(uuid.NAMESPACE_OID, str(number))) for number in range(1 << 30))
         database, tracked = Database(engine, in_threads=False), TrackedClaims(claims, chooser.apply)
-        tools = Tools(database, tracked, Pools(connect), chooser, shelf, time.time, lambda: next(ids))
+        tools = Tools(
+            database,
+            tracked,
+            Pools(connect),
+            chooser,
+            shelf,
+            time.time,
+            lambda: next(ids),
+            secrets=PoolSecrets(bytes(32)),
+        )
         # The simulator shares this thread, and copying a large disk would outlast a normal lease.
         controller = Controller(
             "one", tools, chooser, connect, ControllerSettings(executor=ExecutorSettings(lease_s=600))

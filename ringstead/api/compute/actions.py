@@ -9,10 +9,12 @@ from typing import Any, Final
 
 from starlette.responses import Response
 
-from ringstead.api.compute.creation import DISK_CONFIG, NOTES, UNUSED, first_boot, flavor_reference, server_notes
+from ringstead.api.compute.creation import DISK_CONFIG, flavor_reference, server_notes
+from ringstead.api.compute.passwords import password_field, wanted_password
+from ringstead.api.compute.proxies.networks import add_floating_ip, remove_floating_ip
+from ringstead.api.compute.rebuild import rebuild
 from ringstead.api.compute.servers import find_server
-from ringstead.api.compute.versions import PREFIX, at_least, offered, since
-from ringstead.api.compute.views import changed_server_view
+from ringstead.api.compute.versions import PREFIX, at_least, offered
 from ringstead.api.core.call import Call, Json, json_response
 from ringstead.api.core.cloud import (
     references,
@@ -21,8 +23,7 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from scheduler.drivers.hypervisor import PowerAction
-from scheduler.lifecycle.display_names import displayed
-from scheduler.lifecycle.labels import Labels
+from scheduler.first_boot.servers import FirstBoot
 from scheduler.records.types import (
     ServerRecord,
     ServerState,
@@ -36,6 +37,7 @@ from scheduler.service.servers import (
     DeleteServer,
     LockServer,
     MigrateServer,
+    SetServer,
     SwitchServer,
 )
 from scheduler.service.service import InProject
@@ -84,39 +86,17 @@ async def _reboot(call: Call, server: ServerRecord, body: Fields) -> None:
 
 
 async def _resize(call: Call, server: ServerRecord, body: Fields) -> None:
-    flavor = flavor_reference(body.only("flavorRef", DISK_CONFIG))
+    flavor, notes = flavor_reference(body.only("flavorRef", DISK_CONFIG)), server_notes(body)
     await call.ask(changes.ResizeServer(server.id, server.project, flavor, revertible=True, or_hard=True))
-
-
-async def _rebuild(call: Call, server: ServerRecord, body: Fields) -> Response:
-    later = offered(call, body, description=19, key_name=54, user_data=57)
-    body.only("imageRef", "metadata", *NOTES, *later, **UNUSED, name=displayed(server), preserve_ephemeral=False)
-    for name in ("key_name", "user_data"):
-        if name in body and not body.values[name]:
-            raise body.wrong(name, "can be replaced in a rebuild, but not removed")
-    labels = Labels(metadata=body.text_map("metadata"), clear_metadata=body.values.get("metadata") is not None)
-    description = body.text("description", "") if "description" in body else None
-    await call.ask(
-        changes.RebuildServer(
-            server.id,
-            server.project,
-            body.text("imageRef"),
-            first_boot(body),
-            labels=labels,
-            description=description,
-            notes=server_notes(body),
-        )
-    )
-    rebuilt = await find_server(call)
-    view = changed_server_view(call, rebuilt) | since(call, 54, key_name=next(iter(rebuilt.key_pairs), None))
-    view.pop("OS-EXT-SRV-ATTR:user_data", None)
-    return json_response({"server": view}, 202, {"location": view["links"][0]["href"]})
+    if notes.changes():
+        await call.ask(SetServer(server.id, server.project, notes=notes))
 
 
 async def _rescue(call: Call, server: ServerRecord, body: Fields) -> Response:
-    image = body.only("rescue_image_ref", adminPass="").text("rescue_image_ref", "")
-    await call.ask(changes.RescueServer(server.id, server.project, image))
-    return json_response({})
+    image = body.only("rescue_image_ref", "adminPass").text("rescue_image_ref", "")
+    password = wanted_password(call, body)
+    await call.ask(changes.RescueServer(server.id, server.project, image, FirstBoot(password=password)))
+    return json_response(password_field(call, password))
 
 
 async def _migrate(call: Call, server: ServerRecord, body: Fields) -> None:
@@ -215,7 +195,7 @@ _ACTIONS: Final[Mapping[str, Action]] = {
     "resize": _resize,
     "confirmResize": _plain(changes.ConfirmResize, 204),
     "revertResize": _plain(changes.RevertResize),
-    "rebuild": _rebuild,
+    "rebuild": rebuild,
     "rescue": _rescue,
     "unrescue": _plain(changes.UnrescueServer),
     "migrate": _migrate,
@@ -226,16 +206,18 @@ _ACTIONS: Final[Mapping[str, Action]] = {
     "unlock": _plain(partial(LockServer, locked=False)),
     "addSecurityGroup": _add_group,
     "removeSecurityGroup": _remove_group,
+    "addFloatingIp": add_floating_ip,
+    "removeFloatingIp": remove_floating_ip,
     "os-getVNCConsole": _vnc_console,
     "os-getSerialConsole": _serial_console,
     "os-getConsoleOutput": _console_output,
     "forceDelete": _plain(DeleteServer),
 }
 _REFUSED: Final = {
-    "changePassword": "passwords can't be set from outside the guest; use a key pair or user data",
+    "changePassword": "a running guest's password can't be set from outside; give adminPass to a rebuild or rescue",
     "shelveOffload": "a shelved server keeps its place; save an image and delete the server to free it",
     "createBackup": "use `ringstead backup create`",
     "os-resetState": "states follow the pool; `ringstead reconcile` repairs differences",
-    **dict.fromkeys(("addFloatingIp", "removeFloatingIp", "addFixedIp", "removeFixedIp"), "use the Network API"),
+    **dict.fromkeys(("addFixedIp", "removeFixedIp"), "use the Network API"),
     **dict.fromkeys(("os-getSPICEConsole", "os-getRDPConsole"), "open the VNC console"),
 }

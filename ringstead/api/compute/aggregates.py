@@ -57,7 +57,8 @@ async def _list(call: Call) -> Json:
 @routes.post("", Rule.ADMIN)
 async def _create(call: Call) -> Json:
     body = (await call.body("aggregate")).only("name", _ZONE)
-    return {"aggregate": _view(call, await call.ask(CreateAggregate(body.text("name"), wanted_zone(body))))}
+    view = _view(call, await call.ask(CreateAggregate(body.text("name"), wanted_zone(body))))
+    return {"aggregate": {name: value for name, value in view.items() if name not in ("hosts", "metadata")}}
 
 
 @routes.get("/{aggregate}", Rule.ADMIN)

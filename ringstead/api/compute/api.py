@@ -11,6 +11,7 @@ from ringstead.api.compute import (
     creation,
     diagnostics,
     events,
+    extensions,
     flavors,
     groups,
     hosts,
@@ -21,6 +22,7 @@ from ringstead.api.compute import (
     servers,
     versions,
 )
+from ringstead.api.compute.proxies import images, networks, security_groups
 from ringstead.api.core.errors import fault_body
 from ringstead.api.core.routes import Api
 from ringstead.api.usage import api as usage
@@ -34,13 +36,19 @@ API: Final = Api(
         creation.routes,
         diagnostics.routes,
         events.routes,
+        extensions.routes,
         flavors.routes,
         groups.routes,
         hosts.routes,
+        images.routes,
+        images.metadata_routes,
         interfaces.routes,
         key_pairs.routes,
         labels.routes,
+        networks.routes,
         quotas.routes,
+        security_groups.routes,
+        security_groups.server_routes,
         servers.routes,
         usage.compute_routes,
         versions.routes,

@@ -10,6 +10,7 @@ from typing import Final
 from starlette.responses import Response
 
 from old_imports import renamed_in
+from ringstead.api.compute.passwords import password_field, wanted_password
 from ringstead.api.compute.versions import PREFIX, links, offered
 from ringstead.api.core.call import Call, Json, json_response
 from ringstead.api.core.cloud import (
@@ -40,12 +41,13 @@ USER_DATA_CHARS_MAX: Final = 65535
 DISK_CONFIG: Final = "OS-DCF:diskConfig"
 """Horizon always sends it. As with Nova's libvirt driver, the guest grows its own partitions either way."""
 NOTES: Final = ("accessIPv4", "accessIPv6", DISK_CONFIG)
-UNUSED: Final[Json] = {"adminPass": "", "personality": []}
+UNUSED: Final[Json] = {"personality": []}
 _FIELDS: Final = (
     "name",
     "imageRef",
     "flavorRef",
     "key_name",
+    "adminPass",
     "user_data",
     "metadata",
     "config_drive",
@@ -86,6 +88,7 @@ async def _create(call: Call) -> Response:
         "links": links(call, f"servers/{first}"),
         DISK_CONFIG: "AUTO" if notes.auto_disk_config else "MANUAL",
         "security_groups": [{"name": name} for name in wanted.security_groups or [DEFAULT_GROUP]],
+        **password_field(call, wanted.first_boot.password),
     }
     return json_response({"server": view}, 202, {"location": view["links"][0]["href"]})
 
@@ -119,7 +122,7 @@ def _new_server(call: Call, body: Fields) -> NewServer:
         raise body.wrong("name", "must not be empty")
     image, devices = _disks(call, body)
     zone, _, host = wanted_zone(body).partition(":")
-    boot, metadata = first_boot(body), body.text_map("metadata")
+    boot, metadata = replace(first_boot(body), password=wanted_password(call, body)), body.text_map("metadata")
     asks_for_drive = bool(body.values.get("config_drive")) and body.flag("config_drive")
     return NewServer(
         body.text("name"),

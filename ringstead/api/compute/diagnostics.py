@@ -8,6 +8,7 @@ from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.routes import Routes, Rule
 from scheduler.drivers.metrics import Load
+from scheduler.drivers.traits import Traits
 from scheduler.lifecycle.metrics.history import Totals
 from scheduler.lifecycle.networking.status import ServerStatus
 from scheduler.service.servers import ShowServer
@@ -44,7 +45,9 @@ async def _show(call: Call) -> Json:
     uncounted = [f"{way}_{what}" for way in ("rx", "tx") for what in ("packets", "errors", "drop")]
     return {
         "state": "paused" if stats.state == "paused" else "running",
-        **dict.fromkeys(("driver", "hypervisor", "hypervisor_os")),
+        "driver": "xenapi" if server.traits.kind == Traits().kind else "libvirt",
+        "hypervisor": {"emulation": "qemu"}.get(server.traits.hypervisor, server.traits.hypervisor),
+        "hypervisor_os": None,
         "uptime": status.uptime_s,
         "config_drive": server.config_drive,
         "num_cpus": stats.vcpus,

@@ -72,6 +72,8 @@ async def _show(call: Call) -> Json:
                 "start_time": view["start_time"],
                 "finish_time": time_us(task.finished_s) if task.finished_s else None,
                 "result": _RESULTS[task.state],
+                **({"traceback": task.error or None} if call.admin else {}),
+                **since(call, 62, hostId=""),  # the controller runs tasks, not a host
             }
             return {"instanceAction": view | ({"events": [event]} if call.admin or at_least(call, 51) else {})}
     raise ApiError(404, f"the server has no action {call.path('request')!r}")

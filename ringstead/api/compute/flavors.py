@@ -1,4 +1,4 @@
-"""Flavors. All are public. Their extra specs are what placement enforces: traits, and metadata of aggregates."""
+"""Flavors, and who may use private ones. Their extra specs are what placement enforces: traits, and metadata of aggregates."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ringstead.api.core.routes import Routes, Rule
 from scheduler.records.types import (
     FlavorRecord,
 )
-from scheduler.service.flavors import SetFlavor
+from scheduler.service.flavors import SetFlavor, SetFlavorAccess
 from scheduler.service.images import CreateFlavor, DeleteFlavor, ListFlavors
 
 _TRAIT: Final = "trait:"
@@ -49,7 +49,7 @@ def _view(call: Call, flavor: FlavorRecord) -> Json:
         "swap": 0 if at_least(call, 75) else "",
         "rxtx_factor": 1.0,
         _EPHEMERAL: 0,
-        _PUBLIC: True,
+        _PUBLIC: not flavor.private,
         "OS-FLV-DISABLED:disabled": False,
         "links": links(call, f"flavors/{flavor.id}"),
         **since(call, 55, description=flavor.description or None),
@@ -67,9 +67,12 @@ async def _find(call: Call) -> FlavorRecord:
 @routes.get("/detail", Rule.READER)
 async def _list_details(call: Call) -> Json:
     query = call.query
-    public = query.text("is_public", "none").lower() == "none" or query.flag("is_public")
+    flavors = await call.ask(ListFlavors())
+    if call.admin and query.text("is_public", "").lower() != "none":  # as in Nova, others' choice has no effect
+        public = query.flag("is_public", True)
+        flavors = tuple(each for each in flavors if (each.is_offered_to(call.project) if public else each.private))
     ram, disk = query.integer("minRam", 0), query.integer("minDisk", 0)
-    views = [_view(call, flavor) for flavor in await call.ask(ListFlavors()) if public]
+    views = [_view(call, flavor) for flavor in flavors]
     views = [view for view in views if view["ram"] >= ram and view["disk"] >= disk]
     return listing(call, "flavors", ordered(call, views, aliases=_SORT_KEYS))
 
@@ -88,14 +91,17 @@ async def _show(call: Call) -> Json:
 @routes.post("", Rule.ADMIN)
 async def _create(call: Call) -> Json:
     body = await call.body("flavor")
-    fixed = {"swap": 0, "rxtx_factor": 1, _EPHEMERAL: 0, _PUBLIC: True}
-    body.only("id", "name", "ram", "vcpus", "disk", *offered(call, body, description=55), **fixed)
+    fixed = {"swap": 0, "rxtx_factor": 1, _EPHEMERAL: 0}
+    as_text = [name for name, value in fixed.items() if body.values.get(name) in (str(value), str(float(value)))]
+    body.only("id", "name", "ram", "vcpus", "disk", _PUBLIC, *as_text, *offered(call, body, description=55), **fixed)
+    key = body.values.get("id")
     wanted = CreateFlavor(
         body.text("name"),
         body.integer("ram"),
         body.integer("vcpus"),
         body.integer("disk") * GIB,
-        id=body.text("id", ""),
+        id=str(key) if isinstance(key, int) else body.text("id", ""),
+        private=not body.flag(_PUBLIC, True),
         description=body.text("description", ""),
     )
     return {"flavor": _view(call, await call.ask(wanted))}
@@ -110,6 +116,28 @@ async def _update(call: Call) -> Json:
 @routes.delete("/{flavor}", Rule.ADMIN, 202)
 async def _delete(call: Call) -> None:
     await call.ask(DeleteFlavor((await _find(call)).id))
+
+
+def _access(flavor: FlavorRecord) -> Json:
+    return {"flavor_access": [{"flavor_id": flavor.id, "tenant_id": project} for project in flavor.projects]}
+
+
+@routes.get("/{flavor}/os-flavor-access", Rule.ADMIN)
+async def _list_access(call: Call) -> Json:
+    flavor = await _find(call)
+    if not flavor.private:
+        raise ApiError(404, f"flavor {flavor.name} is public, so it has no access list")
+    return _access(flavor)
+
+
+@routes.post("/{flavor}/action", Rule.ADMIN)
+async def _change_access(call: Call) -> Json:
+    flavor, body = await _find(call), await call.body()
+    if list(body.values) not in (["addTenantAccess"], ["removeTenantAccess"]):
+        raise ApiError(400, "the action must be one of addTenantAccess, removeTenantAccess")
+    (action,) = body.values
+    project = body.part(action).only("tenant").text("tenant")
+    return _access(await call.ask(SetFlavorAccess(flavor.id, project, offered=action == "addTenantAccess")))
 
 
 async def _change_specs(call: Call, specs: Mapping[str, str | None]) -> None:

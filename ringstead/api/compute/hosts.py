@@ -16,6 +16,7 @@ from ringstead.api.core.cloud import (
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.lists import filtered, listing
 from ringstead.api.core.routes import Routes, Rule
+from scheduler.lifecycle.summaries import ServerSummary
 from scheduler.service.fencing import ForceHostDown
 from scheduler.service.hosts import DisableHost, EnableHost, HostDetails, ListHosts
 from scheduler.service.servers import (
@@ -91,17 +92,24 @@ def _details(call: Call, host: HostDetails, storage: Sequence[StorageDetails]) -
     }
 
 
+def _workload(servers: Sequence[ServerSummary]) -> Json:
+    return {"current_workload": sum(bool(each.work) for each in servers)}
+
+
 async def _hypervisors(
     call: Call, hosts: Sequence[HostDetails], *, detailed: bool, with_servers: bool = False
 ) -> list[Json]:
     with_servers = with_servers or call.query.flag("with_servers", False)
-    servers = [each.record for each in await call.ask(SummarizeServers())] if with_servers else []
+    by_host: dict[str, list[ServerSummary]] = {}
+    for server in await call.ask(SummarizeServers()) if with_servers or detailed else ():
+        by_host.setdefault(server.record.host_id, []).append(server)
     storage, views = await call.ask(ListStorage()), []
     for host in hosts:
         view: Json = {"id": _id(call, host), "hypervisor_hostname": host.name} | _condition(host)
-        if with_servers:
-            view["servers"] = [{"uuid": each.id, "name": each.name} for each in servers if each.host_id == host.id]
-        views.append(view | _details(call, host, storage) if detailed else view)
+        servers = by_host.get(host.id, [])
+        if with_servers and (servers or at_least(call, 75)):
+            view["servers"] = [{"uuid": each.record.id, "name": each.record.name} for each in servers]
+        views.append(view | _details(call, host, storage) | _workload(servers) if detailed else view)
     return views
 
 
@@ -115,6 +123,8 @@ async def _list_hypervisors(call: Call) -> Json:
         [host for host in await call.ask(ListHosts()) if part in host.name],
         call.request.url.path.rpartition("/")[2],
     )
+    if part and not hosts:
+        raise ApiError(404, f"no hypervisor's name contains {part[:60]!r}")
     return listing(
         call, "hypervisors", await _hypervisors(call, hosts, detailed=last == "detail", with_servers=last == "servers")
     )
@@ -123,7 +133,8 @@ async def _list_hypervisors(call: Call) -> Json:
 @routes.get("/os-hypervisors/statistics", Rule.ADMIN)
 async def _show_statistics(call: Call) -> Json:
     hosts, storage = await call.ask(ListHosts()), await call.ask(ListStorage())
-    return {"hypervisor_statistics": {"count": len(hosts)} | capacity(hosts, storage)}
+    workload = _workload(await call.ask(SummarizeServers()))
+    return {"hypervisor_statistics": {"count": len(hosts)} | capacity(hosts, storage) | workload}
 
 
 @routes.get("/os-hypervisors/{host}", Rule.ADMIN)
@@ -178,7 +189,12 @@ async def _switch_service(call: Call) -> Json:
         raise ApiError(400, f"{word!r} is not supported; a service can be enabled or disabled")
     record = (await call.ask(EnableHost(name) if enable else DisableHost(name))).record
     host = await _find(call, record.id if at_least(call, 53) else str(record.device_id))
-    return {"service": _service(call, host) | {"status": "enabled" if enable else "disabled"}}
+    return _changed_service(call, _service(call, host) | {"status": "enabled" if enable else "disabled"}, "status")
+
+
+def _changed_service(call: Call, view: Json, changed: str) -> Json:
+    """Before 2.53 the answer has only what the request changed."""
+    return {"service": view if at_least(call, 53) else {name: view[name] for name in ("host", "binary", changed)}}
 
 
 async def _force_down(call: Call, name: str, down: bool) -> Json:
@@ -190,4 +206,4 @@ async def _force_down(call: Call, name: str, down: bool) -> Json:
         raise ApiError(404, f"there is no host {name!r}")
     if not down and host.state == "fenced":
         raise ApiError(409, f"host {host.name} stays forced down until it answers again")
-    return {"service": _service(call, host)}
+    return _changed_service(call, _service(call, host), "forced_down")

@@ -1,4 +1,4 @@
-"""The ports of a server, and their security groups."""
+"""The ports of a server."""
 
 from __future__ import annotations
 
@@ -12,13 +12,11 @@ from ringstead.api.core.cloud import (
 )
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.routes import Routes, Rule
-from scheduler.records.networks import Direction
 from scheduler.records.types import (
     ServerRecord,
 )
 from scheduler.service.networks import AddCard, RemoveCard
 from scheduler.service.ports import ListPorts
-from scheduler.service.security_groups import ListSecurityGroups, RuleDetails
 
 routes = Routes(PREFIX + "/servers/{server}")
 
@@ -71,35 +69,3 @@ async def _detach(call: Call) -> None:
     await _find(call, server, "port_id", call.path("port"))
     work = await ask_when_idle(call, RemoveCard(server.id, server.project, call.path("port")))
     await finish(call, work.task_id, server.project)
-
-
-@routes.get("/os-security-groups", Rule.READER)
-async def _list_groups(call: Call) -> Json:
-    """In the form of nova-network, which knew ingress rules only."""
-    server = await find_server(call)
-    groups = [
-        {
-            "id": group.record.id,
-            "name": group.record.name,
-            "description": group.record.description,
-            "tenant_id": group.record.project,
-            "rules": [_rule(rule) for rule in group.rules if rule.record.direction is Direction.INGRESS],
-        }
-        for group in await call.ask(ListSecurityGroups(server.record.project))
-        if group.record.name in server.security_groups
-    ]
-    return {"security_groups": groups}
-
-
-def _rule(rule: RuleDetails) -> Json:
-    record = rule.record
-    first, last = (record.icmp_type, record.icmp_code) if record.icmp_type >= 0 else (None, None)
-    return {
-        "id": record.id,
-        "parent_group_id": record.group_id,
-        "ip_protocol": None if record.protocol == "any" else record.protocol,
-        "from_port": record.port_min or first,
-        "to_port": record.port_max or last,
-        "ip_range": {"cidr": record.remote_cidr} if record.remote_cidr else {},
-        "group": {"name": rule.remote_group} if record.remote_group_id else {},
-    }

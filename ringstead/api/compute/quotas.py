@@ -7,7 +7,9 @@ from typing import Final
 from ringstead.api.compute.versions import PREFIX, at_least
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.routes import Routes, Rule
+from scheduler.lifecycle.image_catalog import PROPERTIES_MAX
 from scheduler.lifecycle.labels import KEYS_MAX
+from scheduler.service.network_quotas import ShowNetworkQuota
 from scheduler.service.quotas import SetQuota, ShowQuota
 from scheduler.service.servers import (
     ListGroups,
@@ -34,6 +36,12 @@ _USED: Final = {
     "totalRAMUsed": "ram",
     "totalServerGroupsUsed": "server_groups",
 }
+_NETWORK_LIMITS: Final = {
+    "maxSecurityGroups": "security_groups",
+    "maxSecurityGroupRules": "rules",
+    "maxTotalFloatingIps": "floating_ips",
+}
+_NETWORK_USED: Final = {"totalSecurityGroupsUsed": "security_groups", "totalFloatingIpsUsed": "floating_ips"}
 
 routes = Routes(PREFIX)
 
@@ -56,9 +64,17 @@ async def _details(call: Call, project: str) -> dict[str, Json]:
 
 @routes.get("/limits", Rule.READER)
 async def _show_limits(call: Call) -> Json:
-    found = await _details(call, call.query.text("tenant_id", call.project))
+    project = call.query.text("tenant_id", call.project)
+    found = await _details(call, project)
     limits = {key: found[name]["limit"] for key, name in _LIMITS.items() if name in found}
-    return {"limits": {"rate": [], "absolute": limits | {key: found[name]["in_use"] for key, name in _USED.items()}}}
+    limits |= {key: found[name]["in_use"] for key, name in _USED.items()}
+    if not at_least(call, 39):
+        limits["maxImageMeta"] = PROPERTIES_MAX
+    if not at_least(call, 36):
+        network = await call.ask(ShowNetworkQuota(project))
+        limits |= {key: network.limits.get(kind, -1) for key, kind in _NETWORK_LIMITS.items()}
+        limits |= {key: network.used[kind] for key, kind in _NETWORK_USED.items()}
+    return {"limits": {"rate": [], "absolute": limits}}
 
 
 @routes.get("/os-quota-sets/{project}", Rule.READER)
@@ -83,7 +99,7 @@ async def _update(call: Call) -> Json:
     body = (await call.body("quota_set")).only(*_SETTABLE, "force", **_fixed(call))
     wanted = {field: body.integer(name, minimum=-1) for name, field in _SETTABLE.items() if name in body}
     await call.ask(SetQuota(call.path("project"), **wanted))
-    return await _show(call)
+    return {"quota_set": {name: each["limit"] for name, each in (await _details(call, call.path("project"))).items()}}
 
 
 @routes.delete("/os-quota-sets/{project}", Rule.ADMIN, 202)

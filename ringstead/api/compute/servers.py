@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import base64
+
 from ringstead.api.compute.creation import NOTES, server_notes
 from ringstead.api.compute.filters import SORT_KEYS, matching, matching_views
-from ringstead.api.compute.versions import PREFIX, offered
+from ringstead.api.compute.versions import PREFIX, at_least, offered
 from ringstead.api.compute.views import changed_server_view, plain_addresses_view, server_answer, server_views
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.cloud import (
@@ -13,12 +15,16 @@ from ringstead.api.core.cloud import (
     searched_project,
 )
 from ringstead.api.core.errors import ApiError
+from ringstead.api.core.fields import Fields
 from ringstead.api.core.lists import listing, ordered
 from ringstead.api.core.routes import Routes, Rule
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.labels import check_description
 from scheduler.lifecycle.summaries import ServerSummary
+from scheduler.records.types import ServerRecord
 from scheduler.service.changes import RenameServer
+from scheduler.service.guest_secrets import ForgetPassword, ShowEncryptedPassword, ShowUserData
+from scheduler.service.hosts import ListHosts
 from scheduler.service.servers import (
     DeleteServer,
     SetServer,
@@ -35,8 +41,48 @@ async def find_server(call: Call) -> ServerSummary:
     raise ApiError(404, f"there is no server {call.path('server')!r}")
 
 
+async def user_data_of(call: Call, server: ServerRecord) -> str | None:
+    """In Base64."""
+    return base64.b64encode(await call.ask(ShowUserData(server.id, server.project))).decode() or None
+
+
+async def _with_host_status(call: Call, views: list[Json]) -> list[Json]:
+    """For administrators, from 2.16 on. It changes without the server, so it is no part of the views that are kept."""
+    if not call.admin or not at_least(call, 16):
+        return views
+    status = {
+        host.name: "DOWN"
+        if host.state == "fenced"
+        else "UNKNOWN"
+        if host.is_down
+        else "UP"
+        if host.state == "up"
+        else "MAINTENANCE"
+        for host in await call.ask(ListHosts())
+    }
+    return [view | {"host_status": status.get(view["OS-EXT-SRV-ATTR:host"], "")} for view in views]
+
+
+async def _completed(call: Call, server: ServerSummary, view: Json) -> Json:
+    """With the fields for administrators that a summary lacks."""
+    if "OS-EXT-SRV-ATTR:user_data" not in view:
+        return view
+    view = view | {"OS-EXT-SRV-ATTR:user_data": await user_data_of(call, server.record)}
+    return (await _with_host_status(call, [view]))[0]
+
+
+async def changed_server(call: Call, server: ServerSummary) -> Json:
+    """As in the answer to an update or a rebuild."""
+    return await _completed(call, server, changed_server_view(call, server))
+
+
 @routes.get("/servers/detail", Rule.READER)
 async def _list_details(call: Call) -> Json:
+    found = await _page(call)
+    return found | {"servers": await _with_host_status(call, found["servers"])}
+
+
+async def _page(call: Call) -> Json:
     servers = await call.ask(SummarizeServers(listed_project(call)))
     views = matching_views(call, server_views(call, matching(call, servers)))
     if call.query.text("sort_dir", "") == "asc":
@@ -46,13 +92,14 @@ async def _list_details(call: Call) -> Json:
 
 @routes.get("/servers", Rule.READER)
 async def _list(call: Call) -> Json:
-    found = await _list_details(call)
+    found = await _page(call)
     return found | {"servers": [{key: view[key] for key in ("id", "name", "links")} for view in found["servers"]]}
 
 
 @routes.get("/servers/{server}", Rule.READER)
 async def _show(call: Call) -> Json:
-    return server_answer(call, await find_server(call))
+    server = await find_server(call)
+    return {"server": await _completed(call, server, server_answer(call, server)["server"])}
 
 
 @routes.get("/servers/{server}/ips", Rule.READER)
@@ -68,22 +115,52 @@ async def _show_addresses(call: Call) -> Json:
     return {network: found[network]}
 
 
+@routes.get("/servers/{server}/os-server-password", Rule.MEMBER)
+async def _show_password(call: Call) -> Json:
+    server = (await find_server(call)).record
+    return {"password": await call.ask(ShowEncryptedPassword(server.id, server.project))}
+
+
+@routes.delete("/servers/{server}/os-server-password", Rule.MEMBER, 204)
+async def _forget_password(call: Call) -> None:
+    server = (await find_server(call)).record
+    await call.ask(ForgetPassword(server.id, server.project))
+
+
+@routes.get("/servers/{server}/topology", Rule.READER, since=(2, 78))
+async def _show_topology(call: Call) -> Json:
+    """No flavor can ask for NUMA nodes or huge pages, and this is Nova's answer for a server without them."""
+    await find_server(call)
+    return {"nodes": [], "pagesize_kb": None}
+
+
+def wanted_name(server: ServerRecord, body: Fields) -> str:
+    """That of the request, or the one that the server has."""
+    name = body.text("name", displayed(server))
+    if not name.strip():
+        raise body.wrong("name", "must not be empty")
+    return name
+
+
+async def rename(call: Call, server: ServerRecord, name: str) -> None:
+    """Also in its pool."""
+    work = await call.ask(RenameServer(server.id, server.project, name, any_name=True))
+    await finish(call, work.task_id, server.project)
+
+
 @routes.put("/servers/{server}", Rule.MEMBER)
 async def _update(call: Call) -> Json:
     server, body = (await find_server(call)).record, await call.body("server")
     body.only("name", *offered(call, body, description=19), *NOTES)
     notes = server_notes(body)
     has_notes = bool(notes.changes())  # checked before the name changes
-    name, description = body.text("name", displayed(server)), check_description(body.text("description", ""))
-    if not name.strip():
-        raise body.wrong("name", "must not be empty")
+    name, description = wanted_name(server, body), check_description(body.text("description", ""))
     if name != displayed(server):
-        work = await call.ask(RenameServer(server.id, server.project, name, any_name=True))
-        await finish(call, work.task_id, server.project)
+        await rename(call, server, name)
     if "description" in body or has_notes:
         given = description if "description" in body else None
         await call.ask(SetServer(server.id, server.project, description=given, notes=notes))
-    return {"server": changed_server_view(call, await find_server(call))}
+    return {"server": await changed_server(call, await find_server(call))}
 
 
 @routes.delete("/servers/{server}", Rule.MEMBER, 204)

@@ -64,7 +64,7 @@ _ROLES: Final = {Rule.READER: is_reader, Rule.MEMBER: is_member, Rule.ADMIN: is_
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """One method and path. Below the microversion `since` it does not exist."""
+    """One method and path. Below the microversion `since` and above `until` it does not exist."""
 
     method: str
     path: str
@@ -74,12 +74,14 @@ class Route:
     since: Version
     changes: bool = False
     """For a GET that changes something: it is audited, and HEAD does not run it."""
+    until: Version | None = None
 
 
 class Routes:
     """The routes of one module, each below every one of `prefixes`: `@routes.get("/servers/{server}", Rule.READER)`."""
 
-    def __init__(self, *prefixes: str) -> None:
+    def __init__(self, *prefixes: str, until: Version | None = None) -> None:
+        self._until = until
         self._prefixes = prefixes or ("",)
         self.all: list[Route] = []
 
@@ -90,7 +92,8 @@ class Routes:
 
         def enter(handler: H) -> H:
             self.all += [
-                Route(method, prefix + path, rule, handler, status, since, changes) for prefix in self._prefixes
+                Route(method, prefix + path, rule, handler, status, since, changes, self._until)
+                for prefix in self._prefixes
             ]
             return handler
 
@@ -178,6 +181,8 @@ class Api:
             call.version = self._version(request.headers)
         if call.version < route.since:
             raise ApiError(404, f"this request needs microversion {dotted(route.since)} or later")
+        if route.until and call.version > route.until:
+            raise ApiError(404, f"this request ended with microversion {dotted(route.until)}")
         answer = await route.handler(call)
         if isinstance(answer, Response):
             return answer

@@ -265,6 +265,7 @@ def _assemble(
         database_clock,
         backups=StoreBackups(objects),
         is_time_agreed=lambda: cluster.time.agreed_us() is not None,
+        secrets=secrets,
     )
     settings = controller_settings(config)
     topology = config.topology_file

@@ -24,7 +24,7 @@ async def present_guest(job: Job, server: ServerRecord, vm: VmFacts, *, pending:
     managed = [port.guest_interface(services) for port in await transact(lambda c: read_ports(c, server.id))]
     macs = {card.mac for card in managed}
     cards = [GuestInterface(mac) for mac, _ in vm.cards if mac not in macs] + managed
-    guest = await transact(lambda c: guest_of(c, server, cards, pending=pending))
+    guest = await transact(lambda c: guest_of(c, server, cards, pending=pending, secrets=job.tools.secrets))
     return guest and replace(guest, devices=guest_devices(server.device_tags, places_in(vm, server.device_tags)))
 
 

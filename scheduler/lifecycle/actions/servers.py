@@ -146,7 +146,7 @@ async def create_server(job: Job) -> Outcome:
         root = replace(root, image=await restored_image(job))
     services = await job.tools.database.transact(read_services) if managed else None
     interfaces = [GuestInterface(nic.mac) for nic in nics] + [port.guest_interface(services) for port in managed]
-    guest = await job.tools.database.transact(lambda c: guest_of(c, server, interfaces))
+    guest = await job.tools.database.transact(lambda c: guest_of(c, server, interfaces, secrets=job.tools.secrets))
     drive = () if guest is None else (drive_spec(server, guest, root.sr),)
     spec = ServerSpec(
         server.id,

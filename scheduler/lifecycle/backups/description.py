@@ -116,7 +116,8 @@ def describe(connection: Connection, server: ServerRecord, inventory: PoolInvent
         "options": dict(options),
         "restart": server.restart.value,
         "cards": [asdict(card) for card in cards.values()],
-        "first_boot": {**asdict(first_boot), "user_data": first_boot.user_data.hex()} if has_drive else None,
+        "first_boot": _first_boot_fields(first_boot) if has_drive else None,
+        **({"certificates": first_boot.certificates} if first_boot.certificates else {}),
     }
 
 
@@ -165,12 +166,26 @@ def add_server(
     return server, plain, notices
 
 
+def _first_boot_fields(record: FirstBootRecord) -> dict[str, Any]:
+    """Only fields that earlier releases know, because they fail on others. The password is not saved."""
+    fields = {**asdict(record), "user_data": record.user_data.hex()}
+    del fields["certificates"], fields["sealed_password"]
+    return fields
+
+
 def saved_first_boot(manifest: Manifest, server_id: str) -> FirstBootRecord | None:
     """What the config drive said at the backup, as a record for this server; None if there was no drive."""
     saved = manifest.server["first_boot"]
     if not saved:
         return None
-    return FirstBootRecord(**{**saved, "id": server_id, "user_data": bytes.fromhex(saved["user_data"])})
+    return FirstBootRecord(
+        **{
+            **saved,
+            "certificates": tuple(manifest.server.get("certificates", ())),
+            "id": server_id,
+            "user_data": bytes.fromhex(saved["user_data"]),
+        }
+    )
 
 
 def _card_on(connection: Connection, network: str, project: str, old: Sequence[SavedCard]) -> SavedCard:

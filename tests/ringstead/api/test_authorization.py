@@ -27,6 +27,7 @@ from tests.support.balancers import allow_balancers, certificate_pem
 pytestmark = pytest.mark.slow
 
 ROUTES = [(route.method, f"/{api.name}{route.path}", route.rule) for api in OPENSTACK_APIS for route in api.routes]
+ENDED = {f"/{api.name}{route.path}": route.until for api in OPENSTACK_APIS for route in api.routes if route.until}
 ROLES = ("reader", "member", "admin")
 PARAMETER = re.compile(r"{(\w+)(?::path)?}")
 SECRET = "only-red-knows"
@@ -119,7 +120,8 @@ async def send(client, method, path, ids, query=""):
     kind = "octet-stream" if path.endswith("/file") else "openstack-images-v2.1-json-patch" if body == [] else "json"
     url = PARAMETER.sub(lambda found: ids.get(found[1], found[1]), path) + query
     sent = {} if method in ("GET", "DELETE") else {"json": body}
-    return await client.request(method, url, headers={"Content-Type": f"application/{kind}"}, **sent)
+    version = {"OpenStack-API-Version": f"compute 2.{ENDED[path][1]}"} if path in ENDED else {}
+    return await client.request(method, url, headers={"Content-Type": f"application/{kind}", **version}, **sent)
 
 
 def borrowings(ids):

@@ -44,6 +44,7 @@ PLAIN = """
     state storage tags upload_format ipv6_address_mode ipv6_ra_mode
     flavor host pool sr type zone
     StorageSpec.name StorageSpec.hosts path target initiator ceph_pool StorageSpec.user StorageChange.user secret
+    access_ipv4 access_ipv6 reservation_id password for_project
     routes ChangeRoutes.added ChangeRoutes.removed
     tag root_tag
     disk disks TraceConnection.target

@@ -68,7 +68,8 @@ async def test_a_refused_server_leaves_nothing(demo: Demo) -> None:
     await demo.call("POST", VOLUMES, {"volume": {"source_volid": theirs}}, status=400)
     await demo.api.cloud.ask(SetQuota("demo", servers=1, volumes=1))
     for fields, status, says in (
-        ({"adminPass": "x"}, 400, "adminPass"),
+        ({"adminPass": "x" * 128}, 400, "a password has at most"),
+        ({"accessIPv4": "::1"}, 400, "not an IPv4 address"),
         ({"flavorRef": 7}, 400, "no flavor"),
         ({"user_data": "ä"}, 400, "Base64"),
         ({"availability_zone": "r1z1"}, 400, "is called z1"),

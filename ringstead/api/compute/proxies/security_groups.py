@@ -1,0 +1,164 @@
+"""Security groups in the form of nova-network, which knew ingress rules only."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from typing import Final
+
+from ringstead.api.compute.proxies import LAST
+from ringstead.api.compute.servers import find_server
+from ringstead.api.compute.versions import PREFIX
+from ringstead.api.core.call import Call, Json
+from ringstead.api.core.cloud import listed_project, searched_project
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.fields import Fields
+from ringstead.api.core.lists import page
+from ringstead.api.core.routes import Routes, Rule
+from scheduler.drivers.network_plan import ANY
+from scheduler.lifecycle.networking.notes import Notes
+from scheduler.networks.ports import DEFAULT_GROUP
+from scheduler.networks.rules import NewRule
+from scheduler.records.networks import Direction
+from scheduler.service import security_groups as groups
+from scheduler.service.errors import ErrorKind, ServiceError
+
+_ALL_PORTS: Final = (1, 65535)
+
+routes = Routes(PREFIX, until=LAST)
+server_routes = Routes(PREFIX)
+
+
+def _rule(rule: groups.RuleDetails, project: str) -> Json:
+    record = rule.record
+    first: int | None
+    last: int | None
+    if record.protocol == "any":
+        first, last = None, None
+    elif record.protocol in ("tcp", "udp") or record.port_min:
+        first, last = (record.port_min, record.port_max) if record.port_min else _ALL_PORTS
+    else:
+        first, last = record.icmp_type, record.icmp_code
+    anywhere = "::/0" if record.ip_version == 6 else "0.0.0.0/0"
+    return {
+        "id": record.id,
+        "parent_group_id": record.group_id,
+        "ip_protocol": None if record.protocol == "any" else record.protocol,
+        "from_port": first,
+        "to_port": last,
+        "ip_range": {} if record.remote_group_id else {"cidr": record.remote_cidr or anywhere},
+        "group": {"name": rule.remote_group, "tenant_id": project} if record.remote_group_id else {},
+    }
+
+
+def _view(group: groups.SecurityGroupDetails) -> Json:
+    record = group.record
+    return {
+        "id": record.id,
+        "name": record.name,
+        "description": record.description,
+        "tenant_id": record.project,
+        "rules": [_rule(rule, record.project) for rule in group.rules if rule.record.direction is Direction.INGRESS],
+    }
+
+
+async def _find(call: Call, key: str) -> groups.SecurityGroupDetails:
+    wanted = groups.ListSecurityGroups(searched_project(call), with_servers=False, id=key)
+    for group in await call.ask(wanted) if key else ():
+        return group
+    raise ApiError(404, f"there is no security group {key!r}")
+
+
+@contextmanager
+def _conflicts() -> Iterator[None]:
+    """These routes answer 400 where Neutron answers 409."""
+    try:
+        yield
+    except ServiceError as error:
+        if error.kind is not ErrorKind.CONFLICT:
+            raise
+        raise ApiError(400, str(error)) from None
+
+
+@server_routes.get("/servers/{server}/os-security-groups", Rule.READER)
+async def _list_of_server(call: Call) -> Json:
+    server = await find_server(call)
+    found = await call.ask(groups.ListSecurityGroups(server.record.project, with_servers=False))
+    return {"security_groups": [_view(each) for each in found if each.record.name in server.security_groups]}
+
+
+@routes.get("/os-security-groups", Rule.READER)
+async def _list(call: Call) -> Json:
+    found = await call.ask(groups.ListSecurityGroups(listed_project(call), call.project, with_servers=False))
+    return {"security_groups": page(call, [_view(each) for each in found]).items}
+
+
+@routes.post("/os-security-groups", Rule.MEMBER)
+async def _create(call: Call) -> Json:
+    body = (await call.body("security_group")).only("name", "description")
+    with _conflicts():
+        made = await call.ask(
+            groups.CreateSecurityGroup(body.text("name"), call.project, Notes(body.text("description", "")))
+        )
+    return {"security_group": _view(await _find(call, made.id))}
+
+
+@routes.get("/os-security-groups/{security_group}", Rule.READER)
+async def _show(call: Call) -> Json:
+    return {"security_group": _view(await _find(call, call.path("security_group")))}
+
+
+@routes.put("/os-security-groups/{security_group}", Rule.MEMBER)
+async def _update(call: Call) -> Json:
+    group = (await _find(call, call.path("security_group"))).record
+    body = (await call.body("security_group")).only("name", "description")
+    name, description = (body.text(key) if key in body else None for key in ("name", "description"))
+    with _conflicts():
+        await call.ask(groups.UpdateSecurityGroup(group.id, group.project, name, Notes(description)))
+    return await _show(call)
+
+
+@routes.delete("/os-security-groups/{security_group}", Rule.MEMBER, 202)
+async def _delete(call: Call) -> None:
+    group = (await _find(call, call.path("security_group"))).record
+    if group.name == DEFAULT_GROUP and not call.admin:
+        raise ApiError(400, "only administrators may delete the default security group")
+    with _conflicts():
+        await call.ask(groups.DeleteSecurityGroup(group.id, group.project))
+
+
+def _new_rule(body: Fields) -> NewRule:
+    """A rule for a group may leave out the protocol and the ports."""
+    remote = body.text("group_id", "")
+    protocol = body.text("ip_protocol", "any" if remote else None).lower()
+    rule = NewRule(protocol=protocol, remote_cidr="" if remote else body.text("cidr", ""), remote_group=remote)
+    rule = replace(rule, host_bits=True)
+    if protocol == "icmp":
+        kind, code = (body.integer(name, ANY, minimum=ANY, maximum=255) for name in ("from_port", "to_port"))
+        return replace(rule, icmp_type=kind, icmp_code=code)
+    if remote and body.values.get("from_port") is body.values.get("to_port") is None:
+        return rule
+    if protocol not in ("tcp", "udp"):
+        raise body.wrong("ip_protocol", "must be one of tcp, udp, icmp")
+    first, last = (body.integer(name, minimum=1, maximum=65535) for name in ("from_port", "to_port"))
+    return replace(rule, ports=(first, last))
+
+
+@routes.post("/os-security-group-rules", Rule.MEMBER)
+async def _create_rule(call: Call) -> Json:
+    body = await call.body("security_group_rule")
+    body.only("parent_group_id", "ip_protocol", "from_port", "to_port", "cidr", "group_id")
+    group = (await _find(call, body.text("parent_group_id"))).record
+    with _conflicts():
+        rule = await call.ask(groups.AddRule(group.id, group.project, _new_rule(body)))
+    return {"security_group_rule": _rule(rule, group.project)}
+
+
+@routes.delete("/os-security-group-rules/{security_group_rule}", Rule.MEMBER, 202)
+async def _delete_rule(call: Call) -> None:
+    key = call.path("security_group_rule")
+    for group in await call.ask(groups.ListSecurityGroups(searched_project(call), with_servers=False, rule=key)):
+        await call.ask(groups.RemoveRule(group.record.id, group.record.project, key))
+        return
+    raise ApiError(404, f"there is no security group rule {key!r}")
