@@ -37,6 +37,8 @@ class Traits:
     """Whether `Networking.create_vlan` works."""
     moves_cds: bool = False
     """Whether a server keeps its CD when its disks move to other storage."""
+    driver: str = "xenapi"
+    """The driver's name in OpenStack's API."""
 
     @property
     def disk_bus(self) -> str:

@@ -28,6 +28,7 @@ from scheduler.records.types import PoolRecord, ServerRecord
 from scheduler.records.zones import ReportedZonesRecord
 
 PENDING_SUFFIX: Final = "-pending"
+CERTIFICATES_MAX: Final = 4
 PASSWORD_CHARACTERS_MAX: Final = 127
 """The most that Windows takes."""
 
@@ -92,6 +93,8 @@ def first_boot_with(
         lines = _distinct_keys([*(pair.public_key for pair in pairs), *wanted.public_keys])
         record = replace(record, key_pairs=tuple(pair.name for pair in pairs), public_keys=lines)
         record = replace(record, certificates=tuple(pair.certificate for pair in pairs if pair.certificate))
+        if len(record.certificates) > CERTIFICATES_MAX:
+            raise RequestError(f"a server takes at most {CERTIFICATES_MAX} key pairs of the type x509")
     return record
 
 

@@ -166,6 +166,7 @@ class View:
         is_xen = kinds == {"xen"}
         return Traits(
             kind="Xen" if is_xen else "QEMU",
+            driver="libvirt",
             disk_prefix=disk_prefix("xen" if is_xen else ""),
             overhead_mib=max(OVERHEAD_MIB.get(kind, OVERHEAD_MIB["kvm"]) for kind in kinds or {"kvm"}),
             grows_attached_disks="xen" not in kinds,

@@ -8,7 +8,6 @@ from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.routes import Routes, Rule
 from scheduler.drivers.metrics import Load
-from scheduler.drivers.traits import Traits
 from scheduler.lifecycle.metrics.history import Totals
 from scheduler.lifecycle.networking.status import ServerStatus
 from scheduler.service.servers import ShowServer
@@ -45,7 +44,7 @@ async def _show(call: Call) -> Json:
     uncounted = [f"{way}_{what}" for way in ("rx", "tx") for what in ("packets", "errors", "drop")]
     return {
         "state": "paused" if stats.state == "paused" else "running",
-        "driver": "xenapi" if server.traits.kind == Traits().kind else "libvirt",
+        "driver": server.traits.driver,
         "hypervisor": {"emulation": "qemu"}.get(server.traits.hypervisor, server.traits.hypervisor),
         "hypervisor_os": None,
         "uptime": status.uptime_s,

@@ -1,4 +1,4 @@
-"""Flavors, and who may use private ones. Their extra specs are what placement enforces: traits, and metadata of aggregates."""
+"""Flavors, and who may use them. Their extra specs are what placement enforces: traits, and metadata of aggregates."""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ from typing import Final
 from ringstead.api.compute.versions import PREFIX, at_least
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.routes import Routes, Rule
-from scheduler.lifecycle.image_catalog import PROPERTIES_MAX
+from scheduler.lifecycle.image_catalog import LABELS_MAX
 from scheduler.lifecycle.labels import KEYS_MAX
 from scheduler.service.network_quotas import ShowNetworkQuota
 from scheduler.service.quotas import SetQuota, ShowQuota
@@ -69,7 +69,7 @@ async def _show_limits(call: Call) -> Json:
     limits = {key: found[name]["limit"] for key, name in _LIMITS.items() if name in found}
     limits |= {key: found[name]["in_use"] for key, name in _USED.items()}
     if not at_least(call, 39):
-        limits["maxImageMeta"] = PROPERTIES_MAX
+        limits["maxImageMeta"] = LABELS_MAX
     if not at_least(call, 36):
         network = await call.ask(ShowNetworkQuota(project))
         limits |= {key: network.limits.get(kind, -1) for key, kind in _NETWORK_LIMITS.items()}
