@@ -168,7 +168,9 @@ def guest_of(
     )
     name, zone = server.display_name or server.name, zone_label(_zone_of(connection, server))
     password = secrets.open_guest_password(record.sealed_password) if secrets else ""
-    return replace(guest, name=name, project=server.project, zone=zone, certificates=record.certificates, password=password)
+    return replace(
+        guest, name=name, project=server.project, zone=zone, certificates=record.certificates, password=password
+    )
 
 
 def _zone_of(connection: Connection, server: ServerRecord) -> str:
