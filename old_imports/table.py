@@ -310,6 +310,17 @@ RENAMED = {
     },
     "replicator.daemons.reaper": {"Graves": "replicator.daemons.reaper.DeletedAccounts"},
     "ringstead.api.compute.creation": {"usual_cards": "old_imports.members.compute_api.usual_cards"},
+    "ringstead.api.identity.catalog": {
+        name: f"ringstead.api.identity.versions.{name}" for name in ("version", "versions")
+    },
+    "ringstead.api.identity.forms": {
+        name: f"old_imports.members.identity_api.{name}" for name in ("role_named", "role_references")
+    },
+    "ringstead.api.identity.projects": {"list_system_scopes": "ringstead.api.identity.assignments.list_system_scopes"},
+    "ringstead.api.identity.roles": {
+        name: f"ringstead.api.identity.assignments.{name}"
+        for name in ("check_held", "held", "list_assignments", "list_held", "set_held")
+    },
     "ringstead.commands.cloud.first_boot": {"with_first_boot": "old_imports.members.commands.with_first_boot"},
     "ringstead.commands.cloud.pools": {
         "PASSWORD_BYTES_MAX": "ringstead.commands.cloud.logins.PASSWORD_BYTES_MAX",

@@ -113,7 +113,8 @@ def user_granted(acl: str, user: User, account: str = "") -> bool:
         return True
     if account not in (user.account, SERVICE_PREFIX + user.project) or user.role is None:
         return False
-    return not {role.lower() for role in user.role.implied}.isdisjoint(map(str.lower, elements))
+    roles = (*user.role.implied, *(user.custom_roles or {}).values())
+    return not {role.lower() for role in roles}.isdisjoint(map(str.lower, elements))
 
 
 def without_project(acl: str, user: User) -> str:

@@ -42,6 +42,7 @@ import trio
 from proxy.identity.access_keys import AccessKey, KeyLimits
 from proxy.identity.directory import Directory, IamUser
 from proxy.identity.directory_store import read_directory
+from proxy.identity.owned_ids import owner_of
 from proxy.identity.passwords import PASSWORD_WAITERS_MAX, FailureLimiter, Passwords
 from proxy.identity.principals import role_session
 from proxy.identity.profiles import LDAP_DOMAIN, Assignment, ProjectRole
@@ -54,12 +55,14 @@ from proxy.identity.users import (
     STAMP_BYTES,
     AccessKeyTaken,
     BadCredentials,
+    Conflict,
     CorruptRecord,
     ExpiredSession,
     IdentityBusy,
     IdentityError,
     InvalidUser,
     NewUser,
+    NotForProject,
     UnknownAccessKey,
     UnknownUser,
     User,
@@ -160,9 +163,12 @@ class Identity:
             return user
         login = await self.login(raw)
         if login.user is None:
-            raise BadCredentials("the token is not for a project")
+            raise NotForProject("the token is not for a project")
         left_s = login.token.expires_s - self.clock()
         until_s = min(self._fresh_until_s(login.record, login.token.project), self._monotonic() + left_s)
+        if login.trustor is not None:
+            of_trustor_s = self._records.fresh_until_s(login.trustor.user.full_name, login.trustor)
+            until_s = min(until_s, of_trustor_s, self._registry.fresh_until_s(""))
         remember(self._tokens, raw, (until_s, login.user))
         return login.user
 
@@ -172,7 +178,11 @@ class Identity:
         with contextlib.suppress(UnknownUser):
             for again in (fresh, True):  # the token may be newer than what is cached
                 record = await self.record(token.user_id, fresh=again)
-                login = login_of(token, record, await self._registry_for(record, token.project, again))
+                if token.trust_id:
+                    trustor = await self.record(owner_of(token.trust_id), fresh=again)
+                    login = login_of(token, record, await self.registry(fresh=again), trustor)
+                else:
+                    login = login_of(token, record, await self._registry_for(record, token.project, again))
                 if login is not None:
                     return login
         raise BadCredentials("the token is not valid")
@@ -367,10 +377,21 @@ class Identity:
         if role.needs_format_3 and not has_format_3(self.store.cluster):
             raise InvalidUser(f"the role {role} can be given once all nodes are upgraded (ringstead upgrade finish)")
 
+    def require_format_3(self, features: str) -> None:
+        """Raises InvalidUser while some machine of the cluster may take a record with these features for damaged."""
+        if not has_format_3(self.store.cluster):
+            raise InvalidUser(f"{features} work once all nodes are upgraded (ringstead upgrade finish)")
+
     async def create(self, record: UserRecord) -> UserRecord:
-        """Store a new user. Raises UserExists, AccessKeyTaken, Unavailable."""
-        user = record.user
-        record = with_profile(record, suspended=not (await self.registry(fresh=True)).is_project_enabled(user.home))
+        """Store a new user. Raises UserExists, AccessKeyTaken, Conflict, Unavailable."""
+        user, registry = record.user, await self.registry(fresh=True)
+        if (named := registry.project_named(user.home)) not in (None, user.home):
+            raise Conflict(f"{user.home} is the name of the project with the ID {named}; use the ID")
+        if registry.users_renamed_to(user.name):
+            for other in await self.users.namesakes(user.name, record.profile.domain):
+                if other.user.name != user.name:
+                    raise UserExists(f"there is a user {user.name} already, with the ID {other.user.full_name}")
+        record = with_profile(record, suspended=not registry.is_project_enabled(user.home))
         await self.users.create(record)
         self._forget(user.full_name, *user.access_keys)
         if (await self.registry(fresh=True)).is_project_enabled(user.home):

@@ -6,21 +6,21 @@ each have a user of that name; `UserStore.named` chooses.
 Invariants:
 - An unknown user, a disabled user and a wrong password are the same error.
 - A token obtained with another expires with it. One from an application credential never leaves its project.
+- A trust's token expires with the trust, and can't be exchanged for another.
 """
 
 from __future__ import annotations
 
-import base64
 from dataclasses import replace
 from typing import Protocol
 
 from proxy.identity.identity import Identity
-from proxy.identity.profiles import DEFAULT_DOMAIN, LDAP_DOMAIN, REVOKED_MAX, ProjectRole
+from proxy.identity.owned_ids import new_owned_id, owner_of
+from proxy.identity.profiles import DEFAULT_DOMAIN, LDAP_DOMAIN, REVOKED_MAX, SYSTEM, ProjectRole
 from proxy.identity.scopes import Login, is_enabled, login_of, projects_of
 from proxy.identity.tokens import Token
-from proxy.identity.users import BadCredentials, NoAccess, NotFound, UserRecord, domain_home, with_profile
-
-_RANDOM_BYTES = 10
+from proxy.identity.trusts import Trusts
+from proxy.identity.users import BadCredentials, Forbidden, NoAccess, NotFound, UserRecord, domain_home, with_profile
 
 
 class ExternalUsers(Protocol):
@@ -43,7 +43,8 @@ class Logins:
         """Log in by NAME or by the ID HOME:NAME from the address `client`.
 
         `domain` is an ID or name; None: the default domain, and LDAP for a name that is not there.
-        `project` None: the user's default project if they have a role there, else unscoped; "": unscoped.
+        `project` None: the user's default project if they have a role there, else unscoped; "": unscoped;
+        SYSTEM: the system.
         Raises NoAccess if the password is right but the user has no role in `project`.
         """
         identity = self._identity
@@ -76,6 +77,8 @@ class Logins:
         old, record = login.token, login.record
         if record.user.iam is not None:
             raise NoAccess("IAM users have no roles; they use S3 and Swift only")
+        if old.trust_id:
+            raise Forbidden("a trust's token can't be exchanged for another")
         if old.credential_id or old.role:
             if project not in (None, old.project):
                 raise NoAccess(f"this token is bound to project {old.project}")
@@ -85,11 +88,32 @@ class Logins:
         token = replace(old, id=new.id, issued_s=new.issued_s, methods=methods, first_id=old.first_id or old.id)
         return await self._scope(token, record, project)
 
+    async def for_trust(self, login: Login, trust_id: str) -> Login:
+        """Turn a trustee's login that was just made into one for the trust. Also raises NotFound and Forbidden."""
+        identity, token, trusts = self._identity, login.token, Trusts(self._identity)
+        if token.credential_id or token.role:
+            raise NoAccess(f"this token is bound to project {token.project}")
+        trustor, trust = await trusts.get(trust_id)
+        if trust.trustee != token.user_id:
+            raise Forbidden(f"{token.user_id} is not the trustee of this trust")
+        expires_s = min(token.expires_s, int(trust.expires_s) or token.expires_s)
+        if expires_s <= token.issued_s:
+            raise NoAccess("the trust has expired")
+        token = replace(token, project=trust.project, trust_id=trust.id, trustor_stamp=trustor.user.stamp)
+        found = login_of(
+            replace(token, expires_s=expires_s), login.record, await identity.registry(fresh=True), trustor
+        )
+        if found is None:
+            raise Forbidden("the trustor lacks a role of this trust, or the trustor or the project is disabled")
+        if trust.remaining_uses is not None:
+            await trusts.count_use(trust.id)
+        return found
+
     async def by_credential(self, credential_id: str, secret: str, *, client: str | None) -> Login:
         """Log in with an application credential."""
         identity = self._identity
         with identity.failures.attempt(credential_id, client):
-            record = await identity.users.find(_user_of(credential_id))
+            record = await identity.users.find(owner_of(credential_id))
             found = record.profile.credential(credential_id) if record else None
             stored = (bytes.fromhex(found.salt), bytes.fromhex(found.secret_hash)) if found else ()
             if not await identity.passwords.matches(secret, *stored) or record is None or found is None:
@@ -107,9 +131,14 @@ class Logins:
             project = record.profile.default_project
             if project not in projects_of(record, registry):
                 project = ""
-        login = login_of(replace(token, project=project), record, registry)
+        is_system = project == SYSTEM
+        login = login_of(replace(token, project="" if is_system else project, system=is_system), record, registry)
+        if login is None and is_system:
+            raise NoAccess(f"{registry.user_name(record.user)} has no role for the system")
         if login is None:
-            raise NoAccess(f"{record.user.name} lacks the role for project {project!r}, or one of them is disabled")
+            raise NoAccess(
+                f"{registry.user_name(record.user)} lacks the role for project {project!r}, or one of them is disabled"
+            )
         return login
 
     def text(self, login: Login) -> str:
@@ -139,11 +168,4 @@ class Logins:
 
 def new_credential_id(identity: Identity, user_id: str) -> str:
     """An application credential's ID contains its user's, so no index is needed to find it."""
-    return base64.b32encode(identity.random_bytes(_RANDOM_BYTES) + user_id.encode()).decode().rstrip("=").lower()
-
-
-def _user_of(credential_id: str) -> str:
-    try:
-        return base64.b32decode(credential_id + "=" * (-len(credential_id) % 8), casefold=True)[_RANDOM_BYTES:].decode()
-    except ValueError:
-        return ""
+    return new_owned_id(identity.random_bytes, user_id)

@@ -2,22 +2,36 @@
 
 Each change is one conditional write, of a user's record or of the registry.
 
-Invariant: a user's ID never changes, because ACLs, policies and key pairs name it. So users can't be renamed.
+Invariant: a user's ID never changes, because ACLs, policies and key pairs name it. It holds their first name, so after
+a renaming that name stays reserved.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final, NamedTuple, TypeVar
 
 from proxy.identity.identity import Identity
 from proxy.identity.logins import new_credential_id
-from proxy.identity.profiles import DEFAULT_DOMAIN, LDAP_DOMAIN, ApplicationCredential, Assignment, Profile, ProjectRole
+from proxy.identity.profiles import (
+    BUILT_IN_ROLES,
+    DEFAULT_DOMAIN,
+    LDAP_DOMAIN,
+    SYSTEM,
+    ApplicationCredential,
+    Assignment,
+    ExtraAssignment,
+    Profile,
+    ProjectRole,
+)
 from proxy.identity.projects import Projects
-from proxy.identity.registry import Group, Registry
+from proxy.identity.registry import Group, Registry, UserName
+from proxy.identity.trusts import Trusts
 from proxy.identity.users import (
     Conflict,
+    IdentityError,
     InvalidUser,
     NotFound,
     UnknownUser,
@@ -25,11 +39,14 @@ from proxy.identity.users import (
     UserExists,
     UserRecord,
     check_label,
+    check_name,
     check_new_user,
     check_text,
     domain_home,
     with_profile,
 )
+from proxy.store.data_format import has_format_3
+from proxy.store.model import Unavailable
 
 T = TypeVar("T")
 CREDENTIALS_MAX: Final = 100
@@ -40,6 +57,15 @@ class Grant(NamedTuple):
 
     project: str
     role: ProjectRole
+    user: UserRecord | None = None
+    group: Group | None = None
+
+
+class AnyGrant(NamedTuple):
+    """A `Grant` that may be of a custom role, or for the scope SYSTEM."""
+
+    scope: str
+    role_id: str
     user: UserRecord | None = None
     group: Group | None = None
 
@@ -71,11 +97,37 @@ class Members:
                 raise InvalidUser("the LDAP server keeps the passwords of its users")
         check_new_user(home, name, "", email)
         await self._check(profile.description, profile.default_project)
-        if await identity.users.namesakes(name, domain):
-            raise UserExists(f"there is a user {name} already")
+        await self._check_free(name, domain)
         salt, hashed = (b"", b"") if password is None else await identity.hash_password(password)
         user = User(home, name, name, email, created_us=int(identity.clock() * 1e6), stamp=identity.new_stamp())
         return await identity.create(UserRecord(user, (), salt, hashed, stored_profile=replace(profile, domain=domain)))
+
+    async def rename_user(self, user_id: str, name: str) -> None:
+        """Give a user another name to log in with. Their ID, tokens and keys stay."""
+        identity, record = self._identity, await self.user(user_id)
+        user, before = record.user, await identity.registry(fresh=True)
+        if before.user_name(user) == name:
+            return
+        if record.profile.domain == LDAP_DOMAIN:
+            raise InvalidUser("the LDAP server keeps the names of its users")
+        check_name(name, "user name")
+        identity.require_format_3("new names of users")
+        await self._check_free(name, record.profile.domain, user_id)
+
+        def renamed(registry: Registry) -> Registry:
+            if set(registry.users_renamed_to(name)) - {user_id, *before.users_renamed_to(name)}:
+                raise UserExists(f"there is a user {name} already")
+            return _with_user_name(registry, user, name)
+
+        await identity.change_registry(renamed)
+
+    async def _check_free(self, name: str, domain: str, user_id: str = "") -> None:
+        """Raises UserExists if a user of the domain, other than `user_id`, has the name or had it first."""
+        for other in await self._identity.users.namesakes(name, domain):
+            if other.user.full_name != user_id:
+                if (now := (await self._identity.registry(fresh=True)).user_name(other.user)) != name:
+                    raise UserExists(f"{name} is still in the ID of user {now}, and in ACLs; choose another name")
+                raise UserExists(f"there is a user {name} already")
 
     async def update_user(
         self, user_id: str, *, email: str | None = None, password: str | None = None, **changes: Any
@@ -101,11 +153,15 @@ class Members:
             await self._projects.get(project)
 
     async def delete_user(self, user_id: str) -> None:
-        """Delete a user with their keys and credentials. Their projects stay."""
+        """Delete a user with their keys, credentials and trusts. Their projects stay."""
         record = await self._identity.users.read(user_id)
         if record.profile.direct_role(record.user.home):
             await self._projects.register(record.user.home)
         await self._identity.remove_user(user_id)
+        if record.user.iam is None and has_format_3(self._identity.store.cluster):
+            with suppress(IdentityError, Unavailable):  # what is left is bound to this creation of the user
+                await self._identity.change_registry(lambda old: _with_user_name(old, record.user, record.user.name))
+                await Trusts(self._identity).delete_for_trustee(record)
 
     async def create_group(self, name: str, description: str = "", domain: str = DEFAULT_DOMAIN) -> Group:
         """Create a group. One in the domain `ldap` has the members of the LDAP group whose DN or `cn` is its name."""
@@ -169,30 +225,65 @@ class Members:
 
         await self._save(group_id, changed)
 
+    async def set_role(self, scope: str, role_id: str, *, user_id: str = "", group_id: str = "", present: bool) -> None:
+        """Give a user or a group any role in a project or in SYSTEM, or take it away."""
+        if scope != SYSTEM and (role := BUILT_IN_ROLES.get(role_id)):
+            set_built_in = self.set_user_role if user_id else self.set_group_role
+            await set_built_in(user_id or group_id, scope, role, present=present)
+            return
+        name = (await self._identity.registry(fresh=True)).role_name(role_id)
+        if scope != SYSTEM:
+            await self._projects.register(scope)
+        if present:
+            self._identity.require_format_3("custom roles and roles for the system")
+        one, where = ExtraAssignment(scope, role_id), "for the system" if scope == SYSTEM else f"in {scope}"
+        absent = f"{user_id or 'the group'} was not given the role {name} {where}"
+
+        def changed(registry: Registry) -> Group:
+            group = registry.group(group_id)
+            return replace(group, extra=_toggled(group.extra, one, present, absent))
+
+        if user_id:
+            await self._identity.change_profile(
+                user_id, lambda old: with_profile(old, extra=_toggled(old.profile.extra, one, present, absent))
+            )
+        else:
+            await self._save(group_id, changed)
+
     async def grants(self, *, effective: bool = False) -> list[Grant]:
-        """All assignments, by project. With `effective`, those of a group are listed for each of its members."""
-        records = await self._identity.users.all()
-        found = [Grant(*one, record) for record in records for one in record.profile.assignments]
-        for group in (await self._identity.registry(fresh=True)).groups.values():
-            if effective:
-                members = [record for record in records if group.id in record.profile.groups]
-                found += [Grant(*one, record, group) for one in group.assignments for record in members]
-            else:
-                found += [Grant(*one, None, group) for one in group.assignments]
-        return sorted(found, key=lambda grant: grant.project)
+        """The assignments of built-in roles in projects; see `all_grants`."""
+        return [
+            Grant(scope, BUILT_IN_ROLES[role_id], user, group)
+            for scope, role_id, user, group in await self.all_grants(effective=effective)
+            if scope != SYSTEM and role_id in BUILT_IN_ROLES
+        ]
+
+    async def all_grants(self, *, effective: bool = False) -> list[AnyGrant]:
+        """All assignments, by scope. With `effective`, those of a group are listed for each of its members."""
+        records, registry = await self._identity.users.all(), await self._identity.registry(fresh=True)
+        found = [AnyGrant(*one, record) for record in records for one in given_to(record.profile, registry)]
+        for group in registry.groups.values():
+            members = [record for record in records if group.id in record.profile.groups]
+            holders: list[UserRecord | None] = [*members] if effective else [None]
+            found += [AnyGrant(*one, record, group) for one in given_to(group, registry) for record in holders]
+        return sorted(found, key=lambda grant: grant.scope)
 
     async def create_credential(
         self, user: User, name: str, role: ProjectRole | None = None, secret: str | None = None, **details: Any
     ) -> tuple[ApplicationCredential, str]:
         """An application credential for the project that `user` is logged in to, and its secret.
 
-        `details` are `description`, `expires_s` and `unrestricted`.
+        `details` are `description`, `expires_s`, `unrestricted` and `custom_roles`.
+        Without any role it gets all of the user's.
         """
         identity = self._identity
-        if user.role is None or (role or user.role) not in user.role.implied:
-            raise InvalidUser(f"{user.name} does not have the role {role} in {user.project}")
-        key = new_credential_id(identity, user.full_name)
-        new = ApplicationCredential(id=key, name=name, project=user.project, role=role or user.role, **details)
+        custom = tuple(details.pop("custom_roles", ()))
+        if role is None and not custom:
+            role, custom = user.role, tuple(user.custom_roles or ())
+        if user.role is None or not {role or user.role, *custom}.issubset(user.role_ids):
+            raise InvalidUser(f"{user.name} does not have all of these roles in {user.project}")
+        key, role = new_credential_id(identity, user.full_name), role or ProjectRole.GUEST
+        new = ApplicationCredential(id=key, name=name, project=user.project, role=role, custom_roles=custom, **details)
         check_label(name, "name")
         check_text(new.description, "description")
         if new.expires_s and new.expires_s <= identity.clock():
@@ -220,6 +311,17 @@ class Members:
             return with_profile(record, credentials=_toggled(record.profile.credentials, found, False, absent))
 
         await self._identity.change_profile(user_id, remove)
+
+
+def given_to(holder: Profile | Group, registry: Registry) -> list[tuple[str, str]]:
+    """The scope and role ID of each assignment that a user or a group has itself."""
+    return [(scope, role_id) for scope, role_id in (*holder.assignments, *holder.extra) if registry.has_role(role_id)]
+
+
+def _with_user_name(registry: Registry, user: User, name: str) -> Registry:
+    others = {key: one for key, one in registry.user_names.items() if key != user.full_name}
+    own = {} if name == user.name else {user.full_name: UserName(name, user.created_us)}
+    return replace(registry, user_names=others | own)
 
 
 def _toggled(items: tuple[T, ...], item: T, present: bool, absent: str) -> tuple[T, ...]:

@@ -2,7 +2,9 @@
 
 It is stored in the record, so that one read authenticates a user and one conditional write changes them.
 
-Invariant: a record without a profile, as version 0.1 writes it, means `Profile.of_owner`.
+Invariants:
+- A record without a profile, as version 0.1 writes it, means `Profile.of_owner`.
+- Release 0.2 takes a field that it does not know for damage. So later fields are stored only while they are in use.
 """
 
 from __future__ import annotations
@@ -17,6 +19,8 @@ LDAP_DOMAIN: Final = "ldap"
 DEFAULT_PROJECT: Final = "default"
 """Where commands put servers and volumes unless told otherwise. It always exists."""
 REVOKED_MAX: Final = 500
+SYSTEM: Final = "/system"
+"""The scope of roles that are for the whole cluster. No project's ID has a slash."""
 
 
 class ProjectRole(StrEnum):
@@ -51,6 +55,8 @@ class ProjectRole(StrEnum):
 
 
 _ORDER: Final = tuple(ProjectRole)
+BUILT_IN_ROLES: Final[Mapping[str, ProjectRole]] = {role.value: role for role in ProjectRole}
+"""By ID, which is their name."""
 
 
 def strongest(roles: Iterable[ProjectRole]) -> ProjectRole | None:
@@ -70,6 +76,45 @@ def decode_assignments(stored: Any) -> tuple[Assignment, ...]:
     return tuple(Assignment(str(project), ProjectRole(role)) for project, role in stored)
 
 
+class ExtraAssignment(NamedTuple):
+    """A custom role in a project, or any role in the scope SYSTEM."""
+
+    scope: str
+    role_id: str
+
+
+def decode_extra(stored: Any) -> tuple[ExtraAssignment, ...]:
+    """The extra assignments of a stored profile or group. Raises ValueError, TypeError."""
+    return tuple(ExtraAssignment(*one) for one in stored.get("extra", ()))
+
+
+def without_empty(stored: dict[str, Any], *names: str) -> dict[str, Any]:
+    """An object for JSON without those of the named fields that are empty."""
+    return {name: value for name, value in stored.items() if value or name not in names}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Trust:
+    """Roles in one project that a user has delegated to another. It works while its trustor has them all."""
+
+    id: str
+    trustee: str
+    trustee_created_us: int
+    project: str
+    roles: tuple[str, ...]
+    """IDs."""
+    impersonation: bool = False
+    """Whether the trustee acts under the trustor's ID."""
+    expires_s: float = 0
+    """Seconds since 1970; 0: never."""
+    remaining_uses: int | None = None
+    """How many more tokens it gives; None: any number."""
+
+    def has_expired(self, now_s: float) -> bool:
+        """Whether its time is over."""
+        return 0 < self.expires_s <= now_s
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ApplicationCredential:
     """A secret with which a program logs in to one project. It works while its user has `role` there."""
@@ -85,6 +130,13 @@ class ApplicationCredential:
     """Whether it may create and delete other credentials."""
     salt: str = field(default="", repr=False)
     secret_hash: str = field(default="", repr=False)
+    custom_roles: tuple[str, ...] = ()
+    """IDs. Its user must have these too."""
+
+    @property
+    def role_ids(self) -> tuple[str, ...]:
+        """All roles that it names."""
+        return (self.role, *self.custom_roles)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -105,6 +157,10 @@ class Profile:
     credentials: tuple[ApplicationCredential, ...] = ()
     revoked: Mapping[str, int] = field(default_factory=dict, hash=False)
     """IDs of revoked tokens, and when each expires."""
+    extra: tuple[ExtraAssignment, ...] = ()
+    """Those of deleted roles mean nothing."""
+    trusts: tuple[Trust, ...] = ()
+    """Those that this user has given."""
 
     @classmethod
     def of_owner(cls, project: str, admin: bool) -> Profile:
@@ -125,6 +181,10 @@ class Profile:
         """The application credential with this ID."""
         return next((one for one in self.credentials if one.id == credential_id), None)
 
+    def trust(self, trust_id: str) -> Trust | None:
+        """The trust with this ID."""
+        return next((one for one in self.trusts if one.id == trust_id), None)
+
     def without_project(self, project: str) -> Profile:
         """The profile after a project was deleted."""
         return replace(
@@ -132,12 +192,15 @@ class Profile:
             default_project="" if self.default_project == project else self.default_project,
             assignments=tuple(one for one in self.assignments if one.project != project),
             credentials=tuple(one for one in self.credentials if one.project != project),
+            extra=tuple(one for one in self.extra if one.scope != project),
+            trusts=tuple(one for one in self.trusts if one.project != project),
         )
 
 
 def encode_profile(profile: Profile) -> dict[str, Any]:
     """A profile for JSON."""
-    return asdict(profile)
+    stored = without_empty(asdict(profile), "extra", "trusts")
+    return stored | {"credentials": [without_empty(one, "custom_roles") for one in stored["credentials"]]}
 
 
 def decode_profile(stored: Any) -> Profile:
@@ -146,7 +209,12 @@ def decode_profile(stored: Any) -> Profile:
         "assignments": decode_assignments(stored["assignments"]),
         "groups": tuple(stored["groups"]),
         "credentials": tuple(
-            ApplicationCredential(**one | {"role": ProjectRole(one["role"])}) for one in stored["credentials"]
+            ApplicationCredential(
+                **one | {"role": ProjectRole(one["role"]), "custom_roles": tuple(one.get("custom_roles", ()))}
+            )
+            for one in stored["credentials"]
         ),
+        "extra": decode_extra(stored),
+        "trusts": tuple(Trust(**one | {"roles": tuple(one["roles"])}) for one in stored.get("trusts", ())),
     }
     return Profile(**stored | parts)

@@ -65,13 +65,11 @@ class Projects:
     async def create(self, project: Project) -> Project:
         """Create a project without users."""
         _check(project)
-        if project.name.startswith(domain_home("")):
-            raise InvalidUser("a project's name can't begin with @")
+        _check_new_name(project.name)
         exists = await self._identity.users.has_project(project.name)
 
         def add(registry: Registry) -> Registry:
-            if exists or project.name in registry.projects:
-                raise Conflict(f"there is a project {project.name} already")
+            _check_free(registry, project.name, exists)
             return _with(registry, replace(project, domain=registry.domain(project.domain).id))
 
         return (await self._change(add)).project(project.name)
@@ -80,6 +78,41 @@ class Projects:
         """Change `description`, `enabled` or `tags`."""
         _check(replace(await self.get(name), **changes))
         return (await self._change(lambda old: _with(old, replace(old.project(name), **changes)))).project(name)
+
+    async def set_tag(self, name: str, tag: str, *, present: bool) -> None:
+        """Add one tag to a project, or remove it."""
+        await self.get(name)
+
+        def change(registry: Registry) -> Registry:
+            project = registry.project(name)
+            if not present and tag not in project.tags:
+                raise NotFound(f"project {name} has no tag {tag!r}")
+            tags = tuple(one for one in dict.fromkeys((*project.tags, tag)) if present or one != tag)
+            _check(replace(project, tags=tags))
+            return _with(registry, replace(project, tags=tags))
+
+        await self._identity.change_registry(change)
+
+    async def rename(self, project_id: str, name: str) -> Project:
+        """Give a project another name. Its ID stays, and no other project can take that as its name."""
+        if (old := await self.get(project_id)).current_name == name:
+            return old
+        if project_id == DEFAULT_PROJECT:
+            raise Conflict(f"the project {project_id} is built in and can't be renamed")
+        _check_new_name(name)
+        self._identity.require_format_3("new names of projects")
+        exists = await self._identity.users.has_project(name)
+
+        def renamed(registry: Registry) -> Registry:
+            project = registry.project(project_id)
+            if project_id not in registry.projects:
+                raise NotFound(f"there is no project {project_id!r}")
+            if name not in (project_id, project.current_name):
+                _check_free(registry, name, exists)
+            return _with(registry, replace(project, renamed_to="" if name == project_id else name))
+
+        await self.register(project_id)
+        return (await self._identity.change_registry(renamed)).project(project_id)
 
     async def register(self, name: str) -> None:
         """List a project in the registry, so that it outlasts its users."""
@@ -113,7 +146,11 @@ class Projects:
 
         def remove(registry: Registry) -> Registry:
             groups = {
-                key: replace(group, assignments=tuple(one for one in group.assignments if one.project != name))
+                key: replace(
+                    group,
+                    assignments=tuple(one for one in group.assignments if one.project != name),
+                    extra=tuple(one for one in group.extra if one.scope != name),
+                )
                 for key, group in registry.groups.items()
             }
             projects = {key: one for key, one in registry.projects.items() if key != name}
@@ -205,6 +242,20 @@ def _with_domain(registry: Registry, domain: Domain) -> Registry:
     ):
         raise Conflict(f"there is a domain {domain.name} already")
     return replace(registry, domains={**registry.domains, domain.id: domain})
+
+
+def _check_new_name(name: str) -> None:
+    check_name(name, "project")
+    if name.startswith(domain_home("")):
+        raise InvalidUser("a project's name can't begin with @")
+
+
+def _check_free(registry: Registry, name: str, is_id: bool) -> None:
+    """Clients try a name as an ID first, so a name that is another project's ID would send them to that project."""
+    if renamed_to := registry.project(name).renamed_to:
+        raise Conflict(f"{name} is still the ID of project {renamed_to}; choose another name")
+    if is_id or name in registry.projects or registry.project_named(name) != name:
+        raise Conflict(f"there is a project {name} already")
 
 
 def _check(project: Project) -> None:

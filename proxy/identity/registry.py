@@ -1,20 +1,32 @@
-"""The registry: the cluster's domains, projects and groups, as one document in the store.
+"""The registry: domains, projects, groups, custom roles, new names and the catalog, as one document in the store.
 
 They are few and seldom change, and their names must be unique, so one conditional write replaces them all. A project
 need not be listed here: one that `ringstead user add` made exists through its users until somebody changes it.
 
-Invariant: a project that is not listed is enabled and in the default domain.
+Invariants:
+- A project that is not listed is enabled and in the default domain.
+- A registry that uses nothing newer than release 0.2 is stored as that release stores it. Any other has version 2,
+  which 0.2 refuses, so it can't drop a part by writing the rest.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from proxy.identity.profiles import DEFAULT_DOMAIN, Assignment, decode_assignments
-from proxy.identity.users import Conflict, CorruptRecord, NotFound
+from proxy.identity.catalog import Catalog, decode_catalog
+from proxy.identity.profiles import (
+    BUILT_IN_ROLES,
+    DEFAULT_DOMAIN,
+    Assignment,
+    ExtraAssignment,
+    decode_assignments,
+    decode_extra,
+    without_empty,
+)
+from proxy.identity.users import Conflict, CorruptRecord, NotFound, User
 from proxy.store.names import RESERVED_ACCOUNT, ObjectName
 from proxy.store.records.stored import JSON
 
@@ -23,7 +35,6 @@ if TYPE_CHECKING:
 
 REGISTRY_BYTES_MAX: Final = 4 * 1024 * 1024
 _NAME: Final = ObjectName(RESERVED_ACCOUNT, b"\x00registry", b"registry")
-_VERSION: Final = 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,13 +49,25 @@ class Domain:
 
 @dataclass(frozen=True, slots=True)
 class Project:
-    """What owns buckets, servers and volumes. Its name is its ID, and so is unique across domains."""
+    """What owns buckets, servers and volumes."""
 
     name: str
+    """The name that it was created with, which stays its ID. So it is unique across domains."""
     description: str = ""
     enabled: bool = True
     domain: str = DEFAULT_DOMAIN
     tags: tuple[str, ...] = ()
+    renamed_to: str = ""
+
+    @property
+    def current_name(self) -> str:
+        """What the Identity API calls it."""
+        return self.renamed_to or self.name
+
+    @property
+    def label(self) -> str:
+        """For lists that go by ID."""
+        return f"{self.name} (renamed to {self.renamed_to})" if self.renamed_to else self.name
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,19 +79,85 @@ class Group:
     description: str = ""
     domain: str = DEFAULT_DOMAIN
     assignments: tuple[Assignment, ...] = ()
+    extra: tuple[ExtraAssignment, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class CustomRole:
+    """A role that an administrator has defined."""
+
+    id: str
+    name: str
+    description: str = ""
+    implies: tuple[str, ...] = ()
+    """IDs of the roles that its holders have too."""
+
+
+@dataclass(frozen=True, slots=True)
+class UserName:
+    """The name of a renamed user. It is kept here so that a login finds it without reading all users."""
+
+    name: str
+    created_us: int
+    """The user's. A later user with the same ID does not inherit the name."""
 
 
 @dataclass(frozen=True, slots=True)
 class Registry:
-    """Domains, projects and groups, by ID."""
+    """The mappings are by ID."""
 
     domains: Mapping[str, Domain] = field(default_factory=lambda: {DEFAULT_DOMAIN: Domain(DEFAULT_DOMAIN, "Default")})
     projects: Mapping[str, Project] = field(default_factory=dict)
     groups: Mapping[str, Group] = field(default_factory=dict)
+    roles: Mapping[str, CustomRole] = field(default_factory=dict)
+    user_names: Mapping[str, UserName] = field(default_factory=dict)
+    catalog: Catalog = field(default_factory=Catalog)
 
     def project(self, name: str) -> Project:
         """A project's settings, listed or not."""
         return self.projects.get(name) or Project(name)
+
+    def project_named(self, name: str) -> str | None:
+        """The ID of the project that may have this name now; None for the first name of a renamed project."""
+        renamed = (one.name for one in self.projects.values() if one.current_name == name)
+        return next(renamed, None if name in self.projects else name)
+
+    def user_name(self, user: User) -> str:
+        """The name with which a user logs in now."""
+        entry = self.user_names.get(user.full_name)
+        return entry.name if entry is not None and entry.created_us == user.created_us else user.name
+
+    def users_renamed_to(self, name: str) -> list[str]:
+        """The IDs of those who may have this name through a renaming. `user_name` decides."""
+        return [key for key, entry in self.user_names.items() if entry.name == name]
+
+    def has_role(self, role_id: str) -> bool:
+        """Whether a built-in or custom role has this ID."""
+        return role_id in BUILT_IN_ROLES or role_id in self.roles
+
+    def role_name(self, role_id: str) -> str:
+        """The name of a built-in or custom role. Raises NotFound."""
+        if not self.has_role(role_id):
+            raise NotFound(f"there is no role {role_id!r}")
+        return self.roles[role_id].name if role_id in self.roles else str(role_id)
+
+    def role_named(self, id_or_name: str) -> str | None:
+        """The ID of the role with this ID, or with this name in any case."""
+        wanted = id_or_name.lower()
+        return next(
+            (key for key in (*BUILT_IN_ROLES, *self.roles) if wanted in (key, self.role_name(key).lower())), None
+        )
+
+    def implied_by(self, role_id: str) -> tuple[str, ...]:
+        """The IDs of the roles that an existing role implies directly."""
+        return self.roles[role_id].implies if role_id in self.roles else BUILT_IN_ROLES[role_id].implied[-2:-1]
+
+    def included(self, role_ids: Iterable[str]) -> list[str]:
+        """The IDs of those of the roles that exist, followed by all that they imply."""
+        found = list(dict.fromkeys(filter(self.has_role, role_ids)))
+        for role_id in found:  # grows meanwhile
+            found += [one for one in self.implied_by(role_id) if one not in found]
+        return found
 
     def domain(self, id_or_name: str) -> Domain:
         """A domain by its ID, or by its name in any case. Raises NotFound."""
@@ -138,21 +227,37 @@ class RegistryStore:
 
 
 def _encode(registry: Registry) -> bytes:
-    return json.dumps({"version": _VERSION, **asdict(registry)}).encode()
+    stored = without_empty(asdict(registry), "roles", "user_names")
+    stored["projects"] = {key: without_empty(one, "renamed_to") for key, one in stored["projects"].items()}
+    stored["groups"] = {key: without_empty(one, "extra") for key, one in stored["groups"].items()}
+    if registry.catalog == EMPTY.catalog:
+        del stored["catalog"]
+    is_newer = (
+        stored.keys() > {"domains", "projects", "groups"}
+        or any(one.renamed_to for one in registry.projects.values())
+        or any(one.extra for one in registry.groups.values())
+    )
+    return json.dumps({"version": 2 if is_newer else 1, **stored}).encode()
 
 
 def _decode(data: bytes) -> Registry:
     try:
         stored = json.loads(data)
-        if stored["version"] != _VERSION:
+        if stored["version"] not in (1, 2):
             raise ValueError("written by another version")
         return Registry(
             {key: Domain(**one) for key, one in stored["domains"].items()},
             {key: Project(**one | {"tags": tuple(one["tags"])}) for key, one in stored["projects"].items()},
             {
-                key: Group(**one | {"assignments": decode_assignments(one["assignments"])})
+                key: Group(**one | {"assignments": decode_assignments(one["assignments"]), "extra": decode_extra(one)})
                 for key, one in stored["groups"].items()
             },
+            {
+                key: CustomRole(**one | {"implies": tuple(one["implies"])})
+                for key, one in stored.get("roles", {}).items()
+            },
+            {key: UserName(**one) for key, one in stored.get("user_names", {}).items()},
+            decode_catalog(stored["catalog"]) if "catalog" in stored else Catalog(),
         )
     except (ValueError, KeyError, TypeError, AttributeError) as error:
         raise CorruptRecord(f"the registry of projects can't be read: {error}") from error

@@ -1,10 +1,10 @@
 """Tokens: signed, not stored. See docs/decisions/tokens-without-a-table.md.
 
-There are two formats. The first has the expiry, the user and the user's stamp, and is for the home project. Swift's v1
+There are three formats. The first has the expiry, the user and the user's stamp, and is for the home project. Swift's v1
 auth issues it, so that proxies of version 0.1 accept its tokens. The second adds the project, an ID by which it can be
-revoked, and how it was obtained.
+revoked, and how it was obtained. The third is only for tokens of the system scope and of trusts.
 
-Invariant: version 0.1, which knows no roles, rejects the second format.
+Invariant: a release rejects the formats whose limits it does not know: 0.1 the second, and 0.2 the third.
 """
 
 from __future__ import annotations
@@ -44,6 +44,11 @@ class Token:
     credential_id: str = ""
     role: ProjectRole | None = None
     """None: the strongest that the user has."""
+    system: bool = False
+    """It is for the whole cluster, and has no project."""
+    trust_id: str = ""
+    """If it is for a trust. The user and the stamp above are the trustee's."""
+    trustor_stamp: bytes = field(default=b"", repr=False)
 
 
 class TokenSigner:
@@ -54,11 +59,13 @@ class TokenSigner:
 
     def sign(self, token: Token) -> str:
         """The text that a client sends."""
-        rest = token.user_id.encode()
+        version, rest = 1, token.user_id.encode()
         if token.id:
             origin = (token.issued_s, token.methods, token.first_id, token.credential_id)
-            rest = msgpack.packb((token.user_id, token.role, token.project, token.id, *origin))
-        body = _HEAD.pack(2 if token.id else 1, token.expires_s, token.stamp) + rest
+            scope = (token.system, token.trust_id, token.trustor_stamp) if token.system or token.trust_id else ()
+            version = 3 if scope else 2
+            rest = msgpack.packb((token.user_id, token.role, token.project, token.id, *origin, *scope))
+        body = _HEAD.pack(version, token.expires_s, token.stamp) + rest
         return (_PREFIX + base64.urlsafe_b64encode(self._signature(body) + body).rstrip(b"=")).decode()
 
     def open(self, text: bytes, now_s: float) -> Token:
@@ -70,9 +77,9 @@ class TokenSigner:
             if version == 1 and expires_s > now_s:
                 user_id = body[_HEAD.size :].decode()
                 return Token(user_id, stamp, expires_s, user_id.partition(":")[0])
-            if version == 2 and expires_s > now_s:
+            if version in (2, 3) and expires_s > now_s:
                 user_id, role, *rest = msgpack.unpackb(body[_HEAD.size :], use_list=False)
-                return Token(user_id, stamp, expires_s, *[*rest, role and ProjectRole(role)])
+                return Token(user_id, stamp, expires_s, *[*rest[:6], role and ProjectRole(role), *rest[6:]])
         raise BadCredentials("the token is not valid")
 
     def _signature(self, body: bytes) -> bytes:

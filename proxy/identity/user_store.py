@@ -129,9 +129,15 @@ class UserStore:
         return [found[name] for name in etags if name in found]
 
     async def namesakes(self, name: str, domain: str) -> list[UserRecord]:
-        """The users of a domain who have this name."""
-        found = [await self.find(key) for key in await self._etags() if key.partition(":")[2] == name]
-        return [record for record in found if record is not None and record.profile.domain == domain]
+        """The users of a domain who have this name, or had it first and so still have it in their ID."""
+        registry = await self.registry.read()
+        keys = {key for key in await self._etags() if key.partition(":")[2] == name}
+        found = filter(None, [await self.find(key) for key in sorted(keys.union(registry.users_renamed_to(name)))])
+        return [
+            one
+            for one in found
+            if one.profile.domain == domain and name in (one.user.name, registry.user_name(one.user))
+        ]
 
     async def named(self, name: str, domain: str, project: str = "") -> UserRecord | None:
         """The user whom an ID, or a name in a domain, means; None if there is none or it is not clear.
@@ -141,10 +147,14 @@ class UserStore:
         """
         if ":" in name:
             return await self.find(name)
-        record = await self.find(f"{project}:{name}")
-        if record is not None and record.user.iam is None and record.profile.domain == domain:
+        registry, record = await self.registry.read(), await self.find(f"{project}:{name}")
+        if (
+            record
+            and record.user.iam is None
+            and (record.profile.domain, registry.user_name(record.user)) == (domain, name)
+        ):
             return record
-        found = await self.namesakes(name, domain)
+        found = [one for one in await self.namesakes(name, domain) if registry.user_name(one.user) == name]
         with_role = [one for one in found if one.profile.direct_role(project)]
         without_project = [one for one in found if one.user.home in (name, domain_home(domain))]
         return next((some[0] for some in (found, with_role, without_project) if len(some) == 1), None)

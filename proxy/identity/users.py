@@ -63,12 +63,20 @@ class NoAccess(BadCredentials):
     """The credentials are right, but not for this project, or no longer. The message can be shown to their owner."""
 
 
+class NotForProject(BadCredentials):
+    """The token is valid, but has no role in any project."""
+
+
 class NotFound(IdentityError):
     """No such project, domain, group, assignment or application credential."""
 
 
 class Conflict(IdentityError):
     """A name is taken, something is still in use, or a limit is reached."""
+
+
+class Forbidden(IdentityError):
+    """Nobody may do this, such as changing what is built in."""
 
 
 class UserExists(Conflict):
@@ -149,6 +157,8 @@ class User:
     """Has the role ResellerAdmin."""
     vouched: bool = False
     """The request came with a service's token too, which opens the project's service account."""
+    custom_roles: Mapping[str, str] | None = field(default=None, hash=False)
+    """The names of their custom roles in `project`, by ID."""
     names: tuple[str, ...] = field(init=False, repr=False, compare=False)
     """What a policy's Principal can call them: the project, the role's ARN if there is one, their own ARN."""
     account: str = field(init=False, repr=False, compare=False)
@@ -181,6 +191,11 @@ class User:
         if self.service or self.reseller:
             return ProjectRole.SERVICE if self.service else ProjectRole.RESELLER_ADMIN
         return ProjectRole.READER if self.reader else ProjectRole.ADMIN if self.admin else ProjectRole.MEMBER
+
+    @property
+    def role_ids(self) -> tuple[str, ...]:
+        """The IDs of `role`, of the roles that it includes, and of their custom roles."""
+        return (*(self.role.implied if self.role else ()), *(self.custom_roles or ()))
 
     @property
     def is_reseller(self) -> bool:

@@ -33,7 +33,8 @@ async def user_id(identity: Identity, name: str, project: str | None = None) -> 
     guess = name if ":" in name else f"{project or name}:{name}"
     if ":" in name or await identity.users.find(guess):
         return guess
-    found = [record.user.full_name for record in await identity.users.all() if record.user.name == name]
+    users, registry = [record.user for record in await identity.users.all()], await identity.registry()
+    found = [user.full_name for user in users if name in (user.name, registry.user_name(user))]
     if len(found) > 1:
         raise UsageError(f"several users are called {name}; write {' or '.join(found)}")
     return found[0] if found else guess

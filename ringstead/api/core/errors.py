@@ -13,6 +13,7 @@ from typing import Any, Final
 from proxy.identity.users import (
     BadCredentials,
     Conflict,
+    Forbidden,
     IdentityBusy,
     InvalidUser,
     NotFound,
@@ -34,6 +35,7 @@ STATUS_OF_KIND: Final = {
 }
 _STATUS_OF_TYPE: Final[tuple[tuple[type[Exception], int], ...]] = (
     (BadCredentials, 401),
+    (Forbidden, 403),
     (UnknownUser, 404),
     (NotFound, 404),
     (Conflict, 409),

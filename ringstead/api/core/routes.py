@@ -26,7 +26,9 @@ from starlette import routing
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
-from proxy.identity.users import User
+from proxy.identity.profiles import DEFAULT_PROJECT, ProjectRole
+from proxy.identity.scopes import in_role
+from proxy.identity.users import NotForProject, User
 from ringstead.api.core.audit import Entry
 from ringstead.api.core.backend import Backend
 from ringstead.api.core.call import Call, Json, Version, json_response
@@ -173,7 +175,8 @@ class Api:
             raise ApiError(405, message, headers={"allow": ", ".join(routes)}) if routes else ApiError(404, message)
         if route.rule is not Rule.PUBLIC:
             if token := request.headers.get("x-auth-token"):
-                call.authenticated = await _bearer(call.backend, token, route.rule)
+                reads_identity = self.name == "identity" and route.method == "GET"
+                call.authenticated = await _bearer(call.backend, token, route.rule, reads_identity)
             if not route.rule.admits(call.user):
                 raise ApiError(
                     403, f"this request needs the role {route.rule.value}, which {call.user.name} lacks here"
@@ -208,12 +211,20 @@ class Api:
         return version
 
 
-async def _bearer(backend: Backend, token: str, rule: Rule) -> User:
-    """Whose token it is. An unscoped one passes only `Rule.USER`, as a user without project or role."""
-    if rule is not Rule.USER:
+async def _bearer(backend: Backend, token: str, rule: Rule, reads_identity: bool = False) -> User:
+    """Whose token it is. One without a project passes only `Rule.USER`, as a user without project or role.
+
+    The system's admin has a project. The system's reader reads all of Identity, as an administrator would.
+    """
+    try:
         return await backend.identity.by_token(token)
-    login = await backend.identity.login(token)
-    return login.user or replace(login.record.user, project="", admin=False)
+    except NotForProject:
+        login = await backend.identity.login(token)
+        if rule is not Rule.USER and not login.token.system:
+            raise
+    if reads_identity and ProjectRole.READER in login.system_roles:
+        return in_role(login.record.user, DEFAULT_PROJECT, ProjectRole.ADMIN)
+    return replace(login.record.user, project="", admin=False)
 
 
 def refusal_for(call: Call, error: Exception, quota_status: int = 403) -> ApiError:

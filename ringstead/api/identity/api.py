@@ -3,9 +3,18 @@
 from __future__ import annotations
 
 from ringstead.api.core.routes import Api
-from ringstead.api.identity import catalog, credentials, projects, roles, tokens, users
-
-API = Api(
-    "identity",
-    [catalog.routes, credentials.routes, projects.routes, roles.routes, roles.held, tokens.routes, users.routes],
+from ringstead.api.identity import (
+    assignments,
+    catalog,
+    catalog_changes,
+    credentials,
+    projects,
+    roles,
+    tokens,
+    trusts,
+    users,
+    versions,
 )
+
+_MODULES = (assignments, catalog, catalog_changes, credentials, projects, roles, tokens, trusts, users, versions)
+API = Api("identity", [assignments.held, *(module.routes for module in _MODULES)])

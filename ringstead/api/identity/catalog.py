@@ -1,18 +1,19 @@
-"""Version documents, and the catalog of services. It follows from the settings, so it can't be edited."""
+"""Reading the catalog: the cluster's own services, which follow from the settings, and then the stored ones."""
 
 from __future__ import annotations
 
 from typing import Final, NamedTuple
-from urllib.parse import quote
 
+from old_imports import renamed_in
+from proxy.identity import catalog as stored
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.routes import Routes, Rule
-from ringstead.api.identity.forms import collection, entity, one_of
+from ringstead.api.identity.forms import collection, entity, own_login
 
+__getattr__ = renamed_in(__name__)
 routes = Routes()
-_INTERFACES: Final = ("public", "internal", "admin")
-"""All have the same URL. Clients differ in which they ask for by default."""
 _ANY_PROJECT: Final = "$(project_id)s"
+_NO_ENTRIES: Final = stored.Catalog()
 
 
 class Service(NamedTuple):
@@ -23,8 +24,9 @@ class Service(NamedTuple):
     url: str
 
 
-def _services(call: Call, project: str = _ANY_PROJECT) -> list[Service]:
+def _services(call: Call) -> list[Service]:
     """gophercloud adds the version to the URLs of image, network, load-balancer and key-manager, and to no other."""
+    project = _ANY_PROJECT
     cloud = [
         Service("compute", "nova", f"{call.url}/compute/v2.1"),
         Service("volumev3", "cinderv3", f"{call.url}/volume/v3/{project}"),
@@ -42,73 +44,105 @@ def _services(call: Call, project: str = _ANY_PROJECT) -> list[Service]:
     ]
 
 
-def _endpoints(call: Call, service: Service) -> list[Json]:
-    region = call.backend.config.region
-    return [
-        {"id": f"{service.type}-{kind}", "interface": kind, "region": region, "region_id": region, "url": service.url}
-        for kind in _INTERFACES
-    ]
+def built_in(call: Call) -> stored.BuiltIn:
+    """What stored entries must leave alone."""
+    return stored.BuiltIn(call.backend.config.region, frozenset(one.type for one in _services(call)))
 
 
-def catalog(call: Call, project: str) -> list[Json]:
-    """As a token for that project has it."""
-    return [
-        {"id": service.type, "type": service.type, "name": service.name, "endpoints": _endpoints(call, service)}
-        for service in _services(call, quote(project))
-    ]
+def _whole(call: Call, entries: stored.Catalog) -> stored.Catalog:
+    """The cluster's own entries, and then the stored ones.
+
+    Its own services have one URL for all interfaces, because clients differ in which they ask for by default.
+    """
+    region, own = call.backend.config.region, _services(call)
+    endpoints = (
+        stored.Endpoint(f"{one.type}-{kind}", one.type, kind, one.url, region)
+        for one in own
+        for kind in stored.INTERFACES
+    )
+    return stored.Catalog(
+        {**{one.type: stored.Service(one.type, one.type, one.name) for one in own}, **entries.services},
+        {**{one.id: one for one in endpoints}, **entries.endpoints},
+        {region: stored.Region(region), **entries.regions},
+    )
 
 
-@routes.get("/v3", Rule.PUBLIC)
-@routes.get("/v3/", Rule.PUBLIC)
-async def version(call: Call) -> Json:
-    links = [{"rel": "self", "href": f"{call.url}/identity/v3/"}]
-    media_types = [{"base": "application/json", "type": "application/vnd.openstack.identity-v3+json"}]
-    release = {"id": "v3.14", "status": "stable", "updated": "2020-04-07T00:00:00Z"}
-    return {"version": release | {"links": links, "media-types": media_types}}
+async def _current(call: Call) -> stored.Catalog:
+    return _whole(call, (await call.backend.identity.registry(fresh=True)).catalog)
 
 
-@routes.get("", Rule.PUBLIC, 300)
-async def versions(call: Call) -> Json:
-    return {"versions": {"values": [(await version(call))["version"]]}}
+def catalog(call: Call, project: str, user_id: str = "", entries: stored.Catalog = _NO_ENTRIES) -> list[Json]:
+    """As a token for that project has it. Without a project, the endpoints that need one are left out."""
+    whole = _whole(call, entries)
+    shown: dict[str, Json] = {
+        one.id: {"id": one.id, "type": one.type, "name": one.name, "endpoints": []}
+        for one in whole.services.values()
+        if one.enabled
+    }
+    for one in whole.endpoints.values():
+        if one.enabled and one.service_id in shown and (url := one.url_for(project, user_id)):
+            shown[one.service_id]["endpoints"].append({"id": one.id, **_place(one), "url": url})
+    return list(shown.values())
+
+
+def _place(endpoint: stored.Endpoint) -> Json:
+    region = endpoint.region_id or None
+    return {"interface": endpoint.interface, "region": region, "region_id": region}
+
+
+def shown_service(call: Call, one: stored.Service) -> Json:
+    """As the routes of services show it."""
+    return entity(
+        call, "services", one.id, type=one.type, name=one.name, description=one.description, enabled=one.enabled
+    )
+
+
+def shown_endpoint(call: Call, one: stored.Endpoint) -> Json:
+    """As the routes of endpoints show it."""
+    optional = {name: text for name, text in (("name", one.name), ("description", one.description)) if text}
+    fields = {"service_id": one.service_id, "url": one.url, "enabled": one.enabled}
+    return entity(call, "endpoints", one.id, **_place(one), **fields, **optional)
+
+
+def shown_region(call: Call, one: stored.Region) -> Json:
+    """As the routes of regions show it."""
+    return entity(call, "regions", one.id, description=one.description, parent_region_id=one.parent_region_id or None)
 
 
 @routes.get("/v3/auth/catalog", Rule.READER)
 async def own_catalog(call: Call) -> Json:
-    return collection(call, "catalog", catalog(call, call.project))
+    project, registry = (await own_login(call)).token.project, await call.backend.identity.registry()
+    return collection(call, "catalog", catalog(call, project, call.user.full_name, registry.catalog))
 
 
 @routes.get("/v3/services", Rule.READER)
 async def list_services(call: Call) -> Json:
-    shown = (entity(call, "services", one.type, type=one.type, name=one.name, enabled=True) for one in _services(call))
+    shown = (shown_service(call, one) for one in (await _current(call)).services.values())
     return collection(call, "services", shown, "type", "name")
 
 
 @routes.get("/v3/services/{service}", Rule.READER)
 async def show_service(call: Call) -> Json:
-    return one_of((await list_services(call))["services"], call.path("service"), "service")
+    return {"service": shown_service(call, (await _current(call)).service(call.path("service")))}
 
 
 @routes.get("/v3/endpoints", Rule.READER)
 async def list_endpoints(call: Call) -> Json:
-    shown = (
-        entity(call, "endpoints", one["id"], **one, service_id=service.type, enabled=True)
-        for service in _services(call)
-        for one in _endpoints(call, service)
-    )
+    shown = (shown_endpoint(call, one) for one in (await _current(call)).endpoints.values())
     return collection(call, "endpoints", shown, "interface", "service_id", "region_id")
 
 
 @routes.get("/v3/endpoints/{endpoint}", Rule.READER)
 async def show_endpoint(call: Call) -> Json:
-    return one_of((await list_endpoints(call))["endpoints"], call.path("endpoint"), "endpoint")
+    return {"endpoint": shown_endpoint(call, (await _current(call)).endpoint(call.path("endpoint")))}
 
 
 @routes.get("/v3/regions", Rule.READER)
 async def list_regions(call: Call) -> Json:
-    region = entity(call, "regions", call.backend.config.region, description="", parent_region_id=None)
-    return collection(call, "regions", [region], "parent_region_id")
+    shown = (shown_region(call, one) for one in (await _current(call)).regions.values())
+    return collection(call, "regions", shown, "parent_region_id")
 
 
 @routes.get("/v3/regions/{region}", Rule.READER)
 async def show_region(call: Call) -> Json:
-    return one_of((await list_regions(call))["regions"], call.path("region"), "region")
+    return {"region": shown_region(call, (await _current(call)).region(call.path("region")))}

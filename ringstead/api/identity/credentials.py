@@ -2,31 +2,34 @@
 
 Invariants:
 - The token of an application credential never yields a credential with another project or a stronger role.
+- A trust's token yields none at all.
 - Only a key's own user sees its secret again.
 """
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
 from typing import Final
 
 from proxy.identity.members import Members
-from proxy.identity.profiles import ApplicationCredential, ProjectRole, strongest
-from proxy.identity.scopes import role_in
+from proxy.identity.profiles import BUILT_IN_ROLES, ApplicationCredential, strongest
+from proxy.identity.registry import Registry
+from proxy.identity.scopes import scoped
 from proxy.identity.users import UserRecord
 from ringstead.api.core.call import Call, Json, time_us
 from ringstead.api.core.errors import ApiError
-from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.identity.forms import (
     LONG_TEXT_CHARS_MAX,
     collection,
     common_fields,
     entity,
+    expiry_s,
+    included_roles,
+    may_delegate,
+    named_roles,
     one_of,
     own_login,
-    role_named,
-    role_references,
+    require_delegation,
     self_or_admin,
 )
 
@@ -38,23 +41,7 @@ async def _owner(call: Call) -> UserRecord:
     return await Members(call.backend.identity).user(self_or_admin(call, call.path("user")))
 
 
-async def _may_manage(call: Call, project: str, role: ProjectRole | None) -> bool:
-    """Whether the request's token may create, reveal or delete a credential with that project and role."""
-    login = await own_login(call)
-    if login.credential is None:
-        return login.token.role is None
-    is_within = project == login.credential.project and role in login.credential.role.implied
-    return login.credential.unrestricted and (is_within or call.admin)
-
-
-async def _require_manage(call: Call, project: str, role: ProjectRole | None) -> None:
-    if not await _may_manage(call, project, role):
-        raise ApiError(
-            403, "log in with a password, or an unrestricted application credential of that project and role"
-        )
-
-
-def _application(call: Call, one: ApplicationCredential) -> Json:
+def _application(call: Call, registry: Registry, one: ApplicationCredential) -> Json:
     return entity(
         call,
         f"users/{call.path('user')}/application_credentials",
@@ -63,7 +50,7 @@ def _application(call: Call, one: ApplicationCredential) -> Json:
         description=one.description or None,
         user_id=call.path("user"),
         project_id=one.project,
-        roles=role_references(one.role),
+        roles=included_roles(registry, one.role_ids),
         unrestricted=one.unrestricted,
         expires_at=time_us(one.expires_s) if one.expires_s else None,
         access_rules=[],
@@ -79,60 +66,56 @@ async def _named_application(call: Call) -> ApplicationCredential:
 
 @routes.get("/application_credentials", Rule.USER)
 async def list_applications(call: Call) -> Json:
-    shown = [_application(call, one) for one in (await _owner(call)).profile.credentials]
+    registry = await call.backend.identity.registry()
+    shown = [_application(call, registry, one) for one in (await _owner(call)).profile.credentials]
     return collection(call, "application_credentials", shown, "name")
 
 
 @routes.get("/application_credentials/{credential}", Rule.USER)
 async def show_application(call: Call) -> Json:
-    return {"application_credential": _application(call, await _named_application(call))}
+    registry = await call.backend.identity.registry()
+    return {"application_credential": _application(call, registry, await _named_application(call))}
 
 
 @routes.post("/application_credentials", Rule.USER, 201)
 async def create_application(call: Call) -> Json:
-    if (await _owner(call)).user.full_name != call.user.full_name or not call.project:
+    if (await _owner(call)).user.full_name != call.user.full_name or not (await own_login(call)).token.project:
         raise ApiError(403, "users create application credentials for themselves, while logged in to a project")
-    await _require_manage(call, call.project, call.user.role)
+    await require_delegation(call, call.project, call.user.role_ids)
     fields = await call.body("application_credential")
     known = ("name", "description", "secret", "expires_at", "roles", "unrestricted")
     fields.only(*known, access_rules=[], user_id=call.user.full_name, project_id=call.project)
+    registry = await call.backend.identity.registry(fresh=True)
+    roles = named_roles(registry, fields)
     made, secret = await Members(call.backend.identity).create_credential(
         call.user,
         fields.text("name"),
-        strongest(role_named(one.text("id", "") or one.text("name")) for one in fields.parts("roles")),
+        strongest(filter(None, map(BUILT_IN_ROLES.get, roles))),
         fields.text("secret", "", chars_max=LONG_TEXT_CHARS_MAX),
-        expires_s=_expiry_s(fields),
+        custom_roles=[one for one in dict.fromkeys(roles) if one not in BUILT_IN_ROLES],
+        expires_s=expiry_s(fields),
         unrestricted=fields.flag("unrestricted", False),
         **common_fields(fields),
     )
-    return {"application_credential": _application(call, made) | {"secret": secret}}
-
-
-def _expiry_s(fields: Fields) -> float:
-    if not (text := fields.text("expires_at", "")):
-        return 0
-    try:
-        moment = datetime.fromisoformat(text)
-        return max(1, moment.replace(tzinfo=moment.tzinfo or UTC).astimezone(UTC).timestamp())
-    except (ValueError, OverflowError):
-        raise fields.wrong("expires_at", "must be a time like 2030-01-31T00:00:00") from None
+    return {"application_credential": _application(call, registry, made) | {"secret": secret}}
 
 
 @routes.delete("/application_credentials/{credential}", Rule.USER, 204)
 async def delete_application(call: Call) -> None:
     found = await _named_application(call)
-    await _require_manage(call, found.project, found.role)
+    await require_delegation(call, found.project, found.role_ids)
     await Members(call.backend.identity).delete_credential(call.path("user"), found.id)
 
 
-async def _key_scope(call: Call, record: UserRecord, project: str) -> tuple[str, ProjectRole | None]:
-    """An access key has its user's whole role in its project."""
-    return project, role_in(record, await call.backend.identity.registry(), project)
+async def _key_scope(call: Call, record: UserRecord, project: str) -> tuple[str, tuple[str, ...]]:
+    """An access key has all of its user's roles in its project."""
+    user = scoped(record, await call.backend.identity.registry(), project)
+    return project, user.role_ids if user else ()
 
 
 async def _key(call: Call, record: UserRecord, key: str) -> Json:
     user_id, project = record.user.full_name, record.project_of(key)
-    reveals = user_id == call.user.full_name and await _may_manage(call, *await _key_scope(call, record, project))
+    reveals = user_id == call.user.full_name and await may_delegate(call, *await _key_scope(call, record, project))
     secret = call.backend.identity.secret_of(record, key) if reveals else None
     shown = {"access": key, "secret": secret, "user_id": user_id, "tenant_id": project, "trust_id": None}
     return entity(call, f"users/{user_id}/credentials/OS-EC2", key, **shown)
@@ -153,7 +136,7 @@ async def show_key(call: Call) -> Json:
 async def create_key(call: Call) -> Json:
     record = await _owner(call)
     project = (await call.body()).only("tenant_id").text("tenant_id", "") or call.project
-    await _require_manage(call, *await _key_scope(call, record, project))
+    await require_delegation(call, *await _key_scope(call, record, project))
     if len(record.secret_keys) >= KEYS_MAX:
         raise ApiError(409, f"a user has at most {KEYS_MAX} EC2 credentials; delete unused ones")
     key, secret = await call.backend.identity.add_access_key(record.user.full_name, project=project)
@@ -163,5 +146,5 @@ async def create_key(call: Call) -> Json:
 @routes.delete("/credentials/OS-EC2/{access_key}", Rule.USER, 204)
 async def delete_key(call: Call) -> None:
     record, key = await _owner(call), call.path("access_key")
-    await _require_manage(call, *await _key_scope(call, record, record.project_of(key)))
+    await require_delegation(call, *await _key_scope(call, record, record.project_of(key)))
     await call.backend.identity.remove_access_key(record.user.full_name, key)

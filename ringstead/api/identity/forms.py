@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
+from datetime import UTC, datetime
 from typing import Any, Final
 from urllib.parse import quote
 
-from proxy.identity.profiles import ProjectRole
+from old_imports import renamed_in
+from proxy.identity.profiles import BUILT_IN_ROLES, ProjectRole
 from proxy.identity.registry import Registry
 from proxy.identity.scopes import Login
+from proxy.identity.users import UserRecord
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.lists import filtered, ordered, page
 
+__getattr__ = renamed_in(__name__)
 LONG_TEXT_CHARS_MAX: Final = 1024
 """Of passwords and descriptions."""
+_TIME_S_MAX: Final = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC).timestamp()
+"""A later time would be rounded into the year 10000, which can't be shown."""
 _INEXACT: Final[dict[str, Callable[[str, str], bool]]] = {
     "contains": operator.contains,
     "startswith": str.startswith,
@@ -29,6 +35,23 @@ async def own_login(call: Call) -> Login:
     return await call.backend.identity.login(call.request.headers.get("x-auth-token", ""))
 
 
+async def may_delegate(call: Call, project: str, role_ids: Collection[str]) -> bool:
+    """Whether the request's token may create, reveal or delete a credential or trust with that project and roles."""
+    login = await own_login(call)
+    if login.credential is None:
+        return login.token.role is None and login.trust is None
+    is_within = project == login.credential.project and bool(role_ids) and set(role_ids).issubset(call.user.role_ids)
+    return login.credential.unrestricted and (is_within or call.admin)
+
+
+async def require_delegation(call: Call, project: str, role_ids: Collection[str]) -> None:
+    """Refuse unless `may_delegate`."""
+    if not await may_delegate(call, project, role_ids):
+        raise ApiError(
+            403, "log in with a password, or an unrestricted application credential of that project and role"
+        )
+
+
 def self_or_admin(call: Call, user_id: str) -> str:
     """The ID, if it is the caller's or the caller is an administrator. Others can't tell whether it exists."""
     if not call.admin and (user_id != call.user.full_name or call.user.iam is not None):
@@ -36,9 +59,14 @@ def self_or_admin(call: Call, user_id: str) -> str:
     return user_id
 
 
+def link(call: Call, path: str) -> str:
+    """The URL of a path below /v3/."""
+    return f"{call.url}/identity/v3/{quote(path, ':/@')}"
+
+
 def entity(call: Call, collection: str, key: str, /, **fields: Any) -> Json:
     """Something with an ID and a link to itself."""
-    return {"id": key, **fields, "links": {"self": f"{call.url}/identity/v3/{quote(f'{collection}/{key}', ':/@')}"}}
+    return {"id": key, **fields, "links": {"self": link(call, f"{collection}/{key}")}}
 
 
 def reference(registry: Registry, key: str, name: str, domain: str) -> Json:
@@ -46,17 +74,48 @@ def reference(registry: Registry, key: str, name: str, domain: str) -> Json:
     return {"id": key, "name": name, "domain": {"id": domain, "name": registry.domain(domain).name}}
 
 
-def role_references(role: ProjectRole) -> list[Json]:
-    """A role and those that it includes, the strongest first."""
-    return [{"id": one.value, "name": one.value} for one in reversed(role.implied)]
+def user_reference(registry: Registry, record: UserRecord) -> Json:
+    """A user under their present name."""
+    return reference(registry, record.user.full_name, registry.user_name(record.user), record.profile.domain)
 
 
-def role_named(name: str) -> ProjectRole:
-    """A role's ID is its name."""
+def project_reference(registry: Registry, project_id: str) -> Json:
+    """A project under its present name."""
+    project = registry.project(project_id)
+    return reference(registry, project_id, project.current_name, project.domain)
+
+
+def included_roles(registry: Registry, role_ids: Iterable[str]) -> list[Json]:
+    """Roles and those that they imply. `guest` only stands for having no other."""
+    found = registry.included(role_ids)
+    shown = [one for one in found if one != ProjectRole.GUEST] or found
+    return [{"id": one, "name": registry.role_name(one)} for one in shown]
+
+
+def role_id_of(registry: Registry, text: str) -> str:
+    """The role that a path names. A built-in role's ID is its name, in any case."""
+    found = registry.role_named(text)
+    if found is None or (found != text and found not in BUILT_IN_ROLES):
+        raise ApiError(404, f"there is no role with the ID {text!r}")
+    return found
+
+
+def named_roles(registry: Registry, fields: Fields) -> list[str]:
+    """The IDs of a body's `roles`, each of which has an ID or a name."""
+    texts = dict.fromkeys(one.text("id", "") or one.text("name") for one in fields.parts("roles"))
+    return [registry.role_named(text) or role_id_of(registry, text) for text in texts]
+
+
+def expiry_s(fields: Fields) -> float:
+    """A body's `expires_at` in seconds since 1970; 0 for never."""
+    if not (text := fields.text("expires_at", "")):
+        return 0
     try:
-        return ProjectRole(name)
-    except ValueError:
-        raise ApiError(404, f"there is no role {name!r}; the roles are {', '.join(ProjectRole)}") from None
+        moment = datetime.fromisoformat(text)
+        moment = moment.replace(tzinfo=moment.tzinfo or UTC).astimezone(UTC)
+        return max(1, min(moment.timestamp(), _TIME_S_MAX))
+    except (ValueError, OverflowError):
+        raise fields.wrong("expires_at", "must be a time like 2030-01-31T00:00:00") from None
 
 
 def collection(call: Call, name: str, items: Iterable[Json], *filters: str) -> Json:

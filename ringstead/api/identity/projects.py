@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from starlette.responses import Response
+
+from old_imports import renamed_in
 from proxy.identity.members import Members
 from proxy.identity.profiles import DEFAULT_DOMAIN
 from proxy.identity.projects import Projects
@@ -13,16 +16,17 @@ from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
-from ringstead.api.identity.forms import collection, common_fields, entity, one_of, self_or_admin, unchanged
+from ringstead.api.identity.forms import collection, common_fields, entity, link, one_of, self_or_admin, unchanged
 from scheduler.service.projects import ClearProject
 
+__getattr__ = renamed_in(__name__)
 routes = Routes("/v3")
 _DOMAIN_FIELDS: Final = ("name", "description", "enabled", "options")
 
 
 def _project(call: Call, one: Project) -> Json:
     place = {"domain_id": one.domain, "parent_id": one.domain, "is_domain": False}
-    shown = entity(call, "projects", one.name, name=one.name, description=one.description, enabled=one.enabled)
+    shown = entity(call, "projects", one.name, name=one.current_name, description=one.description, enabled=one.enabled)
     return shown | place | {"tags": list(one.tags), "options": {}}
 
 
@@ -85,9 +89,11 @@ async def create_project(call: Call) -> Json:
 async def update_project(call: Call) -> Json:
     projects = Projects(call.backend.identity)
     old, (fields, changes) = await projects.get(call.path("project")), await _project_fields(call)
-    unchanged(fields, name=old.name, domain_id=old.domain, parent_id=old.domain)
+    unchanged(fields, domain_id=old.domain, parent_id=old.domain)
     if changes.get("enabled") is False:
         _refuse_own(call, old.name)
+    if fields.values.get("name") is not None:
+        await projects.rename(old.name, fields.text("name"))
     return {"project": _project(call, await projects.update(old.name, **changes))}
 
 
@@ -124,6 +130,24 @@ async def replace_tags(call: Call) -> Json:
 @routes.delete("/projects/{project}/tags", Rule.ADMIN, 204)
 async def delete_tags(call: Call) -> None:
     await Projects(call.backend.identity).update(call.path("project"), tags=())
+
+
+@routes.get("/projects/{project}/tags/{tag}", Rule.USER, 204)
+async def check_tag(call: Call) -> None:
+    if call.path("tag") not in (await list_tags(call))["tags"]:
+        raise ApiError(404, f"the project has no tag {call.path('tag')!r}")
+
+
+@routes.put("/projects/{project}/tags/{tag}", Rule.ADMIN, 201)
+async def add_tag(call: Call) -> Response:
+    project, tag = call.path("project"), call.path("tag")
+    await Projects(call.backend.identity).set_tag(project, tag, present=True)
+    return Response(status_code=201, headers={"Location": link(call, f"projects/{project}/tags/{tag}")})
+
+
+@routes.delete("/projects/{project}/tags/{tag}", Rule.ADMIN, 204)
+async def delete_tag(call: Call) -> None:
+    await Projects(call.backend.identity).set_tag(call.path("project"), call.path("tag"), present=False)
 
 
 def _domain(call: Call, one: Domain) -> Json:
@@ -168,10 +192,5 @@ async def delete_domain(call: Call) -> None:
 
 @routes.get("/auth/domains", Rule.USER)
 async def list_domain_scopes(call: Call) -> Json:
-    """Roles are given in projects only, so nobody has this scope or the next. Horizon asks at each login."""
+    """No role is given in a domain, so nobody has this scope. Horizon asks at each login."""
     return collection(call, "domains", [])
-
-
-@routes.get("/auth/system", Rule.USER)
-async def list_system_scopes(call: Call) -> Json:
-    return collection(call, "system", [])

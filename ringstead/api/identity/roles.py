@@ -1,21 +1,23 @@
-"""The roles, and who has them in which project."""
+"""The roles, built-in and custom, and which of them imply others."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from proxy.identity.members import Grant, Members
-from proxy.identity.profiles import ProjectRole
-from proxy.identity.projects import Projects
-from proxy.identity.registry import Registry
-from ringstead.api.core.call import Call, Json
-from ringstead.api.core.errors import ApiError
-from ringstead.api.core.routes import Routes, Rule
-from ringstead.api.identity.forms import collection, entity, is_set, reference, role_named
-from ringstead.api.identity.users import named_group
+from starlette.responses import Response
 
+from old_imports import renamed_in
+from proxy.identity.custom_roles import CustomRoles
+from proxy.identity.profiles import BUILT_IN_ROLES, ProjectRole
+from proxy.identity.registry import Registry
+from ringstead.api.core.call import Call, Json, json_response
+from ringstead.api.core.errors import ApiError
+from ringstead.api.core.fields import Fields
+from ringstead.api.core.routes import Routes, Rule
+from ringstead.api.identity.forms import collection, common_fields, entity, link, role_id_of
+
+__getattr__ = renamed_in(__name__)
 routes = Routes("/v3")
-held = Routes("/v3/projects/{project}/users/{user}/roles", "/v3/projects/{project}/groups/{group}/roles")
 
 _DESCRIPTIONS: Final = {
     ProjectRole.GUEST: "Logs in to the project, and may do only what ACLs and bucket policies give",
@@ -25,95 +27,99 @@ _DESCRIPTIONS: Final = {
     ProjectRole.RESELLER_ADMIN: "A member who administers all accounts of the object store",
     ProjectRole.ADMIN: "Administers the whole cluster and all projects",
 }
-_OTHER_SCOPES: Final = ("scope.domain.id", "scope.system", "scope.OS-INHERIT:inherited_to")
 
 
-def _role(call: Call, role: ProjectRole) -> Json:
-    return entity(call, "roles", role.value, name=role.value, description=_DESCRIPTIONS[role], domain_id=None)
+def shown_role(call: Call, registry: Registry, role_id: str) -> Json:
+    """A role that exists."""
+    custom = registry.roles.get(role_id)
+    description = (custom.description or None) if custom else _DESCRIPTIONS[BUILT_IN_ROLES[role_id]]
+    return _short(call, registry, role_id) | {"description": description, "domain_id": None, "options": {}}
+
+
+def _short(call: Call, registry: Registry, role_id: str) -> Json:
+    return entity(call, "roles", role_id, name=registry.role_name(role_id))
+
+
+async def _named(call: Call) -> tuple[Registry, str]:
+    registry = await call.backend.identity.registry(fresh=True)
+    return registry, role_id_of(registry, call.path("role"))
+
+
+async def _role_fields(call: Call) -> Fields:
+    return (await call.body("role")).only("name", "description", "options")
 
 
 @routes.get("/roles", Rule.USER)
 async def list_roles(call: Call) -> Json:
-    return collection(call, "roles", (_role(call, role) for role in ProjectRole), "name", "domain_id")
+    registry = await call.backend.identity.registry(fresh=True)
+    shown = (shown_role(call, registry, one) for one in (*BUILT_IN_ROLES, *registry.roles))
+    return collection(call, "roles", shown, "name", "domain_id")
 
 
 @routes.get("/roles/{role}", Rule.USER)
 async def show_role(call: Call) -> Json:
-    return {"role": _role(call, role_named(call.path("role")))}
+    return {"role": shown_role(call, *await _named(call))}
+
+
+@routes.post("/roles", Rule.ADMIN, 201)
+async def create_role(call: Call) -> Json:
+    fields = await _role_fields(call)
+    made = await CustomRoles(call.backend.identity).create(fields.text("name"), **common_fields(fields))
+    return {"role": shown_role(call, Registry(roles={made.id: made}), made.id)}
+
+
+@routes.patch("/roles/{role}", Rule.ADMIN)
+async def update_role(call: Call) -> Json:
+    (_, role_id), fields = await _named(call), await _role_fields(call)
+    changes = common_fields(fields) | ({"name": fields.text("name")} if "name" in fields else {})
+    role = await CustomRoles(call.backend.identity).update(role_id, **changes)
+    return {"role": shown_role(call, Registry(roles={role_id: role}), role_id)}
+
+
+@routes.delete("/roles/{role}", Rule.ADMIN, 204)
+async def delete_role(call: Call) -> None:
+    await CustomRoles(call.backend.identity).delete((await _named(call))[1])
+
+
+def _inference(call: Call, registry: Registry, role_id: str) -> Json:
+    implied = [_short(call, registry, one) for one in registry.implied_by(role_id)]
+    return {"prior_role": _short(call, registry, role_id), "implies": implied}
 
 
 @routes.get("/role_inferences", Rule.USER)
 async def list_implied_roles(call: Call) -> Json:
-    including = (role for role in ProjectRole if len(role.implied) > 1)
-    rules = ({"prior_role": _role(call, role), "implies": [_role(call, role.implied[-2])]} for role in including)
-    return collection(call, "role_inferences", rules)
+    registry = await call.backend.identity.registry(fresh=True)
+    priors = filter(registry.implied_by, (*BUILT_IN_ROLES, *registry.roles))
+    return collection(call, "role_inferences", (_inference(call, registry, one) for one in priors))
 
 
-@held.get("", Rule.ADMIN)
-async def list_held(call: Call) -> Json:
-    return collection(call, "roles", [_role(call, role) for role in await _held(call)])
+@routes.get("/roles/{role}/implies", Rule.USER)
+async def list_implied_by_role(call: Call) -> Json:
+    registry, role_id = await _named(call)
+    links = {"self": link(call, f"roles/{role_id}/implies")}
+    return {"role_inference": _inference(call, registry, role_id), "links": links}
 
 
-@held.get("/{role}", Rule.ADMIN, 204)
-async def check_held(call: Call) -> None:
-    if role_named(call.path("role")) not in await _held(call):
-        raise ApiError(404, "there is no such role assignment")
+async def _one_inference(call: Call) -> Json:
+    registry, role_id = await _named(call)
+    implied = role_id_of(registry, call.path("implied"))
+    if implied not in registry.implied_by(role_id):
+        raise ApiError(404, f"role {registry.role_name(role_id)} does not imply {registry.role_name(implied)}")
+    rule = {"prior_role": _short(call, registry, role_id), "implies": _short(call, registry, implied)}
+    return {"role_inference": rule, "links": {"self": link(call, f"roles/{role_id}/implies/{implied}")}}
 
 
-async def _held(call: Call) -> list[ProjectRole]:
-    identity = call.backend.identity
-    project = await Projects(identity).get(call.path("project"))
-    if "group" in call.request.path_params:
-        assignments = (await named_group(call)).assignments
-    else:
-        assignments = (await Members(identity).user(call.path("user"))).profile.assignments
-    return [one.role for one in assignments if one.project == project.name]
+@routes.get("/roles/{role}/implies/{implied}", Rule.USER)
+async def show_inference(call: Call) -> Response:
+    """Here Keystone answers HEAD with another status than GET."""
+    shown = await _one_inference(call)
+    return Response(status_code=204) if call.request.method == "HEAD" else json_response(shown)
 
 
-@held.put("/{role}", Rule.ADMIN, 204)
-@held.delete("/{role}", Rule.ADMIN, 204)
-async def set_held(call: Call) -> None:
-    members, present = Members(call.backend.identity), call.request.method == "PUT"
-    project, role = call.path("project"), role_named(call.path("role"))
-    if "group" in call.request.path_params:
-        await members.set_group_role(call.path("group"), project, role, present=present)
-    else:
-        await members.set_user_role(call.path("user"), project, role, present=present)
-
-
-@routes.get("/role_assignments", Rule.ADMIN)
-async def list_assignments(call: Call) -> Json:
-    identity, effective = call.backend.identity, is_set(call, "effective")
-    grants = await Members(identity).grants(effective=effective)
-    if effective:
-        grants = [grant._replace(role=role) for grant in grants for role in grant.role.implied]
-    registry = await identity.registry()
-    return collection(call, "role_assignments", (_grant(call, registry, one) for one in grants if _is_asked(call, one)))
-
-
-def _is_asked(call: Call, grant: Grant) -> bool:
-    values = {
-        "user.id": grant.user.user.full_name if grant.user else "",
-        "group.id": grant.group.id if grant.group else "",
-        "role.id": grant.role.value,
-        "scope.project.id": grant.project,
-        **dict.fromkeys(_OTHER_SCOPES, ""),
-    }
-    return all(call.query.text(name, "") in ("", value) for name, value in values.items())
-
-
-def _grant(call: Call, registry: Registry, grant: Grant) -> Json:
-    project, role, record, group = grant
-    parts = {
-        "role": {"id": role.value, "name": role.value},
-        "project": reference(registry, project, project, registry.project(project).domain),
-    }
-    if record is not None:
-        parts["user"] = reference(registry, record.user.full_name, record.user.name, record.profile.domain)
-    elif group is not None:
-        parts["group"] = reference(registry, group.id, group.name, group.domain)
-    if not is_set(call, "include_names"):
-        parts = {name: {"id": part["id"]} for name, part in parts.items()}
-    holder = f"groups/{group.id}" if group else f"users/{parts['user']['id']}"
-    link = entity(call, f"projects/{project}/{holder}/roles", role.value)["links"]["self"]
-    return {"scope": {"project": parts.pop("project")}, **parts, "links": {"assignment": link}}
+@routes.put("/roles/{role}/implies/{implied}", Rule.ADMIN, 201)
+@routes.delete("/roles/{role}/implies/{implied}", Rule.ADMIN, 204)
+async def set_inference(call: Call) -> Json | None:
+    (registry, role_id), present = await _named(call), call.request.method == "PUT"
+    implied = role_id_of(registry, call.path("implied"))
+    await CustomRoles(call.backend.identity).set_implied(role_id, implied, present=present)
+    return await _one_inference(call) if present else None

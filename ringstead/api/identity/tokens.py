@@ -8,6 +8,7 @@ from typing import Final
 from starlette.responses import Response
 
 from proxy.identity.identity import TOKEN_LIFE_S
+from proxy.identity.profiles import SYSTEM
 from proxy.identity.scopes import Login
 from proxy.identity.users import BadCredentials, NoAccess, NotFound
 from ringstead.api.core.call import Call, Json, json_response, time_us
@@ -15,16 +16,24 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.routes import Routes, Rule
 from ringstead.api.identity.catalog import catalog
-from ringstead.api.identity.forms import LONG_TEXT_CHARS_MAX, reference, role_references, self_or_admin
+from ringstead.api.identity.forms import (
+    LONG_TEXT_CHARS_MAX,
+    included_roles,
+    project_reference,
+    self_or_admin,
+    user_reference,
+)
 
 routes = Routes("/v3")
 _TOKEN_CHARS_MAX: Final = 8192
+_NO_SUCH_PROJECT: Final = "(no project has this name)"
+"""Not a valid ID. The login fails only after the password is checked, so strangers learn nothing."""
 
 
 @routes.post("/auth/tokens", Rule.PUBLIC, 201)
 async def issue_token(call: Call) -> Response:
     auth, logins = await call.body("auth"), call.backend.logins
-    proof, project = auth.part("identity"), _project(auth)
+    proof, (project, trust_id) = auth.part("identity"), await _scope(call, auth)
     match proof.texts("methods"):
         case ("password",):
             user = proof.part("password").part("user")
@@ -48,6 +57,8 @@ async def issue_token(call: Call) -> Response:
                 raise ApiError(401, f"this application credential is for project {login.token.project}")
         case _:
             raise ApiError(401, "auth.identity.methods must be one of password, token and application_credential")
+    if trust_id:
+        login = await logins.for_trust(login, trust_id)
     return json_response(await _shown(call, login), 201, {"X-Subject-Token": logins.text(login)})
 
 
@@ -84,14 +95,33 @@ def _domain(user: Fields) -> str | None:
     return _id_or_name(user.part("domain")) if user.values.get("domain") else None
 
 
-def _project(auth: Fields) -> str | None:
-    """The scope as `Logins` takes it. A project's name is unique, so its domain is not needed."""
+async def _scope(call: Call, auth: Fields) -> tuple[str | None, str]:
+    """The project as `Logins` takes it, and the ID of a trust. A project's name is unique, so its domain is not needed."""
     if auth.values.get("scope") == "unscoped":
-        return ""
+        return "", ""
     scope = auth.part("scope", required=False)
-    if set(scope.values) - {"project"}:
-        raise ApiError(401, "tokens are for a project or unscoped; there are no domain, system or trust scopes")
-    return _id_or_name(scope.part("project")) if scope.values else None
+    match list(scope.values):
+        case []:
+            return None, ""
+        case ["project"]:
+            named = scope.part("project")
+            key = named.text("id", "") or (await call.backend.identity.registry(fresh=True)).project_named(
+                named.text("name")
+            )
+            return _NO_SUCH_PROJECT if key is None or key == SYSTEM else key, ""
+        case ["system"]:
+            if not scope.part("system").only("all").flag("all"):
+                raise scope.wrong("system.all", "must be true")
+            return SYSTEM, ""
+        case ["OS-TRUST:trust"]:
+            if key := scope.part("OS-TRUST:trust").text("id", chars_max=LONG_TEXT_CHARS_MAX):
+                return "", key
+            raise scope.wrong("OS-TRUST:trust.id", "is empty")
+        case [_]:
+            raise ApiError(
+                401, "tokens are for a project, the system or a trust, or unscoped; there is no domain scope"
+            )
+    raise auth.wrong("scope", "must name only one of project, system and OS-TRUST:trust")
 
 
 async def _credential_id(call: Call, named: Fields) -> str:
@@ -111,25 +141,30 @@ async def _subject(call: Call) -> Login:
         login = await call.backend.identity.login(call.request.headers.get("x-subject-token", ""), fresh=True)
     except BadCredentials:
         raise ApiError(404, "the token in X-Subject-Token is not valid") from None
-    self_or_admin(call, login.token.user_id)
+    if call.user.full_name != login.actor.user.full_name:
+        self_or_admin(call, login.token.user_id)
     return login
 
 
 async def _shown(call: Call, login: Login) -> Json:
-    token, record, registry = login.token, login.record, await call.backend.identity.registry()
-    user = reference(registry, token.user_id, record.user.name, record.profile.domain)
+    token, actor, registry = login.token, login.actor, await call.backend.identity.registry()
     shown: Json = {
         "methods": token.methods,
-        "user": user | {"password_expires_at": None},
+        "user": user_reference(registry, actor) | {"password_expires_at": None},
         "audit_ids": list(filter(None, (token.id, token.first_id))),
         "issued_at": time_us(token.issued_s or token.expires_s - TOKEN_LIFE_S) + "Z",
         "expires_at": time_us(token.expires_s) + "Z",
     }
-    if login.user is not None and login.user.role is not None:
-        shown["project"] = reference(registry, token.project, token.project, registry.project(token.project).domain)
-        shown |= {"is_domain": False, "roles": role_references(login.user.role)}
-        if "nocatalog" not in call.query:
-            shown["catalog"] = catalog(call, token.project)
+    if token.system:
+        shown |= {"system": {"all": True}, "roles": included_roles(registry, login.system_roles)}
+    elif login.user is not None and login.user.role is not None:
+        roles = included_roles(registry, (login.user.role, *login.user.role_ids))
+        shown |= {"project": project_reference(registry, token.project), "is_domain": False, "roles": roles}
+    if "roles" in shown and "nocatalog" not in call.query:
+        shown["catalog"] = catalog(call, token.project, actor.user.full_name, registry.catalog)
+    if login.trust and login.trustor:
+        parties = {"trustor_user": {"id": login.trustor.user.full_name}, "trustee_user": {"id": token.user_id}}
+        shown["OS-TRUST:trust"] = {"id": login.trust.id, "impersonation": login.trust.impersonation, **parties}
     if used := login.credential:
         shown["application_credential"] = {"id": used.id, "name": used.name, "restricted": not used.unrestricted}
     return {"token": shown}

@@ -7,7 +7,7 @@ from typing import Any
 
 from proxy.identity.members import Members
 from proxy.identity.profiles import DEFAULT_DOMAIN, Profile
-from proxy.identity.registry import Group
+from proxy.identity.registry import Group, Registry
 from proxy.identity.users import UserRecord
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.errors import ApiError
@@ -29,14 +29,14 @@ def _members(call: Call) -> Members:
     return Members(call.backend.identity)
 
 
-def _user(call: Call, record: UserRecord) -> Json:
+def _user(call: Call, registry: Registry, record: UserRecord) -> Json:
     user, profile = record.user, record.profile
     optional = {"email": user.email, "description": profile.description, "default_project_id": profile.default_project}
     return entity(
         call,
         "users",
         user.full_name,
-        name=user.name,
+        name=registry.user_name(user),
         domain_id=profile.domain,
         enabled=profile.enabled and not profile.missing,
         password_expires_at=None,
@@ -45,8 +45,13 @@ def _user(call: Call, record: UserRecord) -> Json:
     )
 
 
-def _users(call: Call, records: Iterable[UserRecord]) -> Json:
-    return collection(call, "users", (_user(call, one) for one in records), "name", "domain_id", "enabled")
+async def _one_user(call: Call, record: UserRecord) -> Json:
+    return _user(call, await call.backend.identity.registry(fresh=True), record)
+
+
+async def _users(call: Call, records: Iterable[UserRecord]) -> Json:
+    registry = await call.backend.identity.registry(fresh=True)
+    return collection(call, "users", (_user(call, registry, one) for one in records), "name", "domain_id", "enabled")
 
 
 async def _user_fields(call: Call) -> tuple[Fields, dict[str, Any], dict[str, Any]]:
@@ -65,28 +70,30 @@ async def _user_fields(call: Call) -> tuple[Fields, dict[str, Any], dict[str, An
 
 @routes.get("/users", Rule.ADMIN)
 async def list_users(call: Call) -> Json:
-    return _users(call, await call.backend.identity.users.all())
+    return await _users(call, await call.backend.identity.users.all())
 
 
 @routes.get("/users/{user}", Rule.USER)
 async def show_user(call: Call) -> Json:
-    return {"user": _user(call, await _members(call).user(self_or_admin(call, call.path("user"))))}
+    return {"user": await _one_user(call, await _members(call).user(self_or_admin(call, call.path("user"))))}
 
 
 @routes.post("/users", Rule.ADMIN, 201)
 async def create_user(call: Call) -> Json:
     fields, details, rest = await _user_fields(call)
     profile = Profile(domain=fields.text("domain_id", "") or DEFAULT_DOMAIN, **details)
-    return {"user": _user(call, await _members(call).create_user(fields.text("name"), profile, **rest))}
+    return {"user": await _one_user(call, await _members(call).create_user(fields.text("name"), profile, **rest))}
 
 
 @routes.patch("/users/{user}", Rule.ADMIN)
 async def update_user(call: Call) -> Json:
     old, (fields, changes, rest) = await _members(call).user(call.path("user")), await _user_fields(call)
-    unchanged(fields, name=old.user.name, domain_id=old.profile.domain)
+    unchanged(fields, domain_id=old.profile.domain)
     if changes.get("enabled") is False:
         _refuse_self(call)
-    return {"user": _user(call, await _members(call).update_user(old.user.full_name, **changes, **rest))}
+    if fields.values.get("name") is not None:
+        await _members(call).rename_user(old.user.full_name, fields.text("name"))
+    return {"user": await _one_user(call, await _members(call).update_user(old.user.full_name, **changes, **rest))}
 
 
 @routes.delete("/users/{user}", Rule.ADMIN, 204)
@@ -119,7 +126,8 @@ async def list_groups(call: Call) -> Json:
 async def list_groups_of_user(call: Call) -> Json:
     record = await _members(call).user(self_or_admin(call, call.path("user")))
     groups = map((await call.backend.identity.registry(fresh=True)).groups.get, record.profile.groups)
-    return collection(call, "groups", (_group(call, one) for one in groups if one), "name", "domain_id")
+    shown = (_group(call, one) | {"membership_expires_at": None} for one in groups if one)
+    return collection(call, "groups", shown, "name", "domain_id")
 
 
 @routes.get("/groups/{group}", Rule.ADMIN)
@@ -151,7 +159,7 @@ async def delete_group(call: Call) -> None:
 @routes.get("/groups/{group}/users", Rule.ADMIN)
 async def list_members(call: Call) -> Json:
     group, records = await named_group(call), await call.backend.identity.users.all()
-    return _users(call, (one for one in records if group.id in one.profile.groups))
+    return await _users(call, (one for one in records if group.id in one.profile.groups))
 
 
 @routes.get("/groups/{group}/users/{user}", Rule.ADMIN, 204)

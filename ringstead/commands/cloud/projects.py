@@ -49,7 +49,7 @@ def list_(data: Path, config: Path | None, as_json: bool) -> None:
         click.echo(json.dumps([asdict(one) for one in found]))
         return
     columns = ("project", "state", "domain", "description")
-    rows = [(one.name, "enabled" if one.enabled else "disabled", one.domain, one.description) for one in found]
+    rows = [(one.label, "enabled" if one.enabled else "disabled", one.domain, one.description) for one in found]
     print_table(columns, rows, left=columns)
 
 

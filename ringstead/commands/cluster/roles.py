@@ -94,9 +94,10 @@ def list_(project: str | None, user: str | None, data: Path, config: Path | None
         if project is not None:
             await Projects(identity).get(project)
         wanted = (await members.user(await user_id(identity, user, project))).user.full_name if user else None
+        grants, registry = await members.all_grants(effective=bool(user)), await identity.registry()
         rows = [
-            (place, held.value, record.user.full_name if record else "", group.name if group else "")
-            for place, held, record, group in await members.grants(effective=bool(user))
+            (place, registry.role_name(held), record.user.full_name if record else "", group.name if group else "")
+            for place, held, record, group in grants
         ]
         return [row for row in rows if project in (None, row[0]) and wanted in (None, row[2])]
 

@@ -121,9 +121,10 @@ async def _variables(
         raise RingsteadError(f"{name} can log in to {', '.join(possible)}; choose one with --project")
     if user is None:
         raise RingsteadError(f"{name} is disabled or has no role in an enabled project; see `ringstead role list`")
-    is_unique = len(await identity.users.namesakes(user.name, profile.domain)) == 1
+    login_name, project_name = registry.user_name(user), registry.project(user.project).current_name
+    is_unique = len(await identity.users.namesakes(login_name, profile.domain)) == 1
     domains = (registry.domain(profile.domain).name, registry.domain(registry.project(user.project).domain).name)
-    values = variables(url, region, user.name if is_unique else user.full_name, user.project, domains)
+    values = variables(url, region, login_name if is_unique else user.full_name, project_name, domains)
     if credential is None:
         return values
     made, secret = await members.create_credential(user, credential)

@@ -109,6 +109,7 @@ def list_(data: Path, config: Path | None, as_json: bool) -> None:
         return
     for one in users:
         kind = "  (admin)" if one["admin"] else "  (IAM)" if one["iam"] else ""
+        kind += f"  (renamed to {one['renamed_to']})" if "renamed_to" in one else ""
         click.echo(f"{one['user']}{kind}{'' if one['enabled'] else '  (disabled)'}  {' '.join(one['access_keys'])}")
 
 
@@ -176,12 +177,14 @@ def set_(name: str, new_password: bool, data: Path, config: Path | None, **given
 
 
 async def _with_roles(identity: Identity, record: UserRecord) -> dict[str, Any]:
-    from proxy.identity.scopes import assignments_of, is_enabled
+    from proxy.identity.scopes import assignments_of, is_enabled, system_role_ids
 
     registry = await identity.registry()
     held = assignments_of(record, registry)
+    name = registry.user_name(record.user)
     return describe(record.user) | {
-        "admin": any(role == "admin" for _, role in held),
+        **({} if name == record.user.name else {"renamed_to": name}),
+        "admin": any(role == "admin" for _, role in held) or "admin" in system_role_ids(record, registry),
         "enabled": is_enabled(record, registry),
         "roles": sorted({f"{project}:{role}" for project, role in held}),
     }

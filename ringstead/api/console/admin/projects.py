@@ -86,7 +86,7 @@ async def projects(visit: Visit) -> Page:
     table = Table(
         await _projects(visit).all(),
         {
-            "Project": lambda one: Link(one.name, "/projects/show", {"project": one.name}),
+            "Project": lambda one: Link(one.label, "/projects/show", {"project": one.name}),
             "State": _state,
             "Description": lambda one: one.description,
         },
@@ -104,7 +104,7 @@ async def show(visit: Visit) -> Page:
     quotas = Facts("Quotas", {one.label: one.cell() for one in await _limits(visit)}, [Button("/projects/quota", key)])
     grants = [one for one in await Members(visit.backend.identity).grants() if one.project == project.name]
     return Page(
-        project.name,
+        project.label,
         [Beside([quotas, role_table(grants, key)])],
         subtitle=(_state(project), project.description),
         crumbs=[Link("Projects", "/projects")],

@@ -93,7 +93,8 @@ async def users(visit: Visit) -> Page:
 async def show(visit: Visit) -> Page:
     record = await _members(visit).user(visit.exact("user"))
     key, profile = {"user": record.user.full_name}, record.profile
-    groups = filter(None, map((await visit.backend.identity.registry()).groups.get, profile.groups))
+    registry = await visit.backend.identity.registry()
+    groups = filter(None, map(registry.groups.get, profile.groups))
     protected = (await visit.sessions.profiles.get(record.user)).has_second_factor
     facts: dict[str, Cell] = {
         **{name: _COLUMNS[name](record) for name in ("State", "Email", "Created")},
@@ -101,6 +102,10 @@ async def show(visit: Visit) -> Page:
         "Second factor": Badge("on", "good") if protected else Badge("off"),
         "Groups": tuple(Link(group.name, "/users/group", {"group": group.id}) for group in groups),
     }
+    if (login_name := registry.user_name(record.user)) != record.user.name:
+        facts["Renamed to"] = login_name
+    if extra := [f"{registry.role_name(role)} in {scope}" for scope, role in profile.extra if registry.has_role(role)]:
+        facts["Custom and system roles"] = ", ".join(extra)
     roles = role_table([Grant(*one, record) for one in profile.assignments], key)
     keys = replace(key_table(visit, record), title="Access keys", buttons=[Button("/access-keys/create", key)])
     buttons = [Button(path, key) for path in _ACTIONS if _offers(visit, record, path)]

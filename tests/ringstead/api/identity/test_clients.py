@@ -63,7 +63,7 @@ def test_credentials_env_serves_both_clients(cloud: TestCluster, admin: Openstac
     assert admin.column("endpoint list --service image --interface public", "URL") == [f"{cloud.api_url}/image"]
     assert admin.column("region list", "Region") == ["one"]
     assert admin.column("role list") == ["ResellerAdmin", "admin", "guest", "member", "reader", "service"]
-    assert "not supported" in admin.fails("role create auditor")
+    assert "built in" in admin.fails("role delete reader")
 
 
 def test_a_team_from_start_to_end(cloud: TestCluster, admin: Openstack) -> None:
@@ -152,3 +152,34 @@ def test_commands_for_projects_and_roles(cloud: TestCluster, admin: Openstack) -
     ringstead(cloud, "role remove member --project olga --user olga")
     ringstead(cloud, "user remove olga")
     assert "olga" in ringstead(cloud, "project list").out
+
+
+def test_renaming_custom_roles_trusts_and_the_catalog(cloud: TestCluster, admin: Openstack) -> None:
+    """The manual's commands work, and `ringstead` shows what they changed."""
+    admin("project create crm")
+    for name in ("dora", "robot"):
+        admin(f"user create --password pw {name}")
+    admin("role create billing")
+    admin("implied role create billing --implied-role reader")
+    admin("role add --project crm --user dora billing")
+    admin("role add --system all --user robot reader")
+    admin("project set crm --name sales")
+    admin("user set dora --name doris")
+    admin("service create --name designate dns")
+    admin("region create north")
+    admin("endpoint create --region north dns public 'https://dns.example.com/$(project_id)s'")
+    variables = sourced(cloud, "doris", "pw")
+    assert (variables["OS_USERNAME"], variables["OS_PROJECT_NAME"]) == ("doris", "sales")
+    trust = admin.using(variables).json("trust create --project crm --role billing @default:dora @default:robot")
+    robot = {name: value for name, value in variables.items() if "PROJECT" not in name} | {"OS_USERNAME": "robot"}
+    trustee = admin.using(robot | {"OS_TRUST_ID": trust["id"]})
+    assert trustee.json("token issue")["project_id"] == "crm"
+    assert "https://dns.example.com/crm" in trustee("catalog show dns")
+    assert "doris" in admin.using(robot | {"OS_SYSTEM_SCOPE": "all"}).column("user list")
+    for command, shown in (
+        ("project list", "crm (renamed to sales)"),
+        ("user list", "@default:dora  (renamed to doris)"),
+        ("role list --project crm", "billing"),
+        ("role list --user robot", "/system"),
+    ):
+        assert shown in ringstead(cloud, command).out

@@ -75,7 +75,7 @@ async def test_what_is_not_supported_is_refused_by_name(api: ServedApi) -> None:
         ("POST", "projects", {"project": {"name": "demo"}}, 409, "already"),
         ("POST", "projects", {"project": {"name": "sub", "parent_id": "demo"}}, 400, "nested"),
         ("POST", "projects", {"project": {"name": "x", "options": {"immutable": True}}}, 400, "options.immutable"),
-        ("PATCH", "projects/demo", {"project": {"name": "new"}}, 400, "can't be changed"),
+        ("PATCH", "projects/demo", {"project": {"domain_id": "new"}}, 400, "can't be changed"),
         ("PATCH", "projects/demo", {"project": {"enabled": False}}, 409, "lock yourself out"),
         ("PATCH", "domains/default", {"domain": {"enabled": False}}, 409, "default domain"),
         ("DELETE", "users/demo:alice", None, 409, "lock yourself out"),
@@ -85,7 +85,7 @@ async def test_what_is_not_supported_is_refused_by_name(api: ServedApi) -> None:
         ("POST", credentials, {"application_credential": {"name": "x", "access_rules": [{}]}}, 400, "access_rules"),
         ("POST", credentials, {"application_credential": {"name": "x", "expires_at": "1970-01-01"}}, 400, "expired"),
         ("POST", "auth/tokens", {"auth": {"identity": {"methods": ["password", "totp"]}}}, 401, "methods"),
-        ("POST", "auth/tokens", {"auth": {"identity": {}, "scope": {"system": {"all": True}}}}, 401, "system"),
+        ("POST", "auth/tokens", {"auth": {"identity": {}, "scope": {"domain": {"id": "default"}}}}, 401, "domain"),
     ):
         answer = await admin.request(method, f"{V3}/{path}", json=body)
         assert (answer.status_code, said in answer.json()["error"]["message"]) == (status, True), answer.text
