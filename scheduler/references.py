@@ -25,6 +25,7 @@ from typing import Final, TypeVar
 from sqlalchemy import ColumnElement, Connection, String, cast, exists, or_, select
 
 from scheduler.claims.tables import SPANS
+from scheduler.disk_ids import cached_image
 from scheduler.drivers.hypervisor import PoolInventory, Unreachable
 from scheduler.errors import RequestError
 from scheduler.metadata import METADATA
@@ -34,7 +35,16 @@ from scheduler.records.networks import NetworkRecord, SubnetRecord
 from scheduler.records.pool_templates import PoolTemplateRecord
 from scheduler.records.qos import QosPolicyRecord
 from scheduler.records.tables import SERVERS, TASKS
-from scheduler.records.types import FlavorRecord, ImageRecord, SnapshotRecord, TaskState, Visibility, VolumeRecord
+from scheduler.records.templates import data_images
+from scheduler.records.types import (
+    FlavorRecord,
+    ImageRecord,
+    ServerRecord,
+    SnapshotRecord,
+    TaskState,
+    Visibility,
+    VolumeRecord,
+)
 
 R = TypeVar("R")
 
@@ -74,18 +84,36 @@ def volume_snapshot(connection: Connection, snapshot_id: str, project: str) -> t
 
 def usable(image: ImageRecord, project: str) -> bool:
     """Whether the project can see the image and make disks from it."""
-    return image.visibility is Visibility.PUBLIC or image.project == project
+    return image.project == project or is_offered(image, project)
+
+
+def is_offered(image: ImageRecord, project: str) -> bool:
+    """Whether the project can use the image without owning it."""
+    return image.visibility_name in ("public", "community") or bool(image.member_status(project))
+
+
+def _answers_to(image: ImageRecord, name: str, project: str) -> bool:
+    """Anybody can offer an image to anybody. Until that is accepted, only its whole id finds it."""
+    if image.id == name:
+        return usable(image, project)
+    return (
+        image.project == project or image.visibility is Visibility.PUBLIC or image.member_status(project) == "accepted"
+    )
 
 
 def find_image(connection: Connection, name: str, project: str | None, *, lock: bool = False) -> ImageRecord:
     """The image of that name or id that a project can use; with None, anybody's. NoSuchRecord, AmbiguousName.
 
-    A name means the project's own image before the cloud's, and that before another project's public one.
+    A name means the project's own image before the cloud's, then another project's public one, then a shared one.
     """
-    found = [each for each in store.matching(connection, ImageRecord, name) if project is None or usable(each, project)]
+    matches = store.matching(connection, ImageRecord, name)
+    found = [each for each in matches if project is None or _answers_to(each, name, project)]
     if not found:
         raise store.NoSuchRecord(f"there is no image {name[:60]!r}")
-    ranks = [(each.id != name, each.name != name, each.project != project, each.project != "") for each in found]
+    ranks = [
+        (each.id != name, each.name != name, each.project != project, each.project != "", _is_lent(each, project))
+        for each in found
+    ]
     best = [each for each, rank in zip(found, ranks, strict=True) if rank == min(ranks)]
     if len(best) > 1:
         raise store.AmbiguousName(
@@ -97,10 +125,14 @@ def find_image(connection: Connection, name: str, project: str | None, *, lock: 
     return image
 
 
+def _is_lent(image: ImageRecord, project: str | None) -> bool:
+    return project is not None and bool(image.member_status(project))
+
+
 def imported_template(connection: Connection, name: str, project: str) -> ImageRecord | None:
     """The image of that name or id, if it is a template that the project can use."""
     found = [each for each in store.matching(connection, ImageRecord, name) if name in (each.id, each.name)]
-    return next((each for each in found if each.template and usable(each, project)), None)
+    return next((each for each in found if each.template and _answers_to(each, name, project)), None)
 
 
 def pool_templates(connection: Connection, pools: Collection[PoolInventory]) -> dict[str, PoolTemplateRecord]:
@@ -216,6 +248,21 @@ def repeated(
     if connection.scalar(select(or_(*_uses(chosen, project)))) or any(chosen in _ids_in(pool) for pool in pools):
         raise store.NameTaken(f"the id {chosen} is in use; send the request with a new one")
     return None
+
+
+def check_new_image_id(connection: Connection, chosen: str, project: str, pools: Collection[PoolInventory]) -> None:
+    """NameTaken unless no image has ever had this id, and nothing else has it.
+
+    An earlier release leaves no record of a deletion, so the traces of its images are looked for too.
+    """
+    if (
+        repeated(connection, ImageRecord, chosen, project, pools)
+        or store.count_of(connection, ImageRecord, name=chosen)
+        or any(store.count_of(connection, kind, image_id=chosen) for kind in (ServerRecord, VolumeRecord))
+        or any(chosen == cached_image(disk.disk_id) for pool in pools for disk in pool.disks)
+        or any(chosen == disk.id for each in store.all_of(connection, ImageRecord) for disk in data_images(each))
+    ):
+        raise store.NameTaken(f"the id {chosen} is in use; send the request with a new one")
 
 
 def _uses(chosen: str, project: str) -> list[ColumnElement[bool]]:

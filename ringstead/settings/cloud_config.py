@@ -38,6 +38,13 @@ def _check_domain(domain: str) -> None:
         raise ValueError(f"{domain[:60]!r} is not a DNS domain in lower case, such as cloud.example.com")
 
 
+def _check_allow_list(entries: tuple[str, ...]) -> None:
+    if entries:  # every command loads the settings, and few need the scheduler
+        from scheduler.images.allow_list import AllowList
+
+        AllowList.parse(entries)
+
+
 def _check_forwarders(addresses: tuple[str, ...]) -> None:
     if len(addresses) > 3:
         raise ValueError("name at most 3 DNS servers")
@@ -149,6 +156,12 @@ class ControllerConfig(ServiceConfig):
     )
     project_images_gib: int = setting(
         100, "What the images of one project may take before its uploads are refused. GiB.", minimum=0, maximum=1 << 20
+    )
+    image_import_allow: tuple[str, ...] = setting(
+        (),
+        "URL prefixes from which projects may import images, such as https://cloud.debian.org/images/, and the networks "
+        "that are not public but that their hosts may be in. Empty: imports from URLs are refused.",
+        check=_check_allow_list,
     )
     router_image: str = setting(
         "",

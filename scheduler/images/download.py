@@ -1,8 +1,11 @@
 """Images from a URL, and the checksums that their publishers give.
 
-The command downloads, not the controller: a URL reaches only what its user can reach anyway. Proxy variables apply.
+For the operator, a URL reaches whatever this machine reaches, and proxy variables apply. For a project, an allow list
+decides. No proxy is used then, because it would resolve names that were not checked.
 
-Invariant: no message holds a URL's password or query, which may be a signature.
+Invariants:
+- No message holds a URL's password or query, which may be a signature.
+- With an allow list, a connection goes to the very address that was checked, for the first URL and for every redirect.
 """
 
 from __future__ import annotations
@@ -11,15 +14,17 @@ import hashlib
 import http.client
 import re
 import shutil
+import socket
 import urllib.error
 import urllib.request
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from scheduler.drivers.limits import DISK_BYTES_MAX
 from scheduler.errors import RequestError
+from scheduler.images.allow_list import AllowList
 from scheduler.images.formats import BadImage, truncated
 
 STALL_S: Final = 60.0
@@ -69,16 +74,66 @@ def public_part(url: str) -> str:
     return re.sub(r"//[^/]*@", "//", url, count=1).partition("?")[0]
 
 
-def download(url: str, target: Path, progress: Callable[[float], None]) -> None:
+class _ListedOnly(urllib.request.AbstractHTTPHandler):
+    """Opens the first URL and each redirect, if the allow list admits it."""
+
+    def __init__(self, allowed: AllowList) -> None:
+        super().__init__()
+        self._allowed = allowed
+
+    def default_open(self, request: urllib.request.Request) -> http.client.HTTPResponse:
+        if not self._allowed.admits_url(request.full_url):
+            raise BadImage(f"{public_part(request.full_url)[:200]!r} is not on the operator's allow list")
+        kind = http.client.HTTPSConnection if request.type == "https" else http.client.HTTPConnection
+
+        def connection(host: str, **options: Any) -> http.client.HTTPConnection:
+            made = kind(host, **options)
+            made._create_connection = self._connect  # type: ignore[attr-defined]  # TLS still checks the URL's name
+            return made
+
+        return self.do_open(connection, request)  # type: ignore[arg-type]
+
+    http_request = https_request = urllib.request.AbstractHTTPHandler.do_request_
+
+    def _connect(self, place: tuple[str, int], timeout_s: float, _source: object) -> socket.socket:
+        host, port = place
+        failure: Exception = BadImage(f"{host} has no address that the operator's allow list admits")
+        for *_, (address, *_) in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM):
+            if self._allowed.admits_address(host.lower(), port, str(address)):
+                try:
+                    return socket.create_connection((str(address), port), timeout_s)
+                except OSError as error:
+                    failure = error
+        raise failure
+
+
+class _Redirects(urllib.request.HTTPRedirectHandler):
+    """Follows a redirect without reading its body, which may have no end."""
+
+    def redirect_request(self, request: urllib.request.Request, body: Any, *rest: Any) -> urllib.request.Request | None:  # type: ignore[override]
+        body.close()
+        return super().redirect_request(request, body, *rest)
+
+
+def _opener(allowed: AllowList | None) -> urllib.request.OpenerDirector:
+    if allowed is None:
+        return urllib.request.build_opener()
+    opener, stock = urllib.request.OpenerDirector(), urllib.request
+    for handler in (_ListedOnly(allowed), _Redirects(), stock.HTTPErrorProcessor(), stock.HTTPDefaultErrorHandler()):
+        opener.add_handler(handler)
+    return opener
+
+
+def download(url: str, target: Path, progress: Callable[[float], None], allowed: AllowList | None = None) -> None:
     """Write what a URL serves to a file, following redirects. BadImage, OSError."""
     if not is_url(url) or re.match(r"[^/]*//[^/]*@", url):
         raise BadImage("only http and https URLs without a user and password are downloaded")
     room_bytes = min(DISK_BYTES_MAX, shutil.disk_usage(target.parent).free)
     try:
         request = urllib.request.Request(url.strip().replace(" ", "%20"), headers={"User-Agent": "ringstead"})
-        with urllib.request.urlopen(request, timeout=STALL_S) as answer, target.open("wb") as file:
+        with _opener(allowed).open(request, timeout=STALL_S) as answer, target.open("wb") as file:
             promised = int(answer.headers.get("Content-Length", 0))
-            while max(promised, file.tell()) <= room_bytes and (piece := answer.read(_PIECE_BYTES)):
+            while max(promised, file.tell()) <= room_bytes and (piece := answer.read1(_PIECE_BYTES)):
                 file.write(piece)
                 progress(file.tell() / promised if promised else 0.0)
     except BadImage:  # from `progress`; it is a ValueError too

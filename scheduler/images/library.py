@@ -21,6 +21,10 @@ class ImageLibrary(Protocol):
         """The bytes of an image."""
         ...
 
+    def part(self, image: ImageRecord, start: int, size_bytes: int) -> ImageSource:
+        """Some of them, from the offset `start`."""
+        ...
+
     async def save(self, object_name: str, pieces: AsyncIterator[bytes]) -> tuple[int, str]:
         """Store the pieces under that name; size and MD5 (hex). ImageUnreadable."""
         ...

@@ -11,7 +11,7 @@ import hashlib
 import os
 import shutil
 import tempfile
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -20,6 +20,8 @@ import trio
 
 from scheduler.errors import SchedulerError
 from scheduler.images import formats
+from scheduler.images.allow_list import AllowList
+from scheduler.images.download import download
 from scheduler.images.library import ImageLibrary, ImageUnreadable
 from scheduler.images.prepare import Prepared, identify, may_be_raw, prepare
 
@@ -65,12 +67,44 @@ async def receive(
 
     RequestError, TooLarge, NoScratchRoom, ImageUnreadable, OSError.
     """
+
+    async def fill(path: Path) -> str:
+        async with await trio.open_file(path, "wb") as file:
+            return await _spool(pieces, file.wrapped, lambda: _check_room(path.parent, bytes_max))
+
+    return await _receive(library, name, fill, declared, bytes_max)
+
+
+async def receive_url(
+    library: ImageLibrary, name: str, url: str, allowed: AllowList, declared: str, bytes_max: int
+) -> Received:
+    """As `receive`, for the file that a URL serves."""
+
+    def fetch(path: Path) -> str:
+        def watch(done: float) -> None:
+            trio.from_thread.check_cancelled()
+            _check_room(path.parent, bytes_max)
+
+        download(url, path, watch, allowed)
+        watch(1.0)
+        with path.open("rb") as file:
+            return hashlib.file_digest(file, "sha512").hexdigest()
+
+    async def fill(path: Path) -> str:
+        return await trio.to_thread.run_sync(fetch, path, abandon_on_cancel=True)
+
+    return await _receive(library, name, fill, declared, bytes_max)
+
+
+async def _receive(
+    library: ImageLibrary, name: str, fill: Callable[[Path], Awaitable[str]], declared: str, bytes_max: int
+) -> Received:
+    """`fill` writes the file, and returns its SHA-512."""
     # /tmp is often in memory, and images are large.
     parent = "/var/tmp" if "TMPDIR" not in os.environ and os.access("/var/tmp", os.W_OK) else None
     with tempfile.TemporaryDirectory(prefix="ringstead-image-", dir=parent) as folder:
         path = Path(folder, "upload")
-        async with await trio.open_file(path, "wb") as file:
-            sha512 = await _spool(pieces, file.wrapped, lambda: _check_room(path.parent, bytes_max))
+        sha512 = await fill(path)
         found, prepared = await trio.to_thread.run_sync(_prepare, path, declared, bytes_max)
         original = disk = await _save(library, name, path)
         try:

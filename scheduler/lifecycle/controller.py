@@ -33,6 +33,7 @@ from scheduler.lifecycle.backups.planner import run_planner
 from scheduler.lifecycle.chooser import RingChooser
 from scheduler.lifecycle.executor import Executor, ExecutorSettings
 from scheduler.lifecycle.fencing import Fencer
+from scheduler.lifecycle.image_transfers import ImageTransfers
 from scheduler.lifecycle.machine import MACHINES
 from scheduler.lifecycle.metrics.monitor import Monitor
 from scheduler.lifecycle.networking import keeper
@@ -115,6 +116,7 @@ class Controller:
             thin_ratio=self._settings.thin_ratio,
         )
         self.watcher = Watcher(tools)
+        self.image_transfers = ImageTransfers(tools)
         self.fencer = None if secrets is None else Fencer(tools, secrets)
         self.summaries = Summaries()
         self.monitor = Monitor(tools.pools)
@@ -141,6 +143,7 @@ class Controller:
             await nursery.start(self.executor.run)
             nursery.start_soon(self._keep_looking)
             nursery.start_soon(self._keep_house)
+            nursery.start_soon(self.image_transfers.run)
             nursery.start_soon(keep_sweeping, self.tools)
             nursery.start_soon(keep_limits, self.tools, self._settings.look_s)
             if self.fencer is not None:
@@ -259,6 +262,11 @@ class Controller:
         answer = await self.tools.database.transact(carry_out)
         self.executor.wake()
         return answer
+
+    def start_soon(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Run work that outlives its request and ends with the controller. It must raise nothing."""
+        assert self._nursery is not None
+        self._nursery.start_soon(work)
 
     async def read(self, work: Callable[[Connection], T]) -> T:
         """Look something up."""

@@ -471,6 +471,8 @@ def withdraw(desk: TransactionContext, task: TaskRecord) -> None:
 def ready_image(connection: Connection, name: str, project: str = "", *, lock: bool = False) -> ImageRecord:
     """The image of that name, if the project can use it. NoSuchRecord, WrongStateForThis."""
     image = find_image(connection, name, project, lock=lock)
+    if image.is_deactivated:
+        raise RequestError(f"image {image.name} is deactivated")
     if image.state is not ImageState.READY:
         raise WrongStateForThis(f"image {image.name} is {image.state.value}{f': {image.fault}' if image.fault else ''}")
     return image

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
+from scheduler.images.allow_list import AllowList
 from scheduler.records.networks import Protection
 
 
@@ -16,6 +17,7 @@ class SelfService:
     router_image      a public image, or else a template of the pools
     image_bytes_max   what the images of one project may take in the object store before uploads are refused
     ssh_keys          public keys that every new server from an image gets besides its own
+    image_imports     from where projects may import images
     """
 
     vlans: range = range(0)
@@ -25,6 +27,7 @@ class SelfService:
     router_flavor: str = "small"
     image_bytes_max: int = 100 << 30
     ssh_keys: tuple[str, ...] = ()
+    image_imports: AllowList = field(default_factory=AllowList)
 
     def usual_protection(self, *, shared: bool, external: bool) -> Protection:
         """The protection of a network whose request names none.

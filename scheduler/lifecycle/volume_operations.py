@@ -40,7 +40,8 @@ from scheduler.lifecycle.zones import RecordedZones
 from scheduler.placement.request import MEMORY_MIB_MAX, VCPUS_MAX
 from scheduler.placement.resources import Sr
 from scheduler.records import store
-from scheduler.records.templates import Template
+from scheduler.records.deleted_images import DeletedImageRecord
+from scheduler.records.templates import Template, data_images
 from scheduler.records.types import (
     Firmware,
     FlavorRecord,
@@ -118,7 +119,8 @@ def create_volume(
     if image:
         source = find_image(desk.connection, image, project)
         if source.state is not ImageState.READY:
-            raise WrongStateForThis(f"image {source.name} is {source.state.value}")
+            state = "deactivated" if source.is_deactivated else source.state.value
+            raise WrongStateForThis(f"image {source.name} is {state}")
         size_bytes = size_bytes or max(source.disk_bytes, source.min_disk_bytes)
         check_minimums(source, size_bytes)
         if size_bytes < source.disk_bytes:
@@ -396,4 +398,7 @@ def remove_image(desk: TransactionContext, name: str) -> ImageRecord:
     if building or image.state is ImageState.SAVING:
         raise InUse(f"image {image.name} is being used; wait until that is done")
     store.remove(desk.connection, ImageRecord, image.id)
+    for each in (image, *data_images(image)):
+        if store.find(desk.connection, DeletedImageRecord, each.id) is None:
+            store.add(desk.connection, DeletedImageRecord(each.id))
     return image

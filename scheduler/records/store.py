@@ -41,6 +41,7 @@ from scheduler.records.aggregates import AGGREGATES, AggregateRecord
 from scheduler.records.backups import BACKUPS, SCHEDULES, BackupRecord, ScheduleRecord
 from scheduler.records.bmcs import HOST_BMCS, BmcRecord
 from scheduler.records.console_tokens import CONSOLE_TOKENS, ConsoleTokenRecord
+from scheduler.records.deleted_images import DELETED_IMAGES, DeletedImageRecord
 from scheduler.records.guest_services import GUEST_SERVICES, GuestServicesRecord
 from scheduler.records.pool_templates import POOL_TEMPLATES, PoolTemplateRecord
 from scheduler.records.types import (
@@ -70,6 +71,7 @@ TABLES: Final[Mapping[type[Any], Table]] = {
     GuestServicesRecord: GUEST_SERVICES,
     HostRecord: tables.HOSTS,
     ImageRecord: tables.IMAGES,
+    DeletedImageRecord: DELETED_IMAGES,
     PoolRecord: tables.POOLS,
     PoolTemplateRecord: POOL_TEMPLATES,
     ServerRecord: tables.SERVERS,
@@ -98,6 +100,7 @@ NOUNS: Final[Mapping[type[Any], str]] = {
     GuestServicesRecord: "record of guest services",
     HostRecord: "host",
     ImageRecord: "image",
+    DeletedImageRecord: "deleted image",
     PoolRecord: "pool",
     PoolTemplateRecord: "template",
     ServerRecord: "server",

@@ -74,6 +74,11 @@ IMAGES = Table(
     Column("upload_bytes", BigInteger, nullable=False, server_default="0"),
     Column("upload_md5", String(64), nullable=False, server_default=""),
     Column("upload_sha512", String(128), nullable=False, server_default=""),
+    Column("sharing", String(16), nullable=False, server_default=""),
+    Column("members", JSON, nullable=False, server_default="{}"),
+    Column("transfer", String(16), nullable=False, server_default=""),
+    Column("transfer_id", String(64), nullable=False, server_default=""),
+    Column("transfer_heartbeat", BigInteger, nullable=False, server_default="0"),
     UniqueConstraint("project", "name"),
 )
 POOLS = Table(

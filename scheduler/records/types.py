@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum, StrEnum
-from typing import Any
+from typing import Any, Final
 
 from scheduler.records.json_fields import OMIT_DEFAULT, JsonFields
 
@@ -78,6 +78,30 @@ class Visibility(Enum):
 
     PUBLIC = "public"
     PRIVATE = "private"
+
+
+class Sharing(Enum):
+    """Who else can use a private image. It is no `Visibility`, so that an earlier release sees the image as private."""
+
+    NONE = ""
+    MEMBERS = "shared"
+    COMMUNITY = "community"
+    """Every project, but only by its id, and in lists only on request."""
+
+
+class Transfer(Enum):
+    """How far the file of a queued image has come. It is no `ImageState`, because an earlier release must read those."""
+
+    NONE = ""
+    SAVING = "saving"
+    IMPORTING = "importing"
+    STAGED = "staged"
+    """The file is stored, and waits for its owner's request to import it."""
+
+
+DEACTIVATED: Final = "it is deactivated"
+DEACTIVATED_BY_OPERATOR: Final = "an administrator has deactivated it"
+"""Faults of an image in `ImageState.ERROR`. So no release makes disks from a deactivated image."""
 
 
 class TaskState(Enum):
@@ -150,6 +174,28 @@ class ImageRecord:
     upload_bytes: int = 0
     upload_md5: str = ""
     upload_sha512: str = ""
+    sharing: Sharing = Sharing.NONE
+    members: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    """By project: `status`, `created_s` and `updated_s`. They count only while `sharing` is `MEMBERS`."""
+    transfer: Transfer = Transfer.NONE
+    transfer_id: str = ""
+    transfer_heartbeat: int = 0
+    """See `scheduler.lifecycle.image_transfers`."""
+
+    @property
+    def visibility_name(self) -> str:
+        """public, private, shared or community."""
+        return "public" if self.visibility is Visibility.PUBLIC else self.sharing.value or "private"
+
+    @property
+    def is_deactivated(self) -> bool:
+        """Whether it is whole, but must not be used."""
+        return self.state is ImageState.ERROR and self.fault in (DEACTIVATED, DEACTIVATED_BY_OPERATOR)
+
+    def member_status(self, project: str) -> str:
+        """pending, accepted or rejected; empty unless the image is shared with the project."""
+        is_member = self.visibility_name == "shared" and project in self.members
+        return str(self.members[project]["status"]) if is_member else ""
 
     @property
     def as_uploaded(self) -> ImageRecord:

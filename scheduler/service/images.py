@@ -15,8 +15,8 @@ from scheduler.lifecycle.image_catalog import IMAGE_RAM_MIB_MAX, check_labels
 from scheduler.lifecycle.operations import TransactionContext
 from scheduler.records import store
 from scheduler.records.templates import Template, data_images
-from scheduler.records.types import Firmware, FlavorRecord, ImageRecord, Visibility
-from scheduler.references import find_image
+from scheduler.records.types import Firmware, FlavorRecord, ImageRecord, Sharing, Visibility
+from scheduler.references import find_image, is_offered
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.service import Context, InProject, Request
 
@@ -95,7 +95,7 @@ def visible_image(context: Context, connection: Connection, name: str, project: 
 def _sees(context: Context, image: ImageRecord) -> bool:
     """A private image of the cloud itself is for those who may see its pools."""
     kind = "image" if image.project else "pool"
-    return image.visibility is Visibility.PUBLIC or context.sees(kind, image.name, image.project)
+    return is_offered(image, context.caller.project) or context.sees(kind, image.name, image.project)
 
 
 def own_image(context: Context, connection: Connection, name: str, project: str) -> ImageRecord:
@@ -147,17 +147,28 @@ class RegisterImage(Request[ImageRecord]):
 
 @dataclass(frozen=True)
 class ListImages(Request[tuple[ImageRecord, ...]]):
-    """All, or those that a project can use."""
+    """All, or those that a project can use.
+
+    Any project can offer an image to any other. So of those shared with it, a project gets the ones of `member_status`
+    (or `all`), and other projects' community images only with `community`.
+    """
 
     action: ClassVar[str] = "image.list"
     project: str = ""
+    member_status: str = "accepted"
+    community: bool = False
 
     async def perform(self, context: Context) -> tuple[ImageRecord, ...]:
-        return tuple(
-            each
-            for each in await context.controller.read(lambda c: store.all_of(c, ImageRecord))
-            if each.visibility is Visibility.PUBLIC or (self.project in ("", each.project) and _sees(context, each))
-        )
+        found = await context.controller.read(lambda c: store.all_of(c, ImageRecord))
+        project = context.searched(self.project)
+        return tuple(each for each in found if self._is_wanted(each, project) and _sees(context, each))
+
+    def _is_wanted(self, image: ImageRecord, project: str) -> bool:
+        if image.visibility is Visibility.PUBLIC or project in ("", image.project):
+            return True
+        if status := image.member_status(project):
+            return self.member_status in (status, "all")
+        return self.community and image.sharing is Sharing.COMMUNITY
 
 
 @dataclass(frozen=True, slots=True)

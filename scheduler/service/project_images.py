@@ -2,11 +2,13 @@
 
 An image stays `queued` while its file arrives, and becomes `ready` in one transaction after its objects are stored. So a
 broken upload or a dead controller leaves an image that takes another upload, and of two uploads at once one wins.
+`ImageRecord.transfer` only says how far the file has come.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field, fields, replace
 from typing import Any, ClassVar, Final
 
@@ -20,9 +22,19 @@ from scheduler.images import receive
 from scheduler.images.formats import BadImage
 from scheduler.lifecycle.display_names import displayed, names_for
 from scheduler.lifecycle.image_catalog import IMAGE_RAM_MIB_MAX, check_labels
-from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis, check_name
+from scheduler.lifecycle.operations import TransactionContext, WrongStateForThis, check_id, check_name
 from scheduler.records import store
-from scheduler.records.types import Firmware, ImageRecord, ImageState, Visibility
+from scheduler.records.types import (
+    DEACTIVATED,
+    DEACTIVATED_BY_OPERATOR,
+    Firmware,
+    ImageRecord,
+    ImageState,
+    Sharing,
+    Transfer,
+    Visibility,
+)
+from scheduler.references import check_new_image_id
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.images import own_image, visible_image
 from scheduler.service.service import Context, InProject, Request
@@ -34,7 +46,7 @@ MEMORY_MIB_MAX: Final = IMAGE_RAM_MIB_MAX
 
 @dataclass(frozen=True, slots=True)
 class ImageSettings:
-    """The fields of `ImageRecord` that an owner sets. `name` need not be unique."""
+    """The fields of `ImageRecord` that an owner sets. `name` need not be unique, and `owner` is empty unless it changes."""
 
     name: str = ""
     visibility: Visibility = Visibility.PRIVATE
@@ -46,6 +58,8 @@ class ImageSettings:
     min_ram_mib: int = 0
     tags: tuple[str, ...] = ()
     properties: Mapping[str, str] = field(default_factory=dict)
+    sharing: Sharing = Sharing.NONE
+    owner: str = ""
 
 
 def _checked(context: Context, connection: Connection, image: ImageRecord, wanted: ImageSettings) -> dict[str, Any]:
@@ -54,7 +68,7 @@ def _checked(context: Context, connection: Connection, image: ImageRecord, wante
         context.require_operator("make an image public")
     elif wanted.visibility is Visibility.PUBLIC and wanted.name != displayed(image):
         context.require_operator("rename a public image, which other projects may know by its name")
-    if wanted.upload_format != image.upload_format and image.state is not ImageState.QUEUED:
+    if wanted.upload_format != image.upload_format and not _takes_a_file(image):
         raise WrongStateForThis(f"image {image.name} has its file already, so its format stays")
     if wanted.upload_format not in ("", *receive.FORMATS):
         raise RequestError(f"disk format {wanted.upload_format[:20]!r} is none of {', '.join(receive.FORMATS)}")
@@ -64,23 +78,43 @@ def _checked(context: Context, connection: Connection, image: ImageRecord, wante
         )
     check_labels(wanted.properties, wanted.tags)
     values = asdict(wanted) | {"name": image.name, "tags": tuple(sorted({*wanted.tags}))}
-    if not image.name or wanted.name != displayed(image):
-        values |= names_for(connection, ImageRecord, image.id, wanted.name, project=image.project)
+    if wanted.visibility is Visibility.PUBLIC:
+        values["sharing"] = Sharing.NONE
+    project = values.pop("owner") or image.project
+    if project != image.project:
+        context.require_operator("give an image to another project")
+        values["project"] = check_name("project", project)
+    if not image.name or wanted.name != displayed(image) or project != image.project:
+        values |= names_for(connection, ImageRecord, image.id, wanted.name, project=project)
     return values
+
+
+def _takes_a_file(image: ImageRecord) -> bool:
+    """Also during an upload: a client that has lost its connection starts another before the first has timed out."""
+    return image.state is ImageState.QUEUED and image.transfer in (Transfer.NONE, Transfer.SAVING)
 
 
 @dataclass(frozen=True)
 class QueueImage(InProject[ImageRecord]):
-    """An image that waits for `UploadImage`. `name` goes before the one in `settings`."""
+    """An image that waits for `UploadImage`. `name` goes before the one in `settings`. `id` is a new UUID, or empty."""
 
     action: ClassVar[str] = "image.queue"
     settings: ImageSettings = field(default_factory=ImageSettings)
+    id: str = ""
 
     async def perform(self, context: Context) -> ImageRecord:
+        pools = context.inventories()
+        if self.id and len(pools) < len(context.controller.tools.pools.links):
+            message = "a pool has not answered yet, so a chosen id can't be checked; leave it out, or try again later"
+            raise ServiceError(ErrorKind.UNAVAILABLE, message)
+
         def create(transaction: TransactionContext) -> ImageRecord:
+            image_id = check_id(self.id) if self.id else transaction.new_id()
+            if self.id:
+                check_new_image_id(transaction.connection, image_id, self.project, pools)
             if store.count_of(transaction.connection, ImageRecord, project=self.project) >= IMAGES_MAX:
                 raise ServiceError(ErrorKind.QUOTA, f"a project has at most {IMAGES_MAX} images; delete one")
-            blank = ImageRecord(transaction.new_id(), "", ImageState.QUEUED, "", 0, 0, "", "", transaction.now_s)
+            blank = ImageRecord(image_id, "", ImageState.QUEUED, "", 0, 0, "", "", transaction.now_s)
             blank = replace(blank, project=check_name("project", self.project), visibility=Visibility.PRIVATE)
             image = replace(
                 blank, **_checked(context, transaction.connection, blank, replace(self.settings, name=self.name))
@@ -103,7 +137,8 @@ class UpdateImage(Request[ImageRecord]):
     async def perform(self, context: Context) -> ImageRecord:
         def update(transaction: TransactionContext) -> ImageRecord:
             image = own_image(context, transaction.connection, self.name, self.project)
-            before = ImageSettings(**{each.name: getattr(image, each.name) for each in fields(ImageSettings)})
+            kept = (each.name for each in fields(ImageSettings) if each.name != "owner")
+            before = ImageSettings(**{name: getattr(image, name) for name in kept})
             wanted = self.edit(replace(before, name=displayed(image)))
             values = _checked(context, transaction.connection, image, wanted) | {"updated_s": transaction.now_s}
             store.change(transaction.connection, ImageRecord, image.id, **values)
@@ -113,67 +148,137 @@ class UpdateImage(Request[ImageRecord]):
 
 
 @dataclass(frozen=True)
+class ActivateImage(Request[None]):
+    """Stop or allow the use of an image. What an administrator has stopped, only an administrator allows again."""
+
+    action: ClassVar[str] = "image.activate"
+    name: str
+    project: str
+    active: bool = True
+
+    async def perform(self, context: Context) -> None:
+        def switch(transaction: TransactionContext) -> None:
+            image = own_image(context, transaction.connection, self.name, self.project)
+            if image.state is not ImageState.READY and not image.is_deactivated:
+                message = f"image {image.name} is {image.state.value}; only active ones are deactivated and reactivated"
+                raise ServiceError(ErrorKind.FORBIDDEN, message)
+            if image.fault == DEACTIVATED_BY_OPERATOR:
+                context.require_operator("change what an administrator has deactivated")
+            fault = "" if self.active else DEACTIVATED_BY_OPERATOR if context.is_operator else DEACTIVATED
+            values = {"state": ImageState.ERROR if fault else ImageState.READY, "updated_s": transaction.now_s}
+            store.change(transaction.connection, ImageRecord, image.id, fault=fault, **values)
+
+        await context.controller.request(switch)
+
+
+@dataclass(frozen=True)
 class UploadImage(Request[ImageRecord]):
-    """Give a queued image its file. `size_bytes`, if it is known, lets too large a file be refused before it is read."""
+    """Give a queued image its file. `size_bytes`, if it is known, lets too large a file be refused before it is read.
+
+    With `stage`, the image stays queued until `ImportStagedImage`.
+    """
 
     action: ClassVar[str] = "image.upload"
     name: str
     project: str
     pieces: AsyncIterator[bytes]
     size_bytes: int = 0
+    stage: bool = False
 
     async def perform(self, context: Context) -> ImageRecord:
-        try:
-            return await self._upload(context)
-        except receive.TooLarge:
-            limit_gib = context.controller.self_service.image_bytes_max / (1 << 30)
-            message = f"the images of a project may take {limit_gib:g} GiB, and this one does not fit; delete another"
-            raise ServiceError(ErrorKind.QUOTA, message) from None
-        except (receive.NoScratchRoom, OSError) as error:
-            raise ServiceError(ErrorKind.UNAVAILABLE, f"the controller cannot take the image: {error}") from error
-        except BadImage as error:
-            raise RequestError(f"the image's file is refused: {error}") from None
+        def begin(transaction: TransactionContext) -> tuple[ImageRecord, int]:
+            image = own_image(context, transaction.connection, self.name, self.project)
+            return begin_transfer(context, transaction, image, Transfer.SAVING, self.size_bytes)
 
-    async def _upload(self, context: Context) -> ImageRecord:
-        controller = context.controller
-        queued, room_bytes = await controller.read(lambda c: self._queued(context, c, self.name, self.size_bytes))
-        name = f"image-{controller.tools.new_id()}"
-        got = await receive.receive(context.images, name, self.pieces, queued.upload_format, room_bytes)
+        with explained_failures(context):
+            image, room_bytes = await context.controller.request(begin)
+            async with context.controller.image_transfers.running(image):
+                name = f"image-{image.transfer_id}"
+                got = await receive.receive(context.images, name, self.pieces, image.upload_format, room_bytes)
+                return await record_file(context, image, got, stage=self.stage)
 
-        def finish(transaction: TransactionContext) -> ImageRecord:
-            size_bytes = sum(each.size_bytes for each in {got.original, got.disk})
-            image, _ = self._queued(context, transaction.connection, queued.id, size_bytes)
-            image = replace(_filled(image, got), updated_s=transaction.now_s)
-            store.change(transaction.connection, ImageRecord, image.id, **asdict(image))
-            return image
 
-        try:
-            with trio.CancelScope(shield=True):
-                image = await controller.request(finish)
-        except SchedulerError:  # after a failure of the database, the image may be recorded
-            await receive.discard(context.images, got.original, got.disk)
-            raise
+@contextmanager
+def explained_failures(context: Context) -> Iterator[None]:
+    """Turns what `scheduler.images.receive` raises into ServiceError and RequestError."""
+    try:
+        yield
+    except receive.TooLarge:
+        limit_gib = context.controller.self_service.image_bytes_max / (1 << 30)
+        message = f"the images of a project may take {limit_gib:g} GiB, and this one does not fit; delete another"
+        raise ServiceError(ErrorKind.QUOTA, message) from None
+    except (receive.NoScratchRoom, OSError) as error:
+        raise ServiceError(ErrorKind.UNAVAILABLE, f"the controller cannot take the image: {error}") from error
+    except BadImage as error:
+        raise RequestError(f"the image's file is refused: {error}") from None
+
+
+def begin_transfer(
+    context: Context, transaction: TransactionContext, image: ImageRecord, kind: Transfer, size_bytes: int = 0
+) -> tuple[ImageRecord, int]:
+    """The locked image with a new transfer, and the room that its project has left. WrongStateForThis, TooLarge."""
+    _require_no_file(image)
+    room_bytes = _room_bytes(context, transaction.connection, image.project, size_bytes)
+    values: dict[str, Any] = {"transfer": kind, "transfer_id": transaction.new_id(), "fault": ""}
+    store.change(transaction.connection, ImageRecord, image.id, **values)
+    return replace(image, **values), room_bytes
+
+
+async def record_file(
+    context: Context, begun: ImageRecord, got: receive.Received, *, stage: bool = False
+) -> ImageRecord:
+    """End a transfer with the objects that it has stored. They are removed if the image can't take them any more."""
+
+    def finish(transaction: TransactionContext) -> ImageRecord:
+        image = store.get(transaction.connection, ImageRecord, begun.id, lock=True)
+        context.require("image", image.name, image.project)
+        if begun.transfer is Transfer.SAVING:
+            _require_no_file(image)
+        elif image.transfer_id != begun.transfer_id or image.state is not ImageState.QUEUED:
+            raise WrongStateForThis(f"the import of image {image.name} was given up")
+        size_bytes = sum(each.size_bytes for each in {got.original, got.disk})
+        _room_bytes(context, transaction.connection, image.project, size_bytes)
+        image = replace(_filled(image, got), updated_s=transaction.now_s)
+        if stage:
+            image = replace(image, state=ImageState.QUEUED, transfer=Transfer.STAGED)
+        store.change(transaction.connection, ImageRecord, image.id, **asdict(image))
         return image
 
-    def _queued(self, context: Context, connection: Connection, name: str, size_bytes: int) -> tuple[ImageRecord, int]:
-        """The image, if it can take a file of that size, and the room that its project has left."""
-        image = own_image(context, connection, name, self.project)
-        if image.state is not ImageState.QUEUED:
-            raise WrongStateForThis(f"image {image.name} has its file already; create a new image")
-        used_bytes = sum(
-            each.size_bytes + (each.upload_bytes if each.upload_object != each.object_name else 0)
-            for each in store.all_of(connection, ImageRecord, project=image.project)
-        )
-        room_bytes = context.controller.self_service.image_bytes_max - used_bytes
-        if size_bytes > room_bytes:
-            raise receive.TooLarge
-        return image, room_bytes
+    try:
+        with trio.CancelScope(shield=True):
+            image = await context.controller.request(finish)
+    except (SchedulerError, ServiceError):  # after a failure of the database, the image may be recorded
+        await receive.discard(context.images, got.original, got.disk)
+        raise
+    return image
+
+
+def _require_no_file(image: ImageRecord) -> None:
+    if image.state is ImageState.QUEUED and image.transfer is Transfer.IMPORTING:
+        raise WrongStateForThis(f"image {image.name} is being imported")
+    if not _takes_a_file(image):
+        raise WrongStateForThis(f"image {image.name} has its file already; create a new image")
+
+
+def _room_bytes(context: Context, connection: Connection, project: str, needed_bytes: int) -> int:
+    """What the project has left. Raises TooLarge."""
+    used_bytes = sum(
+        each.size_bytes + (each.upload_bytes if each.upload_object != each.object_name else 0)
+        for each in store.all_of(connection, ImageRecord, project=project)
+    )
+    room_bytes = context.controller.self_service.image_bytes_max - used_bytes
+    if needed_bytes > room_bytes:
+        raise receive.TooLarge
+    return room_bytes
 
 
 def _filled(image: ImageRecord, got: receive.Received) -> ImageRecord:
     return replace(
         image,
         state=ImageState.READY,
+        fault="",
+        transfer=Transfer.NONE,
+        transfer_id="",
         format=got.prepared.format,
         size_bytes=got.disk.size_bytes,
         disk_bytes=check_disk_bytes(max(got.prepared.disks[0].disk_bytes, 1 << 20)),
@@ -198,13 +303,22 @@ class ImageFile:
 
 @dataclass(frozen=True)
 class DownloadImage(Request[ImageFile]):
-    """The file of an image that the project can use."""
+    """The file of an image that the project can use, or the bytes of it that `part` names."""
 
     action: ClassVar[str] = "image.download"
     name: str
     project: str = ""
+    part: range | None = None
 
     async def perform(self, context: Context) -> ImageFile:
         found = await context.controller.read(lambda c: visible_image(context, c, self.name, self.project))
         image = found.as_uploaded
-        return ImageFile(image, context.images.source(image) if image.state is ImageState.READY else None)
+        if image.is_deactivated:
+            context.require_operator("download a deactivated image")
+        elif image.state is not ImageState.READY:
+            return ImageFile(image, None)
+        if self.part is None:
+            return ImageFile(image, context.images.source(image))
+        if not 0 <= self.part.start < self.part.stop <= image.size_bytes:
+            raise RequestError(f"image {image.name} has {image.size_bytes} bytes, and not those that were asked for")
+        return ImageFile(image, context.images.part(image, self.part.start, len(self.part)))

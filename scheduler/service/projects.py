@@ -13,6 +13,7 @@ from scheduler.records.networks import SecurityGroupRecord
 from scheduler.records.types import TaskRecord
 from scheduler.service.errors import ErrorKind, ServiceError
 from scheduler.service.flavors import withdraw_flavors
+from scheduler.service.image_members import forget_member
 from scheduler.service.service import Context, Request, Resource
 from scheduler.service.templates import forget_project
 
@@ -40,5 +41,6 @@ class ClearProject(Request[None]):
             raise ServiceError(ErrorKind.CONFLICT, f"project {self.project} still has {left}; delete them first")
         forget_project(connection, self.project)
         withdraw_flavors(connection, self.project)
+        forget_member(connection, self.project)
         if defaults:
             delete_group(connection, "default", self.project)

@@ -66,7 +66,7 @@ def test_openstackclient(admin: Openstack, tmp_path: Path) -> None:
     image = cli.json("image show debian")
     assert (image["checksum"], image["tags"], image["min_ram"]) == (hashlib.md5(DISK).hexdigest(), ["new"], 128)
     assert image["properties"].keys() & {"a", "c"} == {"c"}
-    assert cli.column("image list --long --private --tag new") == ["debian"]
+    assert cli.column("image list --long --shared --tag new") == ["debian"]
     cli(f"image save debian --file {tmp_path}/copy")
     assert (tmp_path / "copy").read_bytes() == DISK
 

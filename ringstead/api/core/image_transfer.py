@@ -38,15 +38,16 @@ async def uploaded_pieces(request: Request, announced_bytes: int) -> AsyncIterat
 class Download(Response):
     """Opens the object before it sends the status, and closes it in the same task however the transfer ends."""
 
-    def __init__(self, source: ImageSource, headers: dict[str, str]) -> None:
-        super().__init__(headers=headers, media_type=FILE_TYPE)
+    def __init__(self, source: ImageSource, headers: dict[str, str], status: int = 200) -> None:
+        super().__init__(status_code=status, headers=headers, media_type=FILE_TYPE)
         self._source = source
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         async with AsyncExitStack() as stack:
             answer: Response
             try:
-                answer = StreamingResponse(await stack.enter_async_context(self._source.open()), headers=self.headers)
+                pieces = await stack.enter_async_context(self._source.open())
+                answer = StreamingResponse(pieces, self.status_code, self.headers)
             except TryAgain as error:
                 answer = json_response(error_body(ApiError(503, str(error))), 503)
             await answer(scope, receive, send)

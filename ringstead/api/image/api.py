@@ -6,8 +6,8 @@ from typing import Final
 
 from ringstead.api.core.call import Call, Json
 from ringstead.api.core.routes import Api, Routes, Rule
-from ringstead.api.image import images
-from ringstead.api.image.document import READ_ONLY, WRITABLE
+from ringstead.api.image import images, imports, members, schemas
+from scheduler.service.image_imports import ListImportMethods
 
 VERSION: Final = "v2.7"
 """The one that has `os_hidden` and `os_hash_value`."""
@@ -18,37 +18,48 @@ routes = Routes()
 @routes.get("/", Rule.PUBLIC, 300)
 @routes.get("/versions", Rule.PUBLIC)
 async def versions(call: Call) -> Json:
-    """One."""
+    """Each minor version adds to the one before, at the same URL."""
     links = [{"rel": "self", "href": f"{call.url}/image/v2/"}]
-    return {"versions": [{"id": VERSION, "status": "CURRENT", "links": links}]}
+    earlier = [f"v2.{minor}" for minor in reversed(range(int(VERSION.partition(".")[2])))]
+    statuses = {VERSION: "CURRENT", **dict.fromkeys(earlier, "SUPPORTED")}
+    return {"versions": [{"id": name, "status": status, "links": links} for name, status in statuses.items()]}
 
 
 @routes.get("/v2/schemas/image", Rule.READER)
 async def image_schema(call: Call) -> Json:
     """What is no field is a property."""
-    fields = {
-        name: {"type": ["null", kind], "readOnly": name in READ_ONLY} for name, kind in (WRITABLE | READ_ONLY).items()
-    }
-    return {"name": "image", "properties": fields, "additionalProperties": {"type": "string"}}
+    return schemas.IMAGE_SCHEMA
 
 
 @routes.get("/v2/schemas/images", Rule.READER)
 async def images_schema(call: Call) -> Json:
     """Of a page."""
-    links = {name: {"type": "string"} for name in ("first", "next", "schema")}
-    return {"name": "images", "properties": {"images": {"type": "array", "items": await image_schema(call)}, **links}}
+    return schemas.IMAGES_SCHEMA
+
+
+@routes.get("/v2/schemas/member", Rule.READER)
+async def member_schema(call: Call) -> Json:
+    """Of one project's membership."""
+    return schemas.MEMBER_SCHEMA
+
+
+@routes.get("/v2/schemas/members", Rule.READER)
+async def members_schema(call: Call) -> Json:
+    """Of their list."""
+    return schemas.MEMBERS_SCHEMA
 
 
 @routes.get("/v2/info/import", Rule.READER)
 async def import_methods(call: Call) -> Json:
-    """None, so clients upload the file. The controller fetches no URLs for projects."""
-    return {"import-methods": {"description": "Import methods available.", "type": "array", "value": []}}
+    """Clients look here before they import."""
+    methods = await call.ask(ListImportMethods())
+    return {"import-methods": {"description": "Import methods available.", "type": "array", "value": methods}}
 
 
 @routes.get("/v2/metadefs/namespaces", Rule.READER)
 async def namespaces(call: Call) -> Json:
     """There is no catalog of suggested properties. Horizon's launch dialog asks for it."""
-    return {"namespaces": [], "first": "/v2/metadefs/namespaces"}
+    return {"namespaces": [], "first": "/v2/metadefs/namespaces", "schema": "/v2/schemas/metadefs/namespaces"}
 
 
-API: Final = Api("image", [routes, images.routes], quota_status=413)
+API: Final = Api("image", [routes, images.routes, imports.routes, members.routes], quota_status=413)

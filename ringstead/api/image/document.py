@@ -6,7 +6,7 @@ that object, which is then read like the body of a new image, so both have the s
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -15,22 +15,27 @@ from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from scheduler.lifecycle.display_names import displayed
 from scheduler.lifecycle.image_catalog import VALUE_CHARACTERS_MAX
-from scheduler.records.types import Firmware, ImageRecord, ImageState, Visibility
+from scheduler.records.types import Firmware, ImageRecord, ImageState, Sharing, Transfer, Visibility
 from scheduler.service.project_images import ImageSettings
 
 WRITABLE: Final = {
-    **dict.fromkeys(("name", "visibility", "disk_format", "container_format"), "string"),
+    **dict.fromkeys(("name", "owner", "visibility", "disk_format", "container_format"), "string"),
     **dict.fromkeys(("protected", "os_hidden"), "boolean"),
     **dict.fromkeys(("min_disk", "min_ram"), "integer"),
     "tags": "array",
 }
 """With their types in JSON Schema."""
 READ_ONLY: Final = {
-    **dict.fromkeys(("id", "owner", "status", "created_at", "updated_at", "self", "file", "schema"), "string"),
+    **dict.fromkeys(("id", "status", "created_at", "updated_at", "self", "file", "schema"), "string"),
     **dict.fromkeys(("checksum", "os_hash_algo", "os_hash_value", "direct_url", "stores"), "string"),
     **dict.fromkeys(("size", "virtual_size"), "integer"),
     "locations": "array",
 }
+VISIBILITIES: Final = ("public", "private", "shared", "community")
+RESERVED: Final = "os_glance"
+"""Properties whose names begin so are the service's."""
+STORE: Final = "ringstead"
+"""Glance reports the progress of an import as names of stores."""
 _OPERATIONS: Final = ("add", "replace", "remove")
 _STATUS: Final = {
     ImageState.QUEUED: "queued",
@@ -38,16 +43,40 @@ _STATUS: Final = {
     ImageState.READY: "active",
     ImageState.ERROR: "killed",
 }
+_WHILE_QUEUED: Final = {
+    Transfer.NONE: "queued",
+    Transfer.SAVING: "saving",
+    Transfer.IMPORTING: "importing",
+    Transfer.STAGED: "uploading",
+}
+
+
+def status_of(image: ImageRecord) -> str:
+    """In Glance's words."""
+    if image.state is ImageState.QUEUED:
+        return _WHILE_QUEUED[image.transfer]
+    return "deactivated" if image.is_deactivated else _STATUS[image.state]
+
+
+def _import_progress(image: ImageRecord) -> Json:
+    status = status_of(image)
+    if status == "importing":
+        return {"os_glance_importing_to_stores": STORE, "os_glance_failed_import": ""}
+    if status == "queued" and image.fault:
+        return {"os_glance_importing_to_stores": "", "os_glance_failed_import": STORE, "ringstead:problem": image.fault}
+    return {}
 
 
 def document_of(image: ImageRecord) -> Json:
     """Format, size and checksums are those of the file that a download gives."""
-    file, ready = image.as_uploaded, image.state is ImageState.READY
+    file, status = image.as_uploaded, status_of(image)
+    ready = status in ("active", "deactivated", "uploading")
     return _writable(image) | {
+        **_import_progress(image),
         "id": image.id,
         "name": displayed(image) or None,
         "owner": image.project or None,
-        "status": _STATUS[image.state],
+        "status": status,
         "disk_format": file.format or None,
         "size": file.size_bytes if ready else None,
         "virtual_size": image.disk_bytes if ready else None,
@@ -63,10 +92,11 @@ def document_of(image: ImageRecord) -> Json:
 
 
 def _writable(image: ImageRecord | ImageSettings) -> Json:
+    is_shared = image.visibility is Visibility.PRIVATE and image.sharing is not Sharing.NONE
     return {
-        **{key: value for key, value in image.properties.items() if key not in READ_ONLY},
+        **{key: value for key, value in image.properties.items() if key not in READ_ONLY and key not in WRITABLE},
         "name": image.name,
-        "visibility": image.visibility.value,
+        "visibility": image.sharing.value if is_shared else image.visibility.value,
         "disk_format": image.upload_format,
         "container_format": "bare",
         "protected": image.protected,
@@ -84,9 +114,12 @@ def settings_of(values: Mapping[str, object]) -> ImageSettings:
     body = Fields(values)
     body.choice("container_format", ("bare",), "bare")
     properties = {key: body.text(key, chars_max=VALUE_CHARACTERS_MAX) for key in values if key not in WRITABLE}
+    visibility = body.choice("visibility", VISIBILITIES, "shared")
     return ImageSettings(
         name=body.text("name", ""),
-        visibility=Visibility(body.choice("visibility", ("private", "public"), "private")),
+        visibility=Visibility.PUBLIC if visibility == "public" else Visibility.PRIVATE,
+        sharing=Sharing.NONE if visibility in ("public", "private") else Sharing(visibility),
+        owner=body.text("owner", ""),
         upload_format=body.text("disk_format", ""),
         firmware=_firmware(properties),
         protected=body.flag("protected", False),
@@ -98,6 +131,12 @@ def settings_of(values: Mapping[str, object]) -> ImageSettings:
     )
 
 
+def refuse_reserved(names: Iterable[str]) -> None:
+    """Raises ApiError."""
+    if reserved := next((name for name in names if name.startswith(RESERVED)), None):
+        raise ApiError(403, f"attribute {reserved[:255]} is reserved; leave it out")
+
+
 def _firmware(properties: Mapping[str, str]) -> Firmware:
     if properties.get("os_secure_boot") == "required":
         return Firmware.SECURE_BOOT
@@ -106,7 +145,7 @@ def _firmware(properties: Mapping[str, str]) -> Firmware:
 
 def patched(before: ImageSettings, steps: Sequence[Fields]) -> ImageSettings:
     """After a JSON patch. Firmware that was detected stays unless the patch changes its properties. Raises ApiError."""
-    values = _writable(before)
+    values = _writable(before) | {"owner": before.owner}
     for step in steps:
         _apply(values, step)
     after = settings_of(values)
@@ -127,12 +166,15 @@ def _apply(values: Json, step: Fields) -> None:
     if not path.startswith("/") or "/" in path[1:]:
         raise step.wrong("path", "must name one attribute, like /name")
     key = path[1:].replace("~1", "/").replace("~0", "~")
+    refuse_reserved([key])
     if key in READ_ONLY or (operation == "remove" and key in WRITABLE):
         raise ApiError(403, f"attribute {key} can't be {'removed' if operation == 'remove' else 'changed'}")
     if operation != "add" and key not in values:
         raise ApiError(409, f"the image has no property {key!r}")
     if operation == "remove":
         del values[key]
+    elif key in ("visibility", "owner") and step.values.get("value") in (None, ""):
+        raise step.wrong("value", f"of {key} must not be empty")
     elif "value" in step:
         values[key] = step.values["value"]
     else:

@@ -2,39 +2,47 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 from typing import Final
 
 from starlette.responses import Response
 
 from ringstead.api.core.call import Call, Json, json_response
+from ringstead.api.core.cloud import searched_project
 from ringstead.api.core.errors import ApiError
 from ringstead.api.core.fields import Fields
 from ringstead.api.core.image_transfer import FILE_TYPE, Download, uploaded_pieces
 from ringstead.api.core.lists import ordered, page
 from ringstead.api.core.routes import Routes, Rule
-from ringstead.api.image.document import document_of, modern_step, patched, settings_of
+from ringstead.api.image.document import document_of, modern_step, patched, refuse_reserved, settings_of
 from ringstead.api.image.filters import matching
 from scheduler.records.types import ImageRecord
 from scheduler.service.errors import ErrorKind, ServiceError
+from scheduler.service.image_imports import ListImportMethods
+from scheduler.service.image_members import STATUSES
 from scheduler.service.images import DeleteImage, ListImages, ShowImage
-from scheduler.service.project_images import DownloadImage, ImageSettings, QueueImage, UpdateImage, UploadImage
+from scheduler.service.project_images import (
+    ActivateImage,
+    DownloadImage,
+    ImageSettings,
+    QueueImage,
+    UpdateImage,
+    UploadImage,
+)
 
 PATCH_TYPE: Final = "application/openstack-images-v2.1-json-patch"
 OLD_PATCH_TYPE: Final = "application/openstack-images-v2.0-json-patch"
+_RANGE: Final = re.compile(r"bytes=([0-9]{0,19})-([0-9]{0,19})", re.IGNORECASE)
 
 routes = Routes("/v2")
 
 
-def _scope(call: Call) -> str:
-    return "" if call.admin else call.project
-
-
-async def _image(call: Call) -> ImageRecord:
+async def image_of(call: Call) -> ImageRecord:
     """By its ID only: clients try a name here first, and expect 404."""
     wanted = call.path("image")
     try:
-        image = (await call.ask(ShowImage(wanted, _scope(call)))).record
+        image = (await call.ask(ShowImage(wanted, searched_project(call)))).record
         if image.id == wanted:
             return image
     except ServiceError as error:
@@ -43,7 +51,8 @@ async def _image(call: Call) -> ImageRecord:
     raise ApiError(404, f"there is no image with the ID {wanted!r}")
 
 
-def _media_type(call: Call, *accepted: str) -> str:
+def media_type_of(call: Call, *accepted: str) -> str:
+    """That of the body. Raises ApiError unless it is accepted."""
     given = call.request.headers.get("content-type", "").partition(";")[0].strip().lower()
     if given not in accepted:
         headers = {"accept-patch": ", ".join(accepted)} if call.request.method == "PATCH" else {}
@@ -54,8 +63,13 @@ def _media_type(call: Call, *accepted: str) -> str:
 @routes.get("/images", Rule.READER)
 async def list_images(call: Call) -> Json:
     """The newest first, unless another order is asked for."""
-    visible = await call.ask(ListImages(_scope(call)))
-    found = sorted(visible, key=lambda image: -image.created_s)
+    member_status = call.query.choice("member_status", (*STATUSES, "all"), "accepted")
+    community = call.query.text("visibility", "") in ("community", "all")
+    visible = await call.ask(ListImages(searched_project(call), member_status, community))
+    listed = (
+        each for each in visible if community or each.visibility_name != "community" or each.project == call.project
+    )
+    found = sorted(listed, key=lambda image: -image.created_s)
     images = matching(map(document_of, found), call.request.query_params.multi_items())
     shown = page(call, ordered(call, images, "desc"))
     first = f"/v2/images?{call.request.url.remove_query_params('marker').query}".rstrip("?")
@@ -67,69 +81,117 @@ async def list_images(call: Call) -> Json:
 async def create_image(call: Call) -> Response:
     """It is queued until its file is uploaded."""
     body = await call.body()
-    settings = settings_of({key: value for key, value in body.values.items() if key != "owner" and value is not None})
-    image = await call.ask(QueueImage(settings.name, body.text("owner", call.project), settings))
-    return json_response(document_of(image), 201, {"location": f"{call.url}/image/v2/images/{image.id}"})
+    given = {key: value for key, value in body.values.items() if key not in ("id", "owner") and value is not None}
+    refuse_reserved(given)
+    settings = settings_of(given)
+    headers = {"openstack-image-import-methods": ",".join(await call.ask(ListImportMethods()))}
+    image = await call.ask(
+        QueueImage(settings.name, body.text("owner", call.project), settings, body.text("id", "").lower())
+    )
+    return json_response(document_of(image), 201, {"location": f"{call.url}/image/v2/images/{image.id}", **headers})
 
 
 @routes.get("/images/{image}", Rule.READER)
 async def show_image(call: Call) -> Json:
     """Without an envelope."""
-    return document_of(await _image(call))
+    return document_of(await image_of(call))
 
 
 @routes.patch("/images/{image}", Rule.MEMBER)
 async def update_image(call: Call) -> Json:
     """All steps of the patch take effect, or none."""
-    image = await _image(call)
-    is_old = _media_type(call, PATCH_TYPE, OLD_PATCH_TYPE) == OLD_PATCH_TYPE
+    image = await image_of(call)
+    is_old = media_type_of(call, PATCH_TYPE, OLD_PATCH_TYPE) == OLD_PATCH_TYPE
     steps = [modern_step(each) if is_old else each for each in Fields({"patch": await call.json()}).parts("patch")]
-    return document_of(await call.ask(UpdateImage(image.id, _scope(call), lambda before: patched(before, steps))))
+    return document_of(
+        await call.ask(UpdateImage(image.id, searched_project(call), lambda before: patched(before, steps)))
+    )
 
 
 @routes.delete("/images/{image}", Rule.MEMBER, 204)
 async def delete_image(call: Call) -> None:
     """With its files."""
-    await call.ask(DeleteImage((await _image(call)).id, _scope(call)))
+    await call.ask(DeleteImage((await image_of(call)).id, searched_project(call)))
+
+
+@routes.post("/images/{image}/actions/deactivate", Rule.MEMBER, 204)
+async def deactivate_image(call: Call) -> None:
+    """Nobody makes disks from it, and only administrators download it."""
+    await call.ask(ActivateImage((await image_of(call)).id, searched_project(call), active=False))
+
+
+@routes.post("/images/{image}/actions/reactivate", Rule.MEMBER, 204)
+async def reactivate_image(call: Call) -> None:
+    """It may be active already."""
+    await call.ask(ActivateImage((await image_of(call)).id, searched_project(call)))
 
 
 @routes.put("/images/{image}/tags/{tag}", Rule.MEMBER, 204)
 async def add_tag(call: Call) -> None:
     """It may be there already."""
-    image, tag = await _image(call), call.path("tag")
-    await call.ask(UpdateImage(image.id, _scope(call), lambda before: replace(before, tags=(*before.tags, tag))))
+    image, tag = await image_of(call), call.path("tag")
+    await call.ask(
+        UpdateImage(image.id, searched_project(call), lambda before: replace(before, tags=(*before.tags, tag)))
+    )
 
 
 @routes.delete("/images/{image}/tags/{tag}", Rule.MEMBER, 204)
 async def remove_tag(call: Call) -> None:
     """It must be there."""
-    image, tag = await _image(call), call.path("tag")
+    image, tag = await image_of(call), call.path("tag")
 
     def edit(before: ImageSettings) -> ImageSettings:
         if tag not in before.tags:
             raise ApiError(404, f"the image has no tag {tag!r}")
         return replace(before, tags=tuple(each for each in before.tags if each != tag))
 
-    await call.ask(UpdateImage(image.id, _scope(call), edit))
+    await call.ask(UpdateImage(image.id, searched_project(call), edit))
 
 
 @routes.put("/images/{image}/file", Rule.MEMBER, 204)
-async def upload_file(call: Call) -> None:
-    """Answered when the image is active."""
-    image, headers = await _image(call), Fields(call.request.headers)
-    _media_type(call, FILE_TYPE)
+async def upload_file(call: Call, *, stage: bool = False) -> None:
+    """Answered when the file is checked and stored."""
+    image, headers = await image_of(call), Fields(call.request.headers)
+    media_type_of(call, FILE_TYPE)
     length = headers.integer("content-length", 0, maximum=2**63 - 1)
     size_bytes = headers.integer("x-openstack-image-size", length, maximum=2**63 - 1)
-    await call.ask(UploadImage(image.id, _scope(call), uploaded_pieces(call.request, size_bytes), size_bytes))
+    pieces = uploaded_pieces(call.request, size_bytes)
+    await call.ask(UploadImage(image.id, searched_project(call), pieces, size_bytes, stage))
 
 
 @routes.get("/images/{image}/file", Rule.READER)
 async def download_file(call: Call) -> Response:
-    """The bytes that were uploaded. Glance's Content-MD5 is in hex."""
-    file = await call.ask(DownloadImage((await _image(call)).id, _scope(call)))
+    """The bytes that were uploaded. Glance's Content-MD5 is in hex, and of the whole file, so a part has none."""
+    whole = DownloadImage((await image_of(call)).id, searched_project(call))
+    file = await call.ask(whole)
     if file.source is None:
         return Response(status_code=204)
-    headers = {"content-length": str(file.image.size_bytes), "content-md5": file.image.checksum}
+    size_bytes = file.image.size_bytes
+    headers = {"content-length": str(size_bytes), "content-md5": file.image.checksum}
     if call.request.method == "HEAD":
         return Response(headers=headers, media_type=FILE_TYPE)
-    return Download(file.source, headers)
+    if (part := _wanted_part(call.request.headers.get("range", ""), size_bytes)) is None:
+        return Download(file.source, headers)
+    if (source := (await call.ask(replace(whole, part=part))).source) is None:
+        return Response(status_code=204)
+    headers = {"content-length": str(len(part)), "content-range": f"bytes {part[0]}-{part[-1]}/{size_bytes}"}
+    return Download(source, headers, 206)
+
+
+def _wanted_part(header: str, size_bytes: int) -> range | None:
+    """None for the whole file. Raises ApiError."""
+    if not header:
+        return None
+    if "," in header:
+        raise ApiError(400, "a download takes one range, not several")
+    part = range(0)
+    if found := _RANGE.fullmatch(header.strip()):
+        first, last = found.groups()
+        if first:
+            part = range(int(first), min(int(last) + 1, size_bytes) if last else size_bytes)
+        elif last:
+            part = range(max(size_bytes - int(last), 0), size_bytes)
+    if not part:
+        message = f"the range must be written like bytes=0-99, and begin within the image's {size_bytes} bytes"
+        raise ApiError(416, message, headers={"content-range": f"bytes */{size_bytes}"})
+    return part

@@ -50,6 +50,10 @@ class StoreImages:
         image_format: ImageFormat = "vhd" if image.format == "vhd" else "raw"
         return StoredImage(self._store, image.object_name, image.size_bytes, image_format)
 
+    def part(self, image: ImageRecord, start: int, size_bytes: int) -> StoredImage:
+        """Some of them, from the offset `start`."""
+        return StoredImage(self._store, image.object_name, size_bytes, "raw", start)
+
     async def save(self, object_name: str, pieces: AsyncIterator[bytes]) -> tuple[int, str]:
         """Store the pieces under that name; size and MD5 (hex). ImageUnreadable."""
         body, segments = _Pieces(pieces, self._segment_bytes), list[Segment]()
@@ -115,6 +119,7 @@ class StoredImage:
     object_name: str
     size_bytes: int
     format: ImageFormat
+    start: int = 0
 
     @asynccontextmanager
     async def open(self) -> AsyncIterator[AsyncIterator[bytes]]:
@@ -123,7 +128,7 @@ class StoredImage:
             found = await self.store.open_object(ACCOUNT, CONTAINER, self.object_name.encode())
         except StoreError as error:
             raise TryAgain(f"the image's object cannot be read: {error or type(error).__name__}") from error
-        stream = found.stream(0, self.size_bytes)
+        stream = found.stream(self.start, self.start + self.size_bytes)
 
         async def pieces() -> AsyncIterator[bytes]:
             try:

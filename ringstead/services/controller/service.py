@@ -51,6 +51,7 @@ from scheduler.drivers import network_plan, table
 from scheduler.drivers.hypervisor import Hypervisor
 from scheduler.errors import RequestError, SchedulerError
 from scheduler.first_boot.keys import public_keys
+from scheduler.images.allow_list import AllowList
 from scheduler.libvirt.connect import ClusterHosts
 from scheduler.libvirt.wire import Access
 from scheduler.lifecycle.chooser import RingChooser, TrackedClaims
@@ -125,6 +126,7 @@ def controller_settings(config: ControllerConfig) -> ControllerSettings:
         protection=Protection(config.project_protection),
         router_image=config.router_image,
         router_flavor=config.router_flavor,
+        image_imports=AllowList.parse(config.image_import_allow),
         image_bytes_max=config.project_images_gib << 30,
         ssh_keys=_default_keys(config.default_ssh_key_file),
     )

@@ -126,9 +126,10 @@ async def test_settings_take_effect(api: ServedApi) -> None:
     await upload(alice, image, DISK)
     for step, status in (
         (("replace", "/checksum", "0"), 403),
+        (("add", "/os_glance_failed_import", ""), 403),
         (("remove", "/absent", None), 409),
         (("add", "/count", 1), 400),
-        (("replace", "/visibility", "community"), 400),
+        (("replace", "/visibility", "secret"), 400),
         (("replace", "/disk_format", "iso"), 409),
     ):
         assert await patch(alice, image, ("replace", "/protected", False), step) == status
@@ -139,6 +140,19 @@ async def test_settings_take_effect(api: ServedApi) -> None:
         assert (await alice.patch(image, json=[step], headers={"content-type": OLD_PATCH_TYPE})).status_code == status
     await api.cloud.create("web", image="mine")
     assert (await api.cloud.server("web")).record.firmware is Firmware.UEFI
+
+
+@pytest.mark.slow
+async def test_a_range_gives_just_its_bytes(api: ServedApi) -> None:
+    """In the three forms of RFC 9110. One that selects nothing is a 416, and several are a 400."""
+    alice = await api.user()
+    image = await queue(alice, "mine")
+    await upload(alice, image, b"0123456789")
+    for wanted, content in (("2-4", b"234"), ("7-", b"789"), ("-2", b"89"), ("8-99", b"89"), ("-99", b"0123456789")):
+        answer = await alice.get(f"{image}/file", headers={"range": f"bytes={wanted}"})
+        assert (answer.status_code, answer.content) == (206, content)
+    for wanted, status in (("10-", 416), ("4-2", 416), ("-0", 416), ("-", 416), ("x", 416), ("0-1,3-4", 400)):
+        assert (await alice.get(f"{image}/file", headers={"range": f"bytes={wanted}"})).status_code == status
 
 
 @pytest.mark.slow

@@ -78,6 +78,10 @@ class Shelf:
         """The bytes of an image."""
         return Bytes(self.objects[image.object_name], "vhd" if image.format == "vhd" else "raw")
 
+    def part(self, image: ImageRecord, start: int, size_bytes: int) -> Bytes:
+        """Some of them."""
+        return Bytes(self.objects[image.object_name][start : start + size_bytes])
+
     async def save(self, object_name: str, pieces: AsyncIterator[bytes]) -> tuple[int, str]:
         """Keep it."""
         self.objects[object_name] = b"".join([piece async for piece in pieces])

@@ -31,7 +31,7 @@ REFERENCES = {
     "member": "member",
     "group": "group",
     "keypair": "key_pairs",
-    "project": "project default_of SetTemplate.add SetTemplate.remove",
+    "project": "project default_of SetTemplate.add SetTemplate.remove ImageSettings.owner",
     "id": "id",
 }
 """By kind: the names of the fields that refer to it. `Class.field` comes before a bare name."""
@@ -47,6 +47,7 @@ PLAIN = """
     access_ipv4 access_ipv6 reservation_id password for_project
     routes ChangeRoutes.added ChangeRoutes.removed
     tag root_tag
+    member_project member_status ImportImage.url
     disk disks TraceConnection.target
     Notes.name ImageSettings.name NewServer.name SnapshotServer.snapshot SnapshotVolume.snapshot RestoreNewServer.server
     RestoreNewVolume.volume QueueImage.name CaptureImage.name

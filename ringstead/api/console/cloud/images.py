@@ -52,10 +52,13 @@ async def images(visit: Visit) -> Page:
         {
             "Name": displayed,
             **things.project_column(visit),
-            "State": lambda one: (things.state_badge(one.state), one.fault),
+            "State": lambda one: (
+                Badge("deactivated", "warn") if one.is_deactivated else things.state_badge(one.state),
+                one.fault,
+            ),
             "Format": lambda one: one.upload_format or one.format,
             "Disk": lambda one: Size(one.disk_bytes),
-            "Visibility": lambda one: one.visibility.value + ", protected" * one.protected,
+            "Visibility": lambda one: one.visibility_name + ", protected" * one.protected,
             "Created": lambda one: Time(one.created_s),
         },
         empty="No images yet. Upload a distribution's cloud image or an ISO.",

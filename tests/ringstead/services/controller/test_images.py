@@ -58,6 +58,8 @@ async def test_an_image_follows_the_default_policy() -> None:
         await cluster.stop(cluster.nodes[0], cluster.nodes[3])
         async with images.source(record(len(content))).open() as stream:
             assert b"".join([piece async for piece in stream]) == content
+        async with images.part(record(len(content)), SEGMENT_BYTES - 3, 10).open() as stream:
+            assert b"".join([piece async for piece in stream]) == content[SEGMENT_BYTES - 3 :][:10]
 
 
 @pytest.mark.parametrize("size", [0, 1, 100_000, 299_999, 300_000, 300_001, 1_000_000])
